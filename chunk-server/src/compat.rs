@@ -24,6 +24,7 @@ pub(crate) fn older_request(message: &ChunkControlRequest, error: &LeaderError) 
     let LeaderError::Refused(TransportError::TooOld { .. }) = error else { return None };
     match message {
         ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => Some(ChunkControlRequest::Heartbeat(heartbeat.clone())),
+        ChunkControlRequest::TableChanges { known } => Some(ChunkControlRequest::WholeTable { known: *known }),
         ChunkControlRequest::WholeTable { known } => Some(ChunkControlRequest::PartitionTable { known: *known }),
         _ => None,
     }

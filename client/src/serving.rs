@@ -29,10 +29,14 @@ impl Serving {
     }
 
     /// Returns the `Filesystem` for a call that needs the cluster. If the session may have ended, waits until there is
-    /// a usable session. The call would fail now, but can succeed on a new session. The caller must apply a timeout.
+    /// a usable session. The call would fail now, but can succeed on a new session. An idle session is woken first. The
+    /// caller must apply a timeout.
     pub async fn ready(&self) -> Arc<Filesystem> {
         loop {
             let core = self.core();
+            if !core.backend().metadata().wake_up(POLL_INTERVAL).await {
+                continue;
+            }
             if !core.may_have_lost_its_session() {
                 return core;
             }

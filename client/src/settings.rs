@@ -107,6 +107,8 @@ pub struct MountSettings {
     /// The size limits of the metadata cache. A cached inode takes about 600 bytes, and a directory entry about 100
     /// bytes.
     pub cache: CacheLimits,
+    /// How long the client must be unused before it stops renewing its leases. With `None`, it never stops.
+    pub idle_after: Option<Duration>,
     /// The timeout of one request from the kernel.
     pub call_timeout: Duration,
     /// The longest time that an unmount takes to release files and close the session, after everything is stored.
@@ -161,6 +163,7 @@ impl Default for MountSettings {
             write_release_delay: Duration::from_secs(1),
             idle_registrations_max: tunables().idle_registrations,
             cache: CacheLimits { inodes: tunables().cached_inodes, names: tunables().cached_names },
+            idle_after: Some(limits::IDLE_AFTER),
             call_timeout: limits::CALL_TIMEOUT,
             shutdown_timeout: Duration::from_secs(3),
             recovery_directory: None,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_client::settings::{MountSettings, Relatime};
+use cairn_proto::limits;
 use cairn_proto::protocol::metadata::AccessRule;
 use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::help_text::examples;
@@ -81,6 +82,10 @@ pub struct Arguments {
     /// files [default: 100000]
     #[arg(long, value_name = "N", value_parser = cache_options::cached_files, help_heading = "Caching")]
     pub cached_files: Option<usize>,
+    /// Stop renewing leases after this many seconds without a call or an open file. 0 means never
+    #[arg(long, default_value_t = limits::IDLE_AFTER.as_secs(), value_name = "SECONDS", help_heading = "Caching")]
+    #[arg(value_parser = clap::value_parser!(u64).range(..=86_400))]
+    pub idle_after_s: u64,
     /// Fail a file system call with ETIMEDOUT after this many seconds without progress
     #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Network")]
     pub call_timeout_s: u64,
@@ -185,6 +190,7 @@ impl Arguments {
             read_memory_bytes: (self.read_memory_mib as usize) << 20,
             kernel_read_ahead_kib: self.read_ahead_kb,
             call_timeout: Duration::from_secs(self.call_timeout_s.max(1)),
+            idle_after: (self.idle_after_s > 0).then(|| Duration::from_secs(self.idle_after_s)),
             relatime: Relatime::new(!self.noatime && !self.read_only),
             access_rule: if self.strictatime { AccessRule::Strict } else { AccessRule::Relative },
             read_only: self.read_only,

@@ -45,9 +45,11 @@ impl MetadataLeader {
     /// version does not support the request, an equivalent request of an older protocol version is sent with a new
     /// timeout.
     pub async fn call<T>(&self, request: Typed<ChunkControlRequest, T>, bound: Duration) -> Result<T, LeaderError> {
-        let mut reply = self.send(&request.message, bound).await;
-        if let Some(older) = reply.as_ref().err().and_then(|error| compat::older_request(&request.message, error)) {
-            reply = self.send(&older, bound).await;
+        let mut message = request.message;
+        let mut reply = self.send(&message, bound).await;
+        while let Some(older) = reply.as_ref().err().and_then(|error| compat::older_request(&message, error)) {
+            message = older;
+            reply = self.send(&message, bound).await;
         }
         request.expected.of(compat::current_reply(reply?)).map_err(|error| self.invalid(error))
     }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairn_net::membership::leader::LeaderError;
 use cairn_net::membership::table_cache::TableCache;
 use cairn_proto::ids::TableEpoch;
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::chunk_control::ChunkControlRequest;
+use cairn_proto::table_changes::TableUpdate;
 use cairn_proto::typed;
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
@@ -80,11 +82,11 @@ impl TableKeeper {
 
     async fn fetch(&self, epoch: TableEpoch) {
         let _turn = self.fetching.lock().await;
-        let known = self.current().epoch;
-        if known >= epoch {
+        let have = self.current();
+        if have.epoch >= epoch {
             return;
         }
-        match self.leader.call(typed!(ChunkControlRequest::WholeTable { known }), FETCH_BOUND).await {
+        match self.newer_than(&have).await {
             Ok(Some(table)) if usable(&table) => {
                 tracing::info!(epoch = %table.epoch, rows = table.rows.len(), "received a new partition table");
                 let _waits_for_judgement = self.is_judging.read();
@@ -93,6 +95,19 @@ impl TableKeeper {
             Ok(Some(table)) => tracing::error!(rows = table.rows.len(), "received an invalid partition table"),
             Ok(None) => {}
             Err(error) => tracing::warn!(%error, "cannot fetch the partition table"),
+        }
+    }
+
+    /// Asks the leader for the changes since `have`, or for the whole table if they do not fit.
+    async fn newer_than(&self, have: &PartitionTable) -> Result<Option<PartitionTable>, LeaderError> {
+        let known = have.epoch;
+        match self.leader.call(typed!(ChunkControlRequest::TableChanges { known }), FETCH_BOUND).await? {
+            TableUpdate::Unchanged => Ok(None),
+            TableUpdate::Whole(table) => Ok(Some(table)),
+            TableUpdate::Changes(changes) => match changes.apply_to(have) {
+                Some(table) => Ok(Some(table)),
+                None => self.leader.call(typed!(ChunkControlRequest::WholeTable { known }), FETCH_BOUND).await,
+            },
         }
     }
 }

@@ -31,6 +31,7 @@ pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>
         let message = older.as_ref().unwrap_or(message);
         match send(message.clone()).await {
             Err(error @ ClientError::TooOld { .. }) => match *message {
+                MetadataRequest::TableChanges { known } => older = Some(MetadataRequest::WholeTable { known }),
                 MetadataRequest::WholeTable { known } => older = Some(MetadataRequest::PartitionTable { known }),
                 MetadataRequest::Grant { session } => older = Some(MetadataRequest::Rights { session }),
                 MetadataRequest::Query { session, query: Query::SomeExtents { inode, from, to, .. }, lease } => {

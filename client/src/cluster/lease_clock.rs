@@ -144,6 +144,11 @@ impl LeaseClock {
         self.shared_expiry.store(0, Ordering::SeqCst);
     }
 
+    /// Forbids the use of exclusive leases until the next renewal.
+    pub(super) fn lose_exclusive(&self) {
+        self.exclusive_expiry.store(0, Ordering::SeqCst);
+    }
+
     /// Accepts only leases of the given lease epoch from now on. The caller must first drop everything that it cached
     /// in earlier epochs. The cache becomes usable again with the first keep-alive after [`Self::check_in`].
     pub fn adopt(&self, generation: LeaseGeneration) {
@@ -159,7 +164,7 @@ impl LeaseClock {
     /// Invalidates all leases because the session has ended.
     pub(super) fn end(&self) {
         self.lose_shared();
-        self.exclusive_expiry.store(0, Ordering::SeqCst);
+        self.lose_exclusive();
         self.adopted.store(0, Ordering::SeqCst);
         self.checked_in.store(0, Ordering::SeqCst);
     }

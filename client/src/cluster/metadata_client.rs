@@ -3,7 +3,7 @@
 //! The client caches only the partition table, and does not order concurrent calls.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,6 +15,7 @@ use super::acknowledgments::Acknowledgments;
 use super::channel::Channel;
 use super::chunk_client::TableSource;
 use super::error::ClientError;
+use super::idleness::{IdleCaches, Stage};
 use super::lease_clock::LeaseClock;
 use super::metadata_settings::MetadataClientSettings;
 use super::sender_memory::SenderMemory;
@@ -140,6 +141,26 @@ impl MetadataClient {
         let tasks = Arc::new(session_tasks::SessionTasks::start(&session, events));
         let acknowledgments = Arc::new(Acknowledgments::new());
         Ok(Self { session, acknowledgments, _tasks: tasks, is_resumed: false, abandoned_leases_end: Arc::default() })
+    }
+
+    /// Allows the session to become idle when `caches` do not need its leases.
+    pub(crate) fn rest_with(&self, caches: Weak<dyn IdleCaches>) {
+        self.session.idleness.caches.get_or_init(|| caches);
+    }
+
+    /// Records a use of the session. If the session is idle, waits up to `timeout` until it has woken up.
+    /// Returns whether it is awake.
+    pub(crate) async fn wake_up(&self, timeout: Duration) -> bool {
+        let idleness = &self.session.idleness;
+        idleness.mark_used();
+        idleness.is_awake()
+            || self.session.closed.load(Ordering::Acquire)
+            || tokio::time::timeout(timeout, idleness.until(|stage| stage == Stage::Awake)).await.is_ok()
+    }
+
+    /// Returns whether the session is idle, or has not finished waking up.
+    pub fn is_idle(&self) -> bool {
+        !self.session.idleness.is_awake()
     }
 
     /// Returns whether [`Self::reconnect`] has resumed the session of a predecessor.

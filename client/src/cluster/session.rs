@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::channel::Channel;
 use super::compat;
 use super::error::ClientError;
+use super::idleness::Idleness;
 use super::lease_clock::LeaseClock;
 use super::sender_memory::{NoCache, SenderMemory};
 use super::slot_pool::{Slot, SlotClass, SlotPool};
@@ -24,7 +25,8 @@ use cairn_proto::protocol::metadata::{
     QueryResult, SessionEvent, Stamp,
 };
 use cairn_proto::protocol::{FsError, Typed};
-use cairn_proto::typed;
+use cairn_proto::table_changes::TableUpdate;
+use cairn_proto::{limits, typed};
 
 /// An event from the cluster that the client must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +78,7 @@ pub(super) struct Session {
     pub(super) wakes: Wakes,
     /// The number of queries and mutations since this count was last reported to the leader.
     pub(super) asked: AtomicU64,
+    pub(super) idleness: Idleness,
     pub(super) fenced: watch::Sender<bool>,
     pub(super) closed: AtomicBool,
     /// Whether the session is being handed over to another process. No request is sent in the meantime.
@@ -103,6 +106,7 @@ impl Session {
             slots,
             wakes: Wakes::default(),
             asked: AtomicU64::new(0),
+            idleness: Idleness::default(),
             fenced: watch::Sender::new(false),
             closed: AtomicBool::new(false),
             frozen: watch::Sender::new(false),
@@ -170,12 +174,25 @@ impl Session {
         Ok(typed.expected.of(compat::call(&typed.message, send).await?)?)
     }
 
+    /// Sends a request that renews the leases, and searches for another leader while there is no response. The request
+    /// times out after one lease period, because a slower response would contain a lease that has already expired.
+    pub(super) async fn renew<T>(&self, typed: &Typed<MetadataRequest, T>) -> Result<T, ClientError> {
+        let deadline = Instant::now() + limits::SHARED_LEASE;
+        tokio::select! {
+            answer = self.ask_until("renew the session", RequestId::random(), typed, deadline) => answer,
+            never = self.channel.search_for_leader(&typed.message) => match never {},
+        }
+    }
+
     /// Sends a query, and repeats it while the leader is busy with another client's lease.
     pub(super) async fn read(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
         let typed = typed!(MetadataRequest::Query { session: self.id, query, lease });
         let (begun, deadline, mut wake) = (Instant::now(), self.channel.deadline(), self.wakes.subscribe(request));
         let send = |message| async move { self.call("read", request, &message, deadline).await };
         loop {
+            if lease {
+                self.idleness.mark_used();
+            }
             match typed.expected.of(compat::call(&typed.message, send).await?)? {
                 Some((result, sequence, grant)) => return Ok(Answer { result, sequence, grant }),
                 None => wake.wait(deadline.min(self.next_attempt())).await,
@@ -275,6 +292,7 @@ impl Session {
         let mut user = memory.user().filter(|_| mutation.is_audited());
         self.asked.fetch_add(1, Ordering::Relaxed);
         loop {
+            self.idleness.mark_used();
             let (covered, taken_for) = (memory.suspended(), memory.expected_dentries());
             let change = mutation.clone();
             let message = match user {
@@ -307,8 +325,28 @@ impl Session {
         if have.epoch > known {
             return Ok(have);
         }
-        let message = typed!(MetadataRequest::WholeTable { known: have.epoch });
-        let newer = self.ask_or_fall_back("fetch the partition table", RequestId::random(), message).await?;
+        let what = "fetch the partition table";
+        let message = typed!(MetadataRequest::TableChanges { known: have.epoch });
+        let newer = match self.ask_or_fall_back(what, RequestId::random(), message).await? {
+            TableUpdate::Unchanged => None,
+            TableUpdate::Whole(table) => Some(table),
+            TableUpdate::Changes(changes) => match changes.apply_to(&have) {
+                Some(table) => Some(table),
+                None => self.ask(what, typed!(MetadataRequest::WholeTable { known: have.epoch })).await?,
+            },
+        };
         Ok(newer.map_or(have, |table| self.tables.install(table)))
+    }
+
+    /// Fetches the partition table if `epoch` is new. This uses a separate task, so that renewals are not delayed.
+    pub(super) fn learn_of_table(self: &Arc<Self>, epoch: TableEpoch) {
+        let (session, have) = (self.clone(), self.tables.current().epoch);
+        if epoch > have {
+            tokio::spawn(async move {
+                if let Err(error) = session.fetch_table(have).await {
+                    tracing::warn!(%error, "cannot fetch the new partition table yet");
+                }
+            });
+        }
     }
 }

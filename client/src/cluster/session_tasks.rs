@@ -11,10 +11,11 @@ use tokio::time::Instant;
 
 use super::distances;
 use super::error::ClientError;
+use super::idle_period::{self, Disuse};
+use super::idleness::Stage;
 use super::introduction;
 use super::session::{ClientEvent, Session};
 use cairn_proto::ids::{LeaseGeneration, RequestId};
-use cairn_proto::limits;
 use cairn_proto::protocol::metadata::{MetadataRequest, SessionEvent, is_wake_ticket};
 use cairn_proto::typed;
 use cairn_runtime::persistent;
@@ -62,20 +63,18 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
     let interval = session.channel.settings.keep_alive;
     let mut announced = LeaseGeneration(0);
     let mut route = session.channel.route().subscribe();
+    let mut disuse = Disuse::new(&session);
     loop {
+        if !session.idleness.is_awake() {
+            announced = idle_period::wake(&session).await.unwrap_or(announced);
+        }
         session.until_thawed().await;
         let sent = session.leases.now();
         let carried = session.leases.checked_in();
         let reserve = session.reservation.report(sent);
         let renew =
             typed!(MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve });
-        // The request times out after one lease period. The lease is timed from `sent`, so a slower response would
-        // contain a lease that has already expired.
-        let deadline = Instant::now() + limits::SHARED_LEASE;
-        let renewal = tokio::select! {
-            answer = session.ask_until("renew the session", RequestId::random(), &renew, deadline) => answer,
-            never = session.channel.search_for_leader(&renew.message) => match never {},
-        };
+        let renewal = session.renew(&renew).await;
         metrics::gauge!(MOUNT_SESSION).set(if renewal.is_ok() { 1.0 } else { 0.0 });
         let pause = if renewal.is_ok() { interval } else { RENEWAL_RETRY_DELAY };
         match renewal {
@@ -98,8 +97,10 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
                     }
                 }
                 session.channel.route().learn(&servers);
-                if table > session.tables.current().epoch {
-                    fetch_table_aside(&session);
+                session.learn_of_table(table);
+                if leases == carried && disuse.is_long(&session) {
+                    disuse.rest(&session).await;
+                    continue;
                 }
             }
             Err(ClientError::SessionFenced { .. }) => return,
@@ -117,17 +118,6 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
     }
 }
 
-/// Fetches the new partition table in a separate task, so that renewals are not delayed.
-fn fetch_table_aside(session: &Arc<Session>) {
-    let session = session.clone();
-    tokio::spawn(async move {
-        let have = session.tables.current().epoch;
-        if let Err(error) = session.fetch_table(have).await {
-            tracing::warn!(%error, "cannot fetch the new partition table yet");
-        }
-    });
-}
-
 fn milliseconds(count: u32) -> Duration {
     Duration::from_millis(u64::from(count))
 }
@@ -135,6 +125,7 @@ fn milliseconds(count: u32) -> Duration {
 async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
     let message = typed!(MetadataRequest::PollEvents { session: session.id, wait_ms: POLL_WAIT.as_millis() as u32 });
     loop {
+        session.idleness.until(|stage| stage != Stage::Idle).await;
         let deadline = Instant::now() + session.channel.settings.call_timeout;
         match session.ask_until("wait for events", RequestId::random(), &message, deadline).await {
             Ok(received) => {

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use cairn_proto::limits::{CHUNK_HEARTBEAT_INTERVAL, CHUNK_SERVER_TIMEOUT};
 use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 
-/// The reservation that an idle client requests so that it can start writing, in bytes.
+/// The reservation that a client requests while it does not write, so that it can start writing, in bytes.
 const IDLE_BYTES: u64 = 4 << 20;
 /// How long the client keeps requesting its maximum reservation after a write has needed a larger reservation.
 const WRITER_WINDOW: Duration = Duration::from_secs(10);
@@ -122,6 +122,15 @@ impl SpaceReservation {
     /// Continues after the reports of a predecessor. The leader ignores a report whose number is not new.
     pub(super) fn continue_after(&self, reports: u64) {
         self.state.lock().number = reports;
+    }
+
+    /// Gives up the whole reservation, unless bytes are charged to it. Returns whether it has done so.
+    pub(super) fn give_up(&self) -> bool {
+        let mut state = self.state.lock();
+        if state.used == 0 {
+            (state.granted, state.all_answered) = (0, false);
+        }
+        state.used == 0
     }
 
     /// Returns the number of bytes that are charged.

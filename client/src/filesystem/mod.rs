@@ -17,6 +17,7 @@ pub mod delegations;
 pub mod directories;
 pub mod handles;
 mod handover;
+mod idle_caches;
 pub mod kernel_writes;
 pub mod locations;
 pub mod locks;
@@ -59,6 +60,7 @@ use self::delegations::{Delegations, LogPosition};
 use self::directories::{Directories, ListedEntry};
 use self::handles::Handles;
 use self::handover::suspension::{self, Suspension};
+use self::idle_caches::Resting;
 use self::kernel_writes::{KernelWrite, KernelWrites};
 use self::locations::{Location, Locations};
 use self::locks::{Locked, LockingHandle, Locks};
@@ -112,6 +114,8 @@ pub struct Filesystem {
     kernel_writes: Arc<KernelWrites>,
     snapshots: SnapshotReader,
     recalls: Arc<Recalls>,
+    /// The session has only a weak reference to this component.
+    _resting: Arc<Resting>,
     suspension: Suspension,
 }
 
@@ -158,6 +162,8 @@ impl Filesystem {
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
         let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer);
         let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);
+        let resting = Resting::new(&shared, &cache, &delegations, &router, &recalls);
+        shared.backend.metadata().rest_with(Arc::<Resting>::downgrade(&resting));
         tokio::spawn(writeback::background_flush::run(Arc::downgrade(&writeback)));
         tokio::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
         tokio::spawn(registrations::release_idle::run(Arc::downgrade(&registrations)));
@@ -191,6 +197,7 @@ impl Filesystem {
             kernel_writes,
             snapshots,
             recalls,
+            _resting: resting,
             suspension: Suspension::default(),
         })
     }

@@ -178,6 +178,15 @@ impl LeaseCache {
         self.kernel.take(inode, now)
     }
 
+    /// Drops a lease that has ended while the client was idle. The next open keeps the kernel's pages if the data is
+    /// still the same.
+    pub fn lose(&mut self, inode: InodeId, now: Duration) -> KernelCached {
+        let pages_of = self.pages_of(inode);
+        let in_kernel = self.recall(inode, false, now);
+        self.kernel.keep_pages(inode, pages_of);
+        in_kernel
+    }
+
     pub(super) fn forget(&mut self, inode: InodeId) {
         if let Some(cached) = self.inodes.remove(&inode) {
             self.names_known -= cached.names_known();

@@ -171,6 +171,11 @@ impl OpenFiles {
         self.files.lock().values().cloned().collect()
     }
 
+    /// Returns whether no file is in use or was used recently.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.lock().is_empty()
+    }
+
     /// Returns the files that applications have open.
     pub fn open_files(&self) -> Vec<Arc<FileState>> {
         self.files.lock().values().filter(|file| file.is_open()).cloned().collect()

@@ -110,7 +110,9 @@ impl State {
                 exclusive_lease_ms: 10_000,
                 reserve: None,
             },
-            MetadataRequest::PartitionTable { .. } | MetadataRequest::WholeTable { .. } => MetadataReply::Table(None),
+            MetadataRequest::PartitionTable { .. }
+            | MetadataRequest::WholeTable { .. }
+            | MetadataRequest::TableChanges { .. } => MetadataReply::Table(None),
             MetadataRequest::PollEvents { .. } => MetadataReply::Events(std::mem::take(&mut self.events)),
             _ => MetadataReply::Done,
         })

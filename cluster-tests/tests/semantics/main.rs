@@ -7,6 +7,7 @@ mod copy_tree;
 mod differential;
 mod ext4_conformance;
 mod history;
+mod idle_mounts;
 mod io_exerciser;
 mod kernel_caches;
 mod late_lookups;

@@ -24,4 +24,5 @@ pub mod printable;
 pub mod protocol;
 pub mod rooted_ids;
 pub mod storage_class;
+pub mod table_changes;
 pub mod tunables;

@@ -64,6 +64,11 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// caches expire together with the leases. A new leader waits this long before its first mutation, so that the old
 /// leader's leases expire. The wait ends early if all clients confirm that they have dropped those leases.
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
+/// By default, a client without open files becomes idle when it has not been used for this long.
+pub const IDLE_AFTER: Duration = Duration::from_secs(10);
+/// The interval at which an idle client renews its session. It is half of the time after which a client doubts that
+/// its session still exists ([`EXCLUSIVE_LEASE`]).
+pub const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a client may continue to write and lock a file after another writer has requested the exclusive lease.
 pub const TURN: Duration = Duration::from_millis(20);
 /// The length of a turn if only one writer is waiting. A change of turns takes about three commits.

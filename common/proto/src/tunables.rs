@@ -62,6 +62,14 @@ tunables! {
 
     /// The maximum number of shared leases of one session. The leader grants no leases beyond this limit.
     leases_per_session: usize = limits::MAX_LEASES_PER_SESSION, small 2..=16;
+    /// Once all sessions together have this many shared leases, idle sessions lose theirs, and a session gets no more
+    /// than an equal share of this number. The total thus stays below twice this number, at 64 bytes each.
+    leases_in_total: usize = 16 << 20, small 8..=48;
+    /// The leader remembers this many leases that an idle session has lost. If it loses more, it loses all.
+    lost_leases: usize = 4096, small 0..=4;
+    /// The leader remembers this many changed rows and locations of the partition table. A process that has missed more
+    /// fetches the whole table.
+    table_changes: usize = 16_384, small 1..=32;
     /// The maximum number of locks of one session. Further requests fail with ENOLCK.
     locks_per_session: u64 = limits::MAX_LOCKS_PER_SESSION, small 4..=16;
     /// The maximum number of locks on one file, across all sessions. Further requests fail with ENOLCK.

@@ -33,7 +33,7 @@ const OF_OTHERS: [&str; 23] = [
 /// Options that users cannot set. For a remount, mount(8) copies these options from the kernel's mount table.
 const OF_THE_KERNEL: [&str; 4] = ["user_id", "group_id", "max_read", "blksize"];
 /// The flags of `cairn-mount` that can be given as mount options with a value.
-const VALUES: [&str; 12] = [
+const VALUES: [&str; 13] = [
     "metadata",
     "metrics",
     "dirty-limit-mib",
@@ -46,6 +46,7 @@ const VALUES: [&str; 12] = [
     "cache-size",
     "cache-free",
     "cached-files",
+    "idle-after-s",
 ];
 
 /// The options of a mount or a remount. If two options conflict, the last one takes effect.

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_proto::limits::IDLE_INTERVAL;
 use cairn_proto::protocol::ServiceError;
 use cairn_runtime::telemetry::metric_names as names;
 
@@ -116,9 +117,10 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     let options = &context.options;
     let (cluster, partitions, replicas) = (options.cluster, options.partitions, options.replicas);
     context.propose(Action::Initialize { cluster, partitions, replicas }).await?;
-    let (record, sessions) = {
+    let (record, sessions, idle) = {
         let view = context.group.view();
-        (cluster::cluster(&*view).map_err(broken)?, cluster::sessions(&*view).map_err(broken)?)
+        let idle = cluster::idle_sessions(&*view).map_err(broken)?;
+        (cluster::cluster(&*view).map_err(broken)?, cluster::sessions(&*view).map_err(broken)?, idle)
     };
     let record = record.ok_or_else(|| internal("the cluster record is missing after Initialize"))?;
     if record.cluster != cluster {
@@ -130,9 +132,16 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     }
     let known = || sessions.iter().map(|record| record.session);
     let leases = LeaseTable::new(options.timings.leases.clone(), term, began, known());
-    let leader = Arc::new(Leader::new(record, leases, Ledger::new(known())));
+    let leader = Arc::new(Leader::new(record, leases, Ledger::new(known().filter(|session| !idle.contains(session)))));
     let now = context.clock.monotonic();
-    sessions.iter().for_each(|record| leader.sessions.learn(record.session, now));
+    for record in &sessions {
+        leader.client_names.add(&record.client, record.session);
+        leader.sessions.learn(record.session, if idle.contains(&record.session) { now + IDLE_INTERVAL } else { now });
+    }
+    for session in idle {
+        leader.idle_records.inherit(session);
+        leader.leases.with(|table| table.inherit_idle(session));
+    }
     leader.transitions.lock().await.epochs.extend(sessions.iter().map(|record| (record.session, record.epoch)));
     leader.last_served.advance(now, |_| ());
     leader.reload_chunk_servers(context)?;

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use cairn_proto::ids::Incarnation;
 use cairn_proto::protocol::ServiceError;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, Notify, watch};
@@ -20,8 +21,11 @@ use super::replication::chunk_server_registry::ChunkServerRegistry;
 use super::replication::conversion_progress::ConversionProgress;
 use super::replication::redundancy::ReplicaCounter;
 use super::replication::repair_tasks::RepairTasks;
+use super::replication::table_answers::TableAnswers;
 use super::sessions::activity::SessionActivity;
+use super::sessions::client_names::ClientNames;
 use super::sessions::client_releases::ClientReleases;
+use super::sessions::idle_records::IdleRecords;
 use super::sessions::leases::Leases;
 use super::sessions::lock_waits::LockWaits;
 use super::sessions::outages::LastServed;
@@ -55,6 +59,12 @@ pub(crate) struct Leader {
     pub(crate) client_releases: ClientReleases,
     /// The time of each session's last request.
     pub(crate) sessions: SessionActivity,
+    /// The name of each session's client.
+    pub(crate) client_names: ClientNames,
+    /// Which sessions the replicated state shows as idle.
+    pub(crate) idle_records: IdleRecords,
+    /// The encoded responses with the partition table.
+    pub(crate) table_answers: TableAnswers,
     /// The clients' leases and the outstanding recalls.
     pub(crate) leases: Leases,
     /// The clients' space reservations, which limit how much uncommitted data a client may acknowledge to applications.
@@ -107,6 +117,9 @@ impl Leader {
             keys: KeyChanges::default(),
             client_releases: ClientReleases::default(),
             sessions: SessionActivity::default(),
+            client_names: ClientNames::default(),
+            idle_records: IdleRecords::default(),
+            table_answers: TableAnswers::default(),
             leases: Leases::new(leases),
             reserve: WriteReserve::new(reserve),
             locks: LockWaits::default(),
@@ -140,6 +153,15 @@ impl Leader {
             self.disks_changed.notify_one();
         }
         Ok(())
+    }
+
+    /// Works like [`Self::reload_chunk_servers`] after the registration of one server.
+    pub(crate) fn reload_chunk_server(&self, context: &Context, incarnation: Incarnation) -> Result<(), ServiceError> {
+        let record = cluster::chunk_server(&*context.group.view(), incarnation).map_err(broken)?;
+        match record.is_some_and(|record| self.chunk_servers.add_new(record, context.clock.monotonic())) {
+            true => Ok(()),
+            false => self.reload_chunk_servers(context),
+        }
     }
 
     /// Signals that this server is no longer the leader.

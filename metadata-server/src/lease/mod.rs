@@ -16,6 +16,7 @@ mod background_changes;
 mod contention;
 mod exclusive;
 mod holders;
+mod idle;
 mod mutations;
 mod page_leases;
 mod pending_mutation;

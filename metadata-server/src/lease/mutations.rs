@@ -161,6 +161,10 @@ impl LeaseTable {
             }
             let kind = if need.exclusive == Some(session) { Kind::Exclusive } else { Kind::Shared };
             let Some(known) = self.sessions.get_mut(&session) else { continue };
+            if known.is_idle && kind == Kind::Shared {
+                self.lose(session, need.inode);
+                continue;
+            }
             let allowed = match kind {
                 Kind::Exclusive if change.waits_alone => AFTER_TURN | SOLE_WAITER,
                 Kind::Exclusive if change.in_turn => AFTER_TURN,

@@ -27,6 +27,8 @@ pub struct SessionLeases {
 pub struct LeaseTotals {
     /// The number of sessions.
     pub sessions: usize,
+    /// The number of idle sessions.
+    pub idle: usize,
     /// The number of pairs of session and inode.
     pub leases: usize,
     /// The number of inodes with a mutation fence.
@@ -78,6 +80,7 @@ impl LeaseTable {
     pub fn totals(&self) -> LeaseTotals {
         LeaseTotals {
             sessions: self.sessions.len(),
+            idle: self.sessions.values().filter(|known| known.is_idle).count(),
             leases: self.holders.total(),
             mutation_fences: self.mutation_fences.len(),
             recalls: self.sessions.values().map(|known| known.recalls.len()).sum(),

@@ -28,6 +28,8 @@ pub struct LeaseRules {
     pub hot_window: Duration,
     /// The maximum number of leases per session.
     pub max_leases: usize,
+    /// The number of leases of all sessions from which a session gets no more than an equal share.
+    pub max_total: usize,
 }
 
 impl Default for LeaseRules {
@@ -42,6 +44,7 @@ impl Default for LeaseRules {
             hot_recalls: 4,
             hot_window: Duration::from_millis(100),
             max_leases: tunables().leases_per_session,
+            max_total: tunables().leases_in_total,
         }
     }
 }

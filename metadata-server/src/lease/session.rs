@@ -44,6 +44,10 @@ pub(super) struct Session {
     pub(super) revoking: bool,
     /// The sequence number of the last request with which the session returned leases.
     pub(super) returned: u64,
+    /// The client has declared that it has no open file and uses no lease.
+    pub(super) is_idle: bool,
+    /// The highest number of a keep-alive or a declaration of idleness.
+    pub(super) number: u64,
     pub(super) recalls: Recalls,
 }
 
@@ -61,6 +65,8 @@ impl Session {
             lapsed: false,
             revoking: false,
             returned: 0,
+            is_idle: false,
+            number: 0,
             recalls: Recalls::default(),
         }
     }
@@ -83,10 +89,10 @@ impl Session {
         }
     }
 
-    /// Returns whether leases may be granted to the session. Returns false if the session is being ended. Also returns
-    /// false if the epoch counter is exhausted, because the leases could then not be revoked by starting a new epoch.
+    /// Returns whether leases may be granted to the session. They may not if it is idle or ending. Neither may they if
+    /// the epoch counter is exhausted, because the leases could then not be revoked by starting a new epoch.
     pub(super) fn may_hold(&self) -> bool {
-        !self.fenced && self.count < COUNT_MAX
+        !self.fenced && !self.is_idle && self.count < COUNT_MAX
     }
 
     /// Returns the time from which the session's recalled exclusive leases may be taken away.

@@ -7,6 +7,8 @@
 //!   before the acknowledgment, the table records a shared lease in its place.
 //! - The session has not confirmed the current lease epoch, and its leases have not expired.
 //!
+//! An idle session serves nothing, and learns which leases it has lost before it does so again ([`super::idle`]).
+//!
 //! A mutation is proposed only when none of these conditions holds for the inodes that the mutation affects. A mutation
 //! fence then blocks new leases on those inodes until the mutation has been applied.
 
@@ -50,7 +52,7 @@ pub enum Renewal {
         /// The time for which exclusive leases are valid.
         exclusive: Duration,
     },
-    /// Nothing was renewed, because the client's epoch is not the current one.
+    /// Nothing was renewed, because the client's epoch is not the current one, or the session is still idle.
     Changed {
         /// The epoch that the client must adopt.
         epoch: LeaseGeneration,
@@ -85,6 +87,10 @@ pub struct LeaseTable {
     /// The sessions that have not confirmed their current lease epoch.
     pub(super) unchecked: BTreeSet<SessionId>,
     pub(super) holders: Holders,
+    /// The idle sessions that may still have leases.
+    pub(super) idle_holders: BTreeSet<SessionId>,
+    /// The leases that each session has lost while it was idle, until its client is known to have dropped them.
+    pub(super) lost: BTreeMap<SessionId, Vec<InodeId>>,
     /// For each inode, the number of pending mutations that block new leases on it.
     pub(super) mutation_fences: BTreeMap<InodeId, u32>,
     pub(super) pending: BTreeMap<MutationId, PendingMutation>,
@@ -112,6 +118,8 @@ impl LeaseTable {
             unchecked: sessions.keys().copied().collect(),
             sessions,
             holders: Holders::default(),
+            idle_holders: BTreeSet::new(),
+            lost: BTreeMap::new(),
             mutation_fences: BTreeMap::new(),
             pending: BTreeMap::new(),
             removals: BTreeSet::new(),
@@ -150,7 +158,8 @@ impl LeaseTable {
             new.count = self.ended_count;
             new
         });
-        (known.fenced, known.returned) = (false, 0);
+        (known.fenced, known.returned, known.is_idle, known.number) = (false, 0, false, 0);
+        self.idle_holders.remove(&session);
         self.start_epoch(session);
     }
 
@@ -173,6 +182,8 @@ impl LeaseTable {
         let Some(ended) = self.sessions.remove(&session) else { return };
         self.check_in(session);
         self.holders.remove(session);
+        self.idle_holders.remove(&session);
+        self.lost.remove(&session);
         self.ended_count = self.ended_count.max(ended.count);
         for (ticket, recall) in Kind::ALL.into_iter().flat_map(|kind| ended.recalls.of_kind(kind)) {
             self.stop_waiting(&recall.waiters, (session, recall.kind(), ticket));
@@ -194,6 +205,9 @@ impl LeaseTable {
             return Renewal::Fenced;
         };
         let current = known.epoch(self.term);
+        if known.is_idle {
+            return Renewal::Changed { epoch: current };
+        }
         let overdue = known
             .recalls
             .oldest(Kind::Shared)
@@ -258,9 +272,8 @@ impl LeaseTable {
     pub(super) fn try_grant(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
         let may_hold = self.sessions.get(&session).is_some_and(Session::may_hold);
         let holding = self.holders.of(session, inode);
-        let is_within_limit = holding.leased || self.holders.count(session) < self.rules.max_leases;
         let free = !self.mutation_fences.contains_key(&inode) && self.contention.allows_shared(inode, now, &self.rules);
-        let granted = may_hold && is_within_limit && free && holding.recalls == 0;
+        let granted = may_hold && free && holding.recalls == 0 && (holding.leased || self.make_room(session));
         if granted {
             self.holders.change(session, inode, |holding| (holding.leased, holding.open) = (true, false));
         }
@@ -328,7 +341,7 @@ impl LeaseTable {
         Some((inode, recall))
     }
 
-    fn resolve(&mut self, session: SessionId, ticket: u64) -> Option<(InodeId, Recall)> {
+    pub(super) fn resolve(&mut self, session: SessionId, ticket: u64) -> Option<(InodeId, Recall)> {
         let known = self.sessions.get_mut(&session)?;
         let (inode, recall) = known.recalls.remove(ticket)?;
         self.holders.change(session, inode, |holding| holding.recalls = holding.recalls.saturating_sub(1));

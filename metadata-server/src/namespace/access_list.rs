@@ -1,6 +1,5 @@
 //! Reads the access list from the state: recorded keys, revocations, grants and registered chunk servers.
 
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use cairn_net::identity::AccessList;
@@ -19,7 +18,7 @@ pub fn list(view: &dyn ReadView) -> Result<AccessList, StorageError> {
     let revocations = access::revocations(view)?.into_iter().map(|(revocation, _)| AccessEntry::Revocation(revocation));
     let keys = key_records(view, keys::table_range(Table::Key, CLUSTER_WIDE))?.into_iter().map(AccessEntry::Key);
     let grants = access::grants(view)?.into_iter().map(|(name, grant, _)| AccessEntry::Grant(name, grant));
-    let servers: BTreeSet<String> = cluster::chunk_servers(view)?.into_iter().map(|server| server.name).collect();
+    let servers = cluster::chunk_server_names(view)?;
     let entries = revocations.chain(keys).chain(grants).chain(servers.into_iter().map(AccessEntry::ChunkServer));
     Ok(AccessList::new(access::revocation_count(view)?, policy(view)?, entries.collect()))
 }

@@ -117,10 +117,13 @@ pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageErr
     }
     let all = rows.iter().chain(folder_pools.values().flatten());
     let named: BTreeSet<DiskId> = all.flat_map(|row| row.current.iter().chain(&row.next)).copied().collect();
-    let disks = named
-        .into_iter()
-        .map(|disk| Ok((disk, location(view, disk)?)))
-        .collect::<Result<BTreeMap<_, _>, StorageError>>()?;
+    let mut disks = BTreeMap::new();
+    for disk in named {
+        // The disks of a server usually have consecutive IDs.
+        let Disk { node, .. } = known_disk(view, disk)?;
+        let previous = disks.last_key_value().map(|(_, at)| at).filter(|at: &&DiskLocation| at.node == node).cloned();
+        disks.insert(disk, previous.map_or_else(|| location(view, disk, node), Ok)?);
+    }
     Ok(PartitionTable {
         epoch: table_epoch(view)?,
         pool: PoolId::DEFAULT,
@@ -144,8 +147,7 @@ fn rows_of(view: &dyn ReadView, pool: PoolId, partitions: u32) -> Result<Vec<Par
     Ok(rows)
 }
 
-fn location(view: &dyn ReadView, disk: DiskId) -> Result<DiskLocation, StorageError> {
-    let Disk { node, .. } = known_disk(view, disk)?;
+fn location(view: &dyn ReadView, disk: DiskId, node: ChunkNodeId) -> Result<DiskLocation, StorageError> {
     let server = read::plain::<ChunkNode>(view, &keys::chunk_node(node))?
         .ok_or_else(|| corrupt(format!("disk {disk} belongs to unknown chunk server {node}")))?;
     Ok(DiskLocation { node, name: server.name, address: server.address })
@@ -162,6 +164,27 @@ pub fn table_epoch(view: &dyn ReadView) -> Result<TableEpoch, StorageError> {
 
 /// Returns all chunk servers that have registered and were not removed, by ID. A wiped server reappears with a new ID.
 pub fn chunk_servers(view: &dyn ReadView) -> Result<Vec<ChunkServerRecord>, StorageError> {
+    with_disks(view, chunk_nodes(view)?)
+}
+
+/// Returns the names of the [`chunk_servers`], without reading their disks.
+pub fn chunk_server_names(view: &dyn ReadView) -> Result<BTreeSet<String>, StorageError> {
+    Ok(chunk_nodes(view)?.into_iter().map(|(_, record)| record.name).collect())
+}
+
+/// Returns the one of the [`chunk_servers`] that has this incarnation.
+pub fn chunk_server(view: &dyn ReadView, incarnation: Incarnation) -> Result<Option<ChunkServerRecord>, StorageError> {
+    let Some(Number(number)) = read::plain(view, &keys::chunk_node_by_incarnation(incarnation))? else {
+        return Ok(None);
+    };
+    let node = ChunkNodeId(u32::try_from(number).map_err(|_| corrupt(format!("{number} is no chunk server's ID")))?);
+    match read::plain::<ChunkNode>(view, &keys::chunk_node(node))? {
+        Some(record) if !weights::is_removed(view, node)? => Ok(with_disks(view, vec![(node, record)])?.pop()),
+        _ => Ok(None),
+    }
+}
+
+fn chunk_nodes(view: &dyn ReadView) -> Result<Vec<(ChunkNodeId, ChunkNode)>, StorageError> {
     let mut nodes = Vec::new();
     read::scan(view, keys::table_range(Table::ChunkNode, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
         let mut fields = KeyFields::of(key);
@@ -172,6 +195,13 @@ pub fn chunk_servers(view: &dyn ReadView) -> Result<Vec<ChunkServerRecord>, Stor
         }
         Ok(ControlFlow::Continue(()))
     })?;
+    Ok(nodes)
+}
+
+fn with_disks(
+    view: &dyn ReadView,
+    nodes: Vec<(ChunkNodeId, ChunkNode)>,
+) -> Result<Vec<ChunkServerRecord>, StorageError> {
     let weights: BTreeMap<Weighed, u32> =
         weights::weights(view)?.into_iter().map(|(of, percent, _)| (of, percent)).collect();
     let weight = |of: &Weighed| weights.get(of).copied().unwrap_or(FULL_WEIGHT);
@@ -216,6 +246,12 @@ pub fn sessions(view: &dyn ReadView) -> Result<Vec<SessionRecord>, StorageError>
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(sessions)
+}
+
+/// Returns the sessions that are idle.
+pub fn idle_sessions(view: &dyn ReadView) -> Result<BTreeSet<SessionId>, StorageError> {
+    let keys = read::keys_of(view, keys::table_range(Table::IdleSession, CLUSTER_WIDE))?;
+    keys.iter().map(|key| KeyFields::of(key).u64().map(SessionId)).collect()
 }
 
 /// Returns one session, or `None` if it has ended.

@@ -430,6 +430,15 @@ pub enum Action {
         /// The copies.
         stored: ConvertedBlocks,
     },
+    /// Records whether a session is idle. Outcome: `Done`, or `Fenced` if the session has ended or has another epoch.
+    SetIdle {
+        /// The session.
+        session: SessionId,
+        /// The session's epoch.
+        epoch: SessionEpoch,
+        /// Whether the session is idle.
+        is_idle: bool,
+    },
 }
 
 /// The extents in the first part of a range that is copied out of a snapshot.

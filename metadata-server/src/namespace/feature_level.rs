@@ -69,6 +69,8 @@ pub enum Feature {
     BackupRecords,
     /// Extended attributes count towards quotas, and a quota is checked against exact totals.
     StrictQuotas,
+    /// The state records which sessions are idle.
+    IdleSessions,
     /// A session that restores a snapshot may exceed quotas until it has finished.
     Restores,
     /// The leader finds the extents for a copy out of a snapshot, and old versions count towards the limits of all
@@ -104,6 +106,7 @@ impl Feature {
             | Self::DeferredDefrag
             | Self::BackupRecords
             | Self::StrictQuotas
+            | Self::IdleSessions
             | Self::Restores
             | Self::BoundedSnapshotWork
             | Self::ProtectedNames

@@ -149,6 +149,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::SetQuota { directory, quota, manager } => ops::set_quota(state, *directory, *quota, *manager),
         Action::CountUsage { limit } => ops::count_usage(state, *limit as usize).map(|()| Outcome::Done),
         Action::AppointManager { certificate } => ops::appoint_manager(state, certificate),
+        Action::SetIdle { session, epoch, is_idle } => ops::set_idle(state, *session, *epoch, *is_idle),
         Action::ChangeRestore(change) => ops::change_restore(state, change),
         Action::ChangeCatalog(change) => ops::change_catalog(state, change),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),

@@ -52,6 +52,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::OpenSession { .. } | Action::OpenSessionOf { .. } => "open_session",
         Action::EndSession { .. } | Action::ExpireSession { .. } => "end_session",
         Action::ChangeRestore(_) => "change_restore",
+        Action::SetIdle { .. } => "set_idle",
         Action::ResumeSession { .. } => "resume_session",
         Action::RevokeLeases { .. } => "revoke_leases",
         Action::Mutate { mutation, .. } | Action::CopyFromSnapshot { mutation, .. } => mutation_word(mutation),

@@ -1,11 +1,11 @@
-//! Handles `JoiningRequest::AccessList`, which all other Cairn processes use to keep their access list up to date.
+//! Handles the requests with which all other Cairn processes keep their access list up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_net::identity::AccessList;
 use cairn_net::transport::PeerIdentity;
-use cairn_proto::protocol::access_list::{AccessPage, AccessVersion};
+use cairn_proto::protocol::access_list::{AccessChanges, AccessPage, AccessVersion};
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::tunables;
 
@@ -14,7 +14,7 @@ use crate::leader::access::access_lists;
 use crate::leader::access::key_records;
 use crate::leader::access::list_cache::Lists;
 use crate::leader::context::Context;
-use crate::leader::leadership::CurrentLeader;
+use crate::leader::leadership::{CurrentLeader, Leader};
 
 /// Returns a page of the access list. Returns None if the caller's copy of the list is still current after waiting for
 /// the duration `wait`.
@@ -25,41 +25,79 @@ pub(super) async fn page(
     (known, from): (AccessVersion, u64),
     wait: Duration,
 ) -> Result<Option<AccessPage>, ServiceError> {
-    let role = peer.role;
-    let part = |lists: &Lists| -> Arc<AccessList> {
-        if role == Role::Mount { lists.of_servers.clone() } else { lists.whole.clone() }
-    };
-    if role == Role::Guest {
-        return Err(forbidden("only members of the cluster may fetch its access list"));
-    }
+    let role = check_member(peer)?;
     let page = |list: &AccessList, is_current| {
         list.page(usize::try_from(from).unwrap_or(usize::MAX), tunables().access_entries_per_message, is_current)
     };
-    let mut changes = context.access_lists.lists.subscribe();
     let leader = match current.get() {
         Ok(leader) => leader,
         Err(redirect) => {
-            let list = part(&changes.borrow());
+            let list = part(role, &context.access_lists.lists.borrow());
             let is_newer = key_records::are_recorded(&list) && list.version().changes > known.changes;
             return if is_newer { Ok(Some(page(&list, false))) } else { Err(redirect) };
         }
     };
-    if role == Role::Chunk {
-        leader.second_group.note_lineage(&peer.name, known.lineage > context.group.lineage());
+    let lists = await_change(context, &leader, peer, known, if from == 0 { wait } else { Duration::ZERO }).await?;
+    let list = part(role, &lists);
+    Ok((from > 0 || differs(role, &list, known)).then(|| page(&list, true)))
+}
+
+/// Works like [`page`], but returns the changes since the caller's list.
+pub(super) async fn changes(
+    context: &Context,
+    leader: &Leader,
+    peer: &PeerIdentity,
+    known: AccessVersion,
+    wait: Duration,
+) -> Result<Option<AccessChanges>, ServiceError> {
+    let role = check_member(peer)?;
+    let lists = await_change(context, leader, peer, known, wait).await?;
+    let (list, edits) =
+        (part(role, &lists), if role == Role::Mount { &lists.edits_of_servers } else { &lists.edits_of_whole });
+    let changes = || AccessChanges { version: list.version(), policy: list.policy(), edits: edits.since(known) };
+    Ok(differs(role, &list, known).then(changes))
+}
+
+fn check_member(peer: &PeerIdentity) -> Result<Role, ServiceError> {
+    match peer.role {
+        Role::Guest => Err(forbidden("only members of the cluster may fetch its access list")),
+        role => Ok(role),
     }
-    // A client's list is compared only by lineage and digest. The change counter is ignored, because it also counts
-    // changes to entries that clients do not receive.
-    let differs = |list: &AccessList| match role {
+}
+
+/// Returns the list that a process with this role receives.
+fn part(role: Role, lists: &Lists) -> Arc<AccessList> {
+    if role == Role::Mount { lists.of_servers.clone() } else { lists.whole.clone() }
+}
+
+/// A client's list is compared only by lineage and digest. The change counter is ignored, because it also counts
+/// changes to entries that clients do not receive.
+fn differs(role: Role, list: &AccessList, known: AccessVersion) -> bool {
+    match role {
         Role::Mount => (list.version().lineage, list.version().digest) != (known.lineage, known.digest),
         _ => list.version() != known,
-    };
-    if from == 0 {
-        let changed = async { changes.wait_for(|lists| differs(&part(lists))).await.map(drop) };
+    }
+}
+
+/// Waits until the caller's list is outdated, but at most for `wait`. Returns the current lists.
+async fn await_change(
+    context: &Context,
+    leader: &Leader,
+    peer: &PeerIdentity,
+    known: AccessVersion,
+    wait: Duration,
+) -> Result<Lists, ServiceError> {
+    if peer.role == Role::Chunk {
+        leader.second_group.note_lineage(&peer.name, known.lineage > context.group.lineage());
+    }
+    if !wait.is_zero() {
+        let mut lists = context.access_lists.lists.subscribe();
+        let changed =
+            async { lists.wait_for(|lists| differs(peer.role, &part(peer.role, lists), known)).await.map(drop) };
         tokio::select! {
             _ = tokio::time::timeout(wait, changed) => {}
             () = leader.ended() => return Err(ServiceError::NotLeader { leader: None }),
         }
     }
-    let list = part(&access_lists::current(context).await?);
-    Ok((from > 0 || differs(&list)).then(|| page(&list, true)))
+    access_lists::current(context).await
 }

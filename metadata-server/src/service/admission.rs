@@ -56,7 +56,7 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
             new.name
         )));
     }
-    let servers = leader.chunk_servers.servers();
+    let servers = leader.chunk_servers.similar(&new.name, new.incarnation);
     let timings = &context.options.timings;
     let same_data = servers.iter().find(|known| known.record.incarnation == new.incarnation);
     if let Some(known) = same_data.filter(|known| known.record.address == new.address) {
@@ -108,8 +108,7 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
 /// disks are available. The disks then receive partitions as if they were empty, and the presence of every block is
 /// checked.
 async fn reset_partitions(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
-    let servers = cluster::chunk_servers(&*context.group.view()).map_err(broken)?;
-    let known = servers.into_iter().find(|known| known.incarnation == new.incarnation);
+    let known = cluster::chunk_server(&*context.group.view(), new.incarnation).map_err(broken)?;
     let Some(former) = known.filter(|known| known.address != new.address) else { return Ok(()) };
     leader.chunk_servers.retire(former.node);
     leader.disks_changed.notify_one();

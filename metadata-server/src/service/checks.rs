@@ -41,7 +41,7 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
         }
         MetadataRequest::AwaitLock { lock, .. } => check_lock(lock),
         MetadataRequest::Distances { others_us, .. } => at_most("servers", others_us.len(), SERVERS_MAX),
-        MetadataRequest::Describe { program, .. } => {
+        MetadataRequest::Describe { program, .. } | MetadataRequest::Idle { program, .. } => {
             let longest = program.release.len().max(program.wire.len());
             at_most("bytes in the name of a release", longest, MAX_PROGRAM_TEXT)
         }

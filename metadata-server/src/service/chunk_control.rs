@@ -3,16 +3,15 @@
 
 use std::sync::Arc;
 
-use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_net::transport::{Answer, Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, TableEpoch};
-use cairn_proto::partition_table::{LOCATION_CAPACITY, PartitionTable};
+use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::admin::NodeState;
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration};
 use cairn_proto::protocol::{ServiceError, WireVersion};
 
-use super::metadata::newer_table;
-use super::{admission, compat, heartbeats, status};
+use super::{admission, compat, heartbeats, status, tables};
 use crate::errors::forbidden;
 use crate::leader::access::access_lists;
 use crate::leader::context::{Context, unexpected};
@@ -26,10 +25,11 @@ pub(super) async fn handle(
     current: &CurrentLeader,
     peer: &PeerIdentity,
     incoming: &Incoming,
-) -> Result<ChunkControlReply, ServiceError> {
+) -> Result<Answer, ServiceError> {
     let leader = current.get()?;
     compat::v3::check_pools(context, incoming.version)?;
-    match incoming.message::<ChunkControlRequest>()? {
+    let reply = match incoming.message::<ChunkControlRequest>()? {
+        ChunkControlRequest::TableChanges { known } => return tables::for_chunk_server(context, &leader, known).await,
         ChunkControlRequest::Register(registration) => {
             register(context, &leader, peer, incoming.request, registration).await
         }
@@ -61,7 +61,8 @@ pub(super) async fn handle(
             table(context, &leader, known).map(compat::v1::chunk_table_reply)
         }
         ChunkControlRequest::Revocations => compat::v2::revocations_reply(context),
-    }
+    };
+    Answer::message(&reply?)
 }
 
 /// Reports what would happen if the chunk server with this name were stopped.
@@ -81,13 +82,8 @@ async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Resu
 }
 
 fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
-    let Some(mut table) = newer_table(context, known)? else { return Ok(None) };
-    // Repair also reads from disks that own no partition, so the chunk server needs the addresses of these disks. The
-    // leader adds these addresses to the partition table in the response, as many as fit within the size limit.
-    let free = table.capacity_for_owners(table.disks.len()) / LOCATION_CAPACITY;
-    let mut others = leader.chunk_servers.locations();
-    others.retain(|disk, _| !table.disks.contains_key(disk));
-    table.disks.extend(others.into_iter().take(free));
+    let Some(mut table) = tables::newer(context, known)? else { return Ok(None) };
+    table.disks.extend(tables::spare_disks(leader, &table, 0));
     Ok(Some(table))
 }
 
@@ -108,13 +104,13 @@ async fn register(
     admission::check(context, leader, &registration).await.inspect_err(|error| {
         tracing::warn!(request = request.0, server = peer.name, %error, "rejected a chunk server");
     })?;
-    let name = registration.name.clone();
+    let (name, incarnation) = (registration.name.clone(), registration.incarnation);
     match context.group.propose(request, Action::RegisterChunkServer(registration)).await? {
         Outcome::Registered { node, disks } => {
             tracing::info!(request = request.0, %name, %node, disks = disks.len(), "a chunk server has registered");
             access_lists::refresh(context, true)?;
             leader.chunk_servers.readmit(node);
-            leader.reload_chunk_servers(context)?;
+            leader.reload_chunk_server(context, incarnation)?;
             leader.chunk_servers.registered(node, context.clock.monotonic());
             leader.disks_changed.notify_one();
             Ok(ChunkControlReply::Registered { node, disks })

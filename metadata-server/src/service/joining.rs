@@ -36,6 +36,10 @@ pub(super) async fn handle(
             let wait = Duration::from_millis(wait_ms.into()).min(incoming.timeout);
             access_distribution::page(context, current, peer, (known, from), wait).await.map(JoiningReply::AccessList)
         }
+        JoiningRequest::AccessChanges { known, wait_ms } => {
+            let (leader, wait) = (current.get()?, Duration::from_millis(wait_ms.into()).min(incoming.timeout));
+            access_distribution::changes(context, &leader, peer, known, wait).await.map(JoiningReply::AccessChanges)
+        }
         JoiningRequest::Renew { public_key } => {
             let certificate = renew(context, &*current.get()?, incoming, &public_key).await?;
             Ok(JoiningReply::Renewed { certificate })

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
-use cairn_proto::ids::{InodeId, TableEpoch};
-use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::access::{Grant, KnownGrant};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult, wake_ticket};
 use cairn_proto::protocol::{FsError, ServiceError, WireVersion};
@@ -32,6 +31,7 @@ use super::resumption;
 use super::scope;
 use super::sessions::{self, KeepAlive};
 use super::snapshot_reads::{self, read_for};
+use super::tables;
 use super::turns;
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken};
@@ -57,6 +57,9 @@ pub(super) async fn handle(
     let leader = current.get()?;
     let grant = leader.access.grant_of(context, &peer.name)?;
     let message = with_root(grant.folder, || incoming.message::<MetadataRequest>())?;
+    if let MetadataRequest::TableChanges { known } = message {
+        return tables::for_client(context, &leader, known).await;
+    }
     // If a request has to wait for other clients and cannot be parked, the leader lets it wait until the requesting
     // client has timed out. An earlier error response would make the requesting client search for another leader.
     let deadline = Instant::now() + incoming.timeout;
@@ -137,6 +140,17 @@ async fn answer(
             let reserve = checks::bounded(reserve);
             let sent = KeepAlive { session, epoch, leases, reserve, received };
             sessions::keep_alive(context, leader, wait_limit.deadline, sent).await
+        }
+        MetadataRequest::Wake { session, epoch, leases, reserve } => {
+            leader.access.record_address(session, incoming.from);
+            let sent = KeepAlive { session, epoch, leases, reserve: checks::bounded(reserve), received };
+            sessions::wake(context, leader, wait_limit.deadline, sent).await
+        }
+        MetadataRequest::Idle { session, epoch, leases, number, program } => {
+            let reply = sessions::idle(context, leader, (session, epoch), (leases, number)).await?;
+            leader.access.record_address(session, incoming.from);
+            leader.client_releases.learn(session, program);
+            Ok(reply)
         }
         MetadataRequest::CloseSession { session, epoch } => {
             sessions::close(context, leader, request, session, epoch).await
@@ -219,9 +233,9 @@ async fn answer(
             leader.locks.leave(context, (session, ticket));
             Ok(MetadataReply::Done)
         }
-        MetadataRequest::PartitionTable { known } => compat::v1::client_table_reply(newer_table(context, known)?),
+        MetadataRequest::PartitionTable { known } => compat::v1::client_table_reply(tables::newer(context, known)?),
         MetadataRequest::WholeTable { known } => {
-            let table = newer_table(context, known)?;
+            let table = tables::newer(context, known)?;
             compat::v3::check_pools(context, incoming.version)?;
             Ok(match table {
                 Some(table) if table.allows_compression && incoming.version >= WireVersion::V4 => {
@@ -296,7 +310,9 @@ async fn answer(
         MetadataRequest::ReportLosses { session, report } => {
             loss_reports::record(context, leader, (peer, grant), session, report).await
         }
-        MetadataRequest::MutateFor { .. } | MetadataRequest::MutateInTurn { .. } => {
+        MetadataRequest::MutateFor { .. }
+        | MetadataRequest::MutateInTurn { .. }
+        | MetadataRequest::TableChanges { .. } => {
             Err(invalid("this request should have been handled at an earlier stage"))
         }
         MetadataRequest::Discard { session, blocks } => {
@@ -314,10 +330,4 @@ async fn answer(
 fn poll_wait(incoming: &Incoming, wait_ms: u32) -> Duration {
     let longest = incoming.timeout.saturating_sub(POLL_MARGIN);
     Duration::from_millis(u64::from(wait_ms.min(MAX_POLL_MS))).min(longest)
-}
-
-/// Returns the current partition table, or None if the caller already has it.
-pub(super) fn newer_table(context: &Context, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
-    let table = context.partition_table()?;
-    Ok((table.epoch > known).then(|| (*table).clone()))
 }

@@ -45,6 +45,7 @@ mod snapshot_admin;
 mod snapshot_reads;
 mod status;
 mod status_page;
+mod tables;
 mod tokens;
 mod turns;
 mod unsent_inodes;

@@ -63,7 +63,7 @@ pub(super) async fn answer(
             Read::Answer { answer, view } => {
                 let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
                 let grant = grants.finish(&answer);
-                return Ok(MetadataReply::Answered { answer: complete(leader, answer), sequence, grant });
+                return Ok(MetadataReply::Answered { answer: complete(context, leader, answer), sequence, grant });
             }
             Read::Exclusive { inode, holder } => {
                 recall_exclusive(context, leader, wait_limit, sent.session, inode, holder).await?;
@@ -297,11 +297,11 @@ impl<'a> LeaseGrants<'a> {
 }
 
 /// Adds the total and free space to a `statfs` result. These values are only in the leader's memory.
-fn complete(leader: &Leader, answer: Answer) -> Answer {
+fn complete(context: &Context, leader: &Leader, answer: Answer) -> Answer {
     match answer {
         Ok(QueryResult::Statfs(mut statfs)) => {
             let replicas = u64::from(leader.cluster.replicas.max(1));
-            let (total, free) = leader.chunk_servers.space();
+            let (total, free) = leader.chunk_servers.recent_space(context.clock.monotonic());
             statfs.total_bytes = total / replicas;
             statfs.free_bytes = free / replicas;
             Ok(QueryResult::Statfs(statfs))

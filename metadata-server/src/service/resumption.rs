@@ -71,6 +71,9 @@ async fn start_epoch(
         tracing::info!(request = request.0, %session, %epoch, "a client has resumed its session");
         leader.leases.with(|table| table.resume_session(session, now));
         leader.reserve.resume(session);
+        if let Some(record) = cluster::session(&*context.group.view(), session).map_err(broken)? {
+            leader.client_names.add(&record.client, session);
+        }
         leader.locks.end_session(context, session);
         metrics::counter!(names::SESSIONS_RESUMED).increment(1);
     }

@@ -118,9 +118,7 @@ impl RequestHandler for MetadataService {
         let answer = match incoming.service {
             Service::Raft => return self.raft.handle(peer, incoming).await,
             Service::Metadata => metadata::handle(context, leader, &peer, &incoming).await,
-            Service::ChunkControl => {
-                chunk_control::handle(context, leader, &peer, &incoming).await.and_then(|reply| Answer::message(&reply))
-            }
+            Service::ChunkControl => chunk_control::handle(context, leader, &peer, &incoming).await,
             Service::Admin => {
                 admin::handle(context, leader, &peer, &incoming).await.and_then(|reply| Answer::message(&reply))
             }

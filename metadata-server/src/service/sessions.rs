@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use cairn_net::transport::PeerIdentity;
-use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId};
+use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
+use cairn_proto::limits::IDLE_INTERVAL;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::idleness::Woken;
 use cairn_proto::protocol::locks::RELEASE_CHECK;
 use cairn_proto::protocol::metadata::{MetadataReply, SessionEvent};
-use cairn_proto::protocol::write_reserve::ReserveReport;
+use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
@@ -59,14 +61,13 @@ pub(super) async fn open(
             leader.leases.with(|table| table.open_session(session, now));
             leader.sessions.renew(session, now);
             leader.reserve.open(session);
-            let known = cluster::sessions(&*context.group.view()).map_err(broken)?;
             // An older session with the same host, mount point and name belongs to a client that was killed or is
             // exiting.
-            for older in known.iter().filter(|older| older.client == client && older.session < session) {
+            for older in leader.client_names.add(&client, session) {
                 // A client chooses its own name and could claim the name of another client. A matching name therefore
                 // counts only if both sessions belong to the same certificate.
-                if leader.access.is_owner(context, older.session, &peer.name)? == Some(true) {
-                    leader.sessions.supersede(older.session, now);
+                if leader.access.is_owner(context, older, &peer.name)? == Some(true) {
+                    leader.sessions.supersede(older, now);
                 }
             }
             Ok(MetadataReply::Session {
@@ -91,46 +92,134 @@ pub(super) struct KeepAlive {
     pub(super) received: Duration,
 }
 
-/// Handles a keep-alive. A majority must first confirm that this server is still the leader, so that a deposed leader
-/// cannot extend a session or a lease.
+/// What a keep-alive has renewed.
+struct Renewed {
+    table: TableEpoch,
+    leases: LeaseGeneration,
+    /// The time for which exclusive leases are valid, or `None` if no lease was renewed.
+    exclusive: Option<Duration>,
+    reserve: Option<ReserveShare>,
+    /// The leases that the session has lost while it was idle.
+    lost: Vec<InodeId>,
+}
+
+/// Handles a keep-alive.
 pub(super) async fn keep_alive(
     context: &Context,
     leader: &Leader,
     deadline: Instant,
     sent: KeepAlive,
 ) -> Result<MetadataReply, ServiceError> {
-    let fenced = ServiceError::SessionFenced { session: sent.session };
-    let revocations = leader.leases.revocations();
-    let (table, has_claims) = {
-        let view = context.leader_view().await?;
-        let record = cluster::session(&*view, sent.session).map_err(broken)?;
-        if record.is_none_or(|record| record.epoch != sent.epoch) {
-            return Err(fenced);
-        }
-        (cluster::table_epoch(&*view).map_err(broken)?, claims::has_any(&*view, sent.session).map_err(broken)?)
-    };
-    if has_claims {
-        recall_claims(context, leader, sent.session)?;
+    let Renewed { table, leases, exclusive, reserve, .. } = renew(context, leader, deadline, sent, false).await?;
+    Ok(MetadataReply::KeptAlive {
+        time: context.group.agreed_time().await,
+        table,
+        servers: context.group.addresses(),
+        leases,
+        shared_lease_ms: context.options.timings.leases.shared.as_millis() as u32,
+        exclusive_lease_ms: exclusive.unwrap_or_default().as_millis() as u32,
+        reserve,
+    })
+}
+
+/// Handles the keep-alive of a client that has been idle.
+pub(super) async fn wake(
+    context: &Context,
+    leader: &Leader,
+    deadline: Instant,
+    sent: KeepAlive,
+) -> Result<MetadataReply, ServiceError> {
+    let Renewed { table, leases, exclusive, reserve, lost } = renew(context, leader, deadline, sent, true).await?;
+    Ok(MetadataReply::Woken(Woken {
+        lost,
+        leases,
+        shared_lease_ms: exclusive.map_or(0, |_| context.options.timings.leases.shared.as_millis() as u32),
+        exclusive_lease_ms: exclusive.unwrap_or_default().as_millis() as u32,
+        time: context.group.agreed_time().await,
+        table,
+        reserve,
+    }))
+}
+
+/// Handles a client's declaration that it is idle, which renews only its session.
+pub(super) async fn idle(
+    context: &Context,
+    leader: &Leader,
+    (session, epoch): (SessionId, SessionEpoch),
+    (leases, number): (LeaseGeneration, u64),
+) -> Result<MetadataReply, ServiceError> {
+    let (_, has_claims) = confirm(context, session, epoch).await?;
+    let may_idle = !has_claims && context.features()?.has(Feature::IdleSessions);
+    let mut record = leader.idle_records.lock(session, epoch).await;
+    let is_accepted = may_idle && leader.leases.with(|table| table.go_idle(session, leases, number));
+    if is_accepted {
+        leader.sessions.renew_with_pause(session, context.clock.monotonic(), IDLE_INTERVAL);
+        leader.reserve.end(session);
+        record.set(context, true).await?;
     }
-    leader.sessions.renew(sent.session, context.clock.monotonic());
+    Ok(MetadataReply::Idle { is_accepted, servers: context.group.addresses() })
+}
+
+/// Checks that a session exists. A majority must first confirm that this server is still the leader, so that a deposed
+/// leader cannot extend a session or a lease. Returns the epoch of the table, and whether the session has claims.
+async fn confirm(
+    context: &Context,
+    session: SessionId,
+    epoch: SessionEpoch,
+) -> Result<(TableEpoch, bool), ServiceError> {
+    let view = context.leader_view().await?;
+    if cluster::session(&*view, session).map_err(broken)?.is_none_or(|record| record.epoch != epoch) {
+        return Err(ServiceError::SessionFenced { session });
+    }
+    Ok((cluster::table_epoch(&*view).map_err(broken)?, claims::has_any(&*view, session).map_err(broken)?))
+}
+
+/// Renews a session and its leases. `is_waking` means that the client knows that it has been idle.
+async fn renew(
+    context: &Context,
+    leader: &Leader,
+    deadline: Instant,
+    sent: KeepAlive,
+    is_waking: bool,
+) -> Result<Renewed, ServiceError> {
+    let (session, number) = (sent.session, sent.reserve.number);
+    let revocations = leader.leases.revocations();
+    let (table, has_claims) = confirm(context, session, sent.epoch).await?;
+    if has_claims {
+        recall_claims(context, leader, session)?;
+    }
+    let mut record = leader.idle_records.lock(session, sent.epoch).await;
+    if !leader.leases.with(|table| table.precedes_idleness(session, number)) {
+        leader.sessions.renew_with_pause(session, context.clock.monotonic(), Duration::ZERO);
+        record.set(context, false).await?;
+    }
+    let (carried, lost) = leader.leases.with(|table| {
+        let now = context.clock.monotonic();
+        if is_waking {
+            return table.wake(session, (sent.leases, number), now);
+        }
+        table.stay_awake(session, number, now);
+        (sent.leases, Vec::new())
+    });
+    drop(record);
     let notify = leader.leases.session_notify(sent.session);
     let ended = leader.ended();
     tokio::pin!(ended);
     let (leases, exclusive, reserve) = loop {
         let notified = notify.notified();
         let now = context.clock.monotonic();
-        let renewal = leader.leases.with(|table| table.keep_alive(sent.session, sent.leases, sent.received, now));
+        let renewal = leader.leases.with(|table| table.keep_alive(sent.session, carried, sent.received, now));
         let until = match renewal {
             Renewal::Renewed { epoch, exclusive } => {
                 // The client may take a claim for a lease, so it must not use any exclusive lease. The table counts the
                 // renewal all the same, which gives the client its time for the recalls of its remaining leases.
                 let may_have_claims = has_claims || leader.leases.revocations() != revocations;
                 let exclusive = if may_have_claims { Duration::ZERO } else { exclusive };
-                break (epoch, exclusive, leader.reserve.report(sent.session, sent.reserve));
+                break (epoch, Some(exclusive), leader.reserve.report(sent.session, sent.reserve));
             }
-            Renewal::Changed { epoch } => break (epoch, Duration::ZERO, None),
+            Renewal::Changed { epoch } => break (epoch, None, None),
             Renewal::Overdue { until } => Instant::now() + until.saturating_sub(now),
-            Renewal::Fenced => return Err(fenced),
+            Renewal::Fenced => return Err(ServiceError::SessionFenced { session }),
         };
         if Instant::now() >= deadline {
             return Err(unavailable("the client has not responded to a lease recall"));
@@ -141,15 +230,7 @@ pub(super) async fn keep_alive(
             () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),
         }
     };
-    Ok(MetadataReply::KeptAlive {
-        time: context.group.agreed_time().await,
-        table,
-        servers: context.group.addresses(),
-        leases,
-        shared_lease_ms: context.options.timings.leases.shared.as_millis() as u32,
-        exclusive_lease_ms: exclusive.as_millis() as u32,
-        reserve,
-    })
+    Ok(Renewed { table, leases, exclusive, reserve, lost })
 }
 
 /// Asks a session to release its claims, unless it is already being asked. The claims may stem from an expiry, from an

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
-use crate::namespace::cluster;
+use crate::namespace::cluster::{self, SessionRecord};
 use crate::raft::{GroupStatus, MemberRole, MemberStatus};
 
 /// The timeout for querying a member's clock.
@@ -32,17 +32,16 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
     let view = context.group.view();
     let record = cluster::cluster(&*view).map_err(broken)?.unwrap_or_else(|| leader.cluster.clone());
     let table = context.table.table(&*view).map_err(broken)?;
-    let mut sessions = Vec::new();
-    for session in cluster::sessions(&*view).map_err(broken)? {
-        let (id, view) = (session.session, context.group.view());
-        let idle = leader.sessions.silence(id, now);
-        sessions.push(SessionStatus {
-            session: session.session,
-            open_files: read_state(move || cluster::open_files(&*view, id)).await?,
-            client: session.client,
-            silent_ms: idle.map(|silence| silence.as_millis() as u64),
-        });
-    }
+    let counted = context.group.view();
+    let with_open_files = move || {
+        let count = |record: SessionRecord| Ok((cluster::open_files(&*counted, record.session)?, record));
+        cluster::sessions(&*counted)?.into_iter().map(count).collect::<Result<Vec<_>, _>>()
+    };
+    let session_status = |(open_files, SessionRecord { session, client, .. })| {
+        let silent_ms = leader.sessions.silence(session, now).map(|silence| silence.as_millis() as u64);
+        SessionStatus { session, open_files, client, silent_ms }
+    };
+    let sessions = read_state(with_open_files).await?.into_iter().map(session_status).collect();
     let timeout = context.options.timings.chunk_timeout;
     Ok(ClusterStatus {
         cluster: record.cluster,

@@ -1,7 +1,8 @@
 //! Collects changes on top of a view. Reads see the changes, and the engine commits the changes atomically.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
@@ -13,18 +14,62 @@ use super::scan_range::ScanRange;
 use super::skipping_scan::{self, Pass, Tombstoned};
 use super::{ReadView, StorageError, Visit};
 
+/// What a transaction knows about a key.
+enum Known {
+    /// The value in the base view.
+    Read(Option<Bytes>),
+    /// The position of the key's change in `Transaction::changes`.
+    Changed(usize),
+}
+
+/// Hashes keys with XXH3, which is several times as fast as the default. The seed is random because users choose parts
+/// of the keys.
+#[derive(Clone, Copy)]
+struct KeyHash(u64);
+
+impl BuildHasher for KeyHash {
+    type Hasher = Self;
+
+    fn build_hasher(&self) -> Self {
+        *self
+    }
+}
+
+impl Hasher for KeyHash {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = twox_hash::XxHash3_64::oneshot_with_seed(self.0, bytes);
+    }
+
+    /// Ignores the length that precedes the key, because the hash of the key depends on it already.
+    fn write_usize(&mut self, _: usize) {}
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// The reverse of one write.
+enum Undo {
+    /// Forgets the last item of `Transaction::changes`, which belongs to this key.
+    Forget(Bytes),
+    /// Restores an earlier change of a key.
+    Restore(Bytes, usize, Option<Bytes>),
+}
+
 /// An overlay of puts (`Some`) and deletes (`None`) over a base view.
 pub struct Transaction<'base> {
     base: &'base dyn ReadView,
-    changes: Changes,
-    /// The undo log. It has one item for each write since the outermost [`Savepoint`]: the key, and the key's previous
-    /// entry in `changes`. `None` means that the key had not been changed before.
-    replaced: Vec<(Bytes, Option<Option<Bytes>>)>,
+    /// The latest change of each changed key.
+    changes: Vec<Option<Bytes>>,
+    /// The changed keys with their positions in `changes`. Only scans and the first write of a key search this map.
+    order: BTreeMap<Bytes, usize>,
+    /// The undo log. It has one item for each write since the outermost [`Savepoint`].
+    undo: Vec<Undo>,
     savepoints: usize,
-    /// A cache of reads from the base view. The thousands of changes in one transaction read the same records
-    /// repeatedly. Most of those records do not exist, so without the cache the engine would search every file for each
-    /// such read.
-    known: RefCell<HashMap<Box<[u8]>, Option<Bytes>>>,
+    /// All keys that were read or changed. The thousands of changes in one transaction read the same records
+    /// repeatedly. Most of those records do not exist, so without this cache the engine would search every file for
+    /// each such read.
+    known: RefCell<HashMap<Bytes, Known, KeyHash>>,
     /// The ranges that scans have found empty. [`EmptyRanges`] takes a version number, which is always 0 here because a
     /// transaction has only one version of the data.
     empty_ranges: RefCell<EmptyRanges>,
@@ -40,10 +85,11 @@ impl<'base> Transaction<'base> {
         let empty_ranges = RefCell::new(EmptyRanges::new(tunables().empty_ranges));
         Self {
             base,
-            changes: Changes::new(),
-            replaced: Vec::new(),
+            changes: Vec::new(),
+            order: BTreeMap::new(),
+            undo: Vec::new(),
             savepoints: 0,
-            known: RefCell::default(),
+            known: RefCell::new(HashMap::with_hasher(KeyHash(RandomState::new().hash_one(0)))),
             empty_ranges,
         }
     }
@@ -64,53 +110,77 @@ impl<'base> Transaction<'base> {
     }
 
     fn change(&mut self, key: Bytes, change: Option<Bytes>) {
-        if change.is_some() {
+        let (known, next) = (self.known.get_mut(), self.changes.len());
+        let position = match known.get_mut(&key[..]) {
+            Some(Known::Changed(position)) => *position,
+            Some(read) => {
+                *read = Known::Changed(next);
+                next
+            }
+            None => {
+                known.insert(key.clone(), Known::Changed(next));
+                next
+            }
+        };
+        // No empty range contains a key that the transaction has put already.
+        if change.is_some() && self.changes.get(position).is_none_or(Option::is_none) {
             self.empty_ranges.get_mut().exclude(&key);
         }
-        if self.savepoints == 0 {
-            self.changes.insert(key, change);
-        } else {
-            let replaced = self.changes.insert(key.clone(), change);
-            self.replaced.push((key, replaced));
+        let undo = match self.changes.get_mut(position) {
+            Some(earlier) => Undo::Restore(key, position, std::mem::replace(earlier, change)),
+            None => {
+                self.changes.push(change);
+                self.order.insert(key.clone(), position);
+                Undo::Forget(key)
+            }
+        };
+        if self.savepoints > 0 {
+            self.undo.push(undo);
         }
     }
 
     /// Sets a savepoint. All later changes are kept or rolled back together. Savepoints may be nested.
     pub fn savepoint(&mut self) -> Savepoint {
         self.savepoints += 1;
-        Savepoint(self.replaced.len())
+        Savepoint(self.undo.len())
     }
 
     /// Keeps the changes made since the savepoint.
     pub fn keep(&mut self, _: Savepoint) {
         self.savepoints -= 1;
         if self.savepoints == 0 {
-            self.replaced.clear();
+            self.undo.clear();
         }
     }
 
     /// Undoes the changes made since the savepoint.
     pub fn roll_back(&mut self, Savepoint(length): Savepoint) {
-        for (key, replaced) in self.replaced.drain(length..).rev() {
-            self.empty_ranges.get_mut().exclude(&key);
-            match replaced {
-                Some(change) => self.changes.insert(key, change),
-                None => self.changes.remove(&key),
-            };
+        for undo in self.undo.drain(length..).rev() {
+            let (Undo::Forget(key) | Undo::Restore(key, ..)) = &undo;
+            self.empty_ranges.get_mut().exclude(key);
+            match undo {
+                Undo::Restore(_, position, change) => self.changes[position] = change,
+                Undo::Forget(key) => {
+                    self.changes.pop();
+                    self.order.remove(&key);
+                    self.known.get_mut().remove(&key);
+                }
+            }
         }
         self.savepoints -= 1;
     }
 
     /// Returns the changes, for the engine to commit.
-    pub fn into_changes(self) -> Changes {
-        self.changes
+    pub fn into_changes(mut self) -> Changes {
+        self.order.into_iter().map(|(key, position)| (key, self.changes[position].take())).collect()
     }
 
     /// Returns the changes in a range, in the order of the scan.
     fn changes_in<'t>(&'t self, range: &ScanRange) -> impl Iterator<Item = (&'t Bytes, &'t Option<Bytes>)> + use<'t> {
         let bounds = (Bound::Included(&range.from[..]), Bound::Excluded(&range.to[..]));
-        let (mut changes, reverse) = (self.changes.range::<[u8], _>(bounds), range.reverse);
-        std::iter::from_fn(move || if reverse { changes.next_back() } else { changes.next() })
+        let (mut keys, reverse) = (self.order.range::<[u8], _>(bounds), range.reverse);
+        let keys = std::iter::from_fn(move || if reverse { keys.next_back() } else { keys.next() });
+        keys.map(|(key, position)| (key, &self.changes[*position]))
     }
 
     /// Visits the keys of the base view merged with the transaction's changes. Stops early if the visitor breaks, or
@@ -187,14 +257,13 @@ impl Tombstoned for Transaction<'_> {
 
 impl ReadView for Transaction<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        if let Some(change) = self.changes.get(key) {
-            return Ok(change.clone());
-        }
-        if let Some(value) = self.known.borrow().get(key) {
-            return Ok(value.clone());
+        match self.known.borrow().get(key) {
+            Some(Known::Changed(position)) => return Ok(self.changes[*position].clone()),
+            Some(Known::Read(value)) => return Ok(value.clone()),
+            None => {}
         }
         let value = self.base.get(key)?;
-        self.known.borrow_mut().insert(key.into(), value.clone());
+        self.known.borrow_mut().insert(Bytes::copy_from_slice(key), Known::Read(value.clone()));
         Ok(value)
     }
 

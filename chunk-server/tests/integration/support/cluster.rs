@@ -114,7 +114,9 @@ impl RequestHandler for Leader {
             }
             ChunkControlRequest::MayRemoveDisk(_) | ChunkControlRequest::MayStop => panic!("only cairnctl asks this"),
             ChunkControlRequest::Revocations => ChunkControlReply::Revocations { count: 0, revoked: Vec::new() },
-            ChunkControlRequest::PartitionTable { known } | ChunkControlRequest::WholeTable { known } => {
+            ChunkControlRequest::PartitionTable { known }
+            | ChunkControlRequest::WholeTable { known }
+            | ChunkControlRequest::TableChanges { known } => {
                 state.table_requests += 1;
                 match (known.0 < state.epoch).then(|| state.table()) {
                     Some(table) if state.has_classes => ChunkControlReply::TableWithCompression(Box::new(table.into())),

@@ -191,6 +191,11 @@ impl Delegations {
         self.shared.leases.begin_lease_release(|| self.log.lock().held.release_all())
     }
 
+    /// Returns whether the client has a delegation, or an exclusive lease that came with one.
+    pub(super) fn holds_any(&self) -> bool {
+        !self.log.lock().held.is_empty()
+    }
+
     /// Starts to release the oldest delegations if the client holds too many.
     pub(super) fn begin_surplus_release(&self) -> LeaseRelease<'_> {
         self.shared.leases.begin_lease_release(|| self.log.lock().held.release_surplus())

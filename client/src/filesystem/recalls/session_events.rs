@@ -64,6 +64,12 @@ impl Recalls {
         self.newest_epoch.send_replace(generation);
     }
 
+    /// Switches to a lease epoch that the client has learned of when it woke up.
+    pub(crate) async fn enter_epoch(self: &Arc<Self>, generation: LeaseGeneration) {
+        self.newest_epoch.send_replace(generation);
+        as_release(self.switch_epoch(generation)).await;
+    }
+
     /// Starts to handle events after a handover. The predecessor may have left orphaned registrations.
     pub(crate) fn begin_after_handover(self: &Arc<Self>) {
         let generation = *self.newest_epoch.borrow();

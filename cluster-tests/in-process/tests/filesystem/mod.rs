@@ -11,6 +11,7 @@ mod extent_limits;
 mod handover;
 mod handover_crash;
 mod handover_support;
+mod idle;
 mod kept_locks;
 mod kept_pages;
 mod leases;

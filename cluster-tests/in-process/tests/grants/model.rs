@@ -189,6 +189,9 @@ impl Model {
             | MetadataRequest::Rights { .. }
             | MetadataRequest::Describe { .. }
             | MetadataRequest::WholeTable { .. }
+            | MetadataRequest::TableChanges { .. }
+            | MetadataRequest::Idle { .. }
+            | MetadataRequest::Wake { .. }
             | MetadataRequest::PoolOf { .. }
             | MetadataRequest::Grant { .. } => Allowed,
         })

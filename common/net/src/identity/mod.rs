@@ -3,6 +3,7 @@
 //! This module opens no connections and knows nothing about services. `protocol::Service::admits` defines what each
 //! role may do.
 
+mod access_changes;
 mod access_file;
 mod access_list;
 mod authority;

@@ -21,8 +21,9 @@ use cairn_proto::protocol::access_list::AccessVersion;
 use cairn_proto::protocol::joining::JoiningRequest;
 use cairn_proto::typed;
 
-/// How long the leader holds a request while nothing changes, in milliseconds.
-const POLL_MS: u32 = 10_000;
+/// How long the leader holds a request while nothing changes, in milliseconds. The connection sends nothing in the
+/// meantime, so this must be shorter than the 32 s after which a silent connection expires.
+pub const ACCESS_POLL_MS: u32 = 25_000;
 /// The timeout for a server's response. If the server is allowed to hold the request open, the timeout is extended by
 /// that waiting time.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,7 +89,8 @@ impl Follower {
         let known_leader = self.leader.take();
         let mut round = Round::new(known_leader.into_iter().chain(servers));
         while let Some(server) = round.next_server() {
-            match self.fetch_from(server, if known_leader == Some(server) { POLL_MS } else { 0 }).await {
+            let is_known = known_leader == Some(server);
+            match if is_known { self.await_changes(server).await } else { self.fetch_from(server, 0).await } {
                 Ok(true) => {
                     self.leader = Some(server);
                     return self.gate.set_awaits_leader(false);
@@ -105,6 +107,26 @@ impl Follower {
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;
+    }
+
+    /// Waits until the leader's list changes or the poll ends. The result is that of [`Self::fetch_from`].
+    async fn await_changes(&self, leader: SocketAddr) -> Result<bool, TransportError> {
+        let (known, wait_ms) = (self.gate.list(), ACCESS_POLL_MS);
+        let message = typed!(JoiningRequest::AccessChanges { known: known.version(), wait_ms });
+        let changes =
+            match ask(&*self.transport, leader, TIMEOUT + Duration::from_millis(wait_ms.into()), &message).await {
+                Ok(Some(changes)) => changes,
+                Ok(None) => return Ok(true),
+                Err(error) if error.is_unsupported() => return self.fetch_from(leader, wait_ms).await,
+                // A former leader may still have a newer list than this process.
+                Err(error) if error.is_not_leader() => return self.fetch_from(leader, 0).await,
+                Err(error) => return Err(error),
+            };
+        match known.with_changes(changes).filter(|list| list.version().lineage >= self.gate.list().version().lineage) {
+            Some(list) => self.gate.install(Arc::new(list)),
+            None => return self.fetch_from(leader, 0).await,
+        }
+        Ok(true)
     }
 
     /// Returns whether the server is the leader, in which case this process now applies its access list.

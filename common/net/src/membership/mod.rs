@@ -9,7 +9,7 @@ pub mod leader_route;
 mod renewal;
 pub mod table_cache;
 
-pub use access_follower::follow_access_list;
+pub use access_follower::{ACCESS_POLL_MS, follow_access_list};
 pub use known_servers::KnownServers;
 pub use leader::{Leader, Round};
 pub use renewal::{RENEWED, keep_renewed};

@@ -84,7 +84,7 @@ async fn a_certificate_of_the_joining_authority_needs_a_record_at_both_ends() {
     ask(of_mount, of_server).await.expect("both are recorded");
 }
 
-/// How a simulated metadata server behaves.
+/// How a simulated metadata server behaves. It sends only whole lists, as release 0.3.0 does.
 #[derive(Clone)]
 enum Server {
     /// It serves the first list, and moves on to the next one after each page.
@@ -110,6 +110,9 @@ impl Servers {
             None => return Err(fake::unreachable(address)),
             Some(Server::Old(_)) if call.version > WireVersion::V2 => {
                 return Err(TransportError::TooOld { address, speaks: WireVersion::V2, needs: call.version });
+            }
+            Some(_) if call.version > WireVersion::V3 => {
+                return Err(TransportError::TooOld { address, speaks: WireVersion::V3, needs: call.version });
             }
             Some(Server::Old(revoked)) => {
                 return fake::outcome(address, Ok(ChunkControlReply::Revocations { count: 1, revoked }));

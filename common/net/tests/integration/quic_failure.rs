@@ -11,7 +11,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::addresses::own_address;
@@ -221,4 +221,62 @@ async fn a_connection_is_closed_as_unused_only_when_no_request_is_in_progress() 
         tokio::join!(transport.call(server.local_address(), call(Service::Metadata, "hold", vec![])), slow_response);
     response.expect("the connection stays open for the request");
     eventually("the unused connection is closed", || echo.last_peer.lock().strong_count() == 0).await;
+}
+
+/// Forwards the packets between one client and a server. Returns its address and the number of packets so far.
+async fn relay(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
+    let socket = tokio::net::UdpSocket::bind(local(0)).await.unwrap();
+    let (address, packets) = (socket.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let counted = packets.clone();
+    tokio::spawn(async move {
+        let (mut packet, mut client) = (vec![0; 1 << 16], server);
+        while let Ok((length, from)) = socket.recv_from(&mut packet).await {
+            client = if from == server { client } else { from };
+            counted.fetch_add(1, Ordering::SeqCst);
+            socket.send_to(&packet[..length], if from == server { client } else { server }).await.unwrap();
+        }
+    });
+    (address, packets)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_is_silent_unless_a_response_is_awaited() {
+    let (cluster, echo, server) = echoing(Role::Chunk);
+    let (transport, (address, packets)) = (cluster.transport(Role::Mount), relay(server.local_address()).await);
+    let packets_in_four_intervals = async || {
+        let before = packets.load(Ordering::SeqCst);
+        tokio::time::sleep(4 * tuning().keep_alive).await;
+        packets.load(Ordering::SeqCst) - before
+    };
+    transport.call(address, call(Service::Chunk, "one", vec![])).await.unwrap();
+    // Acknowledgments follow the response.
+    while packets_in_four_intervals().await > 0 {}
+    assert_eq!(echo.last_peer.lock().strong_count(), 1, "the connection has fallen silent before it was closed");
+
+    let pings = async {
+        let before = packets.load(Ordering::SeqCst);
+        eventually("pings", || packets.load(Ordering::SeqCst) > before + 12).await;
+        echo.release();
+    };
+    tokio::join!(transport.call(address, call(Service::Chunk, "hold", vec![])), pings).0.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_connection_neither_hides_a_dead_chunk_server_nor_fails_a_request_to_a_restarted_one() {
+    let cluster = Cluster::new();
+    let transport = cluster.transport(Role::Mount);
+    cluster.authority.issue_into(cluster.folder.path(), Role::Chunk, "server").unwrap();
+    let mut server = ServerProcess::start_again(&cluster, own_address());
+    let address = server.1;
+    let read = async || transport.call(address, call(Service::Chunk, "read", vec![])).await;
+    read().await.unwrap();
+    tokio::time::sleep(6 * tuning().keep_alive).await;
+    server.kill();
+    let mut server = ServerProcess::start_again(&cluster, address);
+    read().await.expect("the request is repeated on a new connection");
+
+    tokio::time::sleep(6 * tuning().keep_alive).await;
+    server.kill();
+    let error = read().await.unwrap_err();
+    assert!(error.to_string().contains("nothing is listening"), "{error}");
 }

@@ -101,6 +101,27 @@ pub struct AccessPage {
     pub more: bool,
 }
 
+/// One change of the list's entries. Both lists of indexes are in ascending order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessEdit {
+    /// The indexes that the removed entries had.
+    pub removed: Vec<u32>,
+    /// The new entries, each with its index in the result.
+    pub added: Vec<(u32, AccessEntry)>,
+}
+
+/// What turns an older list into the leader's current list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessChanges {
+    /// The version of the current list.
+    pub version: AccessVersion,
+    /// The policy of the current list.
+    pub policy: RecordPolicy,
+    /// The edits, oldest first. They are empty if the leader does not remember the older list. The caller notices from
+    /// the version that the result is not the current list, and fetches the pages.
+    pub edits: Vec<AccessEdit>,
+}
+
 /// A page of the access list for an administrator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identities {

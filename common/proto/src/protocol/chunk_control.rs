@@ -10,6 +10,7 @@ use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::Service;
 use crate::protocol::availability::Availability;
 use crate::protocol::revocation::Revocation;
+use crate::table_changes::{TableChanges, TableUpdate};
 
 /// A request from a chunk server. The response is a [`ChunkControlReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,12 @@ pub enum ChunkControlRequest {
     // The following variants were added in cairn/3.
     /// Asks what would happen if the sender were stopped.
     MayStop,
+    // The following variant was added in cairn/4.
+    /// Like `WholeTable`, but the response may also be `TableChanges`.
+    TableChanges {
+        /// The epoch that the server has.
+        known: TableEpoch,
+    },
 }
 
 crate::requests! {
@@ -68,6 +75,12 @@ crate::requests! {
     }
     V2 MayRemoveDisk -> (): { Removable => () }
     V3 MayStop -> (u8, Option<Availability>): { WithoutSender { replicas, availability } => (replicas, availability) }
+    V4 TableChanges -> TableUpdate: {
+        TableChanges(changes) => TableUpdate::Changes(changes),
+        WholeTable(table) => TableUpdate::Whole((*table).into()),
+        TableWithCompression(table) => TableUpdate::Whole(table.with_compression()),
+        Table(None) => TableUpdate::Unchanged,
+    }
 }
 
 /// The information with which a chunk server registers.
@@ -206,7 +219,9 @@ pub enum ChunkControlReply {
         /// other chunk server.
         availability: Option<Availability>,
     },
-    // The following variant was added in cairn/4.
+    // The following variants were added in cairn/4.
     /// Like `WholeTable`, in a cluster whose feature level allows compressed blocks.
     TableWithCompression(Box<WholeTable>),
+    /// The differences between the server's partition table and the newest one.
+    TableChanges(Box<TableChanges>),
 }

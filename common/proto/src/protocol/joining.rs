@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Timestamp;
 use crate::ids::{MetadataNodeId, TokenId};
 use crate::protocol::access::Grant;
-use crate::protocol::access_list::{AccessPage, AccessVersion};
+use crate::protocol::access_list::{AccessChanges, AccessPage, AccessVersion};
 use crate::protocol::join_token::TokenSecret;
 use crate::protocol::{Role, Service};
 
@@ -50,6 +50,14 @@ pub enum JoiningRequest {
         /// The token's secret.
         secret: TokenSecret,
     },
+    // The following variant was added in cairn/4.
+    /// Waits until the access list differs from the caller's, and fetches the differences. Only the leader responds.
+    AccessChanges {
+        /// The version that the caller has.
+        known: AccessVersion,
+        /// How long the leader waits for the list to change, in milliseconds.
+        wait_ms: u32,
+    },
 }
 
 crate::requests! {
@@ -59,6 +67,7 @@ crate::requests! {
     V2 Renew -> String: { Renewed { certificate } => certificate }
     V3 AccessList -> Option<AccessPage>: { AccessList(page) => page }
     V3 IsForGateways -> bool: { IsForGateways(is_for_gateways) => is_for_gateways }
+    V4 AccessChanges -> Option<AccessChanges>: { AccessChanges(changes) => changes }
 }
 
 /// The response to a [`JoiningRequest`].
@@ -78,6 +87,9 @@ pub enum JoiningReply {
     AccessList(Option<AccessPage>),
     /// Whether the token is for gateways.
     IsForGateways(bool),
+    // The following variant was added in cairn/4.
+    /// The changes of the access list. None means that the caller's list is current.
+    AccessChanges(Option<AccessChanges>),
 }
 
 /// The certificates and addresses that a machine needs to take part in the cluster.

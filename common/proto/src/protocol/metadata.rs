@@ -26,6 +26,7 @@ use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
 use crate::protocol::catalog::{GatewayReply, GatewayRequest};
 use crate::protocol::holds::{HoldReply, HoldRequest};
+use crate::protocol::idleness::Woken;
 use crate::protocol::locks::{LockRequest, LockWait};
 use crate::protocol::losses::{LossReceipt, LossReport};
 use crate::protocol::management::{ManageReply, ManageRequest};
@@ -37,6 +38,7 @@ use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Lo
 use crate::protocol::snapshots::VisibleSnapshot;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 use crate::protocol::{FsError, Service};
+use crate::table_changes::{TableChanges, TableUpdate};
 
 /// A request from a client. The response is a [`MetadataReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -362,6 +364,36 @@ pub enum MetadataRequest {
         /// The request.
         request: RestoreRequest,
     },
+    /// Renews a session without its leases. The client declares that its leases have run out, that it has no open
+    /// file, and that it will not renew its leases except through `Wake`. It repeats the request every `IDLE_INTERVAL`.
+    Idle {
+        /// The session.
+        session: SessionId,
+        /// The session's epoch.
+        epoch: SessionEpoch,
+        /// The generation of the client's shared leases.
+        leases: LeaseGeneration,
+        /// The next number in the sequence of [`ReserveReport::number`], which orders this request among keep-alives.
+        number: u64,
+        /// As in `Describe`.
+        program: Program,
+    },
+    /// A `KeepAlive` from a client that has sent `Idle`.
+    Wake {
+        /// As in `KeepAlive`.
+        session: SessionId,
+        /// As in `KeepAlive`.
+        epoch: SessionEpoch,
+        /// As in `KeepAlive`.
+        leases: LeaseGeneration,
+        /// As in `KeepAlive`.
+        reserve: ReserveReport,
+    },
+    /// Like `WholeTable`, but the response may also be `TableChanges`.
+    TableChanges {
+        /// The epoch that the sender has.
+        known: TableEpoch,
+    },
 }
 
 crate::requests! {
@@ -414,6 +446,14 @@ crate::requests! {
     V4 Holdings -> Vec<Holding>: { Holdings(page) => page }
     V4 Restore[request: RestoreRequest] -> Result<RestoreReply, FsError>: { Restore(reply) => reply }
     V4 ReportLosses -> LossReceipt: { Losses(receipt) => receipt }
+    V4 Idle -> (bool, Vec<SocketAddr>): { Idle { is_accepted, servers } => (is_accepted, servers) }
+    V4 Wake -> Woken: { Woken(woken) => woken }
+    V4 TableChanges -> TableUpdate: {
+        TableChanges(changes) => TableUpdate::Changes(changes),
+        WholeTable(table) => TableUpdate::Whole((*table).into()),
+        TableWithCompression(table) => TableUpdate::Whole(table.with_compression()),
+        Table(None) => TableUpdate::Unchanged,
+    }
 }
 
 /// The outcome of one attempt to send a mutation. The variants are explained in [`MetadataReply`].
@@ -561,6 +601,17 @@ pub enum MetadataReply {
     Restore(Result<RestoreReply, FsError>),
     /// Like `WholeTable`, in a cluster whose feature level allows compressed blocks.
     TableWithCompression(Box<WholeTable>),
+    /// The session of an idle client was renewed.
+    Idle {
+        /// Whether the leader treats the session as idle. If not, the client must send `Wake`.
+        is_accepted: bool,
+        /// Addresses of all metadata servers.
+        servers: Vec<SocketAddr>,
+    },
+    /// The session is no longer idle.
+    Woken(Woken),
+    /// The differences between the sender's partition table and the newest one.
+    TableChanges(Box<TableChanges>),
 }
 
 impl MetadataRequest {
@@ -616,6 +667,8 @@ impl MetadataRequest {
             | Self::SnapshotHolds { session, .. }
             | Self::ReportLosses { session, .. }
             | Self::Restore { session, .. }
+            | Self::Idle { session, .. }
+            | Self::Wake { session, .. }
             | Self::StillSending { session } => Some(*session),
             Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {
                 Some(stamp.session)
@@ -623,6 +676,7 @@ impl MetadataRequest {
             Self::OpenSession { .. }
             | Self::PartitionTable { .. }
             | Self::WholeTable { .. }
+            | Self::TableChanges { .. }
             | Self::ReportDamage { .. } => None,
         }
     }

@@ -20,6 +20,7 @@ pub mod defrag;
 pub mod errors;
 pub mod folder_replicas;
 pub mod holds;
+pub mod idleness;
 pub mod join_token;
 pub mod joining;
 mod lease_grant;

@@ -70,6 +70,7 @@ metrics! {
     WORKERS_FAILING = "cairn_workers_failing", Gauge, Count, "Background workers of the leader that keep failing.";
     WORKER_RUNS = "cairn_worker_runs_total", Counter, Count, "Completed runs of the leader's background workers.";
     SESSIONS = "cairn_sessions", Gauge, Count, "Open client sessions.";
+    SESSIONS_IDLE = "cairn_sessions_idle", Gauge, Count, "Sessions whose clients are idle and do not renew their leases.";
     SESSIONS_EXPIRED = "cairn_sessions_expired_total", Counter, Count, "Sessions that expired because the client was unresponsive.";
     LEASES = "cairn_leases", Gauge, Count, "Shared leases that the leader has recorded, one per session and inode.";
     LEASE_GRANTS = "cairn_lease_grants_total", Counter, Count, "Shared leases issued with responses.";
@@ -141,6 +142,7 @@ metrics! {
     MOUNT_VERIFICATION_FAILURES = "cairn_mount_verification_failures_total", Counter, Count, "Responses whose data did not match the block hash, so that the client tried another replica.";
     MOUNT_OPEN_FILES = "cairn_mount_open_files", Gauge, Count, "Files that applications have open.";
 
+    MOUNT_IDLE = "cairn_mount_idle", Gauge, Count, "1 while this client is idle and does not renew its leases.";
     MOUNT_SESSION = "cairn_mount_session", Gauge, Count, "1 while the cluster renews this client's session. While it is 0, file system operations block.";
     MOUNT_LEASES = "cairn_mount_leases", Gauge, Count, "Inodes that the client caches under shared leases.";
     MOUNT_CACHE_HITS = "cairn_mount_cache_hits_total", Counter, Count, "Requests served from the cache under a lease.";

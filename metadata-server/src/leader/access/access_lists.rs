@@ -27,7 +27,13 @@ pub(crate) fn refresh(context: &Context, is_leader: bool) -> Result<Lists, Servi
         *counters = now;
         has_changed = whole.version() != held.lists.borrow().whole.version();
         if has_changed {
-            held.lists.send_replace(Lists { of_servers: Arc::new(whole.of_servers()), whole: Arc::new(whole) });
+            let (old, of_servers) = (held.lists.borrow().clone(), whole.of_servers());
+            held.lists.send_replace(Lists {
+                edits_of_whole: old.edits_of_whole.followed_by(&old.whole, &whole),
+                edits_of_servers: old.edits_of_servers.followed_by(&old.of_servers, &of_servers),
+                of_servers: Arc::new(of_servers),
+                whole: Arc::new(whole),
+            });
         }
     }
     let lists = held.lists.borrow().clone();

@@ -13,7 +13,7 @@ use crate::leader::leadership::Term;
 use crate::leader::sessions::session_end;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
-use crate::namespace::{access, ancestry, cluster};
+use crate::namespace::{access, access_list, ancestry, cluster};
 
 /// The number of names that one command adds to the index, and the pause between two commands.
 const NAMES_PER_COMMAND: u32 = 2000;
@@ -24,6 +24,8 @@ const INDEX_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(crate) struct Enforcement {
     enforced: Changes,
+    /// The change counters of the access list when nothing was left to enforce.
+    counters: Option<[u64; 3]>,
 }
 
 impl Worker for Enforcement {
@@ -32,7 +34,14 @@ impl Worker for Enforcement {
     const INTERVAL: Duration = Duration::from_millis(250);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        let Some((changes, sessions)) = overdue(context, &self.enforced)? else { return Ok(Next::Idle) };
+        let counters = access_list::change_counters(&*context.group.view()).map_err(broken)?;
+        if counters.is_some() && counters == self.counters {
+            return Ok(Next::Idle);
+        }
+        let Some((changes, sessions)) = overdue(context, &self.enforced)? else {
+            self.counters = counters;
+            return Ok(Next::Idle);
+        };
         // The cache of grants is normally cleared by the handler of the request that changed the grant. The cache is
         // cleared here as well, because that request may have timed out before the change was applied.
         leader.access.forget_grants();

@@ -60,12 +60,16 @@ pub(crate) async fn record_seen(context: &Context, only: Option<(Role, &str)>) -
         let list = access_lists::current(context).await?.whole;
         let mut keys = unrecorded(context, &list);
         keys.retain(|key| only.is_none_or(|only| only == (key.role, &key.name)));
+        let is_complete = keys.len() <= tunables().access_entries_per_message;
         keys.truncate(tunables().access_entries_per_message);
         if keys.is_empty() || !are_recorded(&list) {
             return Ok(());
         }
         tracing::info!(?keys, "recording keys at their first use");
         record(context, RequestId::random(), &list, keys, None).await?;
+        if is_complete {
+            return Ok(());
+        }
     }
 }
 
@@ -83,6 +87,7 @@ impl Worker for KeyRecords {
         if are_recorded(&list) && !unrecorded(context, &list).is_empty() {
             let _changing = leader.keys.lock.lock().await;
             record_seen(context, None).await.map_err(Failure::expected)?;
+            return Ok(Next::After(Self::INTERVAL + leader.chunk_servers.pace().recording_pause()));
         }
         Ok(Next::Idle)
     }

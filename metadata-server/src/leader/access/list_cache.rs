@@ -6,6 +6,8 @@ use cairn_net::identity::AccessList;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::list_edits::ListEdits;
+
 /// The two forms of the access list. A process receives one or the other, depending on its role.
 #[derive(Clone, Default)]
 pub(crate) struct Lists {
@@ -13,6 +15,9 @@ pub(crate) struct Lists {
     pub(crate) whole: Arc<AccessList>,
     /// The entries about servers, for clients.
     pub(crate) of_servers: Arc<AccessList>,
+    /// The latest edits of each of the two.
+    pub(crate) edits_of_whole: ListEdits,
+    pub(crate) edits_of_servers: ListEdits,
 }
 
 /// A cached copy of the access list that is stored in this server's replicated state.

@@ -8,3 +8,4 @@ pub(crate) mod joining_authority;
 pub(crate) mod key_changes;
 pub(crate) mod key_records;
 pub(crate) mod list_cache;
+pub(crate) mod list_edits;

@@ -43,8 +43,9 @@ impl Worker for Gauges {
 }
 
 fn set(context: &Context, leader: &Leader) {
-    let leases = leader.leases.with(|table| table.totals().leases);
-    metrics::gauge!(names::LEASES).set(leases as f64);
+    let totals = leader.leases.with(|table| table.totals());
+    metrics::gauge!(names::LEASES).set(totals.leases as f64);
+    metrics::gauge!(names::SESSIONS_IDLE).set(totals.idle as f64);
     leader.reserve.set_gauges();
     let dead: u64 = leader
         .collection
@@ -151,6 +152,7 @@ pub(crate) fn clear(replicas: u8) {
     metrics::gauge!(names::UNWRITABLE_PARTITIONS).set(0.0);
     metrics::gauge!(names::DRAINING_PARTITIONS).set(0.0);
     metrics::gauge!(names::SESSIONS).set(0.0);
+    metrics::gauge!(names::SESSIONS_IDLE).set(0.0);
     metrics::gauge!(names::LEASES).set(0.0);
     WriteReserve::default().set_gauges();
     metrics::gauge!(names::NAMESPACE_INODES).set(0.0);

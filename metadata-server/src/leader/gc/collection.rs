@@ -68,14 +68,11 @@ impl Collection {
 
     /// Records a chunk server's report of the space that blocks use on its disks.
     pub(crate) fn note_space(&self, space: Vec<DiskSpace>, now: Duration) {
-        let total = {
-            let mut known = self.space.lock();
-            known.extend(space.into_iter().map(|disk| (disk.disk, disk)));
-            known.values().map(|disk| disk.returned_bytes).sum()
-        };
+        let mut known = self.space.lock();
+        known.extend(space.into_iter().map(|disk| (disk.disk, disk)));
         let mut returned = self.returned.lock();
         if returned.back().is_none_or(|(last, _)| now >= *last + SAMPLE_INTERVAL) {
-            returned.push_back((now, total));
+            returned.push_back((now, known.values().map(|disk| disk.returned_bytes).sum()));
         }
         while returned.front().is_some_and(|(first, _)| now > *first + RATE_SPAN) {
             returned.pop_front();

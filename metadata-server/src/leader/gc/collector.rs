@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_net::transport::{TransportError, ask};
@@ -27,6 +28,7 @@ use super::condemned_batches::{OPEN_MAX, Reach, Run};
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::chunk_server_registry::Server;
+use crate::leader::replication::pace::Pace;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::condemned;
@@ -42,13 +44,13 @@ const CONDEMN_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_CONDEMN_INTERVAL: Duration = Duration::from_millis(300);
 /// The interval between checks while block garbage collection is disabled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pace at which blocks are marked for deletion. The work is throttled because the search for unreferenced blocks
-/// is slow after many deletions.
-const CONDEMN_PACE: Next = Next::Throttled { factor: 4, min: STEP_INTERVAL };
-/// The maximum number of batches whose deletion records one step removes.
-const CLOSED_PER_STEP: usize = 8;
-/// The interval at which the current value of the generation counter is sent to every chunk server. When the counter
-/// increases, the new value is sent immediately, because block uploads may be waiting for it.
+/// In a small cluster, the pause after marking blocks is this many times as long as the work, because the search for
+/// unreferenced blocks is slow after many deletions.
+const CONDEMN_THROTTLE: u32 = 4;
+/// The maximum number of batches whose deletion records one step removes, for each batch that it may mark.
+const CLOSED_PER_STEP: u32 = 8;
+/// The interval at which every chunk server of a small cluster receives a request even if there is no news. A new value
+/// of the generation counter is sent in the next step, because block uploads may be waiting for it.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a request to a chunk server, which syncs its index before it responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,14 +81,33 @@ impl Worker for Condemner {
         }
         leader.second_group.check()?;
         load_batches(context, leader)?;
-        for _ in 0..CLOSED_PER_STEP {
+        let batches = leader.chunk_servers.pace().batches();
+        for _ in 0..CLOSED_PER_STEP * batches {
             let due = leader.collection.batches.lock().to_close(context.clock.monotonic());
             let Some(generation) = due else { break };
             context.propose(Action::CloseCondemned { generation }).await?;
             leader.collection.batches.lock().closed(generation);
         }
-        if context.clock.monotonic() < self.next || leader.collection.batches.lock().len() >= OPEN_MAX {
-            return Ok(CONDEMN_PACE);
+        let begun = context.clock.monotonic();
+        for _ in 0..if begun < self.next { 0 } else { batches } {
+            let marked = self.mark_batch(context, leader).await?;
+            let is_full = marked >= tunables().blocks_per_command;
+            if marked > 0 {
+                self.next = begun + if is_full { BUSY_CONDEMN_INTERVAL } else { CONDEMN_INTERVAL };
+            }
+            if !is_full {
+                break;
+            }
+        }
+        Ok(Next::Throttled { factor: CONDEMN_THROTTLE / batches, min: STEP_INTERVAL })
+    }
+}
+
+impl Condemner {
+    /// Marks one batch of blocks for deletion, and returns its size.
+    async fn mark_batch(&mut self, context: &Arc<Context>, leader: &Leader) -> Result<usize, ServiceError> {
+        if leader.collection.batches.lock().len() >= OPEN_MAX {
+            return Ok(0);
         }
         let mut blocks = leader.collection.take_discarded(tunables().blocks_per_command);
         if blocks.len() < tunables().blocks_per_command {
@@ -95,14 +116,12 @@ impl Worker for Condemner {
             self.cursor = if found.len() < limit { None } else { found.last().copied() };
             blocks.extend(found);
         }
-        if !blocks.is_empty() {
-            let interval =
-                if blocks.len() < tunables().blocks_per_command { CONDEMN_INTERVAL } else { BUSY_CONDEMN_INTERVAL };
+        let count = blocks.len();
+        if count > 0 {
             record_condemned(&context.propose(Action::CondemnBlocks { blocks }).await?);
             leader.collection.condemned.notify_one();
-            self.next = context.clock.monotonic() + interval;
         }
-        Ok(CONDEMN_PACE)
+        Ok(count)
     }
 }
 
@@ -123,7 +142,7 @@ fn load_batches(context: &Context, leader: &Leader) -> Result<(), ServiceError> 
     for generation in condemned::open_batches(&*view, next, OPEN_MAX).map_err(broken)? {
         batches.add(generation, now);
     }
-    for generation in batches.to_load(now) {
+    for generation in batches.to_load(leader.chunk_servers.pace(), now) {
         let blocks = condemned::blocks_of_batch(&*view, generation).map_err(broken)?;
         let owners = |block| table.row_of(&block).map(|row| row.write_set()).unwrap_or_default();
         batches.load(generation, blocks.into_iter().flat_map(BlockId::parts).map(|name| (name, owners(name))));
@@ -138,8 +157,8 @@ struct Peer {
     run: Option<Run>,
     /// The deadline for sending the newest generation to the server again.
     next: Duration,
-    /// The generation that was last sent to the server.
-    last_sent: Generation,
+    /// The newest generation and the floor that were last sent to the server, and the time of its registration then.
+    last_sent: (Generation, Generation, Option<Duration>),
     /// No request is sent to the server before this time.
     retry_at: Duration,
     /// Whether the server runs an older version that does not delete blocks.
@@ -181,10 +200,13 @@ impl Worker for Deleter {
         let servers = leader.chunk_servers.servers();
         settle(leader, &servers, &self.peers, now);
         // If the state cannot be read, `collect` reports the error.
-        let newest = condemned::watermark(&*context.group.view()).unwrap_or_default().generation;
+        let watermark = condemned::watermark(&*context.group.view()).unwrap_or_default();
+        let pace = leader.chunk_servers.pace();
         for server in servers.iter().filter(|server| is_responsive(server, now)) {
             let peer = self.peers.entry(server.record.node).or_default();
-            if let Some((run, deletes)) = peer.next_request(leader, server, newest, now) {
+            if let Some((run, deletes)) =
+                peer.next_request(leader, server, (watermark.generation, watermark.floor), pace, now)
+            {
                 let (context, node, address) = (context.clone(), server.record.node, server.record.address);
                 self.exchanges.push(Box::pin(async move {
                     let response = collect(&context, address, run, &deletes).await;
@@ -192,16 +214,17 @@ impl Worker for Deleter {
                 }));
             }
         }
-        Ok(Next::After(STEP_INTERVAL))
+        Ok(Next::After(STEP_INTERVAL + pace.collection_pause()))
     }
 
     async fn wait(&mut self, Term { context, leader }: &Term, delay: Duration) {
         let timer = tokio::time::sleep(delay);
         tokio::pin!(timer);
+        let is_small = leader.chunk_servers.pace().collection_pause().is_zero();
         loop {
             tokio::select! {
                 () = &mut timer => break,
-                () = leader.collection.condemned.notified() => break,
+                () = leader.collection.condemned.notified(), if is_small => break,
                 Some(Exchange { node, run, deletes, response }) = self.exchanges.next() => {
                     let peer = self.peers.entry(node).or_default();
                     peer.record_response(leader, run, response, &deletes, context.clock.monotonic());
@@ -218,6 +241,9 @@ fn is_responsive(server: &Server, now: Duration) -> bool {
 
 /// Determines which batches have been deleted from all disks that the leader waits for.
 fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Peer>, now: Duration) {
+    if leader.collection.batches.lock().len() == 0 {
+        return;
+    }
     let mut runs: BTreeMap<DiskId, Run> = BTreeMap::new();
     for server in servers.iter().filter(|server| is_responsive(server, now)) {
         let run = match peers.get(&server.record.node) {
@@ -240,7 +266,8 @@ impl Peer {
         &mut self,
         leader: &Leader,
         server: &Server,
-        newest: Generation,
+        (newest, floor): (Generation, Generation),
+        pace: Pace,
         now: Duration,
     ) -> Option<(Run, Vec<DeleteReplicas>)> {
         if self.is_busy || now < self.retry_at {
@@ -251,10 +278,13 @@ impl Peer {
             Some(run) => leader.collection.batches.lock().take_deletes(&self.disks, run, now),
             None => Vec::new(),
         };
-        if deletes.is_empty() && now < self.next && newest <= self.last_sent {
+        let news = (newest, floor, server.registered);
+        if deletes.is_empty() && now < self.next && news == self.last_sent {
             return None;
         }
-        (self.is_busy, self.next, self.last_sent) = (true, now + NOTIFY_INTERVAL, newest);
+        // The servers get different intervals, so that their requests do not fall due together.
+        let silence = pace.collection_silence() * (16 + server.record.node.0 % 16) / 32;
+        (self.is_busy, self.next, self.last_sent) = (true, now + NOTIFY_INTERVAL + silence, news);
         Some((self.run.unwrap_or(0), deletes))
     }
 
@@ -280,7 +310,7 @@ impl Peer {
                 }
             }
             Err(error) if error.is_unsupported() => (self.is_old, self.retry_at) = (true, now + RETRY_DELAY),
-            Err(_) => self.retry_at = now + RETRY_DELAY,
+            Err(_) => (self.next, self.retry_at) = (now, now + RETRY_DELAY),
         }
     }
 }

@@ -10,7 +10,9 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation};
 use cairn_proto::protocol::block_gc::{DeleteReplicas, MAX_DELETES};
 
-/// The maximum number of batches whose blocks are deleted concurrently.
+use crate::leader::replication::pace::Pace;
+
+/// The maximum number of batches whose blocks are deleted concurrently, for each batch that is marked at once.
 const MAX_CONCURRENT_BATCHES: usize = 8;
 /// The delay between marking a block for deletion and deleting its replicas. During the delay, reads of the block can
 /// finish, and an in-flight commit can still reference the block.
@@ -96,11 +98,11 @@ impl CondemnedBatches {
     /// most batches are already deleted. The newest batches must not wait behind this repeated work, because their
     /// blocks still use space. The oldest batches must not wait either, because batches are closed in order, oldest
     /// first.
-    pub(crate) fn to_load(&self, now: Duration) -> Vec<Generation> {
+    pub(crate) fn to_load(&self, pace: Pace, now: Duration) -> Vec<Generation> {
         let busy = self.open.values().filter(|batch| batch.targets.is_some()).count();
         let is_due = |batch: &Batch| batch.targets.is_none() && !batch.is_done && now >= batch.seen + DELETE_DELAY;
         let mut due = self.open.iter().filter(|(_, batch)| is_due(batch)).map(|(generation, _)| *generation);
-        (0..MAX_CONCURRENT_BATCHES.saturating_sub(busy))
+        (0..(MAX_CONCURRENT_BATCHES * pace.batches() as usize).saturating_sub(busy))
             .map_while(|turn| if turn % 2 == 0 { due.next_back() } else { due.next() })
             .collect()
     }
@@ -127,7 +129,7 @@ impl CondemnedBatches {
         let mut deletes = Vec::new();
         for (generation, batch) in &mut self.open {
             let Some(targets) = &batch.targets else { continue };
-            for (disk, blocks) in targets.iter().filter(|(disk, _)| disks.contains(disk)) {
+            for (disk, blocks) in disks.iter().filter_map(|disk| targets.get_key_value(disk)) {
                 let is_waiting = batch.sent.get(disk).is_some_and(|sent| now < *sent + RESEND_DELAY);
                 if is_waiting || batch.confirmed.get(disk) == Some(&run) {
                     continue;
@@ -217,10 +219,10 @@ mod tests {
     fn one() -> CondemnedBatches {
         let mut batches = CondemnedBatches::default();
         batches.add(Generation(2), Duration::ZERO);
-        assert!(batches.to_load(Duration::ZERO).is_empty(), "reads are under way");
-        assert_eq!(batches.to_load(SECOND), [Generation(2)]);
+        assert!(batches.to_load(Pace::default(), Duration::ZERO).is_empty(), "reads are under way");
+        assert_eq!(batches.to_load(Pace::default(), SECOND), [Generation(2)]);
         batches.load(Generation(2), [(block(1), vec![DiskId(1), DiskId(2)])]);
-        assert!(batches.to_load(SECOND).is_empty());
+        assert!(batches.to_load(Pace::default(), SECOND).is_empty());
         batches
     }
 
@@ -257,7 +259,7 @@ mod tests {
         assert_eq!(batches.to_close(SECOND * 120), Some(Generation(2)));
         batches.restarted(&disks(&[1]));
         assert_eq!(batches.to_close(SECOND * 120), None);
-        assert_eq!(batches.to_load(SECOND * 120), [Generation(2)]);
+        assert_eq!(batches.to_load(Pace::default(), SECOND * 120), [Generation(2)]);
         batches.load(Generation(2), [(block(1), vec![DiskId(1), DiskId(2)])]);
         assert_eq!((delete(&mut batches, 1, 8, 120), delete(&mut batches, 2, 5, 120)), (1, 0));
         batches.settle(|disk| Reach::Responds(if disk == DiskId(1) { 8 } else { 5 }));
@@ -271,9 +273,9 @@ mod tests {
         let silent = |disk: DiskId| if disk == DiskId(2) { Reach::Skipped } else { Reach::Responds(7) };
         batches.settle(silent);
         batches.settle(silent);
-        assert!(batches.to_load(SECOND * 9).is_empty());
+        assert!(batches.to_load(Pace::default(), SECOND * 9).is_empty());
         batches.settle(|_| Reach::Responds(7));
-        assert_eq!(batches.to_load(SECOND * 9), [Generation(2)]);
+        assert_eq!(batches.to_load(Pace::default(), SECOND * 9), [Generation(2)]);
         batches.load(Generation(2), [(block(1), vec![DiskId(1), DiskId(2)])]);
         assert_eq!((delete(&mut batches, 1, 7, 9), delete(&mut batches, 2, 7, 9)), (0, 1));
     }
@@ -295,7 +297,7 @@ mod tests {
             let mut batches = CondemnedBatches::default();
             open.iter().for_each(|generation| batches.add(*generation, Duration::ZERO));
             // Each leader has time for only one round.
-            for generation in batches.to_load(SECOND) {
+            for generation in batches.to_load(Pace::default(), SECOND) {
                 batches.load(generation, []);
                 deleted.insert(generation);
             }
@@ -317,7 +319,7 @@ mod tests {
         let mut batches = CondemnedBatches::default();
         (2..2 + OPEN_MAX as u64).for_each(|generation| batches.add(Generation(generation), Duration::ZERO));
         assert_eq!((batches.len(), batches.newest()), (OPEN_MAX, Some(Generation(1 + OPEN_MAX as u64))));
-        assert_eq!(batches.to_load(SECOND).len(), MAX_CONCURRENT_BATCHES);
+        assert_eq!(batches.to_load(Pace::default(), SECOND).len(), MAX_CONCURRENT_BATCHES);
         assert_eq!(batches.to_close(SECOND), Some(Generation(2)), "although nobody has confirmed");
         batches.closed(Generation(2));
         assert_eq!(batches.to_close(SECOND), None);

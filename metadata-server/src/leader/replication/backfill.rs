@@ -49,6 +49,8 @@ pub(crate) struct Backfill {
     last_checked: PartitionId,
     /// The epoch of the table that `moves` was last compared with.
     followed: TableEpoch,
+    /// The earliest time at which further moves are finished. Every process has to fetch the resulting table.
+    next_finish: Duration,
 }
 
 struct Move {
@@ -72,6 +74,9 @@ impl Backfill {
         self.enqueue(context, &table, |partition| lacks_owner(&table, partition, &owners.eligible)).await?;
         self.enqueue(context, &table, |_| true).await?;
         leader.replica_counter.queued(table.epoch, self.queued());
+        if now < self.next_finish {
+            return Ok(true);
+        }
         let spread = context.options.timings.table_spread;
         let candidates = self.candidates(spread, now);
         let done = self.finished(context, leader, &table, candidates).await?;
@@ -81,6 +86,13 @@ impl Backfill {
                 (*partition, PartitionRow { current, next: Vec::new() })
             });
             if let Some(epoch) = rebalance::install(context, table.epoch, rows.collect()).await? {
+                // If more moves than one step checks are complete, they follow at once.
+                let pause = if done.len() < PER_STEP {
+                    leader.chunk_servers.pace().finishing_interval()
+                } else {
+                    Duration::ZERO
+                };
+                self.next_finish = now + pause;
                 // `done` is sorted, so a binary search works.
                 self.moves.retain(|partition, _| done.binary_search(partition).is_err());
                 leader.replica_counter.queued(epoch, self.queued());

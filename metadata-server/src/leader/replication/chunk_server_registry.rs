@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
@@ -19,6 +20,7 @@ use cairn_proto::protocol::chunk_control::DiskReport;
 use cairn_proto::protocol::slow_disks::SlowDisk;
 use parking_lot::Mutex;
 
+use super::pace::Pace;
 use super::slow_disks;
 use crate::namespace::cluster::ChunkServerRecord;
 use crate::placement::PlacementDisk;
@@ -28,6 +30,20 @@ use crate::write_reserve::DiskReserve;
 #[derive(Default)]
 pub(crate) struct ChunkServerRegistry {
     state: Mutex<State>,
+    recent_live_disks: Recent<Arc<BTreeSet<DiskId>>>,
+    recent_space: Recent<(u64, u64)>,
+}
+
+/// A summary of all disks, with the time at which it was computed.
+#[derive(Default)]
+struct Recent<T>(Mutex<Option<(Duration, T)>>);
+
+impl<T: Clone> Recent<T> {
+    fn get(&self, pace: Pace, now: Duration, compute: impl FnOnce() -> T) -> T {
+        let mut known = self.0.lock();
+        known.take_if(|(at, _)| now.saturating_sub(*at) >= pace.summary_age());
+        known.get_or_insert_with(|| (now, compute())).1.clone()
+    }
 }
 
 #[derive(Default)]
@@ -38,6 +54,8 @@ struct State {
     retired: BTreeSet<ChunkNodeId>,
     /// The time at which the set of servers or their disks last changed.
     changed: Duration,
+    /// A number that increases whenever the location of a disk may have changed.
+    version: u64,
 }
 
 /// A chunk server.
@@ -48,7 +66,7 @@ pub(crate) struct Server {
     /// The time of the server's last report to this leader.
     pub(crate) seen: Option<Duration>,
     /// The time of the server's last registration with this leader.
-    registered: Option<Duration>,
+    pub(crate) registered: Option<Duration>,
     /// The time at which this leader added the server. If the server has sent no message yet, this time counts as the
     /// time of its last message.
     pub(crate) since: Duration,
@@ -62,6 +80,11 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    fn new(record: ChunkServerRecord, since: Duration) -> Self {
+        let (reports, sync_micros) = (Vec::new(), Vec::new());
+        Self { record, seen: None, registered: None, since, is_declared_lost: false, reports, sync_micros }
+    }
+
     /// Returns the time of the server's last message to this leader.
     fn last_contact(&self) -> Option<Duration> {
         self.seen.max(self.registered)
@@ -100,7 +123,9 @@ impl State {
     fn retire_others(&mut self, node: ChunkNodeId) {
         let Some(name) = self.servers.get(&node).map(|server| server.record.name.clone()) else { return };
         let others = self.servers.extract_if(.., |other, server| *other != node && server.record.name == name);
-        self.retired.extend(others.map(|(other, _)| other));
+        let others = Vec::from_iter(others.map(|(other, _)| other));
+        self.version += others.len() as u64;
+        self.retired.extend(others);
     }
 
     /// Returns one server for each name. Among servers with the same name, the server that sent the most recent message
@@ -136,24 +161,57 @@ impl ChunkServerRegistry {
             });
             let server = match known {
                 Some(known) => Server { record, ..known },
-                None => Server {
-                    record,
-                    seen: None,
-                    registered: None,
-                    since: now,
-                    is_declared_lost: false,
-                    reports: Vec::new(),
-                    sync_micros: Vec::new(),
-                },
+                None => Server::new(record, now),
             };
             servers.insert(server.record.node, server);
         }
         changed |= !state.servers.is_empty();
         state.servers = servers;
+        state.version += 1;
         if changed {
             state.changed = now;
         }
         changed
+    }
+
+    /// Adds a server whose disks are all new. Returns false and changes nothing for any other server, because its
+    /// registration may have changed the records of other servers too.
+    pub(crate) fn add_new(&self, record: ChunkServerRecord, now: Duration) -> bool {
+        let mut state = self.state.lock();
+        let own = BTreeSet::from_iter(record.disks.iter().map(|(disk, _, _)| *disk));
+        let is_known = |server: &Server| server.record.disks.iter().any(|(disk, _, _)| own.contains(disk));
+        if state.servers.contains_key(&record.node) || state.servers.values().any(is_known) {
+            return false;
+        }
+        state.servers.insert(record.node, Server::new(record, now));
+        (state.changed, state.version) = (now, state.version + 1);
+        true
+    }
+
+    /// Returns a number that increases whenever the result of [`Self::locations`] may have changed.
+    pub(crate) fn version(&self) -> u64 {
+        self.state.lock().version
+    }
+
+    /// Returns the intervals and rates for the current number of servers.
+    pub(crate) fn pace(&self) -> Pace {
+        Pace::of(self.state.lock().servers.len())
+    }
+
+    /// Works like [`Self::live_disks`] for a request. In a large cluster, the result can be slightly outdated.
+    pub(crate) fn recent_live_disks(&self, timeout: Duration, now: Duration) -> Arc<BTreeSet<DiskId>> {
+        self.recent_live_disks.get(self.pace(), now, || Arc::new(self.live_disks(timeout, now)))
+    }
+
+    /// Works like [`Self::space`] for a request. In a large cluster, the result can be slightly outdated.
+    pub(crate) fn recent_space(&self, now: Duration) -> (u64, u64) {
+        self.recent_space.get(self.pace(), now, || self.space())
+    }
+
+    /// Returns the servers that have this name or this incarnation, among those that [`Self::servers`] returns.
+    pub(crate) fn similar(&self, name: &str, incarnation: Incarnation) -> Vec<Server> {
+        let is_similar = |server: &&Server| server.record.name == name || server.record.incarnation == incarnation;
+        self.state.lock().present().filter(is_similar).cloned().collect()
     }
 
     /// Retires a server. The server's disks are treated as missing until the server registers again.
@@ -161,6 +219,7 @@ impl ChunkServerRegistry {
         let mut state = self.state.lock();
         state.servers.remove(&node);
         state.retired.insert(node);
+        state.version += 1;
     }
 
     /// Stops waiting for the return of a server that has been unresponsive for longer than `timeout`. Placement treats

@@ -9,6 +9,7 @@ pub(crate) mod conversion_progress;
 mod copies;
 pub(crate) mod drain;
 pub(crate) mod early_repair;
+pub(crate) mod pace;
 pub(crate) mod placement;
 pub(crate) mod rebalance;
 pub(crate) mod redundancy;
@@ -17,6 +18,7 @@ pub(crate) mod repair_tasks;
 pub(crate) mod replica_count;
 pub(crate) mod replica_probe;
 pub(crate) mod slow_disks;
+pub(crate) mod table_answers;
 pub(crate) mod table_cache;
 pub(crate) mod tally;
 #[cfg(test)]

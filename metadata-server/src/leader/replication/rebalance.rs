@@ -11,6 +11,7 @@ use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::protocol::ServiceError;
 
 use super::chunk_server_registry::ChunkServerRegistry;
+use super::pace::Pace;
 use crate::errors::internal;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
@@ -29,6 +30,8 @@ pub(crate) struct Rebalance {
     placed: Option<Vec<PlacementDisk>>,
     /// The number of disks that were left out at the last check because the partition table was full.
     left_out: usize,
+    /// When the first of the disks that wait for further registrations was noticed.
+    adding_since: Option<Duration>,
 }
 
 impl Rebalance {
@@ -96,14 +99,26 @@ impl Rebalance {
         if disks.is_empty() || self.placed.as_ref() == Some(&disks) {
             return None;
         }
+        if self.awaits_more(&disks, chunk_servers.pace(), chunk_servers.settled_for(now), now) {
+            return None;
+        }
         let waits_briefly = chunk_servers.settled_for(now) < timings.first_table_grace;
         let is_due = !table.rows.is_empty() || suffice_for_first_table(&disks, replicas, waits_briefly);
         is_due.then_some(disks)
     }
 
+    /// Returns whether new disks wait for further ones. Every computation sends changes to all servers, so a large
+    /// cluster places a group of new servers together. Any other change of the disks is handled at once.
+    fn awaits_more(&mut self, disks: &[PlacementDisk], pace: Pace, settled_for: Duration, now: Duration) -> bool {
+        let mut rest = disks.iter();
+        let only_adds = self.placed.as_ref().is_some_and(|placed| placed.iter().all(|old| rest.any(|new| new == old)));
+        let (quiet, longest) = pace.waits_for_registrations();
+        only_adds && settled_for < quiet && now < *self.adding_since.get_or_insert(now) + longest
+    }
+
     /// Records that the table has been computed for these disks.
     pub(crate) fn placed(&mut self, disks: Vec<PlacementDisk>) {
-        self.placed = Some(disks);
+        (self.placed, self.adding_since) = (Some(disks), None);
     }
 }
 
@@ -281,5 +296,20 @@ mod tests {
         assert!(!leaves(&[2, 3], &[2, 3]), "they have left");
         assert!(!leaves(&[1, 2, 3], &[2]));
         assert!(!leaves(&[1], &[]), "the only one");
+    }
+
+    #[test]
+    fn only_new_disks_of_a_large_cluster_wait_for_further_registrations() {
+        let mut rebalance = Rebalance::default();
+        rebalance.placed(vec![disk(1), disk(3)]);
+        let mut waits = |ids: &[u32], servers, settled_s, now_s| {
+            let disks: Vec<PlacementDisk> = ids.iter().copied().map(disk).collect();
+            rebalance.awaits_more(&disks, Pace::of(servers), Duration::from_secs(settled_s), Duration::from_secs(now_s))
+        };
+        assert!(waits(&[1, 2, 3], 1000, 4, 0));
+        assert!(!waits(&[1, 2, 3], 1000, 5, 1));
+        assert!(!waits(&[1, 2, 3], 99, 0, 1));
+        assert!(!waits(&[1, 2], 1000, 0, 1), "a disk is lost");
+        assert_eq!([99, 100].map(|now| waits(&[1, 2, 3], 1000, 0, now)), [true, false]);
     }
 }

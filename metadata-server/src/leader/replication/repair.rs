@@ -44,7 +44,7 @@ pub(crate) fn tasks(
     }
     let table = context.partition_table()?;
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
-    let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
+    let live = leader.chunk_servers.recent_live_disks(timings.chunk_timeout, now);
     let due = leader.repair.hand_out(
         disks,
         &RepairInputs { table: &table, live, spare_shards: BTreeMap::new(), retry: timings.repair_retry, now },
@@ -214,7 +214,13 @@ async fn scan_page(context: &Context, leader: &Leader) -> Result<bool, ServiceEr
         let whole = page.iter().rposition(|(block, _)| Some(*block) != last).map_or(page.len(), |at| at + 1);
         page.truncate(whole);
     }
-    let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
+    // An empty page needs no visit to the disks.
+    let (live, working) = match page.is_empty() {
+        true => Default::default(),
+        false => {
+            (leader.chunk_servers.recent_live_disks(timings.chunk_timeout, now), leader.chunk_servers.working_disks())
+        }
+    };
     let coded: BTreeSet<BlockId> =
         page.iter().map(|(name, _)| name.whole()).filter(|block| block.pool.code().is_some()).collect();
     let mut spare_shards = BTreeMap::new();
@@ -223,7 +229,7 @@ async fn scan_page(context: &Context, leader: &Leader) -> Result<bool, ServiceEr
         spare_shards = read_state(move || count_spare_shards(&*view, &table, &live, coded)).await?;
     }
     let inputs = RepairInputs { table: &table, live, spare_shards, retry: timings.repair_retry, now };
-    let obsolete = leader.repair.add(&page, at_end, &inputs, &leader.chunk_servers.working_disks());
+    let obsolete = leader.repair.add(&page, at_end, &inputs, &working);
     if !obsolete.is_empty() {
         drop_obsolete(context, leader, obsolete).await?;
     }

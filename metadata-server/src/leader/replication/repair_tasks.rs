@@ -6,6 +6,7 @@
 //! blocks one group at a time, so that permanently lost blocks do not delay the search for other blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::block::BlockId;
@@ -76,7 +77,7 @@ impl DiskQueue {
 /// The information about disks that the leader uses to assign tasks.
 pub(crate) struct RepairInputs<'t> {
     pub(crate) table: &'t PartitionTable,
-    pub(crate) live: BTreeSet<DiskId>,
+    pub(crate) live: Arc<BTreeSet<DiskId>>,
     /// For each coded block of the page that can be restored, the number of further shards that it may lose.
     pub(crate) spare_shards: BTreeMap<BlockId, usize>,
     /// The time after which a task is sent again.
@@ -232,7 +233,7 @@ mod tests {
         let (disks, live) = (BTreeSet::from([DiskId(3)]), BTreeSet::from([DiskId(2), DiskId(3)]));
         let (retry, second) = (Duration::from_secs(5), Duration::from_secs(1));
         let inputs =
-            |now| RepairInputs { table: &table, live: live.clone(), retry, now, spare_shards: BTreeMap::new() };
+            |now| RepairInputs { table: &table, live: live.clone().into(), retry, now, spare_shards: BTreeMap::new() };
         let queue: Vec<_> = (0..300).map(|n| (block(n), DiskId(3))).collect();
         let working = BTreeSet::from([DiskId(1), DiskId(2), DiskId(3)]);
         assert!(waiting.add(&queue, true, &inputs(second), &working).is_empty());
@@ -260,7 +261,7 @@ mod tests {
         for second in (10..4000).step_by(5) {
             let inputs = RepairInputs {
                 table: &table,
-                live: disks.clone(),
+                live: disks.clone().into(),
                 retry,
                 now: Duration::from_secs(second),
                 spare_shards: BTreeMap::new(),

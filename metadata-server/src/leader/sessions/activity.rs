@@ -21,7 +21,7 @@ pub(crate) struct SessionActivity {
 
 #[derive(Clone, Copy)]
 struct Activity {
-    /// The time from which the session's timeout is measured.
+    /// The time from which the session's timeout is measured. For an idle session, its next request is due then.
     at: Duration,
     /// True if the session has sent a request to this leader, and false if it is known only from the replicated state.
     heard: bool,
@@ -45,7 +45,7 @@ impl Activity {
     }
 
     fn renew(&mut self, now: Duration) {
-        (self.at, self.heard) = (now, true);
+        (self.at, self.heard) = (self.at.max(now), true);
         // A process that was only exiting would be gone by now.
         self.superseded.take_if(|since| now > *since + SUPERSEDED_TIMEOUT);
     }
@@ -73,6 +73,14 @@ impl SessionActivity {
     /// Restarts the timer of a session that is known to exist.
     pub(crate) fn renew(&self, session: SessionId, now: Duration) {
         self.seen.lock().entry(session).or_insert(Activity::new(now, true)).renew(now);
+    }
+
+    /// Restarts the timer of a session that is known to exist, and whose next request is due after `pause`.
+    pub(crate) fn renew_with_pause(&self, session: SessionId, now: Duration, pause: Duration) {
+        let mut seen = self.seen.lock();
+        let known = seen.entry(session).or_insert(Activity::new(now, true));
+        known.renew(now);
+        known.at = now + pause;
     }
 
     /// Starts afresh with a session that is being resumed.

@@ -96,6 +96,7 @@ async fn sync_sessions(context: &Context, leader: &Leader) -> Result<(), Service
     let sessions = cluster::sessions(&*context.group.view()).map_err(broken)?;
     let known: BTreeSet<_> = sessions.iter().map(|record| record.session).collect();
     known.iter().for_each(|session| leader.sessions.learn(*session, now));
+    leader.client_names.retain(|session| known.contains(&session));
     leader.access.retain(|session| known.contains(&session));
     leader.client_releases.retain(|session| known.contains(&session));
     leader.leases.retain(|session| known.contains(&session));

@@ -1,8 +1,10 @@
 //! The leader's state for client sessions: their activity and expiry, leases, lock waits and space reservations.
 
 pub(crate) mod activity;
+pub(crate) mod client_names;
 pub(crate) mod client_releases;
 pub(crate) mod expiry;
+pub(crate) mod idle_records;
 pub(crate) mod leases;
 pub(crate) mod lock_waits;
 pub(crate) mod mutation_fence;

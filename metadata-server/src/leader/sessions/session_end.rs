@@ -32,6 +32,7 @@ fn forget(context: &Context, leader: &Leader, transitions: &mut Transitions, ses
     transitions.epochs.remove(&session);
     transitions.evicted.remove(&session);
     leader.sessions.forget(session);
+    leader.idle_records.forget(session);
     leader.leases.end_session(session);
     leader.reserve.end(session);
     leader.locks.end_session(context, session);

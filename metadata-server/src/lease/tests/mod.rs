@@ -4,6 +4,7 @@ mod changes;
 mod contention;
 mod exclusive;
 mod failover;
+mod idle;
 mod many_recalls;
 mod page_leases;
 mod sessions;

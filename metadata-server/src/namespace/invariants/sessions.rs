@@ -14,6 +14,10 @@ use crate::namespace::records::{Marker, Number, Opaque, Open, ReservedInodes, Se
 use crate::storage::{ReadView, StorageError};
 
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
+    for session in crate::namespace::cluster::idle_sessions(view)? {
+        let exists = view.get(&keys::session(session))?.is_some();
+        findings.expect(exists, || format!("session {session} has ended but is recorded as idle"));
+    }
     let last = read::counter(view, Counter::LastSession, 0)?;
     each::<Session>(view, Table::Session, &mut |mut key, _| {
         let session = key.u64()?;

@@ -313,6 +313,10 @@ pub(crate) fn session_owner(session: SessionId) -> Vec<u8> {
     key(Table::SessionOwner, CLUSTER_WIDE, &[&session.0.to_be_bytes()])
 }
 
+pub(crate) fn idle_session(session: SessionId) -> Vec<u8> {
+    key(Table::IdleSession, CLUSTER_WIDE, &[&session.0.to_be_bytes()])
+}
+
 pub(crate) fn reserved_inodes(session: SessionId) -> Vec<u8> {
     key(Table::ReservedInodes, CLUSTER_WIDE, &[&session.0.to_be_bytes()])
 }

@@ -92,6 +92,8 @@ pub(crate) enum Table {
     ReservedInodes = 0x34,
     /// Cluster-wide: `{kind u8}…` → claims and expired sessions. `ClaimKind` lists the records.
     Claim = 0x35,
+    /// Cluster-wide: `{session}`: the sessions that are idle.
+    IdleSession = 0x36,
     /// Cluster-wide: `{node u32}` → chunk server.
     ChunkNode = 0x40,
     /// Cluster-wide: `{incarnation u128}` → the ID of the chunk server.
@@ -152,7 +154,7 @@ pub(crate) enum Table {
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 68] = [
+    pub(crate) const ALL: [Self; 69] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -193,6 +195,7 @@ impl Table {
         Self::SessionOwner,
         Self::ReservedInodes,
         Self::Claim,
+        Self::IdleSession,
         Self::ChunkNode,
         Self::ChunkNodeByIncarnation,
         Self::Disk,

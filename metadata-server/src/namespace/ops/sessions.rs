@@ -12,7 +12,7 @@ use crate::namespace::command::Outcome;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, ClaimKind, Counter, KeyFields};
 use crate::namespace::read::{self, Direction};
-use crate::namespace::records::{self, ExpiredSession, Opaque, Session};
+use crate::namespace::records::{self, ExpiredSession, Marker, Opaque, Session};
 use crate::namespace::state::State;
 use crate::storage::{ReadView, StorageError};
 
@@ -69,6 +69,7 @@ fn release_all(state: &mut State<'_, '_>, session: SessionId) -> Result<(), Stor
         opens::close(state, session, inode)?;
     }
     state.delete(keys::session(session));
+    state.delete(keys::idle_session(session));
     Ok(())
 }
 
@@ -121,6 +122,24 @@ pub(crate) fn resume_session(
         return Ok(Outcome::Fenced);
     }
     state.delete(keys::expired_session(session));
+    state.delete(keys::idle_session(session));
     state.put(keys::session(session), &Session { epoch: next, ..record });
     Ok(Outcome::Session { session, epoch: next })
+}
+
+/// Records whether a session is idle.
+pub(crate) fn set_idle(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    epoch: SessionEpoch,
+    is_idle: bool,
+) -> Result<Outcome, StorageError> {
+    if read::plain::<Session>(state.view(), &keys::session(session))?.is_none_or(|record| record.epoch != epoch) {
+        return Ok(Outcome::Fenced);
+    }
+    match is_idle && state.features()?.has(Feature::IdleSessions) {
+        true => state.put(keys::idle_session(session), &Marker),
+        false => state.delete(keys::idle_session(session)),
+    }
+    Ok(Outcome::Done)
 }

@@ -118,6 +118,7 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::usage(directory), &format!("60 {of}"));
     assert_golden(&keys::quota(directory), &format!("61 {of}"));
     assert_golden(&keys::unreported_usage(directory), &format!("62 {of}"));
+    assert_golden(&keys::idle_session(session), "36 00000000 1112131415161718");
     assert_golden(&keys::restore(session), "68 00000000 1112131415161718");
     assert_golden(&keys::removed_directory(directory), &format!("69 {of}"));
     assert_golden(&keys::access_key("a"), "70 00000000 61");

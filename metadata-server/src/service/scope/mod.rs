@@ -18,16 +18,17 @@ use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, 
 use cairn_proto::protocol::{FsError, ServiceError};
 
 use super::unsent_inodes;
-use crate::errors::forbidden;
+use crate::errors::{forbidden, internal};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::namespace::access;
 use crate::namespace::snapshots::SnapshotView;
-use crate::storage::StorageError;
+use crate::storage::{ReadView, StorageError};
 use check::{Check, Refusal};
 
 /// The facts about an admitted request that [`limit_reply`] needs.
+#[derive(Clone)]
 pub(super) struct Admission {
     grant: Grant,
     session: SessionId,
@@ -47,31 +48,52 @@ pub(super) async fn admit(
         leader.access.check_owner(context, session, certificate).await?;
     }
     let mut admission = Admission { grant, session: message.session().unwrap_or_default(), denied: Vec::new() };
-    let absent = decide(context, leader, &mut admission, message, false)?;
+    let absent = decide_apart(context, leader, &mut admission, message, false).await?;
     if !absent.is_empty() {
         // The request has passed the check for all existing inodes, but also refers to inodes that the leader does not
         // know. Another client may have created these inodes without sending them yet. The leader makes such clients
         // send their changes. If the grant has restrictions, the leader then checks the request again.
         unsent_inodes::flush_creators(context, leader, wait_limit, (admission.session, grant.folder), &absent).await?;
         if grant != Grant::ALL {
-            decide(context, leader, &mut admission, message, true)?;
+            decide_apart(context, leader, &mut admission, message, true).await?;
         }
     }
     Ok(admission)
+}
+
+/// Calls [`decide`]. The check of a batch under a limited grant performs all operations, which would delay other
+/// requests, so it runs on another thread.
+async fn decide_apart(
+    context: &Context,
+    leader: &Arc<Leader>,
+    admission: &mut Admission,
+    message: &mut MetadataRequest,
+    hides_absent: bool,
+) -> Result<Vec<InodeId>, ServiceError> {
+    let view = context.group.view();
+    let is_batch = matches!(message, MetadataRequest::Mutate { mutation: Mutation::Batch { .. }, .. });
+    if !is_batch || admission.grant == Grant::ALL {
+        return decide(&*view, leader, admission, message, hides_absent);
+    }
+    let placeholder = MetadataRequest::Rights { session: admission.session };
+    let (leader, mut own) = (leader.clone(), (admission.clone(), std::mem::replace(message, placeholder)));
+    let check = move || (decide(&*view, &leader, &mut own.0, &mut own.1, hides_absent), own);
+    let (absent, own) = cairn_runtime::blocking::run(check).await.map_err(internal)?;
+    (*admission, *message) = own;
+    absent
 }
 
 /// Checks the request against the authorization rules, using the current state. Returns the nonexistent inodes that the
 /// request refers to. If `hides_absent` is set, these inodes are instead replaced in the request by a number that is
 /// never assigned.
 fn decide(
-    context: &Context,
+    view: &dyn ReadView,
     leader: &Leader,
     admission: &mut Admission,
     message: &mut MetadataRequest,
     hides_absent: bool,
 ) -> Result<Vec<InodeId>, ServiceError> {
-    let view = context.group.view();
-    let mut check = Check::new(&*view, &leader.access.locations, admission.grant, admission.session);
+    let mut check = Check::new(view, &leader.access.locations, admission.grant, admission.session);
     check.hides_absent = hides_absent;
     match check.request(message) {
         Ok(()) => {
@@ -86,7 +108,7 @@ fn decide(
             // mutation with an empty mutation. The replacement does not affect the result, because the state machine
             // answers a retry without executing its mutation.
             if let MetadataRequest::Mutate { stamp, mutation, taken_for, .. } = message
-                && access::was_applied(&*view, stamp).map_err(broken)?
+                && access::was_applied(view, stamp).map_err(broken)?
             {
                 *mutation = match matches!(mutation, Mutation::Batch { .. }) {
                     true => Mutation::Batch { operations: Vec::new() },

@@ -76,7 +76,7 @@ impl Check<'_> {
             }
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => self.ensure_writable(),
-            MetadataRequest::KeepAlive { reserve, .. } => {
+            MetadataRequest::KeepAlive { reserve, .. } | MetadataRequest::Wake { reserve, .. } => {
                 if self.grant.read_only {
                     (reserve.held, reserve.wanted) = (0, 0);
                 }
@@ -96,12 +96,14 @@ impl Check<'_> {
             | MetadataRequest::StillSending { .. }
             | MetadataRequest::Distances { .. }
             | MetadataRequest::Describe { .. }
+            | MetadataRequest::Idle { .. }
             | MetadataRequest::Rights { .. }
             | MetadataRequest::Grant { .. } => Ok(()),
             // These requests are always allowed, because every client that reads data needs the partition table and may
             // encounter a damaged replica.
             MetadataRequest::PartitionTable { .. }
             | MetadataRequest::WholeTable { .. }
+            | MetadataRequest::TableChanges { .. }
             | MetadataRequest::ReportDamage { .. } => Ok(()),
         }
     }

@@ -6,7 +6,7 @@ use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::protocol::access_list::AccessVersion;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
-use cairn_proto::protocol::{Role, Service};
+use cairn_proto::protocol::{Role, Service, ServiceError};
 
 use super::support::{Cluster, quick};
 
@@ -29,4 +29,19 @@ async fn a_backup_expires_only_while_the_chunk_servers_follow_this_group() {
         let listed = admin.admin(AdminRequest::Backups).await.unwrap();
         assert!(matches!(&listed, AdminReply::Backups(backups, _) if backups.len() == kept), "{shown:?}: {listed:?}");
     }
+}
+
+/// A follower may not have applied the entry that begins the backup.
+#[tokio::test(start_paused = true)]
+async fn only_the_leader_serves_a_backup() {
+    let cluster = Cluster::start_paused(3, quick()).await;
+    cluster.raise_to(Feature::Backups.level()).await;
+    let admin = cluster.client(Role::Admin, "admin");
+    let begun = admin.admin(AdminRequest::BeginBackup { keep_s: 10 }).await.unwrap();
+    let AdminReply::BackupBegun(head) = begun else { panic!("{begun:?}") };
+    let (leader, read) =
+        (cluster.leader().await, AdminRequest::ReadBackup { backup: head.backup, from: bytes::Bytes::new() });
+    let refused: Result<AdminReply, _> = admin.ask(cluster.address((leader + 1) % 3), Service::Admin, &read).await;
+    assert!(matches!(refused, Err(ServiceError::NotLeader { .. })), "{refused:?}");
+    assert!(matches!(admin.admin(read).await, Ok(AdminReply::BackupPage(_))));
 }

@@ -19,6 +19,9 @@ pub(super) fn failover(model: &Leases, cluster: &mut Cluster) {
     } else {
         cluster.table = LeaseTable::new(rules(), term, now, live.into_iter().map(session));
     }
+    for mount in (0..cluster.mounts.len()).filter(|mount| cluster.idle[*mount]) {
+        cluster.table.inherit_idle(session(mount));
+    }
     cluster.evicting.fill(None);
     for mount in &mut cluster.mounts {
         // Unanswered requests are sent again to the new leader. The old leader's responses are still in flight.
@@ -71,14 +74,29 @@ pub(super) fn end_session(cluster: &mut Cluster, mount: usize) {
     cluster.table.end_session(session(mount));
 }
 
-pub(super) fn answer_keep_alive(cluster: &mut Cluster, mount: usize) {
+pub(super) fn answer_keep_alive(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let Some(KeepAlive::Sent { carried, at }) = cluster.mounts[mount].keep_alive else { return };
-    let now = cluster.now();
-    let renewal = cluster.table.keep_alive(session(mount), carried, now, now);
+    let (now, number) = (cluster.now(), cluster.mounts[mount].number);
+    if !cluster.table.precedes_idleness(session(mount), number) && model.without != Without::RecordOnWaking {
+        cluster.idle[mount] = false;
+    }
+    let (counted, lost) = if cluster.mounts[mount].is_idle {
+        cluster.table.wake(session(mount), (carried, number), now)
+    } else {
+        cluster.table.stay_awake(session(mount), number, now);
+        (carried, Vec::new())
+    };
+    let renewal = cluster.table.keep_alive(session(mount), counted, now, now);
     // While a recall is overdue, the leader delays its response to the keep-alive.
     if !matches!(renewal, Renewal::Overdue { .. }) {
-        cluster.mounts[mount].keep_alive = Some(KeepAlive::Answered { carried, at, renewal });
+        cluster.mounts[mount].keep_alive = Some(KeepAlive::Answered { carried, at, renewal, lost });
     }
+}
+
+pub(super) fn take_declaration(model: &Leases, cluster: &mut Cluster, mount: usize) {
+    let Some((epoch, number)) = cluster.mounts[mount].declaration.take() else { return };
+    let number = if model.without == Without::Numbers { u64::MAX } else { number };
+    cluster.idle[mount] |= cluster.table.go_idle(session(mount), epoch, number);
 }
 
 /// Delivers recalls. Sending and receiving are one step, because a recall in flight is equivalent to one that has not

@@ -10,6 +10,9 @@
 //! Changes of the data and requests for the exclusive lease wait for their turn. The leader's queue and the holder's
 //! turn need no steps of their own, because any message may be late.
 //!
+//! An idle client may send any request, but renews its leases only by waking up. Its declaration of idleness can arrive
+//! at any later time, and the response to its wake-up can be lost.
+//!
 //! These properties must always hold:
 //! - *memory is true*: any value that a client may serve from its cache is the result of the last applied change. This
 //!   is stronger than linearizability, because it also holds before the change is answered.
@@ -65,6 +68,16 @@ enum Without {
     PageCheck,
     /// A session that has ended cannot change anything.
     Fence,
+    /// A client declares that it is idle only after its leases have run out.
+    IdleAfterExpiry,
+    /// A client that wakes up drops the leases that it has lost.
+    LostLeases,
+    /// A client that wakes up in another lease epoch drops all leases.
+    EpochOnWaking,
+    /// The leader ignores a declaration of idleness that is older than a keep-alive.
+    Numbers,
+    /// The replicated record of idleness is removed before a lease is renewed.
+    RecordOnWaking,
 }
 
 /// The bounds of a run.
@@ -135,7 +148,7 @@ impl Model for Leases {
     }
 }
 
-const IDLE: Budget = Budget { keep_alives: 0, queries: 0, changes: 0, acquires: 0, writes: 0 };
+const IDLE: Budget = Budget { keep_alives: 0, queries: 0, changes: 0, acquires: 0, writes: 0, rests: 0 };
 const READER: Budget = Budget { queries: 1, ..IDLE };
 const WRITER: Budget = Budget { changes: 1, ..IDLE };
 const HOLDER: Budget = Budget { acquires: 1, writes: 1, ..IDLE };
@@ -254,6 +267,25 @@ fn each_rule_of_exclusive_leases_is_needed() {
     is_needed(EVICTED, Without::ExclusiveInAnswer, "one actor");
     is_needed(EXCLUSIVE, Without::FlushBeforeAnswer, "no late flush");
     is_needed(EXCLUSIVE, Without::Fence, "no late flush");
+}
+
+#[test]
+fn leases_are_coherent_for_an_idle_client() {
+    let budgets = &[Budget { keep_alives: 2, rests: 1, ..READER }, WRITER];
+    let resting = Leases { budgets, ticks: 2, ..SHARED };
+    check::holds("leases: an idle reader and a writer", resting.clone());
+    is_needed(resting.clone(), Without::IdleAfterExpiry, MEMORY);
+    is_needed(resting.clone(), Without::LostLeases, MEMORY);
+    is_needed(resting, Without::Numbers, MEMORY);
+}
+
+#[test]
+fn leases_are_coherent_for_an_idle_client_under_another_leader() {
+    let budgets = &[Budget { keep_alives: 1, rests: 1, ..READER }, WRITER];
+    let resting = Leases { budgets, ticks: 2, ..FAILOVER };
+    check::holds("leases: an idle reader under another leader", resting.clone());
+    is_needed(resting.clone(), Without::EpochOnWaking, MEMORY);
+    is_needed(resting, Without::RecordOnWaking, MEMORY);
 }
 
 #[test]

@@ -39,13 +39,35 @@ pub(super) fn send_keep_alive(cluster: &mut Cluster, mount: usize) {
     let at = cluster.now();
     let mount = &mut cluster.mounts[mount];
     mount.budget.keep_alives -= 1;
+    mount.number += 1;
     mount.keep_alive = Some(KeepAlive::Sent { carried: mount.checked_in, at });
+}
+
+pub(super) fn rest(cluster: &mut Cluster, mount: usize) {
+    let mount = &mut cluster.mounts[mount];
+    mount.budget.rests -= 1;
+    mount.number += 1;
+    (mount.is_idle, mount.exclusive_expiry) = (true, Duration::ZERO);
+    mount.declaration = Some((mount.checked_in, mount.number));
 }
 
 pub(super) fn take_keep_alive(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let now = cluster.now();
     let mount = &mut cluster.mounts[mount];
-    let Some(KeepAlive::Answered { carried, at, renewal }) = mount.keep_alive.take() else { return };
+    let Some(KeepAlive::Answered { mut carried, at, renewal, lost }) = mount.keep_alive.take() else { return };
+    if let Renewal::Renewed { epoch, .. } | Renewal::Changed { epoch } = renewal
+        && std::mem::take(&mut mount.is_idle)
+    {
+        if epoch != carried && model.without != Without::EpochOnWaking {
+            let _ = mount.cache.adopt(epoch, now);
+            (mount.adopted, mount.checked_in, carried) = (epoch, epoch, epoch);
+        } else if epoch != carried {
+            mount.shared_expiry = at + rules().shared;
+        }
+        for inode in lost.into_iter().filter(|_| model.without != Without::LostLeases) {
+            let _ = mount.cache.lose(inode, now);
+        }
+    }
     let from = if model.without == Without::HorizonFromSending { now } else { at };
     match renewal {
         Renewal::Renewed { epoch, exclusive } => {
@@ -54,6 +76,7 @@ pub(super) fn take_keep_alive(model: &Leases, cluster: &mut Cluster, mount: usiz
                 mount.exclusive_expiry = mount.exclusive_expiry.max(from + exclusive);
             }
         }
+        Renewal::Changed { epoch } if epoch == carried => {}
         // This is a single step, because the model has no kernel caches and no open files to reclaim.
         Renewal::Changed { epoch } => {
             mount.shared_expiry = Duration::ZERO;

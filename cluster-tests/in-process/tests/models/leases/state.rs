@@ -22,6 +22,8 @@ pub(super) struct Budget {
     pub(super) changes: u8,
     pub(super) acquires: u8,
     pub(super) writes: u8,
+    /// The number of idle periods.
+    pub(super) rests: u8,
 }
 
 pub(super) fn rules() -> LeaseRules {
@@ -36,6 +38,7 @@ pub(super) fn rules() -> LeaseRules {
         hot_recalls: 100,
         hot_window: Duration::ZERO,
         max_leases: 100,
+        max_total: 100,
     }
 }
 
@@ -48,10 +51,10 @@ pub(super) fn inode(number: usize) -> InodeId {
 }
 
 /// An in-flight keep-alive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum KeepAlive {
     Sent { carried: LeaseGeneration, at: Duration },
-    Answered { carried: LeaseGeneration, at: Duration, renewal: Renewal },
+    Answered { carried: LeaseGeneration, at: Duration, renewal: Renewal, lost: Vec<InodeId> },
 }
 
 /// A session that is being evicted.
@@ -155,6 +158,12 @@ pub(super) struct Mount {
     pub(super) shared_expiry: Duration,
     pub(super) exclusive_expiry: Duration,
     pub(super) keep_alive: Option<KeepAlive>,
+    /// The number of the last keep-alive or declaration of idleness.
+    pub(super) number: u64,
+    /// The leader may regard the client as idle, so its next keep-alive must ask for the lost leases.
+    pub(super) is_idle: bool,
+    /// An in-flight declaration of idleness, with its lease epoch and number. The client does not wait for it.
+    pub(super) declaration: Option<(LeaseGeneration, u64)>,
     pub(super) query: Option<Query>,
     pub(super) work: [Option<Work>; 2],
     /// The ticket of the exclusive recall that the client is handling.
@@ -172,12 +181,13 @@ pub(super) struct Mount {
 pub(super) struct Cluster {
     pub(super) ticks: u64,
     /// The state machine: each file's value, the file that the name refers to, the exclusive holder of the first file,
-    /// and the sessions that have ended.
+    /// and the sessions that have ended or are idle.
     pub(super) values: [u8; INODES],
     pub(super) name: usize,
     pub(super) sequence: u64,
     pub(super) holder: Option<usize>,
     pub(super) ended: Vec<bool>,
+    pub(super) idle: Vec<bool>,
     /// The leader's term and lease table.
     pub(super) term: u64,
     pub(super) table: LeaseTable,
@@ -207,6 +217,9 @@ impl Cluster {
                 shared_expiry: rules().shared,
                 exclusive_expiry: rules().exclusive,
                 keep_alive: None,
+                number: 0,
+                is_idle: false,
+                declaration: None,
                 query: None,
                 work: [None, None],
                 obeying: None,
@@ -228,6 +241,7 @@ impl Cluster {
             sequence: 1,
             holder: model.held.then_some(0),
             ended: vec![false; model.mounts],
+            idle: vec![false; model.mounts],
             term: 1,
             table,
             evicting: vec![None; model.mounts],

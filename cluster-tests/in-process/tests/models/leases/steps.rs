@@ -1,7 +1,7 @@
 //! The steps of the lease model.
 
 use super::state::{Cluster, KeepAlive, Lane, QueryStage, Stage, session};
-use super::{Leases, leader, mount};
+use super::{Leases, Without, leader, mount};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -23,6 +23,12 @@ pub(super) enum Step {
     AnswerKeepAlive { mount: usize },
     /// The answer arrives.
     TakeKeepAlive { mount: usize },
+    /// The answer is lost.
+    LoseKeepAlive { mount: usize },
+    /// A mount declares that it is idle.
+    Rest { mount: usize },
+    /// The declaration arrives.
+    TakeDeclaration { mount: usize },
     /// A mount sends a query.
     SendQuery { mount: usize },
     /// The leader grants the query's lease. With `Without::GrantFirst`, it reads the value first.
@@ -75,7 +81,7 @@ pub(super) fn possible(model: &Leases, cluster: &Cluster, steps: &mut Vec<Step>)
         }
         at_leader(cluster, mount, steps);
         if !state.is_over {
-            at_mount(cluster, mount, steps);
+            at_mount(model, cluster, mount, steps);
         }
     }
 }
@@ -84,6 +90,9 @@ fn at_leader(cluster: &Cluster, mount: usize, steps: &mut Vec<Step>) {
     let state = &cluster.mounts[mount];
     if matches!(state.keep_alive, Some(KeepAlive::Sent { .. })) {
         steps.push(Step::AnswerKeepAlive { mount });
+    }
+    if state.declaration.is_some() {
+        steps.push(Step::TakeDeclaration { mount });
     }
     match state.query.as_ref().map(|query| query.stage) {
         Some(QueryStage::Sent) => steps.push(Step::GrantQuery { mount }),
@@ -102,12 +111,19 @@ fn at_leader(cluster: &Cluster, mount: usize, steps: &mut Vec<Step>) {
     }
 }
 
-fn at_mount(cluster: &Cluster, mount: usize, steps: &mut Vec<Step>) {
+fn at_mount(model: &Leases, cluster: &Cluster, mount: usize, steps: &mut Vec<Step>) {
     let state = &cluster.mounts[mount];
     match state.keep_alive {
         None if state.budget.keep_alives > 0 => steps.push(Step::SendKeepAlive { mount }),
         Some(KeepAlive::Answered { .. }) => steps.push(Step::TakeKeepAlive { mount }),
         _ => {}
+    }
+    if state.is_idle && matches!(state.keep_alive, Some(KeepAlive::Answered { .. })) {
+        steps.push(Step::LoseKeepAlive { mount });
+    }
+    let has_run_out = !cluster.time(mount).shared_valid() || model.without == Without::IdleAfterExpiry;
+    if state.budget.rests > 0 && has_run_out && !state.is_idle && state.keep_alive.is_none() {
+        steps.push(Step::Rest { mount });
     }
     match &state.query {
         None if state.budget.queries > 0 => steps.push(Step::SendQuery { mount }),
@@ -157,8 +173,11 @@ pub(super) fn take(model: &Leases, cluster: &mut Cluster, step: Step) {
         Step::FindDue { mount } => leader::find_due(cluster, mount),
         Step::EndSession { mount } => leader::end_session(cluster, mount),
         Step::SendKeepAlive { mount } => mount::send_keep_alive(cluster, mount),
-        Step::AnswerKeepAlive { mount } => leader::answer_keep_alive(cluster, mount),
+        Step::AnswerKeepAlive { mount } => leader::answer_keep_alive(model, cluster, mount),
         Step::TakeKeepAlive { mount } => mount::take_keep_alive(model, cluster, mount),
+        Step::LoseKeepAlive { mount } => cluster.mounts[mount].keep_alive = None,
+        Step::Rest { mount } => mount::rest(cluster, mount),
+        Step::TakeDeclaration { mount } => leader::take_declaration(model, cluster, mount),
         Step::SendQuery { mount } => mount::send_query(cluster, mount),
         Step::GrantQuery { mount } => leader::grant_query(model, cluster, mount),
         Step::ReadQuery { mount } => leader::read_query(model, cluster, mount),

@@ -7,11 +7,13 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quinn::{Connection, VarInt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::CLOSE_TOO_MANY;
 use crate::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
 
@@ -28,6 +30,9 @@ const PART_OF_MEMORY: u64 = 8;
 const ALL_BYTES: (u64, u64) = (256 << 20, 4 << 30);
 /// The maximum number of connections of one peer from one address. Several processes may use the same certificate.
 const PEER_CONNECTIONS: usize = 256;
+/// At that limit, a new connection replaces one that has carried neither a request nor a ping for this long. The
+/// process that opened the older connection may have been killed.
+const REPLACEABLE_AFTER: Duration = Duration::from_secs(2);
 /// The number of connections of one peer that get the full receive window. The peer's other connections get
 /// `NARROW_WINDOW_BYTES`.
 const WIDE_CONNECTIONS: usize = 6;
@@ -49,6 +54,18 @@ pub(super) struct Budgets {
 struct Account {
     room: Budget,
     connections: AtomicUsize,
+    /// The connections by their IDs, each with the time of its last request.
+    used: Mutex<HashMap<usize, (Instant, Connection)>>,
+}
+
+impl Account {
+    /// Closes the connection that has been unused for the longest time, if it is replaceable.
+    fn close_oldest(&self) -> bool {
+        let mut used = self.used.lock();
+        let oldest = used.iter().map(|(id, (at, _))| (*at, *id)).min();
+        let oldest = oldest.filter(|(at, _)| at.elapsed() >= REPLACEABLE_AFTER).and_then(|(_, id)| used.remove(&id));
+        oldest.map(|(_, connection)| connection.close(CLOSE_TOO_MANY, b"replaced by a newer connection")).is_some()
+    }
 }
 
 struct Budget {
@@ -61,6 +78,8 @@ pub(super) struct Member {
     budgets: Arc<Budgets>,
     sharer: BudgetOwner,
     account: Arc<Account>,
+    /// The connection's key in `Account::used`.
+    id: usize,
 }
 
 /// A memory reservation, which is released when it is dropped.
@@ -84,7 +103,9 @@ impl Budgets {
 
     /// Registers a connection. Returns None if there are too many connections.
     pub(super) fn join(self: &Arc<Self>, peer: &PeerIdentity, connection: &Connection) -> Option<Member> {
-        let member = self.admit((peer.role, peer.name.clone(), connection.remote_address().ip()))?;
+        let mut member = self.admit((peer.role, peer.name.clone(), connection.remote_address().ip()))?;
+        member.id = connection.stable_id();
+        member.account.used.lock().insert(member.id, (Instant::now(), connection.clone()));
         if member.account.connections.load(Ordering::Relaxed) > WIDE_CONNECTIONS {
             connection.set_receive_window(VarInt::from_u32(NARROW_WINDOW_BYTES));
         }
@@ -96,19 +117,26 @@ impl Budgets {
         if self.connections.load(Ordering::Relaxed) >= ALL_CONNECTIONS {
             return None;
         }
-        let new = || Arc::new(Account { room: Budget::new(PEER_BYTES), connections: AtomicUsize::new(0) });
+        let new = || {
+            Arc::new(Account {
+                room: Budget::new(PEER_BYTES),
+                connections: AtomicUsize::new(0),
+                used: Mutex::default(),
+            })
+        };
         let account = accounts.entry(sharer.clone()).or_insert_with(new).clone();
-        if account.connections.load(Ordering::Relaxed) >= PEER_CONNECTIONS {
+        if account.connections.load(Ordering::Relaxed) >= PEER_CONNECTIONS && !account.close_oldest() {
             return None;
         }
         account.connections.fetch_add(1, Ordering::Relaxed);
         self.connections.fetch_add(1, Ordering::Relaxed);
-        Some(Member { budgets: self.clone(), sharer, account })
+        Some(Member { budgets: self.clone(), sharer, account, id: 0 })
     }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
+        self.account.used.lock().remove(&self.id);
         let mut accounts = self.budgets.accounts.lock();
         self.budgets.connections.fetch_sub(1, Ordering::Relaxed);
         if self.account.connections.fetch_sub(1, Ordering::Relaxed) == 1 {
@@ -118,6 +146,13 @@ impl Drop for Member {
 }
 
 impl Member {
+    /// Records that the connection is in use.
+    pub(super) fn note_request(&self) {
+        if let Some((at, _)) = self.account.used.lock().get_mut(&self.id) {
+            *at = Instant::now();
+        }
+    }
+
     /// Waits until memory for a request is available, and reserves it.
     pub(super) async fn request(&self, bytes: usize) -> Taken {
         take(&self.account.room.requests, &self.budgets.room.requests, bytes).await

@@ -1,6 +1,7 @@
 //! The client side of the QUIC transport. Each call uses one stream of a pooled connection. The timeout covers the
 //! whole call, including connection setup. If the connection turns out to be dead before the first byte is sent, the
-//! call is retried once. No other call is retried.
+//! call is retried once. So is a call to a chunk server whose process has ended while the connection was quiet, because
+//! the requests of chunk servers may be repeated. No other call is retried.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ClientConfig, ReadError, RecvStream, SendStream, WriteError};
+use quinn::{ReadError, RecvStream, SendStream, WriteError};
 
 use super::admission::Admission;
 use super::lane::Lane;
@@ -27,13 +28,14 @@ use crate::transport::frame::RequestFrame;
 use crate::transport::transfer_timeout::TransferTimeout;
 use crate::transport::{AdmittedServer, Answer, Call, Transport, TransportError};
 use cairn_proto::ids::ClusterId;
-use cairn_proto::protocol::Role;
+use cairn_proto::protocol::{Role, Service};
 use cairn_runtime::telemetry::metric_names as names;
 
 /// Sends requests over QUIC. Must be used inside a tokio runtime. Dropping it closes its connections.
 pub struct QuicTransport {
     pool: Arc<Pool>,
     bulk_connections: u8,
+    unused_timeout: Duration,
     turn: AtomicUsize,
     observed: Arc<Observed>,
 }
@@ -46,17 +48,22 @@ impl QuicTransport {
 
     /// Like `new`, but with the given network parameters.
     pub fn with_tuning(identity: &Identity, tuning: Tuning) -> Result<Self, QuicError> {
-        Self::build(identity.peer().cluster, client_config(identity)?, tuning, Admission::of(identity))
+        Self::build(
+            (identity.peer().cluster, identity.peer().role),
+            client_config(identity)?,
+            tuning,
+            Admission::of(identity),
+        )
     }
 
     /// Creates a transport with the caller's own TLS configuration. The tests of guarantee P8 use this to connect as a
     /// peer from outside the cluster.
     pub fn with_tls(cluster: ClusterId, tls: rustls::ClientConfig, tuning: Tuning) -> Result<Self, QuicError> {
-        Self::build(cluster, tls, tuning, Admission::default())
+        Self::build((cluster, Role::Guest), tls, tuning, Admission::default())
     }
 
     fn build(
-        cluster: ClusterId,
+        (cluster, role): (ClusterId, Role),
         tls: rustls::ClientConfig,
         tuning: Tuning,
         admission: Admission,
@@ -65,18 +72,11 @@ impl QuicTransport {
         let granted = granted_buffer_bytes(&tuning).map_err(|source| QuicError::Socket { address, source })?;
         let tuning = tuning.settled(granted);
         let crypto = QuicClientConfig::try_from(tls).map_err(|e| QuicError::Tls { reason: e.to_string() })?;
-        let crypto = Arc::new(crypto);
-        // The configuration depends only on whether the peer's address is a loopback address.
-        let config = |peer: Ipv4Addr| {
-            let mut config = ClientConfig::new(crypto.clone());
-            config.transport_config(Arc::new(tuning.transport(peer.into(), true)));
-            config
-        };
         let observed = Arc::new(Observed::default());
         let maker = LinkMaker {
             endpoint: tuning.endpoint(reset_key(rand::random())),
-            loopback: config(Ipv4Addr::LOCALHOST),
-            network: config(Ipv4Addr::UNSPECIFIED),
+            crypto: Arc::new(crypto),
+            role,
             tuning: tuning.clone(),
             admission,
             observed: observed.clone(),
@@ -84,6 +84,7 @@ impl QuicTransport {
         Ok(Self {
             pool: Pool::new(cluster, maker),
             bulk_connections: tuning.bulk_connections,
+            unused_timeout: tuning.unused_timeout,
             turn: AtomicUsize::new(0),
             observed,
         })
@@ -102,11 +103,18 @@ impl QuicTransport {
                 let (address, speaks, needs) = (key.address, link.version(), call.version);
                 return Err(TransportError::TooOld { address, speaks, needs });
             }
-            let in_use = link.begin_request();
+            // Every process always has a long poll for the access list in progress, which must not cause pings.
+            let is_long_poll = call.service == Service::Joining && call.timeout > self.unused_timeout;
+            let in_use = link.begin_request(!is_long_poll);
             match in_use.connection().open_bi().await {
                 Ok((send, recv)) => {
                     sent.store(true, Ordering::Relaxed);
-                    return exchange(&link, key.address, call, send, recv).await;
+                    let result = exchange(&link, key.address, call, send, recv).await;
+                    let may_repeat = call.service == Service::Chunk && in_use.was_quiet && !second;
+                    if !(result.is_err() && may_repeat && link.has_lost_its_server()) {
+                        return result;
+                    }
+                    second = true;
                 }
                 Err(error) => {
                     let error = unsent(key.address, &error);
@@ -131,12 +139,11 @@ impl Transport for QuicTransport {
     async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
         let started = Instant::now();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let key = Key {
-            address,
-            // Metadata servers provide the `Admin` service.
-            role: call.service.server_role().unwrap_or(Role::Metadata),
-            lane: Lane::of(call.service, payload_bytes(&call.payload), self.bulk_connections, turn),
-        };
+        // Metadata servers provide the `Admin` service.
+        let role = call.service.server_role().unwrap_or(Role::Metadata);
+        let is_in_use = |lane| self.pool.is_in_use(Key { address, role, lane });
+        let lane = Lane::of(call.service, payload_bytes(&call.payload), (self.bulk_connections, turn), is_in_use);
+        let key = Key { address, role, lane };
         let sent = AtomicBool::new(false);
         let time_limit = TransferTimeout::new(self, Some(address), call.timeout);
         let result = match time_limit.wait(self.attempt(key, &call, &sent)).await {

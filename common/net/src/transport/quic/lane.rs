@@ -1,6 +1,8 @@
 //! Chooses which of the connections to a server carries a request. This module performs no I/O.
 
-use cairn_proto::protocol::Service;
+use cairn_proto::protocol::{Role, Service};
+
+use super::tuning::Side;
 
 /// If the payload of a Raft message exceeds this many bytes, the message does not use the connection that carries
 /// heartbeats.
@@ -20,14 +22,33 @@ pub(super) enum Lane {
 }
 
 impl Lane {
-    /// Returns the lane of a request. The counter `turn` distributes file data over `bulk` connections.
-    pub(super) fn of(service: Service, payload_bytes: usize, bulk: u8, turn: usize) -> Self {
+    /// Returns the lane of a request. File data takes the first of `bulk` lanes that is not in use, so a process that
+    /// sends one request at a time needs one connection. If all are in use, the counter `turn` chooses.
+    pub(super) fn of(
+        service: Service,
+        payload_bytes: usize,
+        (bulk, turn): (u8, usize),
+        is_in_use: impl Fn(Self) -> bool,
+    ) -> Self {
         match service {
             Service::Raft if payload_bytes > RAFT_BULK_BYTES => Self::RaftBulk,
             Service::Raft => Self::Raft,
             Service::Metadata | Service::ChunkControl | Service::Admin | Service::Joining => Self::Metadata,
-            // The remainder always fits into a u8.
-            Service::Chunk => Self::Bulk((turn % usize::from(bulk.max(1))) as u8),
+            Service::Chunk => {
+                // The remainder always fits into a u8.
+                let in_turn = Self::Bulk((turn % usize::from(bulk.max(1))) as u8);
+                (0..bulk).map(Self::Bulk).find(|lane| !is_in_use(*lane)).unwrap_or(in_turn)
+            }
+        }
+    }
+
+    /// Returns how a process with this role watches the lane's connection. The metadata servers and the administrators
+    /// have few connections to metadata servers, and send requests that must not be repeated. They therefore keep
+    /// checking that these connections are alive.
+    pub(super) fn side(self, role: Role) -> Side {
+        match (role, self) {
+            (Role::Admin, _) | (Role::Metadata, Self::Raft | Self::RaftBulk | Self::Metadata) => Side::PingingClient,
+            _ => Side::QuietClient,
         }
     }
 
@@ -47,10 +68,16 @@ mod tests {
 
     #[test]
     fn heartbeats_do_not_share_with_data() {
-        assert_eq!(Lane::of(Service::Raft, 0, 2, 5), Lane::Raft);
-        assert_eq!(Lane::of(Service::Raft, 1 << 20, 2, 5), Lane::RaftBulk);
-        assert_eq!(Lane::of(Service::Admin, 0, 2, 5), Lane::Metadata);
-        assert_eq!(Lane::of(Service::Chunk, 0, 2, 5), Lane::Bulk(1));
-        assert_eq!(Lane::of(Service::Chunk, 0, 0, 5), Lane::Bulk(0));
+        assert_eq!(Lane::of(Service::Raft, 0, (2, 5), |_| true), Lane::Raft);
+        assert_eq!(Lane::of(Service::Raft, 1 << 20, (2, 5), |_| true), Lane::RaftBulk);
+        assert_eq!(Lane::of(Service::Admin, 0, (2, 5), |_| true), Lane::Metadata);
+        assert_eq!(Lane::of(Service::Chunk, 0, (2, 5), |_| true), Lane::Bulk(1));
+        assert_eq!(Lane::of(Service::Chunk, 0, (0, 5), |_| true), Lane::Bulk(0));
+    }
+
+    #[test]
+    fn a_further_connection_for_data_is_used_only_while_the_others_are() {
+        let lane = |in_use: u8| Lane::of(Service::Chunk, 0, (4, 7), |lane| matches!(lane, Lane::Bulk(n) if n < in_use));
+        assert_eq!([0, 1, 4].map(lane), [0, 1, 3].map(Lane::Bulk));
     }
 }

@@ -1,35 +1,40 @@
 //! A link is one connection to one server, together with its socket. A background task closes the connection if the
-//! server's port is unreachable or the connection has been idle for some time. The task also migrates the connection
-//! when this machine's address changes.
+//! server is unresponsive, its port is unreachable, or the connection has been unused for some time. The task also
+//! migrates the connection when this machine's address changes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig};
+use futures::FutureExt;
+use quinn::crypto::rustls::QuicClientConfig;
+use quinn::{ClientConfig, Connection, ConnectionError, ConnectionStats, Endpoint, EndpointConfig};
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::admission::{Admission, shown_by};
 use super::batching::BatchingRuntime;
+use super::lane::Lane;
+use super::liveness::{Liveness, Sample, Verdict};
 use super::negotiated;
 use super::observed::Observed;
 use super::refusal::{Refusal, explain};
 use super::socket::{TunedSocket, address_towards};
-use super::tuning::Tuning;
-use super::{CLOSE_DONE, CLOSE_UNREACHABLE};
+use super::tuning::{Side, Tuning};
+use super::{CLOSE_DONE, CLOSE_UNREACHABLE, STREAM_ABORTED};
 use crate::identity::{Closed, ShownCertificate};
 use crate::transport::TransportError;
-use cairn_proto::protocol::WireVersion;
+use cairn_proto::protocol::{Role, WireVersion};
 use cairn_runtime::telemetry::metric_names as names;
 
 /// The configuration and shared state from which a transport creates its links.
 pub(super) struct LinkMaker {
     pub(super) tuning: Tuning,
     pub(super) endpoint: EndpointConfig,
-    pub(super) loopback: ClientConfig,
-    pub(super) network: ClientConfig,
+    pub(super) crypto: Arc<QuicClientConfig>,
+    /// The role of this process.
+    pub(super) role: Role,
     pub(super) admission: Admission,
     pub(super) observed: Arc<Observed>,
 }
@@ -72,27 +77,41 @@ pub(super) struct Link {
     connection: Connection,
     version: WireVersion,
     unreachable: AtomicBool,
+    unresponsive: AtomicBool,
     born: Instant,
     /// The time at which the last request ended, in milliseconds since `born`.
     used_ms: AtomicU64,
     requests_in_progress: AtomicUsize,
+    /// The number of requests in progress whose callers must learn promptly of a failure of the server.
+    awaited: AtomicUsize,
+    ended: AtomicU64,
+    /// Whether the background task has stopped checking the server. The next awaited request notifies `needed`.
+    is_quiet: AtomicBool,
+    needed: Notify,
 }
 
 /// Keeps a link from being closed as unused while a request is in progress.
-pub(super) struct LinkInUse<'a>(&'a Link);
+pub(super) struct LinkInUse<'a> {
+    link: &'a Link,
+    is_awaited: bool,
+    /// Whether the connection was quiet before this request, so that the server may be gone unnoticed.
+    pub(super) was_quiet: bool,
+}
 
 impl LinkInUse<'_> {
     /// Returns the connection, on which the caller opens streams.
     pub(super) fn connection(&self) -> &Connection {
-        &self.0.connection
+        &self.link.connection
     }
 }
 
 impl Drop for LinkInUse<'_> {
     fn drop(&mut self) {
         // The cast cannot overflow, because a u64 of milliseconds covers 584 million years.
-        self.0.used_ms.store(self.0.born.elapsed().as_millis() as u64, Ordering::Relaxed);
-        self.0.requests_in_progress.fetch_sub(1, Ordering::Release);
+        self.link.used_ms.store(self.link.born.elapsed().as_millis() as u64, Ordering::Relaxed);
+        self.link.ended.fetch_add(1, Ordering::Relaxed);
+        self.link.awaited.fetch_sub(usize::from(self.is_awaited), Ordering::SeqCst);
+        self.link.requests_in_progress.fetch_sub(1, Ordering::Release);
     }
 }
 
@@ -103,8 +122,9 @@ impl LinkMaker {
         &self,
         address: SocketAddr,
         server_name: &str,
-        lane: &'static str,
+        lane: Lane,
     ) -> Result<Arc<Link>, TransportError> {
+        let (side, lane) = (lane.side(self.role), lane.as_str());
         let unreachable = |reason: String| TransportError::Unreachable { address, reason };
         let closed_port = Arc::new(Notify::new());
         let socket = TunedSocket::connect(address, &self.tuning, closed_port.clone())
@@ -112,9 +132,10 @@ impl LinkMaker {
         let endpoint =
             Endpoint::new_with_abstract_socket(self.endpoint.clone(), None, socket, Arc::new(BatchingRuntime))
                 .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
-        let config = if address.ip().is_loopback() { &self.loopback } else { &self.network };
+        let mut config = ClientConfig::new(self.crypto.clone());
+        config.transport_config(Arc::new(self.tuning.transport(address.ip(), side)));
         let connecting = endpoint
-            .connect_with(config.clone(), address, server_name)
+            .connect_with(config, address, server_name)
             .map_err(|e| unreachable(format!("cannot start a connection: {e}")))?;
         let connection = tokio::select! {
             result = tokio::time::timeout(self.tuning.connect_timeout, connecting) => match result {
@@ -132,15 +153,20 @@ impl LinkMaker {
             version: negotiated(&connection),
             connection,
             unreachable: AtomicBool::new(false),
+            unresponsive: AtomicBool::new(false),
             born: Instant::now(),
             used_ms: AtomicU64::new(0),
             requests_in_progress: AtomicUsize::new(0),
+            awaited: AtomicUsize::new(0),
+            ended: AtomicU64::new(0),
+            is_quiet: AtomicBool::new(false),
+            needed: Notify::new(),
         });
         let (tuning, from, observed) = (self.tuning.clone(), address_towards(address).ok(), self.observed.clone());
         let path = Path { endpoint, tuning, closed_port, from, observed };
         // The connection is counted before any request can use it. `watch` subtracts it again.
         metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);
-        tokio::spawn(link.clone().watch(path, lane, self.admission.clone(), server));
+        tokio::spawn(link.clone().watch(path, (side, lane), self.admission.clone(), server));
         Ok(link)
     }
 
@@ -171,10 +197,59 @@ pub(super) fn unsent(address: SocketAddr, error: &ConnectionError) -> TransportE
 }
 
 impl Link {
-    /// Marks the link as in use by a request until the returned guard is dropped.
-    pub(super) fn begin_request(&self) -> LinkInUse<'_> {
+    /// Marks the link as in use by a request until the returned guard is dropped. The server is pinged during an
+    /// awaited request.
+    pub(super) fn begin_request(&self, is_awaited: bool) -> LinkInUse<'_> {
         self.requests_in_progress.fetch_add(1, Ordering::Relaxed);
-        LinkInUse(self)
+        self.awaited.fetch_add(usize::from(is_awaited), Ordering::SeqCst);
+        // The flag stays set until the next check, because all requests that start before it are equally in doubt.
+        let was_quiet = is_awaited && self.is_quiet.load(Ordering::SeqCst);
+        if was_quiet {
+            self.needed.notify_one();
+        }
+        LinkInUse { link: self, is_awaited, was_quiet }
+    }
+
+    /// Returns whether a request is in progress.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.requests_in_progress.load(Ordering::Acquire) > 0
+    }
+
+    /// Returns whether the connection has ended because the server's process no longer exists.
+    pub(super) fn has_lost_its_server(&self) -> bool {
+        let is_reset = matches!(self.connection.close_reason(), Some(ConnectionError::Reset));
+        is_reset || self.unreachable.load(Ordering::Relaxed)
+    }
+
+    /// Makes the server send a packet. quinn cannot send a ping on demand, but servers of every version silently
+    /// acknowledge a stream that is reset at once. Returns false if all streams are in use.
+    fn ping(&self) -> bool {
+        let streams = self.connection.open_bi().now_or_never().and_then(Result::ok);
+        streams.is_some_and(|(mut send, _)| send.reset(STREAM_ABORTED).is_ok())
+    }
+
+    /// Pings the server or closes the connection if necessary. Returns false if no check is needed before the next
+    /// request.
+    fn check_server(&self, liveness: &mut Liveness, stats: &ConnectionStats, tuning: &Tuning) -> bool {
+        // An older server closes a connection that is silent for the idle timeout.
+        let is_awaited = || self.version < WireVersion::V4 || self.awaited.load(Ordering::SeqCst) > 0;
+        let (received, ended) = (stats.udp_rx.datagrams, self.ended.load(Ordering::Relaxed));
+        let verdict =
+            liveness.check(Sample { received, ended, is_awaited: is_awaited(), round_trip: stats.path.rtt }, tuning);
+        // A notification from before this check would start the next check although no request has been sent.
+        self.needed.notified().now_or_never();
+        self.is_quiet.store(verdict == Verdict::Quiet, Ordering::SeqCst);
+        match verdict {
+            // A request that has begun since the sample may have missed the flag.
+            Verdict::Quiet => return is_awaited(),
+            Verdict::Ping if !self.ping() => *liveness = Liveness::default(),
+            Verdict::Busy | Verdict::Ping => {}
+            Verdict::Unresponsive => {
+                self.unresponsive.store(true, Ordering::Relaxed);
+                self.connection.close(CLOSE_UNREACHABLE, b"unresponsive");
+            }
+        }
+        true
     }
 
     /// Returns the newest wire version that both ends support.
@@ -190,7 +265,8 @@ impl Link {
     /// Returns the error for a request that may have reached the server.
     pub(super) fn sent(&self, error: &ConnectionError) -> TransportError {
         let address = self.address;
-        match explain(error) {
+        let is_unresponsive = self.unresponsive.load(Ordering::Relaxed);
+        match explain(if is_unresponsive { &ConnectionError::TimedOut } else { error }) {
             Refusal::Identity(reason) => TransportError::Identity { address, reason },
             Refusal::Broken(_) if self.unreachable.load(Ordering::Relaxed) => {
                 TransportError::NoAnswer { address, reason: NOBODY.to_owned() }
@@ -214,14 +290,15 @@ impl Link {
     async fn watch(
         self: Arc<Self>,
         mut path: Path,
-        lane: &'static str,
+        (side, lane): (Side, &'static str),
         admission: Admission,
         server: ShownCertificate,
     ) {
         let (unused, closed_port) = (path.tuning.unused_timeout, path.closed_port.clone());
         let mut check = tokio::time::interval(unused / 4);
         let mut look = tokio::time::interval(path.tuning.keep_alive);
-        let mut moved_bytes = 0;
+        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut moved_bytes, mut liveness, mut is_looking) = (0, Liveness::default(), true);
         let mut revoked = std::pin::pin!(admission.close_when_revoked(&self.connection, Some(&server)));
         loop {
             tokio::select! {
@@ -242,7 +319,11 @@ impl Link {
                     self.unreachable.store(true, Ordering::Relaxed);
                     self.connection.close(CLOSE_UNREACHABLE, b"port unreachable");
                 }
-                _ = look.tick() => {
+                () = self.needed.notified(), if !is_looking => {
+                    is_looking = true;
+                    look.reset();
+                }
+                _ = look.tick(), if is_looking => {
                     let stats = self.connection.stats();
                     let bytes = stats.udp_tx.bytes + stats.udp_rx.bytes;
                     if bytes.saturating_sub(std::mem::replace(&mut moved_bytes, bytes)) >= MOVING_BYTES {
@@ -252,9 +333,10 @@ impl Link {
                     if !self.address.ip().is_loopback() {
                         path.follow(self.address);
                     }
+                    is_looking = side == Side::PingingClient || self.check_server(&mut liveness, &stats, &path.tuning);
                 }
                 _ = check.tick() => {
-                    let is_idle = self.requests_in_progress.load(Ordering::Acquire) == 0;
+                    let is_idle = !self.is_in_use();
                     let used = Duration::from_millis(self.used_ms.load(Ordering::Relaxed));
                     if is_idle && self.born.elapsed().saturating_sub(used) > unused {
                         self.close();

@@ -4,8 +4,8 @@
 //! [`QuicTransport`] sends requests, and [`QuicServer`] serves them. Raft, metadata and bulk data traffic to the same
 //! server use separate connections ([`lane::Lane`]). Each connection has a single lock and a single driver task, so the
 //! kinds of traffic would delay each other on a shared connection. The transport retries a request only if no byte of
-//! the request was sent. In all other cases, only the caller knows whether the request is safe to repeat. The transport
-//! keeps no persistent state.
+//! the request was sent, or if a chunk server turns out to have closed a quiet connection. In all other cases, only the
+//! caller knows whether the request is safe to repeat. The transport keeps no persistent state.
 
 mod admission;
 mod batching;
@@ -16,6 +16,7 @@ mod congestion;
 mod half_sent;
 mod lane;
 mod link;
+mod liveness;
 mod observed;
 mod pool;
 mod refusal;

@@ -75,6 +75,15 @@ impl Pool {
         attempt.await
     }
 
+    /// Returns whether a request is in progress on a connection, or waits for it.
+    pub(super) fn is_in_use(&self, key: Key) -> bool {
+        match self.states.lock().get(&key) {
+            Some(State::Ready(link)) => link.is_in_use(),
+            Some(State::Connecting(_)) => true,
+            Some(State::Failed { .. }) | None => false,
+        }
+    }
+
     /// Closes every connection.
     pub(super) fn close(&self) {
         for (_, state) in self.states.lock().drain() {
@@ -86,7 +95,7 @@ impl Pool {
 
     async fn attempt(self: Arc<Self>, key: Key) -> Result<Arc<Link>, TransportError> {
         let name = server_name(key.role, self.cluster);
-        let result = self.maker.connect(key.address, &name, key.lane.as_str()).await;
+        let result = self.maker.connect(key.address, &name, key.lane).await;
         let outcome = if result.is_ok() { "ok" } else { "failed" };
         metrics::counter!(names::TRANSPORT_CONNECTS, "lane" => key.lane.as_str(), "outcome" => outcome).increment(1);
         let state = match &result {

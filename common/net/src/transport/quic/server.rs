@@ -19,7 +19,7 @@ use super::refusal::{Refusal, explain};
 use super::reset_key::reset_key;
 use super::socket::{TunedSocket, granted_buffer_bytes};
 use super::stream::{FrameReader, ReadFrameError, write_answer};
-use super::tuning::Tuning;
+use super::tuning::{BUSY_STREAMS, MAX_STREAMS, Side, Tuning};
 use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_TOO_MANY, QuicError, STREAM_ABORTED, STREAM_NOT_ACCEPTED};
 use crate::identity::{Identity, ShownCertificate, server_config};
 use crate::transport::answering::{handle, outgoing};
@@ -104,7 +104,7 @@ impl QuicServer {
         let crypto = Arc::new(crypto);
         let config = |peer: std::net::IpAddr| {
             let mut config = ServerConfig::with_crypto(crypto.clone());
-            config.transport_config(Arc::new(tuning.transport(peer, false)));
+            config.transport_config(Arc::new(tuning.transport(peer, Side::Server)));
             Arc::new(config)
         };
         let shared = Arc::new(Shared {
@@ -238,6 +238,11 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
             let _ = send.reset(STREAM_NOT_ACCEPTED);
             continue;
         }
+        member.note_request();
+        // Each request in progress has a reference.
+        if Arc::strong_count(&member) == BUSY_STREAMS {
+            connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
+        }
         let (from, certificate) = (connection.remote_address(), certificate.clone());
         let caller = Caller { peer: peer.clone(), certificate, from, version, member: member.clone() };
         tokio::spawn(serve_stream(shared.clone(), caller, send, recv, drain.clone()));
@@ -319,7 +324,7 @@ async fn serve_stream(
             let error = ServiceError::Invalid { reason: error.to_string() };
             return answer(&mut send, Err(error), STREAM_TIMEOUT).await;
         }
-        // The caller cancelled the request, the request timed out, or the connection was lost.
+        // The stream is a ping, the caller cancelled the request, the request timed out, or the connection was lost.
         Ok(Err(ReadFrameError::Stream(_))) | Err(_) => {
             let _ = reader.stream().stop(STREAM_ABORTED);
             let _ = send.reset(STREAM_ABORTED);

@@ -20,7 +20,11 @@ const LARGE_PACKETS_NEED_BYTES: usize = 1 << 20;
 /// The packet size on the loopback interface when socket buffers are small, in bytes.
 const MODEST_LOOPBACK_MTU_BYTES: u16 = 6500;
 /// The maximum number of concurrent requests on one connection.
-const MAX_STREAMS: u32 = 4096;
+pub(super) const MAX_STREAMS: u32 = 4096;
+/// The number of concurrent requests that a new connection allows. quinn allocates memory for every permitted stream,
+/// so a server allows [`MAX_STREAMS`] only once a connection has had [`BUSY_STREAMS`] requests at the same time.
+const FIRST_STREAMS: u32 = 256;
+pub(super) const BUSY_STREAMS: usize = 32;
 /// The flow control window of one stream, in bytes. It equals the maximum payload size.
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The flow control window of one connection, in bytes.
@@ -36,6 +40,16 @@ const NETWORK_INITIAL_WINDOW_BYTES: usize = 64 << 10;
 /// group has 12 packets at an MTU of 1,500, so its acknowledgment travels with the next request. A much larger value
 /// would stall connections whose congestion window is small.
 const UNACKNOWLEDGED_PACKETS: u32 = 14;
+
+/// The part that an endpoint plays in a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    Server,
+    /// A client that pings its server for as long as the connection lasts.
+    PingingClient,
+    /// A client that pings its server only while it waits for a response; see [`super::liveness`].
+    QuietClient,
+}
 
 /// The configurable QUIC parameters. The defaults are the values that performed best in measurements.
 #[derive(Clone, Debug)]
@@ -54,13 +68,13 @@ pub struct Tuning {
     pub connect_timeout: Duration,
     /// After a failed connection attempt, calls to the same server fail immediately for this long.
     pub back_off: Duration,
-    /// A connection is dead after this long without a packet from the peer.
+    /// A server is unresponsive after this long without a packet, although it was pinged.
     pub idle_timeout: Duration,
-    /// The interval at which the connecting side sends keep-alive packets.
+    /// The interval at which the connecting side pings the server.
     pub keep_alive: Duration,
     /// A connection without requests is closed after this long.
     pub unused_timeout: Duration,
-    /// The number of connections per server for file data.
+    /// The maximum number of connections per server for file data.
     pub bulk_connections: u8,
     /// The size of the socket's send buffer and of its receive buffer, in bytes. The kernel may grant less.
     pub socket_buffer_bytes: usize,
@@ -77,7 +91,7 @@ impl Default for Tuning {
             back_off: Duration::from_millis(150),
             idle_timeout: Duration::from_secs(2),
             keep_alive: Duration::from_millis(400),
-            unused_timeout: Duration::from_secs(60),
+            unused_timeout: Duration::from_secs(20),
             // The value is at most four, so the cast is safe.
             bulk_connections: (cores / 2).clamp(1, 4) as u8,
             socket_buffer_bytes: 4 << 20,
@@ -127,7 +141,7 @@ impl Tuning {
         config
     }
 
-    pub(super) fn transport(&self, peer: IpAddr, client: bool) -> TransportConfig {
+    pub(super) fn transport(&self, peer: IpAddr, side: Side) -> TransportConfig {
         let (mtu, first_mtu) = if peer.is_loopback() {
             (self.loopback_mtu_bytes, self.loopback_mtu_bytes)
         } else {
@@ -144,9 +158,12 @@ impl Tuning {
         };
         congestion.initial_window(window as u64);
 
+        // The shorter timeout of the two sides applies. A quiet client closes an unused connection before it expires.
+        let is_pinging = side == Side::PingingClient;
+        let idle_timeout = if is_pinging { self.idle_timeout } else { self.idle_timeout + self.unused_timeout * 3 / 2 };
         let mut config = TransportConfig::default();
         config
-            .max_concurrent_bidi_streams(VarInt::from_u32(MAX_STREAMS))
+            .max_concurrent_bidi_streams(VarInt::from_u32(if side == Side::Server { FIRST_STREAMS } else { 0 }))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
             .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
@@ -157,8 +174,8 @@ impl Tuning {
             .ack_frequency_config(Some(acks))
             .enable_segmentation_offload(self.batches(mtu))
             .datagram_receive_buffer_size(None)
-            .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
-            .keep_alive_interval(client.then_some(self.keep_alive));
+            .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
+            .keep_alive_interval(is_pinging.then_some(self.keep_alive));
         // Between processes on one machine, a lost packet always means that a buffer is full. Loopback connections
         // therefore use plain CUBIC, and only network connections ignore random packet loss.
         if peer.is_loopback() {

@@ -222,7 +222,7 @@ impl World {
         let live = self.leader.chunk_servers.live_disks(self.timings.chunk_timeout, self.now);
         let inputs = RepairInputs {
             table: &table,
-            live,
+            live: live.into(),
             retry: self.timings.repair_retry,
             now: self.now,
             spare_shards: Default::default(),
@@ -301,7 +301,7 @@ impl World {
         let live = self.leader.chunk_servers.live_disks(self.timings.chunk_timeout, self.now);
         let inputs = RepairInputs {
             table: &table,
-            live,
+            live: live.into(),
             retry: self.timings.repair_retry,
             now: self.now,
             spare_shards: Default::default(),

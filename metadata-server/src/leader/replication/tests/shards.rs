@@ -198,7 +198,7 @@ fn the_shards_with_the_least_spare_are_rebuilt_first_and_only_hopeless_ones_are_
     assert_eq!(spare_shards, BTreeMap::from([(blocks[0], 1), (blocks[1], 0)]));
     let inputs = RepairInputs {
         table: &table,
-        live: live.clone(),
+        live: live.clone().into(),
         spare_shards,
         retry: Duration::from_secs(1),
         now: Duration::ZERO,

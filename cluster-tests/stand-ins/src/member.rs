@@ -1,0 +1,144 @@
+//! What all stand-ins have in common: a transport, the way to the leader, and the poll for the access list.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cairn_net::identity::Identity;
+use cairn_net::membership::leader::LeaderError;
+use cairn_net::membership::{ACCESS_POLL_MS, Leader};
+use cairn_net::transport::quic::{QuicTransport, Tuning};
+use cairn_net::transport::{Call, TransportError};
+use cairn_proto::codec;
+use cairn_proto::ids::{RequestId, TableEpoch};
+use cairn_proto::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT};
+use cairn_proto::protocol::access_list::AccessVersion;
+use cairn_proto::protocol::joining::JoiningRequest;
+use cairn_proto::protocol::{ServiceError, ServiceRequest, Typed};
+use cairn_proto::typed;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use crate::counts::Counts;
+use crate::local_cluster::LocalCluster;
+
+/// The pause after a failed request.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Returns the network parameters of the stand-ins, whose packets have the size that Ethernet allows.
+pub(crate) fn tuning() -> Tuning {
+    Tuning { loopback_mtu_bytes: 1452, network_mtu_bytes: 1452, ..Tuning::default() }
+}
+
+/// Returns whether the leader is too old for a request.
+pub(crate) fn is_unsupported(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(LeaderError::Refused(TransportError::TooOld { .. })))
+}
+
+/// One stand-in's connection to the metadata servers.
+pub(crate) struct Member {
+    leader: Leader,
+    pub(crate) counts: Arc<Counts>,
+}
+
+impl Member {
+    pub(crate) fn new(cluster: &LocalCluster, identity: &Identity, counts: Arc<Counts>) -> Result<Self> {
+        let is_final = |error: &TransportError| match error {
+            TransportError::Refused { error, .. } => {
+                !matches!(error, ServiceError::NotLeader { .. } | ServiceError::Unavailable { .. })
+            }
+            error => error.is_unsupported(),
+        };
+        let transport = Arc::new(QuicTransport::with_tuning(identity, tuning())?);
+        let leader = Leader::new(transport, cluster.metadata.clone().into(), is_final);
+        Ok(Self { leader: leader.context("the cluster has no metadata server")?, counts })
+    }
+
+    /// Makes the first request go to the server that another stand-in uses.
+    pub(crate) fn follow(&self, other: &Self) {
+        self.leader.route.found(other.leader.route.current());
+    }
+
+    /// Sends a request to the leader, and counts it as `kind`.
+    pub(crate) async fn ask<Q, T>(&self, kind: &'static str, request: Typed<Q, T>) -> Result<T>
+    where
+        Q: ServiceRequest<Reply: DeserializeOwned> + Serialize,
+    {
+        self.ask_within(kind, request, ATTEMPT_TIMEOUT).await
+    }
+
+    async fn ask_within<Q, T>(&self, kind: &'static str, request: Typed<Q, T>, timeout: Duration) -> Result<T>
+    where
+        Q: ServiceRequest<Reply: DeserializeOwned> + Serialize,
+    {
+        Ok(request.expected.of(self.send(kind, &request.message, timeout, codec::decode).await?)?)
+    }
+
+    /// Fetches the partition table or its changes, and returns the table's epoch. Only the beginning of the response is
+    /// decoded. `requests` has the current and the older form of the request.
+    pub(crate) async fn fetch_table<Q: ServiceRequest + Serialize>(&self, requests: [Q; 2]) -> Result<TableEpoch> {
+        // Every response with a table begins with its variant and the epoch, and the integer's length is not known.
+        let epoch = |bytes: &[u8]| {
+            let first = (2..=bytes.len().min(10)).find_map(|length| codec::decode(&bytes[..length]).ok());
+            Ok(first.map_or(TableEpoch(0), |(_, epoch): (u32, TableEpoch)| epoch))
+        };
+        match self.send("table", &requests[0], ATTEMPT_TIMEOUT, epoch).await {
+            Err(error) if is_unsupported(&error) => self.send("table", &requests[1], ATTEMPT_TIMEOUT, epoch).await,
+            result => result,
+        }
+    }
+
+    async fn send<Q: ServiceRequest + Serialize, R>(
+        &self,
+        kind: &'static str,
+        message: &Q,
+        timeout: Duration,
+        decode: impl Fn(&[u8]) -> Result<R, codec::CodecError>,
+    ) -> Result<R> {
+        let (header, version) = (codec::encode(message)?.into(), message.wire_version());
+        let call =
+            Call { service: Q::SERVICE, request: RequestId::random(), timeout, header, payload: Vec::new(), version };
+        let counted = |bytes: &[u8]| {
+            self.counts.note(kind, bytes.len());
+            decode(bytes)
+        };
+        let failed = |_: &str| self.counts.tally.lock().failures += 1;
+        Ok(self.leader.call(call, Instant::now() + CALL_TIMEOUT + timeout, counted, failed).await?)
+    }
+
+    /// Follows the version of the access list, without keeping its entries.
+    pub(crate) async fn follow_access_list(self: Arc<Self>) {
+        let mut known = None;
+        loop {
+            match self.next_version(known).await {
+                Ok(version) => known = Some(version),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    async fn next_version(&self, known: Option<AccessVersion>) -> Result<AccessVersion> {
+        let Some(known) = known else { return self.fetch_pages(AccessVersion::default(), 0).await };
+        let (wait_ms, timeout) = (ACCESS_POLL_MS, Duration::from_millis(ACCESS_POLL_MS.into()) + ATTEMPT_TIMEOUT);
+        match self.ask_within("access list", typed!(JoiningRequest::AccessChanges { known, wait_ms }), timeout).await {
+            Ok(None) => Ok(known),
+            Ok(Some(changes)) if changes.edits.is_empty() => self.fetch_pages(known, 0).await,
+            Ok(Some(changes)) => Ok(changes.version),
+            Err(error) if is_unsupported(&error) => self.fetch_pages(known, wait_ms).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn fetch_pages(&self, known: AccessVersion, wait_ms: u32) -> Result<AccessVersion> {
+        let (mut from, timeout) = (0, Duration::from_millis(wait_ms.into()) + ATTEMPT_TIMEOUT);
+        loop {
+            let request = typed!(JoiningRequest::AccessList { known, from, wait_ms });
+            match self.ask_within("access list", request, timeout).await? {
+                Some(page) if page.more => from += page.entries.len() as u64,
+                Some(page) => return Ok(page.version),
+                None => return Ok(known),
+            }
+        }
+    }
+}

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, allow_many_open_files, program};
-use cairn_proto::limits::IDLE_INTERVAL;
+use cairn_proto::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS, IDLE_INTERVAL};
 use cairn_stand_ins::{Fleet, LocalCluster};
 use tokio::time::{Instant, sleep, timeout};
 
 const SERVERS: u64 = 12;
+const DISKS: u64 = 12;
 const CLIENTS: u64 = 100;
 /// Only turns a hang into a failure.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -36,14 +37,16 @@ async fn run(fleet: &Fleet) -> anyhow::Result<()> {
     }
     fleet.settle().await?;
     let (tally, intervals) = (fleet.counts.take(), 1 + begun.elapsed().as_secs() / IDLE_INTERVAL.as_secs());
-    assert_eq!([tally.of("keep-alive").0, tally.of("poll").0], [0, 0], "{tally:?}");
-    assert!(tally.of("idle").0 <= CLIENTS * intervals, "{tally:?}");
+    assert_eq!([tally.of("keep-alive").0, tally.of("poll").0], [0, 0], "{:?}", tally.requests);
+    assert!(tally.of("idle").0 <= CLIENTS * intervals, "{:?}", tally.requests);
     let ((fetches, bytes), epochs) = (tally.of("table"), fleet.counts.table().0 - table.0);
-    assert!((SERVERS..=SERVERS * epochs).contains(&fetches), "only the servers fetch tables: {tally:?}");
-    assert!(bytes / SERVERS < 16 << 10, "{tally:?}");
+    assert!((SERVERS..=SERVERS * epochs).contains(&fetches), "only the servers fetch tables: {:?}", tally.requests);
+    // Each replica of the failed disk moves, which changes its row twice.
+    let moves = u64::from(DEFAULT_PARTITIONS) * u64::from(DEFAULT_REPLICAS) / (SERVERS * DISKS);
+    assert!(bytes / SERVERS / moves < 32, "{:?}", tally.requests);
 
     fleet.add_servers(SERVERS as usize..SERVERS as usize + 1).await?;
-    while fleet.counts.peek().of("access list").0 < SERVERS {
+    while fleet.counts.peek().of("access list").0 < SERVERS + CLIENTS {
         sleep(Duration::from_millis(100)).await;
     }
     let (updates, bytes) = fleet.counts.take().of("access list");

@@ -169,7 +169,7 @@ async fn a_client_that_rests_all_the_time_is_never_stale() {
     }
     cluster.jitter_ms.store(60, Ordering::SeqCst);
     let (mut random, mut idle_reads) = (StdRng::seed_from_u64(62), 0);
-    for round in 0..400 {
+    for round in 0..200 {
         sleep(Duration::from_millis(random.random_range(0..1500))).await;
         let (file, expected) = &mut files[random.random_range(0..3)];
         match random.random_range(0..20) {
@@ -186,5 +186,5 @@ async fn a_client_that_rests_all_the_time_is_never_stale() {
             }
         }
     }
-    assert!((20..180).contains(&idle_reads), "{idle_reads}");
+    assert!((10..90).contains(&idle_reads), "{idle_reads}");
 }

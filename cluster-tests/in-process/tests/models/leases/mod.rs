@@ -281,7 +281,8 @@ fn leases_are_coherent_for_an_idle_client() {
 
 #[test]
 fn leases_are_coherent_for_an_idle_client_under_another_leader() {
-    let budgets = &[Budget { keep_alives: 1, rests: 1, ..READER }, WRITER];
+    // The writer may rest too, because the new leader would otherwise wait for it until the end of the run.
+    let budgets = &[Budget { keep_alives: 1, rests: 1, ..READER }, Budget { rests: 1, ..WRITER }];
     let resting = Leases { budgets, ticks: 2, ..FAILOVER };
     check::holds("leases: an idle reader under another leader", resting.clone());
     is_needed(resting.clone(), Without::EpochOnWaking, MEMORY);

@@ -53,6 +53,26 @@ async fn a_thousand_requests_at_once() {
     }
 }
 
+/// An administrator's connection is used because its pings take no streams.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_beyond_the_limit_of_a_connection_waits_for_the_others() {
+    const MOST: usize = 4096;
+    let (cluster, echo, server) = echoing(Role::Metadata);
+    let transport = Arc::new(cluster.transport(Role::Admin));
+    let send = |word: &'static str| {
+        let (transport, address) = (transport.clone(), server.local_address());
+        tokio::spawn(async move { transport.call(address, call(Service::Admin, word, vec![])).await.unwrap() })
+    };
+    let held: Vec<_> = (0..MOST).map(|_| send("hold")).collect();
+    eventually("all run at the same time", || echo.started.load(Ordering::SeqCst) == MOST).await;
+    let further = send("further");
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(echo.started.load(Ordering::SeqCst), MOST);
+    echo.release();
+    futures::future::try_join_all(held).await.unwrap();
+    assert_eq!(&further.await.unwrap().header[..], b"further");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_and_panics_are_answers() {
     let (cluster, _, server) = echoing(Role::Chunk);

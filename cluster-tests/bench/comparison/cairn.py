@@ -3,6 +3,7 @@
 import json
 import math
 import os
+import re
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -66,12 +67,17 @@ class Cairn:
             listed = site.output(first, cairnctl, "class", "set", "/", str(self.code), "--config", pki / "admin.toml")
             return "server" in listed and "being placed" not in listed
 
+        def uses_all_servers() -> bool:
+            owners = re.search(r'"owners": \[([^]]*)\]', read_status())
+            return owners is not None and len(owners[1].split(",")) == len(chunk_servers)
+
         def is_placed() -> bool:
             return '"moving_partitions": 0,' in read_status()
 
         site.wait_until("Cairn's servers", is_ready)
         if self.code:
             site.wait_until(f"the class {self.code}", is_coded)
+        site.wait_until("partitions for every chunk server", uses_all_servers)
         site.wait_until("the placement of the partitions", is_placed)
         # Older releases ignore the variable, but would refuse the setting.
         environment = ("env", f"CAIRN_RECOVERY_DIR={site.directory}/recovery")

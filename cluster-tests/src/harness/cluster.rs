@@ -169,9 +169,16 @@ impl DevCluster {
     /// registers later starts partition moves, which would add replicas that a test does not expect.
     fn up_and_settle(&self) {
         self.up();
-        wait_until("the end of the initial partition moves", HEALTHY, || {
-            self.shape.chunk == 1 || self.try_status().is_some_and(|status| status.moving_partitions == Some(0))
-        });
+        if self.shape.chunk == 1 {
+            return;
+        }
+        // The moves begin some time after the last server is up. One report cannot show both conditions, because its
+        // parts come from separate requests.
+        let wait = |what, is_met: fn(&Status) -> bool| {
+            wait_until(what, HEALTHY, || self.try_status().is_some_and(|it| is_met(&it)))
+        };
+        wait("partitions for every chunk server", Status::uses_all_chunk_servers);
+        wait("the end of the initial partition moves", |status| status.moving_partitions == Some(0));
     }
 
     /// The cluster's folder.

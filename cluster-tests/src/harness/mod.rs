@@ -65,7 +65,7 @@ pub use s3_request::{S3Connection, S3Key, S3Response};
 pub use seed::{Seed, random_bytes};
 pub use size::size;
 pub use small_disks::SmallDisks;
-pub use status::{Disk, Mount, Node, Status};
+pub use status::{Availability, Disk, Mount, Node, Status};
 pub use thin_disk::ThinDisk;
 pub use tree_copy::TreeCopy;
 pub use usage::Usage;

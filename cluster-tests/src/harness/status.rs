@@ -13,6 +13,8 @@ pub struct Status {
     pub under_replicated: Option<u64>,
     /// Partitions that are moving to other disks.
     pub moving_partitions: Option<u64>,
+    /// Which chunk servers own partitions.
+    pub availability: Option<Availability>,
     /// The write reserve.
     pub write_reserve: Option<WriteReserve>,
     /// Mounts.
@@ -45,6 +47,13 @@ pub struct Disk {
     pub damaged_blocks: u64,
 }
 
+/// The use of the chunk servers.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Availability {
+    /// The numbers of the servers that own partitions.
+    pub owners: Vec<u32>,
+}
+
 /// The write reserve.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct WriteReserve {
@@ -68,6 +77,12 @@ impl Status {
             && self.nodes.iter().all(|node| node.state == "up")
             && self.mounts.iter().all(|mount| mount.state == "up")
             && self.under_replicated == Some(0)
+    }
+
+    /// Whether every running chunk server owns partitions, or partitions are moving to it.
+    pub fn uses_all_chunk_servers(&self) -> bool {
+        let running = self.nodes.iter().filter(|node| node.role == "chunk" && node.state == "up").count();
+        self.availability.as_ref().is_some_and(|availability| availability.owners.len() >= running)
     }
 
     /// The replicas of blocks on all disks.

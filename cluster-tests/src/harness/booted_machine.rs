@@ -90,16 +90,22 @@ impl BootedMachine {
 
     /// Runs a command there; answers its exit status and all that it said.
     pub fn run(&self, command: &[&str]) -> (i32, String) {
-        let outer = self.process.id();
-        let children = fs::read_to_string(format!("/proc/{outer}/task/{outer}/children")).unwrap_or_default();
-        let Some(first) = children.split_whitespace().next() else { return (-1, String::new()) };
-        said(Command::new("nsenter").args(["-t", first, "-m", "-u", "-i", "-p", "-C", "--wd=/", "--"]).args(command))
+        let Some(init) = self.init().map(|pid| pid.to_string()) else { return (-1, String::new()) };
+        said(Command::new("nsenter").args(["-t", &init, "-m", "-u", "-i", "-p", "-C", "--wd=/", "--"]).args(command))
     }
 
-    /// Shuts it down, as its users do.
-    pub fn power_off(mut self) {
-        self.run(&["systemctl", "poweroff"]);
-        wait_for("the machine to be off", BOUND, || self.process.try_wait().expect("its own child"));
+    /// Returns the ID that the machine's first process has outside the machine.
+    fn init(&self) -> Option<i32> {
+        let outer = self.process.id();
+        fs::read_to_string(format!("/proc/{outer}/task/{outer}/children")).ok()?.split_whitespace().next()?.parse().ok()
+    }
+
+    /// Shuts the machine down like `systemctl poweroff`. No command may run on the machine in the meantime: the shutdown
+    /// stops and kills all processes, and `nsenter` then does the same to itself.
+    pub fn power_off(&mut self) {
+        // SAFETY: the call only sends a signal.
+        assert_eq!(unsafe { libc::kill(self.init().expect("the machine runs"), libc::SIGRTMIN() + 4) }, 0);
+        wait_for("the machine to be off", 2 * BOUND, || self.process.try_wait().expect("its own child"));
     }
 }
 

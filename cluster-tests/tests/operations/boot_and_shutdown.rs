@@ -72,14 +72,13 @@ fn a_shutdown_loses_nothing_and_the_mount_point_is_never_a_writable_local_direct
     fs::write("/etc/systemd/system/application.service", SERVICE).expect("write");
     fs::write("/etc/fstab", "a-mount:/ /mnt/fstab cairn _netdev,nofail,noauto 0 0\n").expect("write");
 
-    let machine = Machine(BootedMachine::start(&files));
+    let mut machine = Machine(BootedMachine::start(&files));
     machine.must(&format!("cairnctl cluster create --name a --address {} --replicas 1", own_loopback()));
     machine.wait_until("a healthy cluster", "cairnctl status --check");
     machine.must("cairnctl token create --for mount >/run/token");
     machine.must("cairnctl join --name a --mount /mnt/unit </run/token");
     machine.must("systemctl start application");
-    machine.run("systemctl poweroff");
-    wait_until("the machine to be off", 2 * BOUND, || machine.0.run(&["true"]).0 == -1);
+    machine.0.power_off();
     drop(machine);
 
     // No unit is enabled at this boot, so the client can start before its cluster.

@@ -80,7 +80,7 @@ impl InstalledMachine {
         assert_eq!(self.must(state), before, "{script}");
     }
 
-    pub(crate) fn power_off(self) {
+    pub(crate) fn power_off(mut self) {
         self.machine.power_off();
     }
 }

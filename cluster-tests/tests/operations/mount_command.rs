@@ -180,7 +180,7 @@ fn a_machine_mounts_when_it_starts_and_has_stored_everything_when_it_is_off() {
     let point = machine.files.mount_point("x");
     let shown = point.to_str().expect("paths of tests are UTF-8");
     fs::write("/etc/fstab", format!("work:/ {shown} cairn _netdev,nofail,nosuid 0 0\n")).expect("fstab");
-    let booted = BootedMachine::start(&machine.files);
+    let mut booted = BootedMachine::start(&machine.files);
     let run = |command: &[&str]| {
         let (status, text) = booted.run(command);
         assert_eq!(status, 0, "{command:?}: {text}");
@@ -198,6 +198,7 @@ fn a_machine_mounts_when_it_starts_and_has_stored_everything_when_it_is_off() {
     });
     run(&["sh", "-c", "head -c 20000000 /dev/zero > \"$0/file\"", shown]);
     booted.power_off();
+    drop(booted);
     assert_eq!(fs::metadata(machine.cluster.mount(1).join("file")).expect("stat").len(), 20_000_000);
 }
 

@@ -1,7 +1,7 @@
 //! Tracks the condemned blocks (blocks marked for deletion) whose deletion records still exist. Each command that
 //! condemns blocks creates one batch. The module decides which replicas to delete now on which disks, and which batches
 //! can be closed. Closing a batch removes its deletion records. The block lists are in the replicated state, and only
-//! the lists of a few batches are in memory at a time.
+//! the lists of a few batches are in memory at a time, apart from the blocks of unresponsive disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -60,8 +60,8 @@ struct Batch {
     /// The disks that have confirmed the deletion. For each disk, the entry includes the run ID of the disk's server at
     /// the time of the confirmation.
     confirmed: BTreeMap<DiskId, Run>,
-    /// The disks that the leader did not wait for.
-    skipped: BTreeSet<DiskId>,
+    /// The disks that the leader did not wait for, with the blocks that each of them must delete.
+    skipped: BTreeMap<DiskId, Vec<BlockId>>,
     /// All disks that were not skipped have confirmed the deletion.
     is_done: bool,
 }
@@ -112,13 +112,13 @@ impl CondemnedBatches {
         let Some(batch) = self.open.get_mut(&generation) else { return };
         let mut targets: BTreeMap<DiskId, BTreeSet<BlockId>> = BTreeMap::new();
         for (block, owners) in blocks {
-            // The deletion is also sent to the disks that the leader did not wait for earlier. Such a disk may still
-            // have the block, even if the block is assigned to other disks by now.
-            for disk in owners.into_iter().chain(batch.skipped.iter().copied()) {
+            for disk in owners {
                 targets.entry(disk).or_default().insert(block);
             }
         }
-        for (disk, blocks) in self.strays.get(&generation).into_iter().flatten() {
+        // A disk that the leader did not wait for earlier may still have its blocks, even if they are assigned to other
+        // disks by now.
+        for (disk, blocks) in self.strays.get(&generation).into_iter().flatten().chain(&batch.skipped) {
             targets.entry(*disk).or_default().extend(blocks);
         }
         batch.targets = Some(targets.into_iter().map(|(disk, blocks)| (disk, blocks.into_iter().collect())).collect());
@@ -165,18 +165,16 @@ impl CondemnedBatches {
     pub(crate) fn settle(&mut self, reach: impl Fn(DiskId) -> Reach) {
         for batch in self.open.values_mut() {
             let Some(targets) = &batch.targets else {
-                batch.is_done &= batch.skipped.iter().all(|disk| reach(*disk) == Reach::Skipped);
+                batch.is_done &= batch.skipped.keys().all(|disk| reach(*disk) == Reach::Skipped);
                 continue;
             };
-            let (mut is_done, mut skipped) = (true, BTreeSet::new());
-            for disk in targets.keys() {
-                match reach(*disk) {
-                    Reach::Responds(run) => is_done &= batch.confirmed.get(disk) == Some(&run),
-                    Reach::Skipped => drop(skipped.insert(*disk)),
-                }
-            }
-            if is_done {
-                (batch.is_done, batch.skipped, batch.targets) = (true, skipped, None);
+            let is_settled = |disk: &DiskId| match reach(*disk) {
+                Reach::Responds(run) => batch.confirmed.get(disk) == Some(&run),
+                Reach::Skipped => true,
+            };
+            if targets.keys().all(is_settled) {
+                (batch.is_done, batch.skipped) = (true, batch.targets.take().unwrap_or_default());
+                batch.skipped.retain(|disk, _| reach(*disk) == Reach::Skipped);
             }
         }
     }
@@ -184,9 +182,9 @@ impl CondemnedBatches {
     /// Discards the confirmations of these disks, because their server has restarted.
     pub(crate) fn restarted(&mut self, disks: &BTreeSet<DiskId>) {
         for batch in self.open.values_mut() {
-            let before = batch.confirmed.len();
-            batch.confirmed.retain(|disk, _| !disks.contains(disk));
-            batch.is_done &= batch.confirmed.len() == before;
+            for disk in disks {
+                batch.is_done &= batch.confirmed.remove(disk).is_none();
+            }
         }
     }
 
@@ -278,6 +276,19 @@ mod tests {
         assert_eq!(batches.to_load(Pace::default(), SECOND * 9), [Generation(2)]);
         batches.load(Generation(2), [(block(1), vec![DiskId(1), DiskId(2)])]);
         assert_eq!((delete(&mut batches, 1, 7, 9), delete(&mut batches, 2, 7, 9)), (0, 1));
+    }
+
+    /// After a failover or an outage, thousands of disks return at once.
+    #[test]
+    fn a_disk_that_comes_back_gets_only_its_own_blocks_even_if_they_have_moved() {
+        let mut batches = CondemnedBatches::default();
+        batches.add(Generation(2), Duration::ZERO);
+        batches.load(Generation(2), (1..=9).map(|number| (block(number), vec![DiskId(number.into())])));
+        batches.settle(|_| Reach::Skipped);
+        batches.settle(|_| Reach::Responds(7));
+        batches.load(Generation(2), (1..=9).map(|number| (block(number), vec![DiskId(10)])));
+        let expected = DeleteReplicas { disk: DiskId(4), condemned: Generation(2), blocks: vec![block(4)] };
+        assert_eq!(batches.take_deletes(&disks(&[4]), 7, SECOND), [expected]);
     }
 
     #[test]

@@ -164,6 +164,8 @@ impl fmt::Display for SessionLeases {
         write!(line, "  {open_files} open  {shared} shared  {exclusive} exclusive")?;
         match (self.status.checked_in, self.status.valid_ms) {
             (false, _) => line.push_str("  not checked in"),
+            // The silence of an idle client begins only when its next request is due.
+            (true, 0) if (self.status.silent_ms, open_files + recalls) == (Some(0), 0) => line.push_str("  idle"),
             (true, 0) => line.push_str("  leases expired"),
             (true, valid) => write!(line, "  valid {valid} ms")?,
         }
@@ -282,6 +284,16 @@ mod tests {
             "certificate": null, "address": null, "opened_s": null, "folder": null,
         });
         assert_eq!((&json["exclusive"], &json["sessions"][0]), (&serde_json::json!([6]), &session));
+    }
+
+    #[test]
+    fn a_session_without_valid_leases_is_idle_until_its_request_is_overdue() {
+        for (silent_ms, end) in [(0, "  idle\n"), (1, "  leases expired\n")] {
+            let status =
+                SessionLeaseStatus { silent_ms: Some(silent_ms), valid_ms: 0, open_files: 0, recalls: 0, ..session() };
+            let text = Leases::of(LeaseReport { sessions: vec![status], ..LeaseReport::default() }, false).to_string();
+            assert!(text.ends_with(end), "{text}");
+        }
     }
 
     #[test]

@@ -280,3 +280,26 @@ async fn a_silent_connection_neither_hides_a_dead_chunk_server_nor_fails_a_reque
     let error = read().await.unwrap_err();
     assert!(error.to_string().contains("nothing is listening"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_beyond_the_limit_of_a_peer_replaces_the_one_that_has_been_silent_longest() {
+    const MOST: usize = 256;
+    let (cluster, echo, server) = echoing(Role::Metadata);
+    let identity = cluster.identity(Role::Mount, "client");
+    let connect = async || {
+        let tuning = Tuning { unused_timeout: 10 * LIMIT, ..tuning().with_small_buffers() };
+        let transport = QuicTransport::with_tuning(&identity, tuning).unwrap();
+        transport.call(server.local_address(), call(Service::Metadata, "one", vec![])).await.unwrap();
+        (transport, echo.last_peer.lock().clone())
+    };
+    let mut connections = vec![connect().await];
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    while connections.len() < MOST {
+        connections.push(connect().await);
+    }
+    let closed = || Vec::from_iter((0..MOST).filter(|index| connections[*index].1.strong_count() == 0));
+    assert!(closed().is_empty());
+    let _further = connect().await;
+    eventually("a connection is closed", || !closed().is_empty()).await;
+    assert_eq!(closed(), [0]);
+}

@@ -18,8 +18,17 @@ fn pattern(bytes: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn payloads_of_every_size_come_back() {
+    echo_every_size(Role::Mount).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn payloads_of_every_size_pass_through_the_small_buffers_of_a_metadata_server() {
+    echo_every_size(Role::Metadata).await;
+}
+
+async fn echo_every_size(sender: Role) {
     let (cluster, _, server) = echoing(Role::Chunk);
-    let transport = cluster.transport(Role::Mount);
+    let transport = cluster.transport(sender);
     for bytes in [0, 1, 23, 24, 1199, 1200, 6500, 65_536, 1 << 20, (4 << 20) + 1, 8 << 20, MAX_PAYLOAD_BYTES] {
         let data = Bytes::from(pattern(bytes));
         // In pieces of uneven sizes, as a put of many blocks is.

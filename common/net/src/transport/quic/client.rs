@@ -74,7 +74,7 @@ impl QuicTransport {
         let crypto = QuicClientConfig::try_from(tls).map_err(|e| QuicError::Tls { reason: e.to_string() })?;
         let observed = Arc::new(Observed::default());
         let maker = LinkMaker {
-            endpoint: tuning.endpoint(reset_key(rand::random())),
+            reset_key: reset_key(rand::random()),
             crypto: Arc::new(crypto),
             role,
             tuning: tuning.clone(),

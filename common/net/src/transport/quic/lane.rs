@@ -2,7 +2,7 @@
 
 use cairn_proto::protocol::{Role, Service};
 
-use super::tuning::Side;
+use super::tuning::{Side, Tuning};
 
 /// If the payload of a Raft message exceeds this many bytes, the message does not use the connection that carries
 /// heartbeats.
@@ -49,6 +49,15 @@ impl Lane {
         match (role, self) {
             (Role::Admin, _) | (Role::Metadata, Self::Raft | Self::RaftBulk | Self::Metadata) => Side::PingingClient,
             _ => Side::QuietClient,
+        }
+    }
+
+    /// Returns the settings of the lane's connection. The metadata leader has a connection to every chunk server, but
+    /// transfers no file data.
+    pub(super) fn tuning(self, role: Role, usual: &Tuning) -> Tuning {
+        match (role, self) {
+            (Role::Metadata, Self::Bulk(_)) => usual.clone().with_small_buffers(),
+            _ => usual.clone(),
         }
     }
 

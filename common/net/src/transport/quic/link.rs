@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
+use quinn::crypto::HmacKey;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ClientConfig, Connection, ConnectionError, ConnectionStats, Endpoint, EndpointConfig};
+use quinn::{ClientConfig, Connection, ConnectionError, ConnectionStats, Endpoint};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -31,7 +32,7 @@ use cairn_runtime::telemetry::metric_names as names;
 /// The configuration and shared state from which a transport creates its links.
 pub(super) struct LinkMaker {
     pub(super) tuning: Tuning,
-    pub(super) endpoint: EndpointConfig,
+    pub(super) reset_key: Arc<dyn HmacKey>,
     pub(super) crypto: Arc<QuicClientConfig>,
     /// The role of this process.
     pub(super) role: Role,
@@ -124,16 +125,20 @@ impl LinkMaker {
         server_name: &str,
         lane: Lane,
     ) -> Result<Arc<Link>, TransportError> {
-        let (side, lane) = (lane.side(self.role), lane.as_str());
+        let (tuning, side, lane) = (lane.tuning(self.role, &self.tuning), lane.side(self.role), lane.as_str());
         let unreachable = |reason: String| TransportError::Unreachable { address, reason };
         let closed_port = Arc::new(Notify::new());
-        let socket = TunedSocket::connect(address, &self.tuning, closed_port.clone())
+        let socket = TunedSocket::connect(address, &tuning, closed_port.clone())
             .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
-        let endpoint =
-            Endpoint::new_with_abstract_socket(self.endpoint.clone(), None, socket, Arc::new(BatchingRuntime))
-                .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
+        let endpoint = Endpoint::new_with_abstract_socket(
+            tuning.endpoint(self.reset_key.clone()),
+            None,
+            socket,
+            Arc::new(BatchingRuntime),
+        )
+        .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
         let mut config = ClientConfig::new(self.crypto.clone());
-        config.transport_config(Arc::new(self.tuning.transport(address.ip(), side)));
+        config.transport_config(Arc::new(tuning.transport(address.ip(), side)));
         let connecting = endpoint
             .connect_with(config, address, server_name)
             .map_err(|e| unreachable(format!("cannot start a connection: {e}")))?;
@@ -162,7 +167,7 @@ impl LinkMaker {
             is_quiet: AtomicBool::new(false),
             needed: Notify::new(),
         });
-        let (tuning, from, observed) = (self.tuning.clone(), address_towards(address).ok(), self.observed.clone());
+        let (from, observed) = (address_towards(address).ok(), self.observed.clone());
         let path = Path { endpoint, tuning, closed_port, from, observed };
         // The connection is counted before any request can use it. `watch` subtracts it again.
         metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);

@@ -7,6 +7,7 @@ use std::fmt;
 use std::future::Future;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -55,6 +56,9 @@ impl TunedSocket {
         let socket: std::net::UdpSocket = socket.into();
         socket.set_nonblocking(true)?;
         let state = UdpSocketState::new((&socket).into())?;
+        if !tuning.receive_offload && state.gro_segments() > 1 {
+            disable_receive_offload(&socket)?;
+        }
         // quinn uses this value to size its receive buffers.
         let receive_segments = tuning.receive_segments().min(state.gro_segments());
         Ok(Arc::new(BatchingSocket(Arc::new(Self {
@@ -71,6 +75,15 @@ impl TunedSocket {
             self.unreachable.notify_one();
         }
     }
+}
+
+/// Switches off UDP GRO, which quinn has switched on. The kernel would truncate a batch that exceeds the buffer.
+fn disable_receive_offload(socket: &std::net::UdpSocket) -> io::Result<()> {
+    let (off, size): (libc::c_int, _) = (0, size_of::<libc::c_int>() as libc::socklen_t);
+    // SAFETY: the kernel reads one integer, which outlives the call.
+    let result =
+        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_UDP, libc::UDP_GRO, (&raw const off).cast(), size) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 fn any_address(server: SocketAddr) -> SocketAddr {

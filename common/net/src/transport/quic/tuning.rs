@@ -19,6 +19,8 @@ const SMALLEST_MTU_BYTES: u16 = 1200;
 const LARGE_PACKETS_NEED_BYTES: usize = 1 << 20;
 /// The packet size on the loopback interface when socket buffers are small, in bytes.
 const MODEST_LOOPBACK_MTU_BYTES: u16 = 6500;
+/// The largest UDP payload in an Ethernet frame over IPv6, in bytes.
+const ETHERNET_MTU_BYTES: u16 = 1452;
 /// The maximum number of concurrent requests on one connection.
 pub(super) const MAX_STREAMS: u32 = 4096;
 /// The number of concurrent requests that a new connection allows. quinn allocates memory for every permitted stream,
@@ -64,6 +66,8 @@ pub struct Tuning {
     /// Whether to pass packets to the kernel in batches (UDP GSO). A batch is kept below 64 KiB, because Linux rejects
     /// a larger one. quinn-udp treats a rejected batch as sent, so its packets would be lost silently.
     pub segmentation_offload: bool,
+    /// Whether the kernel may deliver packets in batches (UDP GRO).
+    pub receive_offload: bool,
     /// The timeout of a handshake, on both the client and the server.
     pub connect_timeout: Duration,
     /// After a failed connection attempt, calls to the same server fail immediately for this long.
@@ -87,6 +91,7 @@ impl Default for Tuning {
             loopback_mtu_bytes: 65_000,
             network_mtu_bytes: 8972,
             segmentation_offload: true,
+            receive_offload: true,
             connect_timeout: Duration::from_secs(1),
             back_off: Duration::from_millis(150),
             idle_timeout: Duration::from_secs(2),
@@ -100,6 +105,14 @@ impl Default for Tuning {
 }
 
 impl Tuning {
+    /// Returns these settings for a socket that receives little. quinn gives each socket a buffer for 32 batches of
+    /// packets, which takes 45 KiB with these settings and 6 MiB with the default ones.
+    #[must_use]
+    pub fn with_small_buffers(self) -> Self {
+        let (loopback_mtu_bytes, network_mtu_bytes) = (ETHERNET_MTU_BYTES, ETHERNET_MTU_BYTES);
+        Self { loopback_mtu_bytes, network_mtu_bytes, receive_offload: false, ..self }
+    }
+
     /// Returns these settings, reduced to fit the socket buffer size that the kernel grants.
     pub(super) fn settled(mut self, granted_buffer_bytes: usize) -> Self {
         self.socket_buffer_bytes = self.socket_buffer_bytes.min(granted_buffer_bytes);
@@ -128,7 +141,7 @@ impl Tuning {
 
     /// Returns the maximum number of packets that the kernel may deliver in one batch. A batch never exceeds 64 KiB.
     pub(super) fn receive_segments(&self) -> usize {
-        MAX_BATCH_BYTES.div_ceil(usize::from(self.largest_mtu())) + 1
+        if self.receive_offload { MAX_BATCH_BYTES.div_ceil(usize::from(self.largest_mtu())) + 1 } else { 1 }
     }
 
     pub(super) fn endpoint(&self, reset_key: Arc<dyn HmacKey>) -> EndpointConfig {

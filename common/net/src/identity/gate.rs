@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::{AccessList, NotAdmitted, ShownCertificate};
 use cairn_proto::protocol::Role;
@@ -35,6 +35,29 @@ pub enum Closed {
 pub struct Gate {
     state: watch::Sender<State>,
     unrecorded: Mutex<BTreeMap<NamedKey, ShownCertificate>>,
+    watchers: Mutex<Watchers>,
+}
+
+/// The connections that wait for the exclusion of their peers. A new list wakes only those that it excludes, because a
+/// server can have ten thousand of them. Dropping a sender wakes its connection.
+#[derive(Debug, Default)]
+struct Watchers {
+    last: u64,
+    waiting: BTreeMap<u64, (ShownCertificate, oneshot::Sender<()>)>,
+}
+
+/// Removes a watcher when its connection ends.
+struct Watching<'g>(&'g Gate, u64);
+
+impl Drop for Watching<'_> {
+    fn drop(&mut self) {
+        self.0.watchers.lock().waiting.remove(&self.1);
+    }
+}
+
+/// Implements the rule of [`Gate::revoked`].
+fn excludes(list: &AccessList, shown: &ShownCertificate) -> bool {
+    list.admit(shown).is_err_and(|why| why == NotAdmitted::Revoked || shown.key.role != Role::Metadata)
 }
 
 #[derive(Clone, Debug, Default)]
@@ -52,7 +75,9 @@ impl Gate {
     /// Installs a list, which also applies to connections that are already open.
     pub fn install(&self, list: Arc<AccessList>) {
         self.unrecorded.lock().retain(|key, _| !list.has_record(key));
-        self.state.send_modify(|state| state.list = list);
+        let mut watchers = self.watchers.lock();
+        self.state.send_modify(|state| state.list = list.clone());
+        watchers.waiting.retain(|_, (shown, _)| !excludes(&list, shown));
     }
 
     /// Sets whether the process is still waiting for the leader's access list. During the wait, only metadata servers
@@ -91,8 +116,18 @@ impl Gate {
     /// The reason is that a metadata server that is catching up applies old access lists, which may not contain the
     /// current leader's key yet. If that server disconnected the leader, it could never receive the newer lists.
     pub async fn revoked(&self, shown: &ShownCertificate) {
-        let is_final = |why| why == NotAdmitted::Revoked || shown.key.role != Role::Metadata;
-        self.until(|list| list.admit(shown).is_err_and(is_final)).await;
+        let (sender, excluded) = oneshot::channel();
+        let _watching = {
+            let mut watchers = self.watchers.lock();
+            if excludes(&self.list(), shown) {
+                return;
+            }
+            let number = watchers.last + 1;
+            watchers.last = number;
+            watchers.waiting.insert(number, (shown.clone(), sender));
+            Watching(self, number)
+        };
+        let _ = excluded.await;
     }
 
     /// Completes when the list in force meets a condition.
@@ -166,6 +201,17 @@ mod tests {
             let revoked = tokio::time::timeout(Duration::from_secs(60), gate.revoked(&shown(role, 1, true))).await;
             assert_eq!(revoked.is_ok(), is_disconnected, "{role:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_new_list_ends_only_the_waits_of_excluded_peers_and_an_abandoned_wait_is_forgotten() {
+        let (gate, [kept, excluded]) = (Gate::default(), [1, 2].map(|key| shown(Role::Mount, key, true)));
+        let [mut first, mut second] = [&kept, &excluded].map(|peer| Box::pin(gate.revoked(peer)));
+        assert!(futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_pending());
+        gate.install(list_of(&[&kept]));
+        assert!(futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_ready());
+        drop(first);
+        assert!(gate.watchers.lock().waiting.is_empty());
     }
 
     #[tokio::test]

@@ -132,7 +132,13 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     let (clock, servers) = (Arc::new(cairn_proto::clock::SystemClock), settings.metadata.clone());
     keep_renewed(&identity, transport.clone(), move || servers.list(), renewed, clock);
     let (servers, file) = (settings.metadata.clone(), config.data()?.join(ACCESS_FILE));
-    follow_access_list(&identity, transport.clone(), move || servers.list(), Some(file));
+    follow_access_list(
+        &identity,
+        transport.clone(),
+        move || servers.list(),
+        settings.metadata.search.clone(),
+        Some(file),
+    );
     let server = ChunkServer::start(&identity, transport.clone(), disks.clone(), settings)?;
     service_notify::ready();
     let readiness = server.readiness();

@@ -34,6 +34,10 @@ impl Serving {
     pub async fn ready(&self) -> Arc<Filesystem> {
         loop {
             let core = self.core();
+            // No session can help such a client, so the call should get the cluster's refusal instead of a timeout.
+            if core.backend().metadata().is_refused() {
+                return core;
+            }
             if !core.backend().metadata().wake_up(POLL_INTERVAL).await {
                 continue;
             }

@@ -143,7 +143,7 @@ impl Connector {
         let known = servers.clone();
         keep_renewed(&identity, transport.clone(), move || known.list(), file, clock);
         let known = servers.clone();
-        follow_access_list(&identity, transport.clone(), move || known.list(), None);
+        follow_access_list(&identity, transport.clone(), move || known.list(), servers.search.clone(), None);
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let client = format!("{host}:{} ({})", mount_point.display(), config.name);
         let mut metadata = MetadataClientSettings::new(servers, client);

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use cairn_net::exit_status::{self, Misconfigured};
 use cairn_net::identity::{ACCESS_FILE, AccessList, Identity};
-use cairn_net::membership::{RENEWED, follow_access_list, keep_renewed};
+use cairn_net::membership::{LeaderSearch, RENEWED, follow_access_list, keep_renewed};
 use cairn_net::transport::quic::{QuicServer, QuicTransport};
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::MetadataNodeId;
@@ -253,7 +253,13 @@ impl Server {
         // The stored access list must be in force before the group connects to any other server.
         let running = Arc::new(OnceLock::new());
         let servers = other_servers(running.clone(), config.metadata.clone(), listen);
-        follow_access_list(&identity, transport.clone(), servers, Some(data.join(ACCESS_FILE)));
+        follow_access_list(
+            &identity,
+            transport.clone(),
+            servers,
+            LeaderSearch::default(),
+            Some(data.join(ACCESS_FILE)),
+        );
         let clock = Arc::new(SystemClock);
         let member = MetadataMember {
             node: node.node,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_net::membership::leader::LeaderError;
+use cairn_net::membership::leader::{LeaderError, Urgency};
 use cairn_net::membership::{KnownServers, Leader};
 use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::codec;
@@ -12,6 +12,7 @@ use cairn_proto::ids::RequestId;
 use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::{Service, ServiceError, Typed, Versioned};
+use cairn_proto::spread::Spread;
 use tokio::time::Instant;
 
 use crate::compat;
@@ -41,6 +42,16 @@ impl MetadataLeader {
         self.0.route.learn(servers);
     }
 
+    /// Adapts the pace of requests to the number of chunk servers in the cluster.
+    pub fn set_cluster_size(&self, chunk_servers: usize) {
+        self.0.search.set_spread(Spread::of_chunk_servers(chunk_servers));
+    }
+
+    /// Returns the interval between two heartbeats.
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.0.search.spread().heartbeat_interval()
+    }
+
     /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires. If the leader's
     /// version does not support the request, an equivalent request of an older protocol version is sent with a new
     /// timeout.
@@ -59,7 +70,7 @@ impl MetadataLeader {
         let (service, request, version) = (Service::ChunkControl, RequestId::random(), message.wire_version());
         let call = Call { service, request, timeout: ATTEMPT_TIMEOUT, header, payload: Vec::new(), version };
         let log = |error: &str| tracing::debug!(%request, error, "no response from a metadata leader");
-        self.0.call(call, Instant::now() + bound, codec::decode, log).await
+        self.0.call(call, Urgency::Routine, Instant::now() + bound, codec::decode, log).await
     }
 
     fn invalid(&self, reason: impl ToString) -> LeaderError {

@@ -14,6 +14,7 @@ use cairn_proto::protocol::chunk_control::{ChunkControlRequest, DiskReport, Hear
 use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::leader::MetadataLeader;
 use super::table_keeper::TableKeeper;
@@ -126,10 +127,10 @@ impl Reporter {
 
     /// Sends heartbeats until the server has to register again.
     async fn report_as(&self, node: ChunkNodeId) {
-        let mut ticks = tokio::time::interval(CHUNK_HEARTBEAT_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut due = Instant::now();
         loop {
-            ticks.tick().await;
+            tokio::time::sleep_until(due).await;
+            due = Instant::now() + self.leader.heartbeat_interval();
             // Read the state of the disks on a blocking thread. If a disk hangs, the other tasks continue, but no
             // heartbeat is sent. The leader then considers the server down.
             let (disks, incarnation) = (self.disks.clone(), self.introduction.incarnation);

@@ -1,6 +1,7 @@
 //! Caches the partition table, and fetches newer versions from the leader. A server that has no table yet makes no
 //! decisions about ownership.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -89,6 +90,7 @@ impl TableKeeper {
         match self.newer_than(&have).await {
             Ok(Some(table)) if usable(&table) => {
                 tracing::info!(epoch = %table.epoch, rows = table.rows.len(), "received a new partition table");
+                self.leader.set_cluster_size(BTreeSet::from_iter(table.disks.values().map(|disk| disk.node)).len());
                 let _waits_for_judgement = self.is_judging.read();
                 self.cache.install(table);
             }

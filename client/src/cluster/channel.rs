@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::error::ClientError;
 use super::metadata_settings::MetadataClientSettings;
-use cairn_net::membership::leader::{Leader, SLOW_LEADER_THRESHOLD};
+use cairn_net::membership::leader::{Leader, SLOW_LEADER_THRESHOLD, Urgency};
 use cairn_net::membership::leader_route::LeaderRoute;
 use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::codec::{self, CodecError};
@@ -85,7 +85,9 @@ impl Channel {
             metrics::counter!(MOUNT_FAILOVERS, "kind" => "metadata").increment(1);
             tracing::debug!(%request, what, tried, "a request to a metadata server failed");
         };
-        self.leader.call(call, deadline, decode, on_retry).await.map_err(|error| ClientError::of_call(what, error))
+        let urgency = if matches!(message, MetadataRequest::Idle { .. }) { Urgency::Routine } else { Urgency::Prompt };
+        let reply = self.leader.call(call, urgency, deadline, decode, on_retry).await;
+        reply.map_err(|error| ClientError::of_call(what, error))
     }
 
     /// Works like [`Self::call`], with a new request ID and the usual timeout.

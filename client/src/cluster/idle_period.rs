@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_net::membership::LeaderSearch;
 use cairn_proto::ids::{LeaseGeneration, RequestId};
 use cairn_proto::limits;
 use cairn_proto::protocol::metadata::MetadataRequest;
 use cairn_proto::protocol::programs::Program;
+use cairn_proto::spread::Spread;
 use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names::{MOUNT_IDLE, MOUNT_SESSION};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::ClientError;
 use super::idleness::Stage;
@@ -19,8 +21,6 @@ use super::session::Session;
 const KERNEL_TICKS: Duration = Duration::from_millis(20);
 /// The delay after a failed request of an idle client.
 const IDLE_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The delay after a failed attempt to wake up.
-const WAKE_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Measures for how long a session has not been used.
 pub(super) struct Disuse {
@@ -63,10 +63,15 @@ impl Disuse {
         }
         session.leases.lose_exclusive();
         set_stage(session, Stage::Idle);
+        let search = SlowSearch(&session.channel.settings.servers.search);
         loop {
-            match declare(session).await {
-                Ok(true) => sleep(limits::IDLE_INTERVAL).await,
-                Ok(false) => return,
+            let begun = Instant::now();
+            match declare(session, search.0.spread()).await {
+                Ok(Some(spread)) => {
+                    search.0.set_spread(spread);
+                    sleep_until(begun + spread.idle_interval()).await;
+                }
+                Ok(None) => return,
                 Err(error) if is_final(&error) => return,
                 Err(error) => {
                     tracing::warn!(%error, "the session could not be renewed");
@@ -75,6 +80,15 @@ impl Disuse {
                 }
             }
         }
+    }
+}
+
+/// The search for the leader during an idle period. It regains its full speed when this value is dropped.
+struct SlowSearch<'a>(&'a LeaderSearch);
+
+impl Drop for SlowSearch<'_> {
+    fn drop(&mut self) {
+        self.0.set_spread(Spread::default());
     }
 }
 
@@ -88,8 +102,8 @@ fn set_stage(session: &Session, stage: Stage) {
     metrics::gauge!(MOUNT_IDLE).set(if stage == Stage::Idle { 1.0 } else { 0.0 });
 }
 
-/// Tells the leader that the client is idle. Returns whether the leader agrees.
-async fn declare(session: &Session) -> Result<bool, ClientError> {
+/// Tells the leader that the client is idle. Returns the pace of further requests if the leader agrees.
+async fn declare(session: &Session, spread: Spread) -> Result<Option<Spread>, ClientError> {
     session.until_thawed().await;
     let sent = session.leases.now();
     let message = typed!(MetadataRequest::Idle {
@@ -99,13 +113,13 @@ async fn declare(session: &Session) -> Result<bool, ClientError> {
         number: session.reservation.report(sent).number,
         program: Program::own(None),
     });
-    let deadline = Instant::now() + limits::IDLE_INTERVAL;
-    let (is_accepted, servers) =
-        session.ask_until("renew the session", RequestId::random(), &message, deadline).await?;
+    let deadline = Instant::now() + spread.idle_silence();
+    let (accepted, servers) = session.ask_until("renew the session", RequestId::random(), &message, deadline).await?;
     metrics::gauge!(MOUNT_SESSION).set(1.0);
-    session.leases.confirm_session(sent);
+    let grace = accepted.unwrap_or_default().idle_silence() - limits::IDLE_INTERVAL;
+    session.leases.confirm_session_with_grace(sent, grace);
     session.channel.route().learn(&servers);
-    Ok(is_accepted)
+    Ok(accepted)
 }
 
 /// Ends an idle period. Returns the lease epoch that the client has adopted, if the leader has named one.
@@ -118,7 +132,7 @@ pub(super) async fn wake(session: &Arc<Session>) -> Option<LeaseGeneration> {
             Err(error) => {
                 tracing::warn!(%error, "the session could not be renewed");
                 metrics::gauge!(MOUNT_SESSION).set(0.0);
-                sleep(WAKE_RETRY_DELAY).await;
+                sleep(session.renewal_retry_delay()).await;
             }
         }
     };

@@ -32,6 +32,8 @@ pub struct LeaseClock {
     /// The send time of the last request that confirmed the session. A request confirms the session if the response
     /// says that the session is alive. Zero means that there has been no such response.
     confirmed: AtomicU64,
+    /// The additional time, in nanoseconds, for which the leader keeps the session of an idle client in a large cluster.
+    grace: AtomicU64,
 }
 
 /// A snapshot of the lease clock. A lease that is valid in the snapshot was valid at some point during the call that
@@ -76,6 +78,7 @@ impl LeaseClock {
             shared_expiry: AtomicU64::new(0),
             exclusive_expiry: AtomicU64::new(0),
             confirmed: AtomicU64::new(0),
+            grace: AtomicU64::new(0),
         }
     }
 
@@ -101,15 +104,21 @@ impl LeaseClock {
 
     /// Records that the response to a request sent at `sent` confirmed that the session is alive.
     pub(super) fn confirm_session(&self, sent: Duration) {
+        self.confirm_session_with_grace(sent, Duration::ZERO);
+    }
+
+    /// Works like [`Self::confirm_session`] if the leader starts the session's timeout only after `grace`.
+    pub(super) fn confirm_session_with_grace(&self, sent: Duration, grace: Duration) {
         self.confirmed.fetch_max(nanos(sent), Ordering::SeqCst);
+        self.grace.store(nanos(grace), Ordering::SeqCst);
     }
 
     /// Returns whether the session may have expired. That is the case if the leader's last confirmation of the session
     /// is older than the duration of an exclusive lease. The leader waits at least that long before it ends the session
     /// of an unresponsive client.
     pub fn is_session_uncertain(&self) -> bool {
-        let confirmed = self.confirmed.load(Ordering::SeqCst);
-        confirmed != 0 && self.now() >= Duration::from_nanos(confirmed) + limits::EXCLUSIVE_LEASE
+        let (grace, confirmed) = (self.grace.load(Ordering::SeqCst), self.confirmed.load(Ordering::SeqCst));
+        confirmed != 0 && self.now() >= Duration::from_nanos(confirmed + grace) + limits::EXCLUSIVE_LEASE
     }
 
     /// Takes a snapshot of the expiry times, the lease epoch and the current time, in that order. The expiry times are

@@ -158,6 +158,11 @@ impl MetadataClient {
             || tokio::time::timeout(timeout, idleness.until(|stage| stage == Stage::Awake)).await.is_ok()
     }
 
+    /// Returns whether the cluster refuses this client's requests.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.session.is_refused.load(Ordering::Relaxed) && !*self.session.fenced.borrow()
+    }
+
     /// Returns whether the session is idle, or has not finished waking up.
     pub fn is_idle(&self) -> bool {
         !self.session.idleness.is_awake()

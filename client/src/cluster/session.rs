@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -27,6 +28,9 @@ use cairn_proto::protocol::metadata::{
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::table_changes::TableUpdate;
 use cairn_proto::{limits, typed};
+
+/// The delay after a renewal that has got no response.
+const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// An event from the cluster that the client must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +85,8 @@ pub(super) struct Session {
     pub(super) idleness: Idleness,
     pub(super) fenced: watch::Sender<bool>,
     pub(super) closed: AtomicBool,
+    /// Whether the cluster has refused the last renewal, for example because the certificate has lost its grant.
+    pub(super) is_refused: AtomicBool,
     /// Whether the session is being handed over to another process. No request is sent in the meantime.
     pub(super) frozen: watch::Sender<bool>,
 }
@@ -109,6 +115,7 @@ impl Session {
             idleness: Idleness::default(),
             fenced: watch::Sender::new(false),
             closed: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
             frozen: watch::Sender::new(false),
         }
     }
@@ -178,10 +185,18 @@ impl Session {
     /// times out after one lease period, because a slower response would contain a lease that has already expired.
     pub(super) async fn renew<T>(&self, typed: &Typed<MetadataRequest, T>) -> Result<T, ClientError> {
         let deadline = Instant::now() + limits::SHARED_LEASE;
-        tokio::select! {
+        let result = tokio::select! {
             answer = self.ask_until("renew the session", RequestId::random(), typed, deadline) => answer,
             never = self.channel.search_for_leader(&typed.message) => match never {},
-        }
+        };
+        self.is_refused.store(matches!(result, Err(ClientError::Refused { .. })), Ordering::Relaxed);
+        result
+    }
+
+    /// Returns the delay after a failed renewal. Unless the renewal was refused, it has already been retried for a whole
+    /// lease period.
+    pub(super) fn renewal_retry_delay(&self) -> Duration {
+        if self.is_refused.load(Ordering::Relaxed) { self.channel.settings.keep_alive } else { RENEWAL_RETRY_DELAY }
     }
 
     /// Sends a query, and repeats it while the leader is busy with another client's lease.

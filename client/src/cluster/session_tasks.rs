@@ -24,8 +24,6 @@ use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
 /// The maximum time for which the leader delays its response to a poll while there are no events. This time is shorter
 /// than the attempt timeout, so that the client can distinguish an idle leader from a dead leader.
 const POLL_WAIT: Duration = Duration::from_millis(1000);
-/// The delay after a failed renewal. It is short because the renewal has already been retried for a whole lease period.
-const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The delay after a failed poll.
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -76,7 +74,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
             typed!(MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve });
         let renewal = session.renew(&renew).await;
         metrics::gauge!(MOUNT_SESSION).set(if renewal.is_ok() { 1.0 } else { 0.0 });
-        let pause = if renewal.is_ok() { interval } else { RENEWAL_RETRY_DELAY };
+        let pause = if renewal.is_ok() { interval } else { session.renewal_retry_delay() };
         match renewal {
             Ok((time, table, servers, leases, (shared_lease_ms, exclusive_lease_ms), reserve)) => {
                 session.leases.confirm_session(sent);

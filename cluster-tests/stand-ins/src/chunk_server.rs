@@ -12,16 +12,16 @@ use cairn_net::identity::Identity;
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, TableEpoch};
-use cairn_proto::limits::CHUNK_HEARTBEAT_INTERVAL;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::DiskSpace;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::chunk_control::{ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration};
 use cairn_proto::protocol::programs::Program;
+use cairn_proto::spread::Spread;
 use cairn_proto::typed;
-use tokio::time::MissedTickBehavior;
+use tokio::time::Instant;
 
-use crate::member::{Member, tuning};
+use crate::member::{Member, next_tick, tuning};
 
 /// How long a real chunk server waits for a table.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,6 +61,7 @@ impl ChunkServer {
             Err(_) => register().await?,
         };
         server.disks.get_or_init(|| disks);
+        *server.member.counts.servers.lock() += 1;
         Ok((server.clone(), server.report(node, endpoint)))
     }
 
@@ -70,10 +71,9 @@ impl ChunkServer {
 
     async fn report(self: Arc<Self>, node: ChunkNodeId, endpoint: QuicServerHandle) {
         let (mut table, mut repaired, address) = (TableEpoch(0), Vec::new(), endpoint.local_address());
-        let mut ticks = tokio::time::interval(CHUNK_HEARTBEAT_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut due, search) = (Instant::now() - Duration::from_secs_f64(rand::random()), self.member.search());
         loop {
-            ticks.tick().await;
+            next_tick(&mut due, search.spread().heartbeat_interval()).await;
             let (incarnation, disks, damaged) = (self.incarnation, self.disk_reports(), Vec::new());
             let heartbeat = Heartbeat { node, incarnation, table, disks, damaged, repaired: repaired.clone() };
             let sync_micros = self.disks().map(|disk| (disk, 500)).collect();
@@ -86,6 +86,8 @@ impl ChunkServer {
                 let known = table;
                 let requests = [ChunkControlRequest::TableChanges { known }, ChunkControlRequest::WholeTable { known }];
                 if let Ok(Ok(epoch)) = tokio::time::timeout(FETCH_TIMEOUT, self.member.fetch_table(requests)).await {
+                    // A real server counts the servers in its table.
+                    search.set_spread(Spread::of_chunk_servers(*self.member.counts.servers.lock()));
                     table = epoch.max(table);
                 }
             }
@@ -115,12 +117,16 @@ impl RequestHandler for ChunkServer {
         let (kind, reply) = match incoming.message()? {
             ChunkRequest::Identify => ("identify", ChunkReply::Identified { incarnation: self.incarnation }),
             ChunkRequest::Describe => ("describe", ChunkReply::Described(Program::own(None))),
-            ChunkRequest::Inventory { .. } => ("inventory", ChunkReply::Inventory { blocks: Vec::new(), end: true }),
+            ChunkRequest::Compression => ("compression", ChunkReply::Compression(Default::default())),
+            ChunkRequest::Inventory { disk, after, limit } => {
+                let blocks = self.member.counts.replicas.list(disk, after, limit as usize);
+                ("inventory", ChunkReply::Inventory { end: blocks.len() < limit as usize, blocks })
+            }
             ChunkRequest::Held { blocks, .. } => {
                 ("held", ChunkReply::Held(blocks.into_iter().map(|(_, generation)| Some(generation)).collect()))
             }
             ChunkRequest::Collect { deletes, .. } => {
-                let replicas: usize = deletes.iter().map(|delete| delete.blocks.len()).sum();
+                let replicas: usize = deletes.iter().map(|delete| self.member.counts.replicas.delete(delete)).sum();
                 self.member.counts.tally.lock().deleted_replicas += replicas as u64;
                 let space = self.disks().map(|disk| DiskSpace { disk, ..DiskSpace::default() }).collect();
                 ("collect", ChunkReply::Collected { run: RUN, done: vec![true; deletes.len()], space })

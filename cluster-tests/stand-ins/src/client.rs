@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionEpoch, SessionId, TableEpoch};
-use cairn_proto::limits::{IDLE_INTERVAL, KEEP_ALIVE_INTERVAL};
+use cairn_proto::limits::KEEP_ALIVE_INTERVAL;
 use cairn_proto::protocol::metadata::{MetadataRequest, Query, SessionEvent};
 use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::typed;
 use tokio::time::Instant;
 
-use crate::member::{Member, RETRY_DELAY};
+use crate::member::{Member, RETRY_DELAY, next_tick};
 
 /// The space reservation that a client requests while it does not write.
 const WANTED_BYTES: u64 = 4 << 20;
@@ -55,20 +55,25 @@ impl Client {
 
     async fn keep_session(&self, mut renewals: Renewals) {
         // Real clients do not start at the same moment.
-        tokio::time::sleep(self.interval().mul_f64(rand::random())).await;
+        let mut due = Instant::now() + self.interval().mul_f64(rand::random());
+        tokio::time::sleep_until(due).await;
         loop {
             let result = match self.is_idle.load(Ordering::Relaxed) {
                 true => self.declare_idle(&mut renewals).await.map(|_| true),
                 false => self.renew(&mut renewals).await,
             };
             if result.unwrap_or(true) {
-                tokio::time::sleep(self.interval()).await;
+                next_tick(&mut due, self.interval()).await;
             }
         }
     }
 
     fn interval(&self) -> Duration {
-        if self.is_idle.load(Ordering::Relaxed) { IDLE_INTERVAL } else { KEEP_ALIVE_INTERVAL }
+        if self.is_idle.load(Ordering::Relaxed) {
+            self.member.search().spread().idle_interval()
+        } else {
+            KEEP_ALIVE_INTERVAL
+        }
     }
 
     /// Sends a keep-alive. Returns false if a new lease epoch must be confirmed.
@@ -95,7 +100,9 @@ impl Client {
         own.reserve.number += 1;
         let (session, epoch, leases, number) = (self.session, self.epoch, own.leases, own.reserve.number);
         let request = typed!(MetadataRequest::Idle { session, epoch, leases, number, program: Program::own(None) });
-        Ok(self.member.ask("idle", request).await?.0)
+        let (accepted, _) = self.member.ask("idle", request).await?;
+        self.member.search().set_spread(accepted.unwrap_or_default());
+        Ok(accepted.is_some())
     }
 
     async fn poll(&self) {

@@ -6,6 +6,8 @@ use std::time::Duration;
 use cairn_proto::ids::TableEpoch;
 use parking_lot::Mutex;
 
+use crate::replicas::Replicas;
+
 /// The counts of one period.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
@@ -15,7 +17,9 @@ pub struct Tally {
     pub failures: u64,
     /// The longest wait for the response to a keep-alive.
     pub slowest_keep_alive: Duration,
-    /// The number of replicas that the leader has ordered to be deleted.
+    /// The longest wait for the result of a change.
+    pub slowest_change: Duration,
+    /// The number of replicas that were deleted on the leader's order.
     pub deleted_replicas: u64,
     /// How late each expiry of a test timer was. Late timers mean that the stand-ins lacked processor time.
     pub lateness: Vec<Duration>,
@@ -39,6 +43,9 @@ pub struct Counts {
     pub(crate) tally: Mutex<Tally>,
     /// The newest epoch of the partition table that a heartbeat has announced.
     pub(crate) table: Mutex<TableEpoch>,
+    /// The number of chunk servers that have registered.
+    pub(crate) servers: Mutex<usize>,
+    pub(crate) replicas: Replicas,
 }
 
 impl Counts {

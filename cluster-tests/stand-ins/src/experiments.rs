@@ -20,7 +20,7 @@ const MAX_LATENESS_MS: f64 = 100.0;
 /// The number of writers that create files as fast as they can.
 const FAST_WRITERS: usize = 2;
 /// The files that are removed for garbage collection, and the blocks of each.
-const GARBAGE: (u64, u64) = (200, 1000);
+const GARBAGE: (u64, u64) = (400, 1000);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct Experiments {
@@ -76,15 +76,24 @@ impl Experiments {
     }
 
     pub(crate) async fn collect_garbage(&mut self) -> Result<()> {
-        let (fleet, writer, mut files) = (&self.fleet, &mut self.writers[0], Vec::new());
-        for _ in 0..GARBAGE.0 {
-            files.push(writer.create_with_blocks(GARBAGE.1).await?);
-        }
+        let (fleet, table) = (&self.fleet, self.writers[0].table().await?);
+        let create = async |writer: &mut Writer| {
+            let mut files = Vec::new();
+            for _ in 0..GARBAGE.0 / FAST_WRITERS as u64 {
+                files.push(writer.create_with_blocks(&table, GARBAGE.1).await?);
+            }
+            anyhow::Ok(files)
+        };
+        let files = try_join_all(self.writers.iter_mut().take(FAST_WRITERS).map(create)).await?;
         fleet.counts.take();
         let begun = Instant::now();
-        for file in files {
-            writer.remove(file).await?;
-        }
+        let remove = async |(writer, files): (&mut Writer, Vec<_>)| {
+            for file in files {
+                writer.remove(file).await?;
+            }
+            anyhow::Ok(())
+        };
+        try_join_all(self.writers.iter_mut().zip(files).map(remove)).await?;
         let (removed, blocks) = (begun.elapsed(), GARBAGE.0 * GARBAGE.1);
         let deleted = || fleet.counts.peek().deleted_replicas / u64::from(DEFAULT_REPLICAS);
         // The cluster's real chunk servers own a few partitions, whose deletions the stand-ins do not see.
@@ -143,9 +152,15 @@ impl Experiments {
             cluster.kill(&cluster.leader().await?)
         };
         let work = async { tokio::try_join!(time_mkdir(&self.mount, self.duration), kill) };
+        self.fleet.counts.take();
         let (mut times, ()) = with_changes(&mut self.writers, work).await?;
         let (slowest, slow) = (percentile_ms(&mut times, 100), times.iter().filter(|time| time.as_secs() > 0).count());
         println!("\nfailover: the slowest mkdir takes {slowest:.0} ms, and {slow} of {} take a second", times.len());
+        let tally = self.fleet.counts.take();
+        println!(
+            "    the slowest change of a writer takes {:.1?}; {} failed attempts",
+            tally.slowest_change, tally.failures
+        );
         measure(&self.fleet, "afterwards", time_mkdir(&self.mount, self.duration)).await
     }
 }

@@ -10,6 +10,7 @@ mod counts;
 mod fleet;
 mod local_cluster;
 mod member;
+mod replicas;
 mod writer;
 
 pub use counts::{Counts, Tally};

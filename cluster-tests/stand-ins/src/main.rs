@@ -15,6 +15,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use experiments::Experiments;
 
+/// The stand-ins share the processors with the servers, so they should take as little time as possible.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Each stand-in has a socket, and a second one for some time after a failover.
 const DESCRIPTORS: u64 = 65_536;
 

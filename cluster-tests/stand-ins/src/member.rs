@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cairn_net::identity::Identity;
-use cairn_net::membership::leader::LeaderError;
-use cairn_net::membership::{ACCESS_POLL_MS, Leader};
+use cairn_net::membership::leader::{LeaderError, Urgency};
+use cairn_net::membership::{ACCESS_POLL_MS, Leader, LeaderSearch};
 use cairn_net::transport::quic::{QuicTransport, Tuning};
-use cairn_net::transport::{Call, TransportError};
+use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::codec;
 use cairn_proto::ids::{RequestId, TableEpoch};
 use cairn_proto::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT};
 use cairn_proto::protocol::access_list::AccessVersion;
 use cairn_proto::protocol::joining::JoiningRequest;
-use cairn_proto::protocol::{ServiceError, ServiceRequest, Typed};
+use cairn_proto::protocol::{Service, ServiceError, ServiceRequest, Typed};
 use cairn_proto::typed;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -28,7 +28,16 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the network parameters of the stand-ins, whose packets have the size that Ethernet allows.
 pub(crate) fn tuning() -> Tuning {
-    Tuning { loopback_mtu_bytes: 1452, network_mtu_bytes: 1452, ..Tuning::default() }
+    Tuning::default().with_small_buffers()
+}
+
+/// Waits for the next of the times that follow `due` at this interval. Real processes do not stall together, so a stall
+/// of this process must not align the timers of its stand-ins.
+pub(crate) async fn next_tick(due: &mut Instant, interval: Duration) {
+    while *due <= Instant::now() {
+        *due += interval;
+    }
+    tokio::time::sleep_until(*due).await;
 }
 
 /// Returns whether the leader is too old for a request.
@@ -39,6 +48,7 @@ pub(crate) fn is_unsupported(error: &anyhow::Error) -> bool {
 /// One stand-in's connection to the metadata servers.
 pub(crate) struct Member {
     leader: Leader,
+    transport: Arc<QuicTransport>,
     pub(crate) counts: Arc<Counts>,
 }
 
@@ -51,8 +61,12 @@ impl Member {
             error => error.is_unsupported(),
         };
         let transport = Arc::new(QuicTransport::with_tuning(identity, tuning())?);
-        let leader = Leader::new(transport, cluster.metadata.clone().into(), is_final);
-        Ok(Self { leader: leader.context("the cluster has no metadata server")?, counts })
+        let leader = Leader::new(transport.clone(), cluster.metadata.clone().into(), is_final);
+        Ok(Self { leader: leader.context("the cluster has no metadata server")?, transport, counts })
+    }
+
+    pub(crate) fn search(&self) -> &LeaderSearch {
+        &self.leader.search
     }
 
     /// Makes the first request go to the server that another stand-in uses.
@@ -103,8 +117,13 @@ impl Member {
             self.counts.note(kind, bytes.len());
             decode(bytes)
         };
+        // Like a real process, a stand-in leaves the search for the leader to its regular requests.
+        if Q::SERVICE == Service::Joining {
+            let answer = self.transport.call(self.leader.route.current(), call).await.map_err(LeaderError::Refused)?;
+            return Ok(counted(&answer.header)?);
+        }
         let failed = |_: &str| self.counts.tally.lock().failures += 1;
-        Ok(self.leader.call(call, Instant::now() + CALL_TIMEOUT + timeout, counted, failed).await?)
+        Ok(self.leader.call(call, Urgency::Routine, Instant::now() + CALL_TIMEOUT + timeout, counted, failed).await?)
     }
 
     /// Follows the version of the access list, without keeping its entries.
@@ -113,7 +132,10 @@ impl Member {
         loop {
             match self.next_version(known).await {
                 Ok(version) => known = Some(version),
-                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(_) => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    self.search().after_regular_requests().await;
+                }
             }
         }
     }
@@ -123,7 +145,9 @@ impl Member {
         let (wait_ms, timeout) = (ACCESS_POLL_MS, Duration::from_millis(ACCESS_POLL_MS.into()) + ATTEMPT_TIMEOUT);
         match self.ask_within("access list", typed!(JoiningRequest::AccessChanges { known, wait_ms }), timeout).await {
             Ok(None) => Ok(known),
-            Ok(Some(changes)) if changes.edits.is_empty() => self.fetch_pages(known, 0).await,
+            Ok(Some(changes)) if changes.edits.is_empty() && changes.version.digest != known.digest => {
+                self.fetch_pages(known, 0).await
+            }
             Ok(Some(changes)) => Ok(changes.version),
             Err(error) if is_unsupported(&error) => self.fetch_pages(known, wait_ms).await,
             Err(error) => Err(error),

@@ -1,15 +1,16 @@
 //! A client stand-in that changes files. Like a client with a delegation, it sends its changes as batches.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{Generation, InodeId, PoolId, SlotId};
+use cairn_proto::ids::{InodeId, PoolId, SlotId, TableEpoch};
 use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_INODES_RESERVED};
 use cairn_proto::name::Name;
+use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::metadata::{
     Covered, LoggedOperation, MetadataRequest, Mutation, MutationAttempt, NewNode, Stamp,
@@ -17,6 +18,7 @@ use cairn_proto::protocol::metadata::{
 use cairn_proto::typed;
 
 use crate::client::Client;
+use crate::replicas::GENERATION;
 
 /// A client whose grant is limited to one directory, which it sees as its root.
 pub struct Writer {
@@ -61,19 +63,29 @@ impl Writer {
         Ok(inodes)
     }
 
-    /// Creates a file of invented blocks, which no chunk server has received.
-    pub async fn create_with_blocks(&mut self, blocks: u64) -> Result<InodeId> {
-        let (inode, table, length) =
-            (self.create(1).await?[0], self.client.member.counts.table(), MAX_BLOCK_BYTES as u64);
+    /// Fetches the partition table.
+    pub async fn table(&self) -> Result<PartitionTable> {
+        let request = typed!(MetadataRequest::WholeTable { known: TableEpoch(0) });
+        self.client.member.ask("table", request).await?.context("the cluster has no partition table")
+    }
+
+    /// Creates a file of invented blocks, which the stand-ins for their owners list from now on.
+    pub async fn create_with_blocks(&mut self, table: &PartitionTable, blocks: u64) -> Result<InodeId> {
+        let (inode, length) = (self.create(1).await?[0], MAX_BLOCK_BYTES as u64);
         let extent = |number| {
             let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash(rand::random()) };
+            self.client.member.counts.replicas.store(table, block);
             let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: length as u32 });
-            NewExtent { extent: Extent { offset: number * length, length, content }, missed: Vec::new(), table }
+            NewExtent {
+                extent: Extent { offset: number * length, length, content },
+                missed: Vec::new(),
+                table: table.epoch,
+            }
         };
         let commit = typed!(Mutation::CommitStored {
             inode,
             extents: (0..blocks).map(extent).collect(),
-            generations: vec![Generation(1); blocks as usize],
+            generations: vec![GENERATION; blocks as usize],
             append: false,
             minimum_size: 0,
             mtime: None,
@@ -91,12 +103,17 @@ impl Writer {
         self.sequence += 1;
         let Client { session, epoch, member, .. } = &*self.client;
         let stamp = Stamp { session: *session, epoch: *epoch, slot: SlotId(0), sequence: self.sequence };
+        let begun = Instant::now();
         let mut covered = vec![Covered { inode: InodeId::ROOT, open: false }];
         loop {
             let (mutation, taken_for) = (request.message.clone(), Vec::new());
             let message = typed!(MetadataRequest::Mutate { stamp, mutation, covered: covered.clone(), taken_for });
             match member.ask("change", message).await? {
-                MutationAttempt::Settled(result, _) => return Ok(request.expected.of(result?)?),
+                MutationAttempt::Settled(result, _) => {
+                    let slowest = &mut member.counts.tally.lock().slowest_change;
+                    *slowest = begun.elapsed().max(*slowest);
+                    return Ok(request.expected.of(result?)?);
+                }
                 MutationAttempt::NotCovered(more) => {
                     covered.extend(more.into_iter().map(|inode| Covered { inode, open: false }));
                 }

@@ -1,10 +1,12 @@
-//! A mount that has been idle shows every change of another client.
+//! A mount that has been idle shows every change of another client or an administrator.
 
 use std::fs::{self, File, Permissions};
+use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, names, wait_until, write_synced};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, names, wait_until, write_synced};
+use cairn_proto::limits::EXCLUSIVE_LEASE;
 
 /// Only turns a hang into a failure.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,4 +43,23 @@ fn an_idle_mount_sees_all_changes_even_after_a_failover() {
         assert_eq!(names(&idle), ["file", "made"]);
         fs::remove_file(idle.join("made")).expect("unlink");
     }
+}
+
+#[test]
+fn without_a_grant_calls_are_refused_instead_of_timing_out() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    write_synced(cluster.mount(1).join("file"), "data");
+    let idle = OwnMount::with_flags(&cluster, "idle", &["--idle-after-s", "1"]);
+    let awake = OwnMount::with_flags(&cluster, "awake", &["--idle-after-s", "0"]);
+    let read = || [&idle, &awake].map(|mount| fs::read(mount.point().join("file")).map_err(|error| error.kind()));
+    assert!(read().iter().all(Result::is_ok));
+    let is_idle = |line: &str| line.contains("/idle ") && line.contains("  idle");
+    wait_until("an idle mount", TIMEOUT, || cluster.administer(&["session", "list"]).lines().any(is_idle));
+
+    cluster.administer(&["grant", "remove", "mount1"]);
+    // After this time, a client doubts that its session exists.
+    std::thread::sleep(EXCLUSIVE_LEASE + Duration::from_secs(1));
+    assert_eq!(read(), [Err(ErrorKind::PermissionDenied), Err(ErrorKind::PermissionDenied)]);
+    cluster.administer(&["grant", "add", "mount1", "--folder", "/"]);
+    wait_until("new sessions", TIMEOUT, || read().iter().all(|found| found.as_deref() == Ok(b"data")));
 }

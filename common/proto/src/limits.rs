@@ -66,8 +66,8 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
 /// By default, a client without open files becomes idle when it has not been used for this long.
 pub const IDLE_AFTER: Duration = Duration::from_secs(10);
-/// The interval at which an idle client renews its session. It is half of the time after which a client doubts that
-/// its session still exists ([`EXCLUSIVE_LEASE`]).
+/// The shortest interval at which an idle client renews its session. It is half of the time after which a client doubts
+/// that its session still exists ([`EXCLUSIVE_LEASE`]).
 pub const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a client may continue to write and lock a file after another writer has requested the exclusive lease.
 pub const TURN: Duration = Duration::from_millis(20);
@@ -100,7 +100,7 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A chunk server that has sent no heartbeat for this long is shown as down.
 pub const CHUNK_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The interval between a chunk server's heartbeats.
+/// The shortest interval between a chunk server's heartbeats.
 pub const CHUNK_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// A timestamp from a client is capped at the leader's time plus this duration.
 pub const MAX_STAMP_AHEAD: Duration = Duration::from_millis(500);

@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::limits::IDLE_INTERVAL;
 use cairn_proto::protocol::ServiceError;
+use cairn_proto::spread::Spread;
 use cairn_runtime::telemetry::metric_names as names;
 
 use super::access::enforcement::{Enforcement, NameIndex};
@@ -134,9 +134,10 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     let leases = LeaseTable::new(options.timings.leases.clone(), term, began, known());
     let leader = Arc::new(Leader::new(record, leases, Ledger::new(known().filter(|session| !idle.contains(session)))));
     let now = context.clock.monotonic();
+    let idle_until = now + Spread::of_sessions(sessions.len()).idle_silence();
     for record in &sessions {
         leader.client_names.add(&record.client, record.session);
-        leader.sessions.learn(record.session, if idle.contains(&record.session) { now + IDLE_INTERVAL } else { now });
+        leader.sessions.learn(record.session, if idle.contains(&record.session) { idle_until } else { now });
     }
     for session in idle {
         leader.idle_records.inherit(session);

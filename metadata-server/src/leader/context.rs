@@ -30,7 +30,7 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: ServiceOptions,
     pub(crate) table: TableCache,
-    pub(crate) access_lists: AccessLists,
+    pub(crate) access_lists: Arc<AccessLists>,
     /// The certificates that are reported to administrators. A simulated server has no certificates.
     pub(crate) certificates: OnceLock<KnownCertificates>,
     /// The audit log, if one is configured.
@@ -49,7 +49,7 @@ impl Context {
         options: ServiceOptions,
     ) -> Self {
         let (certificates, audit, data) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
-        let (table, access_lists, joining) = (TableCache::default(), AccessLists::default(), OnceLock::new());
+        let (table, access_lists, joining) = (TableCache::default(), Arc::default(), OnceLock::new());
         Self { group, transport, clock, options, table, access_lists, certificates, audit, data, joining }
     }
 

@@ -12,7 +12,8 @@ use cairn_proto::tunables::tunables;
 use crate::errors::forbidden;
 use crate::leader::access::access_lists;
 use crate::leader::access::key_records;
-use crate::leader::access::list_cache::Lists;
+use crate::leader::access::list_cache::{Lists, has_same_entries};
+use crate::leader::access::list_edits::ListEdits;
 use crate::leader::context::Context;
 use crate::leader::leadership::{CurrentLeader, Leader};
 
@@ -34,7 +35,7 @@ pub(super) async fn page(
         Err(redirect) => {
             let list = part(role, &context.access_lists.lists.borrow());
             let is_newer = key_records::are_recorded(&list) && list.version().changes > known.changes;
-            return if is_newer { Ok(Some(page(&list, false))) } else { Err(redirect) };
+            return if is_newer && differs(role, &list, known) { Ok(Some(page(&list, false))) } else { Err(redirect) };
         }
     };
     let lists = await_change(context, &leader, peer, known, if from == 0 { wait } else { Duration::ZERO }).await?;
@@ -52,8 +53,7 @@ pub(super) async fn changes(
 ) -> Result<Option<AccessChanges>, ServiceError> {
     let role = check_member(peer)?;
     let lists = await_change(context, leader, peer, known, wait).await?;
-    let (list, edits) =
-        (part(role, &lists), if role == Role::Mount { &lists.edits_of_servers } else { &lists.edits_of_whole });
+    let (list, edits) = (part(role, &lists), edits(role, &lists));
     let changes = || AccessChanges { version: list.version(), policy: list.policy(), edits: edits.since(known) };
     Ok(differs(role, &list, known).then(changes))
 }
@@ -70,11 +70,15 @@ fn part(role: Role, lists: &Lists) -> Arc<AccessList> {
     if role == Role::Mount { lists.of_servers.clone() } else { lists.whole.clone() }
 }
 
+fn edits(role: Role, lists: &Lists) -> &ListEdits {
+    if role == Role::Mount { &lists.edits_of_servers } else { &lists.edits_of_whole }
+}
+
 /// A client's list is compared only by lineage and digest. The change counter is ignored, because it also counts
 /// changes to entries that clients do not receive.
 fn differs(role: Role, list: &AccessList, known: AccessVersion) -> bool {
     match role {
-        Role::Mount => (list.version().lineage, list.version().digest) != (known.lineage, known.digest),
+        Role::Mount => !has_same_entries(list, known),
         _ => list.version() != known,
     }
 }
@@ -91,13 +95,27 @@ async fn await_change(
         leader.second_group.note_lineage(&peer.name, known.lineage > context.group.lineage());
     }
     if !wait.is_zero() {
-        let mut lists = context.access_lists.lists.subscribe();
-        let changed =
-            async { lists.wait_for(|lists| differs(peer.role, &part(peer.role, lists), known)).await.map(drop) };
         tokio::select! {
-            _ = tokio::time::timeout(wait, changed) => {}
+            _ = tokio::time::timeout(wait, until_due(context, peer.role, known)) => {}
             () = leader.ended() => return Err(ServiceError::NotLeader { leader: None }),
         }
     }
     access_lists::current(context).await
+}
+
+/// Waits until the caller's list is outdated and it is the caller's turn. A restriction waits for no turn.
+async fn until_due(context: &Context, role: Role, known: AccessVersion) {
+    let held = &context.access_lists;
+    let (mut lists, queue) = match role {
+        Role::Mount => (held.lists_for_clients.subscribe(), &held.queue_of_servers),
+        _ => (held.lists.subscribe(), &held.queue_of_whole),
+    };
+    let is_urgent = |lists: &Lists| edits(role, lists).has_restriction_since(known);
+    if lists.wait_for(|lists| differs(role, &part(role, lists), known)).await.is_ok_and(|lists| is_urgent(&lists)) {
+        return;
+    }
+    let delay = queue.take_turn(context.clock.monotonic());
+    if !delay.is_zero() {
+        let _ = tokio::time::timeout(delay, lists.wait_for(is_urgent)).await;
+    }
 }

@@ -60,10 +60,12 @@ pub(super) async fn grant(
     };
     let certificate = wanted.certificate;
     tracing::warn!(request = request.0, by = by.name, certificate, ?grant, "changing the grant of a certificate");
-    let _changing = leader.keys.lock.lock().await;
+    let changing = leader.keys.lock.lock().await;
     context.group.propose(request, Action::Grant { certificate, grant }).await?;
     leader.access.forget_grants();
-    access_lists::refresh(context, true).map(drop)
+    // Several grants can share one refresh.
+    drop(changing);
+    access_lists::refresh(context, true).await.map(drop)
 }
 
 /// Resolves the path of a directory for a setting that applies to its whole subtree.

@@ -88,7 +88,7 @@ pub(super) async fn handle(
             let count = leader.replica_counter.count_now(context, &leader.chunk_servers).await?;
             Ok(AdminReply::Redundancy(Box::new(count.result)))
         }
-        AdminRequest::Certificates => Ok(AdminReply::Certificates(status::certificates(context, &leader))),
+        AdminRequest::Certificates => Ok(AdminReply::Certificates(status::certificates(context, &leader).await?)),
         AdminRequest::SlowDisks => {
             let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
             // Commands find the leader with this request or with `Status`, before they change anything.
@@ -116,7 +116,7 @@ pub(super) async fn handle(
             identities::require_records(context, &leader, incoming.request, peer).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::AccessStatus => Ok(AdminReply::AccessStatus(identities::status(context)?)),
+        AdminRequest::AccessStatus => Ok(AdminReply::AccessStatus(identities::status(context).await?)),
         AdminRequest::Revocations => {
             Ok(AdminReply::Revocations(access::revocations(&*context.fresh_view().await?).map_err(broken)?))
         }

@@ -11,6 +11,7 @@ use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration};
 use cairn_proto::protocol::{ServiceError, WireVersion};
 
+use super::tables::Form;
 use super::{admission, compat, heartbeats, status, tables};
 use crate::errors::forbidden;
 use crate::leader::access::access_lists;
@@ -29,7 +30,12 @@ pub(super) async fn handle(
     let leader = current.get()?;
     compat::v3::check_pools(context, incoming.version)?;
     let reply = match incoming.message::<ChunkControlRequest>()? {
-        ChunkControlRequest::TableChanges { known } => return tables::for_chunk_server(context, &leader, known).await,
+        ChunkControlRequest::TableChanges { known } => {
+            return tables::for_chunk_server(context, &leader, known, Form::Changes).await;
+        }
+        ChunkControlRequest::WholeTable { known } if incoming.version >= WireVersion::V4 => {
+            return tables::for_chunk_server(context, &leader, known, Form::Whole).await;
+        }
         ChunkControlRequest::Register(registration) => {
             register(context, &leader, peer, incoming.request, registration).await
         }
@@ -42,9 +48,6 @@ pub(super) async fn handle(
         }
         ChunkControlRequest::MayStop => check_stop(context, &leader, &peer.name).await,
         ChunkControlRequest::WholeTable { known } => Ok(match table(context, &leader, known)? {
-            Some(table) if table.allows_compression && incoming.version >= WireVersion::V4 => {
-                ChunkControlReply::TableWithCompression(Box::new(table.into()))
-            }
             Some(table) => {
                 // A class may have been set since the first check.
                 compat::v3::check_pools(context, incoming.version)?;
@@ -108,11 +111,11 @@ async fn register(
     match context.group.propose(request, Action::RegisterChunkServer(registration)).await? {
         Outcome::Registered { node, disks } => {
             tracing::info!(request = request.0, %name, %node, disks = disks.len(), "a chunk server has registered");
-            access_lists::refresh(context, true)?;
             leader.chunk_servers.readmit(node);
             leader.reload_chunk_server(context, incarnation)?;
             leader.chunk_servers.registered(node, context.clock.monotonic());
             leader.disks_changed.notify_one();
+            access_lists::refresh(context, true).await?;
             Ok(ChunkControlReply::Registered { node, disks })
         }
         other => Err(unexpected(&other)),

@@ -115,8 +115,11 @@ pub(super) async fn compression(context: &Context, leader: &Leader) -> Compressi
     let (now, message) = (context.clock.monotonic(), typed!(ChunkRequest::Compression));
     let servers = leader.chunk_servers.servers();
     let up = servers.iter().filter(|server| server.silence(now) <= context.options.timings.chunk_timeout);
-    let answers =
-        join_all(up.map(|server| ask(&*context.transport, server.record.address, COMPRESSION_TIMEOUT, &message)));
+    let (pace, message) = (leader.chunk_servers.pace(), &message);
+    let answers = join_all(up.map(|server| async move {
+        pace.await_turn(server.record.node).await;
+        ask(&*context.transport, server.record.address, COMPRESSION_TIMEOUT, message).await
+    }));
     answers.await.into_iter().flatten().fold(Compression::default(), |sum, one| Compression {
         stored_bytes: sum.stored_bytes + one.stored_bytes,
         saved_bytes: sum.saved_bytes + one.saved_bytes,

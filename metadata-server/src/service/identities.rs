@@ -32,8 +32,8 @@ pub(super) async fn list(context: &Context, leader: &Leader, from: u64) -> Resul
 }
 
 /// Returns what `cairnctl status` reports about the access list.
-pub(super) fn status(context: &Context) -> Result<AccessStatus, ServiceError> {
-    let list = access_lists::refresh(context, true)?.whole;
+pub(super) async fn status(context: &Context) -> Result<AccessStatus, ServiceError> {
+    let list = access_lists::refresh(context, true).await?.whole;
     let members = context.group.status().members;
     let revoked_servers = list.entries().iter().filter_map(|entry| {
         let AccessEntry::Revocation(Revocation { role, name, .. }) = entry else { return None };
@@ -73,7 +73,7 @@ pub(super) async fn revoke(
     key_records::record_seen(context, Some((role, &name))).await?;
     tracing::warn!(request = request.0, by = by.name, role = role.as_str(), name, "revoking certificates");
     context.group.propose(request, Action::Revoke(revocation)).await?;
-    access_lists::refresh(context, true).map(drop)
+    access_lists::refresh(context, true).await.map(drop)
 }
 
 /// Records a key that the cluster has rejected so far, so that the cluster admits the key from now on. A client that
@@ -101,7 +101,7 @@ pub(super) async fn admit(
     if key.role == Role::Mount && has_joined && !has_grant && !list.has_record(&key) {
         context.group.propose(request, Action::Grant { certificate: key.name.clone(), grant: None }).await?;
         leader.access.forget_grants();
-        list = access_lists::refresh(context, true)?.whole;
+        list = access_lists::refresh(context, true).await?.whole;
     }
     key_records::record(context, request, &list, vec![key], None).await.map(drop)
 }
@@ -119,7 +119,7 @@ pub(super) async fn require_records(
     key_records::record_seen(context, None).await?;
     tracing::warn!(request = request.0, by = by.name, "requiring all keys to be recorded");
     context.group.propose(request, Action::RequireKeyRecords).await?;
-    access_lists::refresh(context, true).map(drop)
+    access_lists::refresh(context, true).await.map(drop)
 }
 
 /// Returns all certificate names that the cluster knows, each with its role.

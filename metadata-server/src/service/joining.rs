@@ -160,7 +160,7 @@ async fn use_token(
     } else {
         let mounts = keys.into_iter().filter(|key| key.role == Role::Mount).map(|key| key.name).collect();
         let outcome = context.group.propose(incoming.request, Action::UseToken { token, mounts }).await?;
-        access_lists::refresh(context, true)?;
+        access_lists::refresh(context, true).await?;
         outcome == Outcome::Done
     };
     if was_usable { Ok(()) } else { Err(used_up()) }

@@ -39,14 +39,13 @@ pub(super) async fn report(
     };
     match of {
         LeasesOf::Cluster => {
-            for record in cluster::sessions(&*view).map_err(broken)? {
-                report.sessions.push(session(context, leader, record).await?);
-            }
+            let records = read_state(move || cluster::sessions(&*view)).await?;
+            report.sessions = sessions(context, leader, records).await?;
         }
         LeasesOf::Session(id) => {
             let record = cluster::session(&*view, *id).map_err(broken)?.ok_or_else(|| no_session(*id))?;
             report.held = held(leader, &*view, *id)?;
-            report.sessions.push(session(context, leader, record).await?);
+            report.sessions = sessions(context, leader, vec![record]).await?;
         }
         LeasesOf::Path(path) => {
             let found = resolve(context, leader, path).await?;
@@ -61,19 +60,30 @@ pub(super) fn no_session(session: SessionId) -> ServiceError {
     invalid(format!("there is no session {session}"))
 }
 
-async fn session(
+async fn sessions(
+    context: &Context,
+    leader: &Leader,
+    records: Vec<SessionRecord>,
+) -> Result<Vec<SessionLeaseStatus>, ServiceError> {
+    let view = context.group.view();
+    // A session may hold very many files, so the counts must not occupy a thread that serves requests.
+    let count = move |record: SessionRecord| {
+        let exclusive = cluster::held_exclusively(&*view, record.session, usize::MAX)?.len() as u64;
+        Ok(((exclusive, cluster::open_files(&*view, record.session)?), record))
+    };
+    let counted: Vec<_> = read_state(move || records.into_iter().map(count).collect()).await?;
+    Ok(counted.into_iter().map(|(counts, record)| session(context, leader, record, counts)).collect())
+}
+
+fn session(
     context: &Context,
     leader: &Leader,
     record: SessionRecord,
-) -> Result<SessionLeaseStatus, ServiceError> {
-    let (id, view) = (record.session, context.group.view());
-    // A session may hold very many files, so the counts must not occupy a thread that serves requests.
-    let count =
-        move || Ok((cluster::held_exclusively(&*view, id, usize::MAX)?.len() as u64, cluster::open_files(&*view, id)?));
-    let (exclusive, open_files) = read_state(count).await?;
-    let now = context.clock.monotonic();
+    (exclusive, open_files): (u64, u64),
+) -> SessionLeaseStatus {
+    let (id, now) = (record.session, context.clock.monotonic());
     let leases = leader.leases.with(|table| table.session(id));
-    Ok(SessionLeaseStatus {
+    SessionLeaseStatus {
         session: id,
         client: record.client,
         silent_ms: leader.sessions.silence(id, now).map(|silence| silence.as_millis() as u64),
@@ -83,7 +93,7 @@ async fn session(
         shared: leases.as_ref().map_or(0, |leases| leases.held as u64),
         exclusive,
         recalls: leases.as_ref().map_or(0, |leases| leases.recalls as u64),
-    })
+    }
 }
 
 fn held(leader: &Leader, view: &dyn ReadView, session: SessionId) -> Result<Vec<HeldLease>, ServiceError> {

@@ -31,7 +31,7 @@ use super::resumption;
 use super::scope;
 use super::sessions::{self, KeepAlive};
 use super::snapshot_reads::{self, read_for};
-use super::tables;
+use super::tables::{self, Form};
 use super::turns;
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken};
@@ -57,8 +57,14 @@ pub(super) async fn handle(
     let leader = current.get()?;
     let grant = leader.access.grant_of(context, &peer.name)?;
     let message = with_root(grant.folder, || incoming.message::<MetadataRequest>())?;
-    if let MetadataRequest::TableChanges { known } = message {
-        return tables::for_client(context, &leader, known).await;
+    match message {
+        MetadataRequest::TableChanges { known } => {
+            return tables::for_client(context, &leader, known, Form::Changes).await;
+        }
+        MetadataRequest::WholeTable { known } if incoming.version >= WireVersion::V4 => {
+            return tables::for_client(context, &leader, known, Form::Whole).await;
+        }
+        _ => {}
     }
     // If a request has to wait for other clients and cannot be parked, the leader lets it wait until the requesting
     // client has timed out. An earlier error response would make the requesting client search for another leader.
@@ -238,9 +244,6 @@ async fn answer(
             let table = tables::newer(context, known)?;
             compat::v3::check_pools(context, incoming.version)?;
             Ok(match table {
-                Some(table) if table.allows_compression && incoming.version >= WireVersion::V4 => {
-                    MetadataReply::TableWithCompression(Box::new(table.into()))
-                }
                 Some(table) => MetadataReply::WholeTable(Box::new(table.into())),
                 None => MetadataReply::Table(None),
             })

@@ -58,7 +58,7 @@ impl MetadataService {
         // A server has only one identity, so this is set only once.
         let _ = self.context.certificates.set(known);
         // If this call fails, it logs the error, and the background task tries again.
-        let _ = access_lists::refresh(&self.context, false);
+        let _ = access_lists::Refresh::new(&self.context, false).run();
     }
 
     /// Sets the audit log. While this server is the leader, it records removals, renames and permission changes in that

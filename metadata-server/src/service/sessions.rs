@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use cairn_net::transport::PeerIdentity;
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
-use cairn_proto::limits::IDLE_INTERVAL;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::idleness::Woken;
@@ -152,12 +151,13 @@ pub(super) async fn idle(
     let may_idle = !has_claims && context.features()?.has(Feature::IdleSessions);
     let mut record = leader.idle_records.lock(session, epoch).await;
     let is_accepted = may_idle && leader.leases.with(|table| table.go_idle(session, leases, number));
-    if is_accepted {
-        leader.sessions.renew_with_pause(session, context.clock.monotonic(), IDLE_INTERVAL);
+    let accepted = is_accepted.then(|| leader.sessions.spread());
+    if let Some(spread) = accepted {
+        leader.sessions.renew_with_pause(session, context.clock.monotonic(), spread.idle_silence());
         leader.reserve.end(session);
         record.set(context, true).await?;
     }
-    Ok(MetadataReply::Idle { is_accepted, servers: context.group.addresses() })
+    Ok(MetadataReply::Idle { accepted, servers: context.group.addresses() })
 }
 
 /// Checks that a session exists. A majority must first confirm that this server is still the leader, so that a deposed

@@ -11,6 +11,7 @@ use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::typed;
 use futures::future::join_all;
 
+use crate::errors::internal;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
@@ -61,12 +62,14 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
 }
 
 /// Returns the expiry times of the certificates that this server knows.
-pub(super) fn certificates(context: &Context, leader: &Leader) -> Vec<CertificateStatus> {
-    let Some(known) = context.certificates.get() else { return Vec::new() };
+pub(super) async fn certificates(context: &Context, leader: &Leader) -> Result<Vec<CertificateStatus>, ServiceError> {
+    let Some(known) = context.certificates.get().cloned() else { return Ok(Vec::new()) };
     let group = context.group.status();
     let metadata = group.members.into_iter().map(|member| (Role::Metadata, member.member.name));
     let chunk = leader.chunk_servers.servers().into_iter().map(|server| (Role::Chunk, server.record.name));
-    known.report(&metadata.chain(chunk).collect(), context.clock.wall().seconds)
+    let (servers, now_s) = (metadata.chain(chunk).collect(), context.clock.wall().seconds);
+    // The report examines the certificate of every client.
+    cairn_runtime::blocking::run(move || known.report(&servers, now_s)).await.map_err(internal)
 }
 
 /// Returns the status of this server, whether or not it is the leader.

@@ -32,17 +32,32 @@ pub(super) fn spare_disks(
     others.into_iter().take(free)
 }
 
-/// Responds to `MetadataRequest::TableChanges`.
-pub(super) async fn for_client(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Answer, ServiceError> {
+/// The form in which a process wants a newer table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// The changes if the leader remembers them, or else the whole table.
+    Changes,
+    Whole,
+}
+
+/// Responds to a client of the current wire version.
+pub(super) async fn for_client(
+    context: &Context,
+    leader: &Leader,
+    known: TableEpoch,
+    form: Form,
+) -> Result<Answer, ServiceError> {
     let table = context.partition_table()?;
     if table.epoch <= known {
         return Answer::message(&MetadataReply::Table(None));
     }
     let key = AnswerKey { table: table.epoch, ..AnswerKey::default() };
     let changes = || context.table.changes(known, &table).map(|changes| MetadataReply::TableChanges(Box::new(changes)));
-    let answer = leader.table_answers.get(key, known, changes, || match table.allows_compression {
-        true => MetadataReply::TableWithCompression(Box::new((*table).clone().into())),
-        false => MetadataReply::WholeTable(Box::new((*table).clone().into())),
+    let answer = leader.table_answers.get(key, (form == Form::Changes).then_some(known), changes, || {
+        match table.allows_compression {
+            true => MetadataReply::TableWithCompression(Box::new((*table).clone().into())),
+            false => MetadataReply::WholeTable(Box::new((*table).clone().into())),
+        }
     })?;
     match leader.table_answers.in_turn(answer).await {
         Some(answer) => Ok(answer),
@@ -52,11 +67,12 @@ pub(super) async fn for_client(context: &Context, leader: &Leader, known: TableE
     }
 }
 
-/// Responds to `ChunkControlRequest::TableChanges`.
+/// Responds to a chunk server of the current wire version.
 pub(super) async fn for_chunk_server(
     context: &Context,
     leader: &Leader,
     known: TableEpoch,
+    form: Form,
 ) -> Result<Answer, ServiceError> {
     let table = context.partition_table()?;
     if table.epoch <= known {
@@ -69,7 +85,7 @@ pub(super) async fn for_chunk_server(
         changes.disks.extend(spare_disks(leader, &table, changes.rows.len()));
         Some(ChunkControlReply::TableChanges(Box::new(changes)))
     };
-    let answer = leader.table_answers.get(key, known, changes, || {
+    let answer = leader.table_answers.get(key, (form == Form::Changes).then_some(known), changes, || {
         let mut whole = (*table).clone();
         whole.disks.extend(spare_disks(leader, &table, 0));
         match table.allows_compression {

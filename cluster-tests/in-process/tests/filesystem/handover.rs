@@ -37,7 +37,7 @@ async fn resume(old: &Mount, record: &[u8]) -> Mount {
     old.resume(record, Arc::new(NoKernel), &SnapshotTree::default()).await.expect("the same session")
 }
 
-async fn hand_over(old: &Mount) -> Mount {
+pub(super) async fn hand_over(old: &Mount) -> Mount {
     resume(old, &suspend(old).await).await
 }
 

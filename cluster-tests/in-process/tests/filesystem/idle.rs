@@ -14,10 +14,12 @@ use cairn_in_process::memory_cluster::{
 };
 use cairn_proto::ids::InodeId;
 use cairn_proto::limits::{IDLE_AFTER, SESSION_TIMEOUT};
+use cairn_proto::protocol::metadata::MetadataRequest;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
+use super::handover::hand_over;
 use super::handover_support::{REQUEST, SECOND, lock, open};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -187,4 +189,39 @@ async fn a_client_that_rests_all_the_time_is_never_stale() {
         }
     }
     assert!((10..90).contains(&idle_reads), "{idle_reads}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_successor_of_an_idle_client_sees_all_changes() {
+    let cluster = MemoryCluster::start().await;
+    let (reader, other, [before, after, _]) = idle_reader(&cluster).await;
+    overwrite(&other, before, b"new").await;
+    let successor = hand_over(&reader).await;
+    let filesystem = woken(&successor).await;
+    assert_eq!(contents(&filesystem, before).await, (b"new".to_vec(), KernelPages::Renew));
+    assert_eq!(mode(&filesystem, after).await, 0o644);
+    chmod(&other, after, 0o600).await;
+    assert_eq!(mode(&filesystem, after).await, 0o600, "the leader recalls leases again");
+    rest(&successor).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn among_many_sessions_an_idle_client_renews_rarely_and_still_counts_as_ready() {
+    let cluster = MemoryCluster::start().await;
+    for number in 0..6000 {
+        cluster.ask("other", &MetadataRequest::OpenSession { client: number.to_string() }).await.expect("a session");
+    }
+    let client = mount(&cluster).await;
+    rest(&client).await;
+    let before = cluster.requests();
+    for _ in 0..24 {
+        sleep(SECOND).await;
+        assert!(!client.filesystem.may_have_lost_its_session());
+    }
+    assert_eq!(cluster.requests() - before, 2);
+
+    let filesystem = woken(&client).await;
+    cluster.cut_off(client.session, true);
+    sleep(11 * SECOND).await;
+    assert!(filesystem.may_have_lost_its_session(), "a client that is awake gets no additional time");
 }

@@ -126,6 +126,11 @@ impl AccessList {
         self.records(key.role, &key.name).is_some_and(|records| records.keys.contains_key(&key.key))
     }
 
+    /// Returns whether the list has a key or a revocation for this name.
+    pub fn has_name(&self, role: Role, name: &str) -> bool {
+        self.records(role, name).is_some()
+    }
+
     /// Returns the grant (access rule) of the clients with this name, or `None` if these clients have no access.
     pub fn grant_of(&self, name: &str) -> Option<Grant> {
         self.grants.get(name).copied().unwrap_or(Some(Grant::ALL))

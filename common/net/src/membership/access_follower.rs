@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::leader::Round;
+use super::leader_search::LeaderSearch;
 use crate::compat;
 use crate::identity::{AccessList, Gate, Identity};
 use crate::transport::{Transport, TransportError, ask};
@@ -38,6 +39,7 @@ pub fn follow_access_list(
     identity: &Identity,
     transport: Arc<dyn Transport>,
     servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
+    search: LeaderSearch,
     file: Option<PathBuf>,
 ) -> JoinHandle<()> {
     let (gate, cluster, role) = (identity.gate().clone(), identity.peer().cluster, identity.peer().role);
@@ -48,7 +50,7 @@ pub fn follow_access_list(
         }
     }
     gate.set_awaits_leader(role != Role::Metadata);
-    let mut follower = Follower { gate: gate.clone(), transport, role, leader: None };
+    let mut follower = Follower { gate: gate.clone(), transport, role, search, leader: None };
     let stored = gate.list().version();
     tokio::spawn(async move {
         let following = async move {
@@ -77,6 +79,7 @@ struct Follower {
     gate: Arc<Gate>,
     transport: Arc<dyn Transport>,
     role: Role,
+    search: LeaderSearch,
     /// The server that last responded as the leader.
     leader: Option<SocketAddr>,
 }
@@ -86,11 +89,19 @@ impl Follower {
     async fn round(&mut self, servers: Vec<SocketAddr>) {
         // Only the server that was the leader in the previous round may hold the request open. Every other server is
         // asked to respond immediately, so that this process can start admitting peers as soon as it finds the leader.
-        let known_leader = self.leader.take();
-        let mut round = Round::new(known_leader.into_iter().chain(servers));
+        if let Some(leader) = self.leader {
+            if self.await_changes(leader).await.unwrap_or(false) {
+                return;
+            }
+            self.search.after_regular_requests().await;
+        }
+        // The former leader comes last, because it may be dead.
+        let (former, mut servers) =
+            (self.leader.take(), Vec::from_iter(self.search.found().into_iter().chain(servers)));
+        servers.sort_by_key(|server| Some(*server) == former);
+        let mut round = Round::new(servers.into_iter().chain(former));
         while let Some(server) = round.next_server() {
-            let is_known = known_leader == Some(server);
-            match if is_known { self.await_changes(server).await } else { self.fetch_from(server, 0).await } {
+            match self.fetch_from(server, 0).await {
                 Ok(true) => {
                     self.leader = Some(server);
                     return self.gate.set_awaits_leader(false);
@@ -107,6 +118,7 @@ impl Follower {
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;
+        self.search.after_regular_requests().await;
     }
 
     /// Waits until the leader's list changes or the poll ends. The result is that of [`Self::fetch_from`].
@@ -118,8 +130,6 @@ impl Follower {
                 Ok(Some(changes)) => changes,
                 Ok(None) => return Ok(true),
                 Err(error) if error.is_unsupported() => return self.fetch_from(leader, wait_ms).await,
-                // A former leader may still have a newer list than this process.
-                Err(error) if error.is_not_leader() => return self.fetch_from(leader, 0).await,
                 Err(error) => return Err(error),
             };
         match known.with_changes(changes).filter(|list| list.version().lineage >= self.gate.list().version().lineage) {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::leader_search::LeaderSearch;
 use cairn_runtime::durable_file;
 
 /// The known metadata servers. Clones share the same list.
@@ -19,6 +20,8 @@ use cairn_runtime::durable_file;
 pub struct KnownServers {
     lists: Arc<Mutex<Lists>>,
     file: Option<PathBuf>,
+    /// The search for the leader among these servers.
+    pub search: LeaderSearch,
 }
 
 /// The content of the file.
@@ -32,7 +35,7 @@ struct Lists {
 impl From<Vec<SocketAddr>> for KnownServers {
     fn from(configured: Vec<SocketAddr>) -> Self {
         let learned = configured.iter().copied().collect();
-        Self { lists: Arc::new(Mutex::new(Lists { configured, learned })), file: None }
+        Self { lists: Arc::new(Mutex::new(Lists { configured, learned })), file: None, search: LeaderSearch::default() }
     }
 }
 
@@ -44,7 +47,7 @@ impl KnownServers {
         let file = certificate.with_extension("servers");
         let kept = durable_file::read_to_string(&file).ok().and_then(|text| toml::from_str::<Lists>(&text).ok());
         match kept.filter(|kept| kept.configured == configured) {
-            Some(kept) => Self { lists: Arc::new(Mutex::new(kept)), file: Some(file) },
+            Some(kept) => Self { lists: Arc::new(Mutex::new(kept)), file: Some(file), ..configured.into() },
             None => Self { file: Some(file), ..configured.into() },
         }
     }

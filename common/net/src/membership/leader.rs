@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::known_servers::KnownServers;
 use super::leader_route::LeaderRoute;
+use super::leader_search::LeaderSearch;
 use crate::transport::{Answer, Call, Transport, TransportError};
 use cairn_proto::codec::CodecError;
 use cairn_proto::protocol::ServiceError;
@@ -43,11 +44,22 @@ pub enum LeaderError {
     Refused(TransportError),
 }
 
+/// How quickly a call searches for the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// An application may be waiting for the response.
+    Prompt,
+    /// Thousands of processes send such requests, so the attempts are paced by [`LeaderSearch`].
+    Routine,
+}
+
 /// Sends requests to the current leader.
 pub struct Leader {
     transport: Arc<dyn Transport>,
     /// The server that is believed to be the leader.
     pub route: LeaderRoute,
+    /// Paces the attempts while the leader is unknown.
+    pub search: LeaderSearch,
     /// Returns whether an error ends a call. A wrong certificate does so only after as many attempts as there are
     /// servers.
     is_final: fn(&TransportError) -> bool,
@@ -62,7 +74,8 @@ impl Leader {
         servers: KnownServers,
         is_final: fn(&TransportError) -> bool,
     ) -> Option<Self> {
-        Some(Self { transport, route: LeaderRoute::new(servers)?, is_final, answered: Mutex::new(None) })
+        let search = servers.search.clone();
+        Some(Self { transport, route: LeaderRoute::new(servers)?, search, is_final, answered: Mutex::new(None) })
     }
 
     /// Sends a request to the current leader, and retries until there is a definite response or `deadline` passes.
@@ -70,6 +83,7 @@ impl Leader {
     pub async fn call<R>(
         &self,
         call: Call,
+        urgency: Urgency,
         deadline: Instant,
         decode: impl Fn(&[u8]) -> Result<R, CodecError>,
         on_retry: impl Fn(&str),
@@ -87,6 +101,7 @@ impl Leader {
             let wait = match attempt.and_then(|answer| decode(&answer.header).map_err(invalid)) {
                 Ok(reply) => {
                     *self.answered.lock() = Some((address, Instant::now()));
+                    self.search.set_found(address);
                     return Ok(reply);
                 }
                 Err(Miss::GivenUp(why)) => {
@@ -110,6 +125,9 @@ impl Leader {
                 let jitter = delay.mul_f64(0.5 + rand::random::<f64>() / 2.0);
                 let pause = jitter.min(deadline.saturating_duration_since(Instant::now()));
                 let _ = tokio::time::timeout(pause, found.changed()).await;
+            }
+            if wait && urgency == Urgency::Routine {
+                let _ = tokio::time::timeout_at(deadline, self.search.before_attempt()).await;
             }
         }
     }

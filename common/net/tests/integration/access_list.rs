@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_net::identity::{ACCESS_FILE, AccessList, Closed, Identity, NotAdmitted, ShownCertificate};
-use cairn_net::membership::follow_access_list;
+use cairn_net::membership::{LeaderSearch, follow_access_list};
 use cairn_net::transport::fake::{self, FakeTransport, Outcome};
 use cairn_net::transport::quic::{QuicServer, QuicTransport};
 use cairn_net::transport::{Call, Transport, TransportError};
@@ -145,7 +145,7 @@ async fn a_chunk_server_follows_the_newest_list() {
     let cluster = Cluster::new();
     let (chunk, mount) = (cluster.identity(Role::Chunk, "c"), shown(&cluster.identity(Role::Mount, "m")));
     let servers = Arc::new(Servers::default());
-    follow_access_list(&chunk, servers.clone().transport(), || vec![local(1), local(2)], None);
+    follow_access_list(&chunk, servers.clone().transport(), || vec![local(1), local(2)], LeaderSearch::default(), None);
     let in_force_with = async |server: Server| {
         servers.0.lock().insert(local(2), server);
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -180,11 +180,23 @@ async fn a_server_that_restarts_still_refuses_what_it_refused() {
     let (stolen, file) = (cluster.identity(Role::Metadata, "stolen"), cluster.folder.path().join(ACCESS_FILE));
     let leader = Server::Leader(vec![list(1, vec![record(&stolen, true)])]);
     let servers = Arc::new(Servers(Mutex::new(HashMap::from([(local(1), leader)])))).transport();
-    let first = follow_access_list(&cluster.identity(Role::Chunk, "c"), servers, || vec![local(1)], Some(file.clone()));
+    let first = follow_access_list(
+        &cluster.identity(Role::Chunk, "c"),
+        servers,
+        || vec![local(1)],
+        LeaderSearch::default(),
+        Some(file.clone()),
+    );
     eventually("the list is stored", || file.exists()).await;
     first.abort();
 
     let restarted = cluster.identity(Role::Chunk, "c");
-    follow_access_list(&restarted, FakeTransport::unreachable(), || vec![local(1)], Some(file));
+    follow_access_list(
+        &restarted,
+        FakeTransport::unreachable(),
+        || vec![local(1)],
+        LeaderSearch::default(),
+        Some(file),
+    );
     assert_eq!(restarted.gate().admit(&shown(&stolen)).await, Err(Closed::Refused(NotAdmitted::Revoked)));
 }

@@ -2,6 +2,7 @@
 
 mod access_list;
 mod authorities;
+mod leader_search;
 mod quic_distance;
 mod quic_failure;
 mod quic_identity;

@@ -38,6 +38,7 @@ use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Lo
 use crate::protocol::snapshots::VisibleSnapshot;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 use crate::protocol::{FsError, Service};
+use crate::spread::Spread;
 use crate::table_changes::{TableChanges, TableUpdate};
 
 /// A request from a client. The response is a [`MetadataReply`] or a `ServiceError`.
@@ -365,7 +366,7 @@ pub enum MetadataRequest {
         request: RestoreRequest,
     },
     /// Renews a session without its leases. The client declares that its leases have run out, that it has no open
-    /// file, and that it will not renew its leases except through `Wake`. It repeats the request every `IDLE_INTERVAL`.
+    /// file, and that it will not renew its leases except through `Wake`. It repeats the request regularly.
     Idle {
         /// The session.
         session: SessionId,
@@ -446,7 +447,7 @@ crate::requests! {
     V4 Holdings -> Vec<Holding>: { Holdings(page) => page }
     V4 Restore[request: RestoreRequest] -> Result<RestoreReply, FsError>: { Restore(reply) => reply }
     V4 ReportLosses -> LossReceipt: { Losses(receipt) => receipt }
-    V4 Idle -> (bool, Vec<SocketAddr>): { Idle { is_accepted, servers } => (is_accepted, servers) }
+    V4 Idle -> (Option<Spread>, Vec<SocketAddr>): { Idle { accepted, servers } => (accepted, servers) }
     V4 Wake -> Woken: { Woken(woken) => woken }
     V4 TableChanges -> TableUpdate: {
         TableChanges(changes) => TableUpdate::Changes(changes),
@@ -603,8 +604,8 @@ pub enum MetadataReply {
     TableWithCompression(Box<WholeTable>),
     /// The session of an idle client was renewed.
     Idle {
-        /// Whether the leader treats the session as idle. If not, the client must send `Wake`.
-        is_accepted: bool,
+        /// The pace of further requests if the leader treats the session as idle. If not, the client must send `Wake`.
+        accepted: Option<Spread>,
         /// Addresses of all metadata servers.
         servers: Vec<SocketAddr>,
     },

@@ -12,8 +12,10 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Term;
 use crate::leader::sessions::session_end;
 use crate::leader::workers::{Failure, Next, Worker};
+use crate::namespace::cluster::SessionRecord;
 use crate::namespace::command::Action;
 use crate::namespace::{access, access_list, ancestry, cluster};
+use crate::storage::ReadView;
 
 /// The number of names that one command adds to the index, and the pause between two commands.
 const NAMES_PER_COMMAND: u32 = 2000;
@@ -62,7 +64,9 @@ impl Worker for Enforcement {
 /// Returns whether the access rights of a session's certificate have changed since the session was opened. The worker
 /// misses such a change if the session has expired and is resumed later.
 pub(crate) fn is_outdated(context: &Context, session: SessionId) -> Result<bool, ServiceError> {
-    Ok(overdue(context, &Changes::new())?.is_some_and(|(_, sessions)| sessions.contains(&session)))
+    let view = context.group.view();
+    let Some(record) = cluster::session(&*view, session).map_err(broken)? else { return Ok(false) };
+    precedes(&*view, &record, &changes(&*view)?)
 }
 
 /// The time of the latest revocation or grant change for each certificate.
@@ -72,24 +76,32 @@ type Changes = BTreeMap<String, Timestamp>;
 /// Returns None if nothing has changed since `enforced`.
 fn overdue(context: &Context, enforced: &Changes) -> Result<Option<(Changes, Vec<SessionId>)>, ServiceError> {
     let view = context.group.view();
-    let (mut changes, mut sessions) = (Changes::new(), Vec::new());
-    let revoked = access::revocations(&*view).map_err(broken)?.into_iter();
-    let revoked = revoked.filter(|(revocation, _)| revocation.role == Role::Mount);
-    let granted = access::grants(&*view).map_err(broken)?.into_iter().map(|(name, _, at)| (name, at));
-    for (name, at) in revoked.map(|(revocation, at)| (revocation.name, at)).chain(granted) {
-        let last = changes.entry(name).or_insert(at);
-        *last = at.max(*last);
-    }
+    let (changes, mut sessions) = (changes(&*view)?, Vec::new());
     if changes == *enforced {
         return Ok(None);
     }
     for record in cluster::sessions(&*view).map_err(broken)? {
-        let owner = access::session_owner(&*view, record.session).map_err(broken)?;
-        if owner.and_then(|owner| changes.get(&owner)).is_some_and(|at| record.opened <= *at) {
-            sessions.push(record.session);
-        }
+        sessions.extend(precedes(&*view, &record, &changes)?.then_some(record.session));
     }
     Ok(Some((changes, sessions)))
+}
+
+fn changes(view: &dyn ReadView) -> Result<Changes, ServiceError> {
+    let revoked = access::revocations(view).map_err(broken)?.into_iter();
+    let revoked = revoked.filter(|(revocation, _)| revocation.role == Role::Mount);
+    let granted = access::grants(view).map_err(broken)?.into_iter().map(|(name, _, at)| (name, at));
+    let mut changes = Changes::new();
+    for (name, at) in revoked.map(|(revocation, at)| (revocation.name, at)).chain(granted) {
+        let last = changes.entry(name).or_insert(at);
+        *last = at.max(*last);
+    }
+    Ok(changes)
+}
+
+/// Returns whether a session was opened before the last change to its certificate.
+fn precedes(view: &dyn ReadView, record: &SessionRecord, changes: &Changes) -> Result<bool, ServiceError> {
+    let owner = access::session_owner(view, record.session).map_err(broken)?;
+    Ok(owner.and_then(|owner| changes.get(&owner)).is_some_and(|at| record.opened <= *at))
 }
 
 /// The worker that adds old file names to the name index. A name is old if it was created before the cluster's feature

@@ -33,7 +33,7 @@ pub(crate) async fn record(
 ) -> Result<bool, ServiceError> {
     let outcome =
         context.group.propose(request, Action::RecordKeys { base: list.version().changes, keys, token }).await?;
-    access_lists::refresh(context, true)?;
+    access_lists::refresh(context, true).await?;
     match outcome {
         Outcome::Done => Ok(true),
         Outcome::Fenced => Ok(false),

@@ -9,3 +9,4 @@ pub(crate) mod key_changes;
 pub(crate) mod key_records;
 pub(crate) mod list_cache;
 pub(crate) mod list_edits;
+pub(crate) mod update_queue;

@@ -8,9 +8,10 @@ use cairn_proto::protocol::{Role, ServiceError};
 use futures::future::join_all;
 
 use super::compat;
-use crate::leader::context::{Context, broken};
+use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
+use crate::leader::replication::pace::Pace;
 use crate::namespace::cluster;
 use crate::namespace::feature_level::OFFERED_FEATURE_LEVEL;
 use crate::raft::MemberStatus;
@@ -36,10 +37,11 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Membe
     let group = context.group.status();
     let metadata = join_all(group.members.iter().map(|member| metadata_server(context, member, &group.member.name)));
     let servers = leader.chunk_servers.servers();
-    let chunk = join_all(servers.iter().map(|server| chunk_server(context, server)));
+    let chunk = join_all(servers.iter().map(|server| chunk_server(context, server, leader.chunk_servers.pace())));
     let (mut members, chunk) = tokio::join!(metadata, chunk);
     members.extend(chunk);
-    let sessions = cluster::sessions(&*context.group.view()).map_err(broken)?;
+    let view = context.group.view();
+    let sessions = read_state(move || cluster::sessions(&*view)).await?;
     members.extend(sessions.into_iter().map(|record| Member {
         role: Role::Mount,
         name: record.client,
@@ -61,11 +63,12 @@ async fn metadata_server(context: &Context, member: &MemberStatus, own: &str) ->
     Member { role: Role::Metadata, name, session: None, program, room }
 }
 
-async fn chunk_server(context: &Context, server: &Server) -> Member {
+async fn chunk_server(context: &Context, server: &Server, pace: Pace) -> Member {
     let is_down = server.silence(context.clock.monotonic()) > context.options.timings.chunk_timeout;
     let program = if is_down {
         None
     } else {
+        pace.await_turn(server.record.node).await;
         compat::chunk_program(&*context.transport, server.record.address, REQUEST_TIMEOUT).await
     };
     Member { role: Role::Chunk, name: server.record.name.clone(), session: None, program, room: None }

@@ -209,6 +209,7 @@ impl Worker for Deleter {
             {
                 let (context, node, address) = (context.clone(), server.record.node, server.record.address);
                 self.exchanges.push(Box::pin(async move {
+                    pace.await_turn(node).await;
                     let response = collect(&context, address, run, &deletes).await;
                     Exchange { node, run, deletes, response }
                 }));

@@ -56,6 +56,8 @@ pub(crate) struct Inventory {
     schedule: Option<Schedule>,
     /// The number of consecutive runs that have compared pages. The count is reset when the position is saved.
     busy_runs: u32,
+    /// The earliest time of the next search for disks that are due, which visits every disk.
+    next_search: Duration,
     /// The unreferenced blocks, each with the time at which it was first found and the disks that have it.
     orphans: BTreeMap<BlockId, (Duration, Vec<DiskId>)>,
 }
@@ -81,7 +83,14 @@ impl Worker for Inventory {
         // If this fails, the next comparison finds the blocks again.
         let result = condemn(context, leader, self.take_old(timings.orphan_age, now)).await.map_err(Failure::new);
         let Some(mut schedule) = self.schedule.take() else { return Ok(Next::Idle) };
-        schedule.start_due(&leader.chunk_servers.servers(), context.clock.monotonic());
+        if now >= self.next_search {
+            self.next_search = now + leader.chunk_servers.pace().scan_pause();
+            schedule.start_due(&leader.chunk_servers.servers(), context.clock.monotonic());
+        } else if schedule.running.is_empty() {
+            // This pause must not reset `busy_runs`, because the round has not ended.
+            self.schedule = Some(schedule);
+            return result.map(|()| Next::Idle);
+        }
         let stored = self.store_position(context, &schedule).await.map_err(Failure::new);
         let compared = self.compare_pages(context, leader, &mut schedule).await;
         self.schedule = Some(schedule);

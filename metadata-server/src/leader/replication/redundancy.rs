@@ -22,8 +22,8 @@ use super::tally::{DiskView, Tally};
 use crate::leader::context::{Context, read_state};
 use crate::namespace::{folder_pools, waiting_blocks};
 
-/// The maximum time that a count waits for the next reports of all servers.
-const REPORTS_TIMEOUT: Duration = Duration::from_millis(700);
+/// A count waits for the next reports of all servers for at most the interval of their heartbeats and this margin.
+const REPORTS_MARGIN: Duration = Duration::from_millis(200);
 /// The interval between checks of whether the servers have reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -58,7 +58,7 @@ impl ReplicaCounter {
         *self.queued.lock() = (epoch, partitions);
     }
 
-    /// Counts the replicas for a request. First waits up to `REPORTS_TIMEOUT` for a new report from each chunk server.
+    /// Counts the replicas for a request. First waits briefly for a new report from each chunk server.
     pub(crate) async fn count_now(
         &self,
         context: &Context,
@@ -109,7 +109,7 @@ impl ReplicaCounter {
         since: Duration,
     ) -> Result<Observation, ServiceError> {
         let (timeout, now) = (context.options.timings.chunk_timeout, || context.clock.monotonic());
-        let until = now() + REPORTS_TIMEOUT;
+        let until = now() + chunk_servers.pace().heartbeat_interval() + REPORTS_MARGIN;
         let have_reported = |table: &PartitionTable| {
             chunk_servers.have_reported(since, timeout, |disk| table.disks.contains_key(&disk), now())
         };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::SessionId;
 use cairn_proto::limits::{KEEP_ALIVE_INTERVAL, SHARED_LEASE};
+use cairn_proto::spread::Spread;
 use parking_lot::Mutex;
 
 /// The timeout of a session that appears to be abandoned. A session appears abandoned if its client was restarted and
@@ -100,6 +101,11 @@ impl SessionActivity {
         if let Some(known) = self.seen.lock().get_mut(&session) {
             known.is_expiring = true;
         }
+    }
+
+    /// Returns the period over which idle clients spread their requests.
+    pub(crate) fn spread(&self) -> Spread {
+        Spread::of_sessions(self.seen.lock().len())
     }
 
     /// Returns whether there is no session.

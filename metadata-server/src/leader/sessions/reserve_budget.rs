@@ -34,6 +34,6 @@ impl Worker for ReserveBudget {
                 self.computed_for = Some(input);
             }
         }
-        Ok(Next::Idle)
+        Ok(Next::After(Self::INTERVAL + leader.chunk_servers.pace().scan_pause()))
     }
 }

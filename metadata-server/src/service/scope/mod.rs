@@ -62,7 +62,7 @@ pub(super) async fn admit(
 }
 
 /// Calls [`decide`]. The check of a batch under a limited grant performs all operations, which would delay other
-/// requests, so it runs on another thread.
+/// requests, so it runs on another thread. A single operation takes less time than that change of threads.
 async fn decide_apart(
     context: &Context,
     leader: &Arc<Leader>,
@@ -71,8 +71,8 @@ async fn decide_apart(
     hides_absent: bool,
 ) -> Result<Vec<InodeId>, ServiceError> {
     let view = context.group.view();
-    let is_batch = matches!(message, MetadataRequest::Mutate { mutation: Mutation::Batch { .. }, .. });
-    if !is_batch || admission.grant == Grant::ALL {
+    let has_several = matches!(message, MetadataRequest::Mutate { mutation: Mutation::Batch { operations }, .. } if operations.len() > 1);
+    if !has_several || admission.grant == Grant::ALL {
         return decide(&*view, leader, admission, message, hides_absent);
     }
     let placeholder = MetadataRequest::Rights { session: admission.session };

@@ -1,5 +1,6 @@
 //! The metadata service over real QUIC, Raft and RocksDB, in one process.
 
+mod access_updates;
 mod audit;
 mod backups;
 mod batches;

@@ -26,6 +26,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::joining::JoiningRequest;
 use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, ChangeEffects, Covered, LeaseGrant, MetadataReply, MetadataRequest, Mutation,
     MutationResult, NewNode, OpenMode, Query, QueryResult, SessionEvent, Stamp, is_wake_ticket,
@@ -380,6 +381,12 @@ impl Client {
     /// Sends an administrator's request that must succeed.
     pub(crate) async fn report<T>(&self, request: Typed<AdminRequest, T>) -> T {
         request.expected.of(self.admin(request.message).await.unwrap()).unwrap()
+    }
+
+    /// Sends a request about the access list that must succeed.
+    pub(crate) async fn follow<T>(&self, request: Typed<JoiningRequest, T>) -> T {
+        let reply = self.ask_leader(RequestId::random(), Service::Joining, &request.message).await;
+        request.expected.of(reply.unwrap()).unwrap()
     }
 
     /// Sends a mount's request that must succeed.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cairn_proto::limits::{DEFAULT_REPLICAS, MAX_OPERATIONS_PER_BATCH};
+use cairn_proto::spread::Spread;
 use cairn_stand_ins::{Fleet, Writer};
 use futures::future::try_join_all;
 use tokio::time::{Instant, MissedTickBehavior, sleep};
@@ -151,7 +152,9 @@ impl Experiments {
             sleep(Duration::from_secs(2)).await;
             cluster.kill(&cluster.leader().await?)
         };
-        let work = async { tokio::try_join!(time_mkdir(&self.mount, self.duration), kill) };
+        // The writers continue until all idle clients should have found the new leader.
+        let duration = self.duration.max(Spread::of_sessions(self.clients).idle_silence() + Duration::from_secs(5));
+        let work = async { tokio::try_join!(time_mkdir(&self.mount, duration), kill) };
         self.fleet.counts.take();
         let (mut times, ()) = with_changes(&mut self.writers, work).await?;
         let (slowest, slow) = (percentile_ms(&mut times, 100), times.iter().filter(|time| time.as_secs() > 0).count());

@@ -123,7 +123,8 @@ impl Member {
             return Ok(counted(&answer.header)?);
         }
         let failed = |_: &str| self.counts.tally.lock().failures += 1;
-        Ok(self.leader.call(call, Urgency::Routine, Instant::now() + CALL_TIMEOUT + timeout, counted, failed).await?)
+        let deadline = Instant::now() + CALL_TIMEOUT + timeout + self.search().spread().search_time();
+        Ok(self.leader.call(call, Urgency::Routine, deadline, counted, failed).await?)
     }
 
     /// Follows the version of the access list, without keeping its entries.

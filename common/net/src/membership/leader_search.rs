@@ -4,17 +4,15 @@
 
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::Arc;
 
 use cairn_proto::spread::Spread;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// What the tasks of a process share about the search. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderSearch {
     spread: watch::Sender<Spread>,
-    found: Arc<Mutex<Option<SocketAddr>>>,
+    found: watch::Sender<Option<SocketAddr>>,
 }
 
 impl LeaderSearch {
@@ -30,29 +28,34 @@ impl LeaderSearch {
 
     /// Returns the server that has most recently responded as the leader.
     pub fn found(&self) -> Option<SocketAddr> {
-        *self.found.lock()
+        *self.found.borrow()
     }
 
     pub(super) fn set_found(&self, leader: SocketAddr) {
-        *self.found.lock() = Some(leader);
+        self.found.send_replace(Some(leader));
     }
 
-    /// Waits for a random part of the period.
+    /// Waits for a random part of the search time.
     pub(super) async fn before_attempt(&self) {
         self.pause(0.0..1.0).await;
     }
 
-    /// Waits for one to two periods. The process's regular requests usually find the leader in this time, so a task that
-    /// can wait needs no connection to another server.
+    /// Waits until another request of the process has reached the leader, so that a task which can wait needs no
+    /// connection to any other server. Gives up after two to three search times.
     pub async fn after_regular_requests(&self) {
-        self.pause(1.0..2.0).await;
+        let mut found = self.found.subscribe();
+        tokio::select! {
+            biased;
+            () = self.pause(2.0..3.0) => {}
+            _ = found.changed() => {}
+        }
     }
 
-    async fn pause(&self, periods: Range<f64>) {
-        let period = self.spread().period();
-        if !period.is_zero() {
-            let (pause, mut spread) = (period.mul_f64(rand::random_range(periods)), self.spread.subscribe());
-            let _ = tokio::time::timeout(pause, spread.wait_for(|spread| spread.period().is_zero())).await;
+    async fn pause(&self, factors: Range<f64>) {
+        let time = self.spread().search_time();
+        if !time.is_zero() {
+            let (pause, mut spread) = (time.mul_f64(rand::random_range(factors)), self.spread.subscribe());
+            let _ = tokio::time::timeout(pause, spread.wait_for(|spread| spread.search_time().is_zero())).await;
         }
     }
 }

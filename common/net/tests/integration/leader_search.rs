@@ -34,14 +34,14 @@ async fn only_routine_requests_of_a_large_cluster_are_retried_slowly() {
         assert!(begun.elapsed() < 401 * SECOND, "a pause ends at the deadline");
         transport.sent().len()
     };
-    assert!((19..100).contains(&attempts(10_000, Urgency::Routine).await));
+    assert!((7..50).contains(&attempts(10_000, Urgency::Routine).await));
     assert!(attempts(10_000, Urgency::Prompt).await >= 2000);
     assert!(attempts(99, Urgency::Routine).await >= 2000);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_poll_for_the_access_list_follows_the_regular_requests_to_a_new_leader() {
-    for wakes_up in [false, true] {
+    for event in ["a response", "a call", "nothing"] {
         let (leads, leading) = watch::channel(local(1));
         let transport = FakeTransport::new(move |address, call| {
             let mut leading = leading.clone();
@@ -66,14 +66,16 @@ async fn the_poll_for_the_access_list_follows_the_regular_requests_to_a_new_lead
             Vec::from_iter(polls.map(|it| it.address))
         };
         leads.send_replace(local(3));
-        assert!(ask(&leader, Urgency::Prompt, SECOND).await);
-        sleep(10 * SECOND).await;
+        sleep(119 * SECOND).await;
         assert_eq!(polled(), []);
-        if wakes_up {
-            leader.search.set_spread(Spread::default());
+        match event {
+            "a response" => assert!(ask(&leader, Urgency::Prompt, SECOND).await),
+            "a call" => leader.search.set_spread(Spread::default()),
+            _ => sleep(61 * SECOND).await,
         }
-        sleep(if wakes_up { SECOND / 100 } else { 31 * SECOND }).await;
-        assert_eq!(polled(), [local(3), local(3)], "it fetches the list, and then waits for changes");
+        sleep(SECOND / 100).await;
+        // The process fetches the leader's list, and then waits for its changes.
+        assert_eq!(polled(), [2, 3, 3].map(local)[usize::from(event == "a response")..], "{event}");
         follower.abort();
     }
 }

@@ -164,6 +164,8 @@ impl Experiments {
             "    the slowest change of a writer takes {:.1?}; {} failed attempts",
             tally.slowest_change, tally.failures
         );
+        let away = self.fleet.without_leader().await?;
+        println!("    {away} stand-ins have not reached the new leader after {duration:.0?}");
         measure(&self.fleet, "afterwards", time_mkdir(&self.mount, self.duration)).await
     }
 }

@@ -39,6 +39,7 @@ pub struct Fleet {
     /// An administrator, whose requests also find the leader for the other stand-ins.
     admin: Member,
     servers: Mutex<Vec<Arc<ChunkServer>>>,
+    members: Mutex<Vec<Arc<Member>>>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -55,7 +56,14 @@ impl Fleet {
                 timed.tally.lock().lateness.push(due.elapsed());
             }
         });
-        Ok(Self { cluster, counts, admin, servers: Mutex::default(), tasks: Mutex::new(tasks) })
+        Ok(Self {
+            cluster,
+            counts,
+            admin,
+            servers: Mutex::default(),
+            members: Mutex::default(),
+            tasks: Mutex::new(tasks),
+        })
     }
 
     /// Starts the chunk servers with these numbers.
@@ -119,6 +127,13 @@ impl Fleet {
         }
     }
 
+    /// Counts the stand-ins that have had no response from the current leader.
+    pub async fn without_leader(&self) -> Result<usize> {
+        self.admin.ask("grants", typed!(AdminRequest::Grants)).await?;
+        let leader = self.admin.search().found();
+        Ok(self.members.lock().iter().filter(|member| member.search().found() != leader).count())
+    }
+
     async fn add_client(&self, name: &str, is_unused: bool) -> Result<Arc<Client>> {
         let (_, member) = self.member(Role::Mount, name)?;
         let (client, work) = Client::start(member.clone(), name, is_unused).await?;
@@ -139,6 +154,7 @@ impl Fleet {
     }
 
     fn run(&self, member: Arc<Member>, work: impl Future<Output = ()> + Send + 'static) {
+        self.members.lock().push(member.clone());
         let mut tasks = self.tasks.lock();
         tasks.spawn(work);
         tasks.spawn(member.follow_access_list());

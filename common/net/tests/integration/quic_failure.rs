@@ -214,6 +214,7 @@ async fn a_connection_is_closed_as_unused_only_when_no_request_is_in_progress() 
     let transport = QuicTransport::with_tuning(&cluster.identity(Role::Mount, "client"), tuning).unwrap();
     let slow_response = async {
         eventually("the request arrives", || echo.started.load(Ordering::SeqCst) == 1).await;
+        eventually("it has a socket", || sockets_to(server.local_address()) == 1).await;
         tokio::time::sleep(2 * UNUSED).await;
         echo.release();
     };
@@ -221,6 +222,15 @@ async fn a_connection_is_closed_as_unused_only_when_no_request_is_in_progress() 
         tokio::join!(transport.call(server.local_address(), call(Service::Metadata, "hold", vec![])), slow_response);
     response.expect("the connection stays open for the request");
     eventually("the unused connection is closed", || echo.last_peer.lock().strong_count() == 0).await;
+    eventually("its socket is closed", || sockets_to(server.local_address()) == 0).await;
+}
+
+/// Counts the UDP sockets that are connected to a server.
+fn sockets_to(server: SocketAddr) -> usize {
+    let SocketAddr::V4(server) = server else { panic!("{server} is not an IPv4 address") };
+    let remote = format!("{:08X}:{:04X}", u32::from_ne_bytes(server.ip().octets()), server.port());
+    let table = std::fs::read_to_string("/proc/net/udp").unwrap();
+    table.lines().filter(|line| line.split_whitespace().nth(2) == Some(&remote)).count()
 }
 
 /// Forwards the packets between one client and a server. Returns its address and the number of packets so far.

@@ -288,6 +288,11 @@ impl Link {
         }
     }
 
+    /// Waits until the connection has ended.
+    pub(super) async fn closed(&self) {
+        self.connection.closed().await;
+    }
+
     pub(super) fn close(&self) {
         self.connection.close(CLOSE_DONE, b"done");
     }

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
@@ -113,6 +113,20 @@ impl Pool {
             State::Failed { until, .. } => Instant::now() < *until,
         });
         states.insert(key, state);
+        if let Ok(link) = &result {
+            tokio::spawn(Self::remove_when_closed(Arc::downgrade(&self), key, link.clone()));
+        }
         result
+    }
+
+    /// Frees the socket and the buffers of a connection that has ended. A connection whose certificate was rejected
+    /// stays, because the next call reports the reason.
+    async fn remove_when_closed(pool: Weak<Self>, key: Key, link: Arc<Link>) {
+        link.closed().await;
+        let Some(pool) = pool.upgrade().filter(|_| link.identity_error().is_none()) else { return };
+        let mut states = pool.states.lock();
+        if matches!(states.get(&key), Some(State::Ready(current)) if Arc::ptr_eq(current, &link)) {
+            states.remove(&key);
+        }
     }
 }

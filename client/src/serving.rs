@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::RequestId;
+use cairn_proto::limits::SHARED_LEASE;
 use parking_lot::RwLock;
+use tokio::sync::{Notify, watch};
 
 use crate::cluster::ClientError;
 use crate::filesystem::writeback::SyncScope;
@@ -15,44 +17,81 @@ use crate::filesystem::{Caller, Filesystem};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The `Filesystem` that currently serves requests.
-pub struct Serving(RwLock<Arc<Filesystem>>);
+pub struct Serving {
+    core: RwLock<Arc<Filesystem>>,
+    /// The reason of the cluster's latest refusal to open a session.
+    refusals: watch::Sender<String>,
+    /// Notified while calls are waiting for a new session.
+    wanted: Notify,
+}
 
 impl Serving {
     /// Starts serving requests with this `Filesystem`.
     pub fn new(core: Arc<Filesystem>) -> Self {
-        Self(RwLock::new(core))
+        Self { core: RwLock::new(core), refusals: watch::Sender::default(), wanted: Notify::new() }
     }
 
     /// Returns the current `Filesystem`, for requests that are served from memory or do not need the cluster.
     pub fn core(&self) -> Arc<Filesystem> {
-        self.0.read().clone()
+        self.core.read().clone()
     }
 
     /// Returns the `Filesystem` for a call that needs the cluster. If the session may have ended, waits until there is
     /// a usable session. The call would fail now, but can succeed on a new session. An idle session is woken first. The
     /// caller must apply a timeout.
-    pub async fn ready(&self) -> Arc<Filesystem> {
+    ///
+    /// # Errors
+    /// Fails if the cluster refuses to open a session during the wait.
+    pub async fn ready(&self) -> Result<Arc<Filesystem>, ClientError> {
+        let refusals = self.refusals.subscribe();
         loop {
             let core = self.core();
             // No session can help such a client, so the call should get the cluster's refusal instead of a timeout.
             if core.backend().metadata().is_refused() {
-                return core;
+                return Ok(core);
+            }
+            if core.has_lost_its_session() {
+                if refusals.has_changed().unwrap_or(false) {
+                    return Err(ClientError::Refused { reason: refusals.borrow().clone() });
+                }
+                self.wanted.notify_waiters();
             }
             if !core.backend().metadata().wake_up(POLL_INTERVAL).await {
                 continue;
             }
             if !core.may_have_lost_its_session() {
-                return core;
+                return Ok(core);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Works like [`Self::ready`], but outlasts refusals. This is for the release of locks, which a resumed session
+    /// would otherwise keep forever.
+    pub async fn eventually_ready(&self) -> Arc<Filesystem> {
+        loop {
+            match self.ready().await {
+                Ok(core) => return core,
+                Err(_) => tokio::time::sleep(SHARED_LEASE).await,
+            }
+        }
+    }
+
+    /// Fails the calls that are waiting for a new session.
+    pub(crate) fn refuse(&self, reason: &str) {
+        self.refusals.send_replace(reason.to_owned());
+    }
+
+    /// Returns when a call is waiting for a new session.
+    pub(crate) async fn until_wanted(&self) {
+        self.wanted.notified().await;
     }
 
     /// Implements fsync(2) or fdatasync(2) like [`Filesystem::sync_with_scope`]. If the session ends during the call,
     /// only the next `Filesystem` knows whether the changes are kept, so the call is repeated there.
     pub async fn sync(&self, request: RequestId, handle: u64, wanted: SyncScope) -> Result<(), ClientError> {
         loop {
-            let core = self.ready().await;
+            let core = self.ready().await?;
             if let Some(result) = core.sync_with_scope(request, &*core.handle(handle)?, wanted).await {
                 return result;
             }
@@ -62,7 +101,7 @@ impl Serving {
     /// Works like [`Self::sync`] for a directory.
     pub async fn sync_mount(&self, caller: Caller) -> Result<(), ClientError> {
         loop {
-            if let Some(result) = self.ready().await.sync_mount(caller).await {
+            if let Some(result) = self.ready().await?.sync_mount(caller).await {
                 return result;
             }
         }
@@ -70,18 +109,18 @@ impl Serving {
 
     /// Releases the handle of a file that an application has closed.
     pub fn release(&self, handle: u64) {
-        self.0.read().release(handle);
+        self.core.read().release(handle);
     }
 
     /// Releases the handle of a directory that an application has closed.
     pub fn release_directory(&self, handle: u64) {
-        self.0.read().release_directory(handle);
+        self.core.read().release_directory(handle);
     }
 
     /// Switches to a new `Filesystem`, which has already taken over the open files and directories.
     pub fn replace(&self, successor: Arc<Filesystem>) {
         // The write lock prevents handles from being released during the switch.
-        let mut core = self.0.write();
+        let mut core = self.core.write();
         successor.release_what_was_closed(&core);
         *core = successor;
     }

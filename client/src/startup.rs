@@ -46,6 +46,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delays between attempts to open a new session.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+/// The shortest pause after the cluster has refused a new session.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
 
 /// The reason why the client cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -76,13 +78,15 @@ pub enum StartError {
 }
 
 impl StartError {
-    fn is_timeout(&self) -> bool {
+    fn of_cluster(&self) -> Option<&ClientError> {
         match self {
-            Self::Session { error, .. } | Self::Lost(error) | Self::Folder(RootError::Cluster(error)) => {
-                matches!(error, ClientError::TimedOut { .. })
-            }
-            _ => false,
+            Self::Session { error, .. } | Self::Lost(error) | Self::Folder(RootError::Cluster(error)) => Some(error),
+            _ => None,
         }
+    }
+
+    fn is_timeout(&self) -> bool {
+        matches!(self.of_cluster(), Some(ClientError::TimedOut { .. }))
     }
 
     /// Returns whether this is a configuration error, which makes every start fail until an administrator corrects it.
@@ -319,11 +323,21 @@ impl Connector {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
-            let mut backoff = BACKOFF;
+            let (mut backoff, mut was_refused) = (BACKOFF, false);
             let (successor, leftovers) = loop {
                 let delay = backoff.next_delay();
                 match self.succeed(&lost).await {
                     Ok(successor) => break successor,
+                    Err(ref error) if let Some(ClientError::Refused { reason }) = error.of_cluster() => {
+                        if !std::mem::replace(&mut was_refused, true) {
+                            tracing::error!(%error, "no new session yet; all calls fail while the cluster refuses it");
+                        }
+                        serving.refuse(reason);
+                        // The next call gets its own attempt, so that it succeeds as soon as access is restored.
+                        tokio::time::sleep(REFUSAL_PAUSE).await;
+                        let _ = tokio::time::timeout(delay, serving.until_wanted()).await;
+                        continue;
+                    }
                     Err(error) => tracing::error!(
                         %error, again_in = ?delay,
                         "no new session yet; all calls wait until the client has opened one"

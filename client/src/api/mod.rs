@@ -87,8 +87,8 @@ impl Client {
     }
 
     /// Waits until there is a usable session, and returns a client that is pinned to it.
-    pub async fn pinned_when_ready(&self) -> Self {
-        Self { user: self.user, is_pinned: true, ..Self::of(self.serving.ready().await) }
+    pub async fn pinned_when_ready(&self) -> Result<Self, ClientError> {
+        Ok(Self { user: self.user, is_pinned: true, ..Self::of(self.serving.ready().await?) })
     }
 
     /// Returns whether calls can be served now.
@@ -129,7 +129,7 @@ impl Client {
     ) -> Call<T> {
         let (serving, caller, is_pinned) = (self.serving.clone(), caller(self.user), self.is_pinned);
         let work: Call<T> = Box::pin(async move {
-            let core = if is_pinned { serving.core() } else { serving.ready().await };
+            let core = if is_pinned { serving.core() } else { serving.ready().await? };
             call(core, caller).await
         });
         if is_pinned { work } else { self.within_timeout(what, Box::pin(on_behalf_of(caller.uid, work))) }

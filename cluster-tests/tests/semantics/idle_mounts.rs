@@ -63,3 +63,21 @@ fn without_a_grant_calls_are_refused_instead_of_timing_out() {
     cluster.administer(&["grant", "add", "mount1", "--folder", "/"]);
     wait_until("new sessions", TIMEOUT, || read().iter().all(|found| found.as_deref() == Ok(b"data")));
 }
+
+#[test]
+fn a_client_that_loses_its_grant_with_buffered_changes_is_refused_instead_of_timing_out() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let directory = cluster.mount(1).join("directory");
+    fs::create_dir(&directory).expect("mkdir");
+    write_synced(cluster.mount(1).join("file"), "data");
+    std::thread::scope(|scope| {
+        scope.spawn(|| (0..u32::MAX).find(|number| fs::write(directory.join(number.to_string()), "x").is_err()));
+        wait_until("buffered changes", TIMEOUT, || directory.join("100").exists());
+        cluster.administer(&["grant", "remove", "mount1"]);
+    });
+    std::thread::sleep(EXCLUSIVE_LEASE + Duration::from_secs(1));
+    let read = || fs::read(cluster.mount(1).join("file")).map_err(|error| error.kind());
+    assert_eq!(read(), Err(ErrorKind::PermissionDenied));
+    cluster.administer(&["grant", "add", "mount1", "--folder", "/"]);
+    wait_until("a new session", TIMEOUT, || read().as_deref() == Ok(b"data"));
+}

@@ -122,7 +122,7 @@ impl FuseAdapter {
         let (serving, caller, ttls) = (self.serving.clone(), caller(request), self.cache_ttls());
         let goes_up = dots == "..";
         let work = async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             let found = if goes_up { filesystem.parent(caller.request, inode(ino)).await? } else { inode(ino) };
             filesystem.check_in_root(caller.request, found).await?;
             let attributes = filesystem.attributes(caller.request, found).await?;

@@ -26,7 +26,7 @@ impl FuseAdapter {
         let serving = self.serving.clone();
         async move {
             loop {
-                let filesystem = serving.ready().await;
+                let filesystem = serving.ready().await?;
                 let attempt = call(filesystem.clone());
                 match attempt.await {
                     Err(ClientError::SessionFenced { .. }) if filesystem.has_lost_its_session() => {}

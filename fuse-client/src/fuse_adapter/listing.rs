@@ -53,7 +53,10 @@ impl Listing {
                 *leases_read.lock() = now();
             }
         };
-        let filesystem = self.ttls.serving().ready().await;
+        let filesystem = match self.ttls.serving().ready().await {
+            Ok(filesystem) => filesystem,
+            Err(error) => return (Err(error), reply),
+        };
         let listed = filesystem.list_for_kernel(caller, self.handle, after, counting, |entry| {
             let (attr, ttl) = self.entry_reply(entry, *leases_read.lock());
             let name = OsStr::from_bytes(entry.name);

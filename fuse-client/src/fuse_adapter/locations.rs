@@ -23,7 +23,7 @@ impl FuseAdapter {
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
         let offset = parse_offset(offset);
         let work = async move {
-            let (offset, core) = (offset.ok_or(FsError::Invalid)?, serving.ready().await);
+            let (offset, core) = (offset.ok_or(FsError::Invalid)?, serving.ready().await?);
             let found = if owner_of_snapshots(inode).is_some() {
                 Err(FsError::IsDirectory.into())
             } else if is_tagged(inode) {

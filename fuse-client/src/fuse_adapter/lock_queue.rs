@@ -61,7 +61,7 @@ impl LockQueue {
         let (request, begun, asked) = (RequestId::random(), Instant::now(), waiting.asked);
         let filesystem = self.serving.ready().await;
         let lock = asked.lock(asked.task.lock_call().await, waiting.write);
-        let (is_visible, bound) = (asked.task.is_visible(), filesystem.settings().call_timeout);
+        let (is_visible, bound) = (asked.task.is_visible(), self.serving.core().settings().call_timeout);
         // If the client cannot see the caller's signals, the wait ends after the usual request timeout. Without a
         // timeout, not even a fatal signal could end the caller's wait.
         let given_up =
@@ -74,6 +74,7 @@ impl LockQueue {
             }
         };
         let locking = async {
+            let filesystem = filesystem?;
             asked.check_handle(&filesystem)?;
             filesystem.lock_waiting(request, asked.handle, lock, interrupted).await
         };

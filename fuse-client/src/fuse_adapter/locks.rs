@@ -27,9 +27,9 @@ impl FuseAdapter {
         let (serving, request, begun) = (self.serving.clone(), RequestId::random(), Instant::now());
         // The `Filesystem` applies the timeout, and releases the lock if it is granted after that timeout.
         self.begin("setlk", async move {
-            let filesystem = serving.ready().await;
-            let lock = asked.lock(asked.task.lock_call().await, write);
             let locking = async {
+                let filesystem = serving.ready().await?;
+                let lock = asked.lock(asked.task.lock_call().await, write);
                 asked.check_handle(&filesystem)?;
                 filesystem.lock(request, asked.handle, lock).await
             };
@@ -44,7 +44,7 @@ impl FuseAdapter {
         }
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.eventually_ready().await;
             asked.check_handle(&filesystem)?;
             for owner in asked.owners(asked.task.lock_call().await) {
                 filesystem.unlock(request, asked.inode, owner, asked.range).await?;
@@ -59,7 +59,7 @@ impl FuseAdapter {
     pub(super) fn get_lock(&self, asked: KernelLockRequest, kind: i32, reply: ReplyLock) {
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             asked.check_handle(&filesystem)?;
             let lock = asked.lock(asked.task.lock_call().await, kind == libc::F_WRLCK);
             filesystem.lock_in_the_way(request, lock).await

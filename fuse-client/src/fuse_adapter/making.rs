@@ -36,7 +36,7 @@ impl FuseAdapter {
         };
         let parent = inode(parent);
         let (made, ttls) = (child.clone(), self.cache_ttls());
-        let work = async move { serving.ready().await.make_node(caller, parent, made, node, mode).await };
+        let work = async move { serving.ready().await?.make_node(caller, parent, made, node, mode).await };
         self.run(operation, caller.request, work, move |result| {
             reply_made(reply, &ttls, parent, &child, result);
         });
@@ -53,7 +53,7 @@ impl FuseAdapter {
     ) {
         let (serving, closing, abilities) = (self.serving.clone(), self.serving.clone(), self.abilities);
         let work = async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             let (attributes, number) = work.await?;
             let handle = filesystem.handle(number)?;
             Ok((attributes, number, abilities.fopen_flags(&handle)))

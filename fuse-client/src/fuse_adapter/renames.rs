@@ -31,7 +31,7 @@ impl FuseAdapter {
     pub(super) fn move_name(&self, caller: Caller, old: Place, new: Place, mode: RenameMode, reply: ReplyEmpty) {
         let (serving, ttls, (from, to)) = (self.serving.clone(), self.cache_ttls(), (old.clone(), new.clone()));
         let work = on_behalf_of(caller.uid, async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             check_is_live(&filesystem, caller, from.0, &from.1).await?;
             check_is_live(&filesystem, caller, to.0, &to.1).await?;
             filesystem.rename(caller, from, to, mode).await

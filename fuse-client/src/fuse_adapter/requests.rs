@@ -177,7 +177,7 @@ impl fuser::Filesystem for FuseAdapter {
         let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && size.is_none());
         let task = CallerTask::of(req.pid());
         let work = on_behalf_of(caller.uid, async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             if !keeps_suid_sgid {
                 Box::pin(filesystem.clear_setgid(Caller { keeps_suid_sgid, ..caller }, inode(ino), groups_of(task)))
                     .await?;
@@ -230,7 +230,7 @@ impl fuser::Filesystem for FuseAdapter {
     fn unlink(&self, req: &Request, parent: INodeNo, child: &OsStr, reply: ReplyEmpty) {
         let (serving, caller) = (self.serving.clone(), caller(req));
         let (parent, child) = (inode(parent), checked!(name(child), reply));
-        let work = on_behalf_of(caller.uid, async move { serving.ready().await.unlink(caller, parent, child).await });
+        let work = on_behalf_of(caller.uid, async move { serving.ready().await?.unlink(caller, parent, child).await });
         self.run("unlink", caller.request, work, |result| reply_empty(reply, result));
     }
 
@@ -239,7 +239,7 @@ impl fuser::Filesystem for FuseAdapter {
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let (kernel, removed) = (self.kernel.clone(), child.clone());
         let work = on_behalf_of(caller.uid, async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             check_is_live(&filesystem, caller, parent, &removed).await?;
             filesystem.remove_directory(caller, parent, removed).await
         });
@@ -279,7 +279,7 @@ impl fuser::Filesystem for FuseAdapter {
         let (serving, caller) = (self.serving.clone(), caller(req));
         let (parent, child) = (inode(newparent), checked!(name(newname), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
-        let work = async move { serving.ready().await.link(caller, inode(ino), parent, made).await };
+        let work = async move { serving.ready().await?.link(caller, inode(ino), parent, made).await };
         self.run("link", caller.request, work, move |result| {
             reply_made(reply, &ttls, parent, &child, result);
         });
@@ -321,7 +321,7 @@ impl fuser::Filesystem for FuseAdapter {
         let caller = Caller { umask, ..caller(req) };
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let place = Some((parent, child.clone()));
-        let work = async move { serving.ready().await.create(caller, parent, child, mode, options).await };
+        let work = async move { serving.ready().await?.create(caller, parent, child, mode, options).await };
         self.make_and_open("create", caller, place, work, reply);
     }
 
@@ -341,7 +341,7 @@ impl fuser::Filesystem for FuseAdapter {
         }
         let (serving, options) = (self.serving.clone(), open_options(flags));
         let caller = Caller { umask, ..caller(req) };
-        let work = async move { serving.ready().await.create_unnamed(caller, inode(parent), mode, options).await };
+        let work = async move { serving.ready().await?.create_unnamed(caller, inode(parent), mode, options).await };
         self.make_and_open("tmpfile", caller, None, work, reply);
     }
 
@@ -422,7 +422,7 @@ impl fuser::Filesystem for FuseAdapter {
         let page_lock = (!write.past_pages).then(|| self.kernel.page_locks.begin(write.inode));
         let work = async move {
             let _pending = (change, page_lock);
-            let (filesystem, inode, stores_mapping) = (serving.ready().await, write.inode, write.stores_mapping);
+            let (filesystem, inode, stores_mapping) = (serving.ready().await?, write.inode, write.stores_mapping);
             let written = filesystem.write_for_kernel(caller, write, data).await?;
             if !stores_mapping {
                 filesystem.clear_setgid_after_change(caller, inode, groups_of(task)).await?;
@@ -441,7 +441,7 @@ impl fuser::Filesystem for FuseAdapter {
         }
         let (serving, request) = (self.serving.clone(), caller(req).request);
         let work = async move {
-            let filesystem = serving.ready().await;
+            let filesystem = if has_locks { serving.eventually_ready().await } else { serving.ready().await? };
             let flush = async {
                 let handle = filesystem.handle(fh.0)?;
                 filesystem.flush(request, &handle).await
@@ -504,7 +504,10 @@ impl fuser::Filesystem for FuseAdapter {
         self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
         self.run_listing(caller.request, reply, |mut reply| async move {
-            let filesystem = serving.ready().await;
+            let filesystem = match serving.ready().await {
+                Ok(filesystem) => filesystem,
+                Err(error) => return (Err(error), reply),
+            };
             let listed = filesystem
                 .list(caller, fh.0, offset, false, |entry| {
                     let name = OsStr::from_bytes(entry.name);
@@ -549,7 +552,7 @@ impl fuser::Filesystem for FuseAdapter {
             if stores_first {
                 guard.store(&serving.core(), pid).await?;
             }
-            bounded_for_unmount(pid, "space", async { serving.ready().await.space(caller, of).await }).await
+            bounded_for_unmount(pid, "space", async { serving.ready().await?.space(caller, of).await }).await
         };
         let (space, guard) = (self.space.clone(), self.unmount_guard.clone());
         self.run("statfs", caller.request, work, move |result| match result {
@@ -579,7 +582,7 @@ impl fuser::Filesystem for FuseAdapter {
         if let Some(kind) = AclKind::of_xattr(&key) {
             return self.set_acl(req, inode(ino), kind, Some(value), reply);
         }
-        let work = async move { serving.ready().await.set_xattr(caller, inode(ino), key, value, mode).await };
+        let work = async move { serving.ready().await?.set_xattr(caller, inode(ino), key, value, mode).await };
         self.run("setxattr", caller.request, on_behalf_of(caller.uid, work), |result| reply_empty(reply, result));
     }
 
@@ -616,7 +619,7 @@ impl fuser::Filesystem for FuseAdapter {
         if let Some(kind) = AclKind::of_xattr(&key) {
             return self.set_acl(req, inode(ino), kind, None, reply);
         }
-        let work = async move { serving.ready().await.remove_xattr(caller, inode(ino), key).await };
+        let work = async move { serving.ready().await?.remove_xattr(caller, inode(ino), key).await };
         self.run("removexattr", caller.request, on_behalf_of(caller.uid, work), |result| reply_empty(reply, result));
     }
 
@@ -694,7 +697,7 @@ impl fuser::Filesystem for FuseAdapter {
         let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
         let Some((mode, keep_size)) = allocate_mode(mode) else { return reply.error(Errno::EOPNOTSUPP) };
         let work = async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             let handle = filesystem.handle(fh.0)?;
             filesystem.allocate(caller, &handle, (offset, length), mode, keep_size).await?;
             filesystem.clear_setgid_after_change(caller, handle.file().inode, groups_of(task)).await
@@ -722,7 +725,7 @@ impl fuser::Filesystem for FuseAdapter {
         let length = len.min(u64::from(MAX_COPY_BYTES));
         let in_snapshot = is_tagged(inode(ino_in)).then(|| self.snapshots.file(fh_in.0));
         let work = async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             let to = filesystem.handle(fh_out.0)?;
             let copied = if let Some(file) = in_snapshot {
                 let (snapshot, source) = file?.origin();
@@ -748,7 +751,7 @@ impl FuseAdapter {
         let operation = if acl.is_some() { "setxattr" } else { "removexattr" };
         let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
         let work = on_behalf_of(caller.uid, async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             filesystem.set_acl(caller, inode, kind, acl, groups_of(task)).await
         });
         let work = self.kernel.begin_change(inode).during(work);

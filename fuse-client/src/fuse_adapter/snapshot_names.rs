@@ -78,7 +78,7 @@ impl FuseAdapter {
         };
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
         let work = async move {
-            let filesystem = serving.ready().await;
+            let filesystem = serving.ready().await?;
             match child {
                 Some(child) => tree.lookup(filesystem.snapshots(), request, parent, child).await,
                 None if goes_up => tree.parent(filesystem.snapshots(), request, parent).await,
@@ -102,7 +102,7 @@ impl FuseAdapter {
     fn look_up_snapshots(&self, request: &Request, parent: InodeId, child: Name, reply: ReplyEntry) {
         let (serving, caller, ttls, thread) = (self.serving.clone(), caller(request), self.cache_ttls(), request.pid());
         let wanted = child.clone();
-        let work = async move { find(&*serving.ready().await, caller, parent, wanted).await };
+        let work = async move { find(&*serving.ready().await?, caller, parent, wanted).await };
         self.run("lookup", caller.request, work, move |result| match result {
             Ok(Found::Real(attributes)) => reply_lookup(reply, &ttls, (parent, &child), thread, Ok(attributes)),
             Ok(Found::Snapshots(node)) => {
@@ -127,7 +127,10 @@ impl FuseAdapter {
     pub(super) fn list_in_snapshots<R: ListingReply>(&self, fh: FileHandle, offset: u64, reply: R) {
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
         self.run_listing(request, reply, |mut reply| async move {
-            let filesystem = serving.ready().await;
+            let filesystem = match serving.ready().await {
+                Ok(filesystem) => filesystem,
+                Err(error) => return (Err(error), reply),
+            };
             let listed =
                 tree.list(filesystem.snapshots(), request, fh.0, offset, |entry| reply.get().take(entry)).await;
             (listed, reply)

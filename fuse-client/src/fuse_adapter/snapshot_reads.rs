@@ -32,7 +32,7 @@ pub(super) fn lock_in_snapshot(kind: i32, reply: ReplyEmpty) {
 impl FuseAdapter {
     pub(super) fn snapshot_attributes<R: AttributesReply>(&self, request: &Request, ino: INodeNo, reply: R) {
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), caller(request).request);
-        let work = async move { tree.node(serving.ready().await.snapshots(), request, InodeId(ino.0)).await };
+        let work = async move { tree.node(serving.ready().await?.snapshots(), request, InodeId(ino.0)).await };
         self.run(R::OPERATION, request, work, |result| match result {
             Ok(node) => reply.send(TTL, &node.attributes),
             Err(errno) => reply.refuse(errno),
@@ -41,21 +41,21 @@ impl FuseAdapter {
 
     pub(super) fn read_snapshot_link(&self, ino: INodeNo, reply: ReplyData) {
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
-        let work = async move { tree.read_link(serving.ready().await.snapshots(), request, InodeId(ino.0)).await };
+        let work = async move { tree.read_link(serving.ready().await?.snapshots(), request, InodeId(ino.0)).await };
         self.run("readlink", request, work, |result| reply_data(reply, result));
     }
 
     pub(super) fn snapshot_xattr(&self, ino: INodeNo, key: &OsStr, size: u32, reply: ReplyXattr) {
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
         let key = bytes(key);
-        let work = async move { tree.xattr(serving.ready().await.snapshots(), request, InodeId(ino.0), key).await };
+        let work = async move { tree.xattr(serving.ready().await?.snapshots(), request, InodeId(ino.0), key).await };
         self.run("getxattr", request, work, move |result| reply_xattr(reply, size, result));
     }
 
     pub(super) fn snapshot_xattr_names(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let (serving, tree, caller) = (self.serving.clone(), self.snapshots.clone(), caller(request));
         let work = async move {
-            tree.xattr_names(serving.ready().await.snapshots(), caller.request, InodeId(ino.0), caller.uid == 0).await
+            tree.xattr_names(serving.ready().await?.snapshots(), caller.request, InodeId(ino.0), caller.uid == 0).await
         };
         self.run("listxattr", caller.request, work, move |result| reply_xattr(reply, size, result));
     }
@@ -68,7 +68,7 @@ impl FuseAdapter {
         };
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
         let closing = tree.clone();
-        let work = async move { tree.open(serving.ready().await.snapshots(), request, InodeId(ino.0), access).await };
+        let work = async move { tree.open(serving.ready().await?.snapshots(), request, InodeId(ino.0), access).await };
         // The pages stay valid, because the inode number refers to the same bytes as long as the kernel has the inode.
         let reply = |result| match result {
             Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::FOPEN_KEEP_CACHE),
@@ -79,7 +79,7 @@ impl FuseAdapter {
 
     pub(super) fn read_snapshot_file(&self, fh: FileHandle, offset: u64, size: u32, reply: ReplyData) {
         let (serving, file, request) = (self.serving.clone(), self.snapshots.file(fh.0), RequestId::random());
-        let work = async move { file?.read(serving.ready().await.snapshots(), request, offset, size).await };
+        let work = async move { file?.read(serving.ready().await?.snapshots(), request, offset, size).await };
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.
         let pending = self.kernel.releases.begin_read(fh.0);
         self.run("read", request, work, move |result| {
@@ -95,7 +95,7 @@ impl FuseAdapter {
         let (serving, file, request) = (self.serving.clone(), self.snapshots.file(fh.0), RequestId::random());
         let work = async move {
             let offset = u64::try_from(offset).map_err(|_| ClientError::Fs(FsError::NoSuchOffset))?;
-            file?.seek(serving.ready().await.snapshots(), request, offset, whence == libc::SEEK_DATA).await
+            file?.seek(serving.ready().await?.snapshots(), request, offset, whence == libc::SEEK_DATA).await
         };
         self.run("lseek", request, work, |result| reply_offset(reply, result));
     }

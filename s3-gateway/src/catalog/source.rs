@@ -25,7 +25,7 @@ impl Source for Client {
     async fn ask(&self, request: GatewayRequest) -> Result<GatewayReply, ClientError> {
         let attempts = async {
             loop {
-                match self.pinned_when_ready().await.use_catalog(WHAT, request.clone()).await {
+                match self.pinned_when_ready().await?.use_catalog(WHAT, request.clone()).await {
                     // Every request is idempotent.
                     Err(ClientError::SessionFenced { .. }) => sleep(RETRY_DELAY).await,
                     result => return result,

@@ -35,7 +35,7 @@ async fn rest(client: &Mount) {
 
 /// Returns the file system as a request from the kernel gets it.
 async fn woken(client: &Mount) -> Arc<Filesystem> {
-    Serving::new(client.filesystem.clone()).ready().await
+    Serving::new(client.filesystem.clone()).ready().await.expect("a session")
 }
 
 /// Opens, reads and closes a file. Also returns what happens to the kernel's pages.

@@ -62,7 +62,7 @@ async fn what_programs_have_open_goes_on() {
     serving.release(closed);
     serving.replace(successor.clone());
     successor.drop_leftovers(leftovers).await;
-    let now = serving.ready().await;
+    let now = serving.ready().await.expect("a session");
     assert!(Arc::ptr_eq(&now, &successor));
 
     assert_eq!(read(&now, reader).await, b"0123456789");
@@ -139,7 +139,7 @@ async fn calls_wait_for_the_new_session() {
     end_session(&cluster, &lost).await;
     let calling = serving.clone();
     let call = tokio::spawn(async move {
-        let core = calling.ready().await;
+        let core = calling.ready().await.expect("a session");
         core.make_node(caller(), InodeId::ROOT, name("made"), NewNode::Directory, 0o755).await
     });
     tokio::time::sleep(Duration::from_millis(50)).await;

@@ -150,7 +150,7 @@ impl Names {
             }
         }
         let known = |parent, name| self.cache.try_lookup(parent, name).and_then(Result::ok);
-        let replaced = if mode == RenameMode::Replace { known(new_parent, &new_name) } else { None };
+        let replaced = if mode.replaces() { known(new_parent, &new_name) } else { None };
         // A rename onto another name of the same inode changes nothing. The target therefore counts as unlinked only if
         // the moved inode is known to be a different inode.
         let moved = replaced.and_then(|_| known(parent, &name)).map(|moved| moved.inode);

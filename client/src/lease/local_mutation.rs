@@ -178,6 +178,7 @@ impl NameEffect {
                 };
                 let old = match mode {
                     RenameMode::Exchange => moved(&to, &from, before.1),
+                    RenameMode::Whiteout { .. } => Self::Unknown(*parent, name.clone()),
                     RenameMode::Replace | RenameMode::NoReplace if (parent, name) == (new_parent, new_name) => {
                         Self::Unknown(*parent, name.clone())
                     }

@@ -326,7 +326,7 @@ impl Draft<'_> {
         before: (Option<KnownName>, Option<KnownName>),
     ) -> Option<MutationResult> {
         let (Some(KnownName::Present(moved)), Some(target)) = before else { return None };
-        if mode == RenameMode::Exchange || (parent, name) == (new_parent, new_name) || !self.is_expected() {
+        if mode.keeps_old_name() || (parent, name) == (new_parent, new_name) || !self.is_expected() {
             return None;
         }
         new_name.check().ok()?;

@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
+use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::RenameMode;
 use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
 use fuser::ReplyEmpty;
@@ -34,7 +36,17 @@ impl FuseAdapter {
             let filesystem = serving.ready().await?;
             check_is_live(&filesystem, caller, from.0, &from.1).await?;
             check_is_live(&filesystem, caller, to.0, &to.1).await?;
-            filesystem.rename(caller, from, to, mode).await
+            match (filesystem.rename(caller, from, to, mode).await, mode) {
+                // Only EINVAL tells the caller that a flag is not supported.
+                (
+                    Err(error @ (ClientError::TooOld { .. } | ClientError::Protocol { .. })),
+                    RenameMode::Whiteout { .. },
+                ) => {
+                    tracing::warn!(%error, "RENAME_WHITEOUT, and thus the upper layer of overlayfs, needs feature level 7");
+                    Err(FsError::Invalid.into())
+                }
+                (result, _) => result,
+            }
         });
         let in_flight = self.in_flight.clone();
         self.run("rename", caller.request, work, move |result| {

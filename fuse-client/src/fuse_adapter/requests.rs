@@ -259,7 +259,7 @@ impl fuser::Filesystem for FuseAdapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
-        _owner: Option<Owner>,
+        owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (from, to) = (checked!(name(child), reply), checked!(name(newname), reply));
@@ -269,6 +269,10 @@ impl fuser::Filesystem for FuseAdapter {
             RenameMode::NoReplace
         } else if flags == RenameFlags::RENAME_EXCHANGE {
             RenameMode::Exchange
+        } else if let Some(Owner { uid, gid }) = owner
+            && flags - RenameFlags::RENAME_NOREPLACE == RenameFlags::RENAME_WHITEOUT
+        {
+            RenameMode::Whiteout { replaces: flags == RenameFlags::RENAME_WHITEOUT, uid, gid }
         } else {
             return reply.error(Errno::EINVAL);
         };

@@ -84,6 +84,8 @@ pub enum Feature {
     /// Blocks may be compressed, disks may have labels, and a directory may have a storage class with a label or an
     /// erasure code.
     StorageClasses,
+    /// A rename may leave a whiteout.
+    Whiteouts,
 }
 
 impl Feature {
@@ -111,6 +113,7 @@ impl Feature {
             | Self::BoundedSnapshotWork
             | Self::ProtectedNames
             | Self::BucketSettings
+            | Self::Whiteouts
             | Self::StorageClasses => 7,
         }
     }

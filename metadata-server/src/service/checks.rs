@@ -6,7 +6,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::MAX_DELETES;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_proto::protocol::locks::LockRequest;
-use cairn_proto::protocol::metadata::{MetadataRequest, Mutation};
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, RenameMode};
 use cairn_proto::protocol::programs::MAX_PROGRAM_TEXT;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::tunables::tunables;
@@ -81,7 +81,7 @@ fn check_logged(mutation: &Mutation) -> Result<(), ServiceError> {
         | Mutation::Link { .. }
         | Mutation::Unlink { .. }
         | Mutation::RemoveDirectory { .. }
-        | Mutation::Rename { .. }
+        | Mutation::Rename { mode: RenameMode::Replace | RenameMode::NoReplace | RenameMode::Exchange, .. }
         | Mutation::CommitStored { append: false, .. } => check_mutation(mutation),
         other => Err(invalid(format!("a batch cannot contain {other:?}"))),
     }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::access::{Grant, KnownGrant};
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult, wake_ticket};
+use cairn_proto::protocol::metadata::{
+    MetadataReply, MetadataRequest, Mutation, Query, QueryResult, RenameMode, wake_ticket,
+};
 use cairn_proto::protocol::{FsError, ServiceError, WireVersion};
 use cairn_proto::rooted_ids::with_root;
 use cairn_proto::tunables::tunables;
@@ -174,6 +176,9 @@ async fn answer(
             }
             if matches!(mutation, Mutation::Publish(_) | Mutation::RemoveIf { .. }) {
                 context.require(Feature::Objects)?;
+            }
+            if matches!(mutation, Mutation::Rename { mode: RenameMode::Whiteout { .. }, .. }) {
+                context.require(Feature::Whiteouts)?;
             }
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, RenameMode, TakenFor};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, TakenFor};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use parking_lot::Mutex;
@@ -150,7 +150,7 @@ impl DelegationPolicy {
     async fn acquire_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
         let (parent, name, to) = match mutation {
             Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => (*parent, name, None),
-            Mutation::Rename { parent, name, new_parent, new_name, mode } if *mode != RenameMode::Exchange => {
+            Mutation::Rename { parent, name, new_parent, new_name, mode } if !mode.keeps_old_name() => {
                 (*parent, name, Some((*new_parent, new_name)))
             }
             _ => return false,

@@ -13,7 +13,7 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{
-    MetadataRequest, Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor,
+    MetadataRequest, Mutation, MutationResult, NodeKind, Query, QueryResult, TakenFor,
 };
 use cairn_proto::protocol::quotas::InodeUsage;
 use cairn_proto::protocol::{FsError, Typed};
@@ -290,8 +290,8 @@ impl Router {
     ) -> Option<LeaseRelease<'_>> {
         let (parent, name) = match mutation {
             Mutation::RemoveDirectory { parent, name } | Mutation::RemoveIf { parent, name, .. } => (*parent, name),
-            Mutation::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace }
-                if !self.is_known_file(*parent, name) =>
+            Mutation::Rename { parent, name, new_parent, new_name, mode }
+                if mode.replaces() && !self.is_known_file(*parent, name) =>
             {
                 (*new_parent, new_name)
             }

@@ -8,11 +8,11 @@ use crate::extent::{Extent, NewExtent};
 use crate::ids::{Generation, InodeId, SnapshotId};
 use crate::name::Name;
 use crate::posix_acl::AclKind;
-use crate::protocol::FsError;
 use crate::protocol::attributes::Attributes;
 use crate::protocol::locks::{LockOwner, LockRange, LockRequest};
 use crate::protocol::publication::{Condition, Publication};
 use crate::protocol::unnested::unnested;
+use crate::protocol::{FsError, Versioned, WireVersion};
 
 /// The type of inode to create.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -31,6 +31,11 @@ pub enum NewNode {
     CharDevice(u64),
     /// A block device and its device number.
     BlockDevice(u64),
+}
+
+impl NewNode {
+    /// The device with which overlayfs hides an entry of a lower layer. It cannot be opened, so anybody may create it.
+    pub const WHITEOUT: Self = Self::CharDevice(0);
 }
 
 /// The directory that the sender's kernel expects a name to refer to. When an operation removes or replaces a
@@ -371,7 +376,7 @@ pub enum Mutation {
 
 crate::requests! {
     Mutation => MutationResult;
-    V1 GiveUpExclusive | Release | Unlink | RemoveDirectory | Rename -> (): { Done => () }
+    V1 GiveUpExclusive | Release | Unlink | RemoveDirectory | Rename[mode: RenameMode] -> (): { Done => () }
     V1 SetXattr | RemoveXattr | Unlock | Accessed -> (): { Done => () }
     V1 Create | CreateUnnamed -> (Attributes, bool, bool): {
         Node { attributes, created, exclusive } => (attributes, created, exclusive)
@@ -461,7 +466,7 @@ pub enum OpenMode {
     Write,
 }
 
-/// The behavior of a rename if the new name already exists.
+/// What a rename does with the old name, and with a new name that already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RenameMode {
     /// Replaces the existing entry.
@@ -470,6 +475,35 @@ pub enum RenameMode {
     NoReplace,
     /// RENAME_EXCHANGE: swaps the two entries, both of which must exist.
     Exchange,
+    // The following variants were added in cairn/4.
+    /// RENAME_WHITEOUT: leaves a new [`NewNode::WHITEOUT`] under the old name. It requires feature level 7, and cannot
+    /// be part of a batch.
+    Whiteout {
+        /// Whether the new name is treated as with `Replace`, or as with `NoReplace`.
+        replaces: bool,
+        /// The owner of the whiteout.
+        uid: u32,
+        /// The group of the whiteout, unless the directory has the setgid bit.
+        gid: u32,
+    },
+}
+
+impl RenameMode {
+    /// Returns whether an existing entry under the new name is removed.
+    pub fn replaces(self) -> bool {
+        matches!(self, Self::Replace | Self::Whiteout { replaces: true, .. })
+    }
+
+    /// Returns whether the old name still exists after the rename.
+    pub fn keeps_old_name(self) -> bool {
+        matches!(self, Self::Exchange | Self::Whiteout { .. })
+    }
+}
+
+impl Versioned for RenameMode {
+    fn wire_version(&self) -> WireVersion {
+        if matches!(self, Self::Whiteout { .. }) { WireVersion::V4 } else { WireVersion::V1 }
+    }
 }
 
 /// The operation that `Allocate` performs on a range of a file.

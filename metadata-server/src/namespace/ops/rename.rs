@@ -3,8 +3,9 @@
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{MutationResult, RenameMode};
+use cairn_proto::protocol::metadata::{MutationResult, NewNode, RenameMode};
 
+use super::create::{self, Create};
 use super::directory::{self, NewEntry};
 use super::unlink::drop_name;
 use super::{conversion, names, reserved_names, usage, xattr};
@@ -37,7 +38,9 @@ pub(super) fn rename(
     let source = read::entry(state.view(), from.parent, from.name.as_bytes())?.ok_or(FsError::NotFound)?;
     let target = read::entry(state.view(), to.parent, to.name.as_bytes())?;
     match (mode, &target) {
-        (RenameMode::NoReplace, Some(_)) => return Err(FsError::Exists.into()),
+        (RenameMode::NoReplace | RenameMode::Whiteout { replaces: false, .. }, Some(_)) => {
+            return Err(FsError::Exists.into());
+        }
         (RenameMode::Exchange, None) => return Err(FsError::NotFound.into()),
         (_, None) => reserved_names::check(state, session, to.parent, to.name)?,
         (_, Some(_)) => {}
@@ -64,13 +67,32 @@ pub(super) fn rename(
             drop_name(state, to.parent, &target, openers)?;
         }
         None => {
-            // A file that is renamed within one directory also keeps its position.
-            let cookie = (from.parent == to.parent).then_some(source.cookie);
+            // A file that is renamed within one directory also keeps its position, unless the old name needs it.
+            let cookie = (from.parent == to.parent && !mode.keeps_old_name()).then_some(source.cookie);
             move_entry(state, from, to, &source, cookie)?;
         }
     }
     if from.parent != to.parent && (is_directory(&source) || exchanged.as_ref().is_some_and(is_directory)) {
         state.directory_has_moved();
+    }
+    if let RenameMode::Whiteout { uid, gid, .. } = mode
+        && target.is_none_or(|target| target.inode != source.inode)
+    {
+        let whiteout = Create {
+            parent: from.parent,
+            name: from.name,
+            node: &NewNode::WHITEOUT,
+            mode: 0,
+            umask: 0,
+            uid,
+            gid,
+            exclusive: true,
+            open: None,
+            exclusive_lease: false,
+            number: None,
+            cookie: Some(source.cookie),
+        };
+        create::create(state, session, &whiteout)?;
     }
     Ok(MutationResult::Done)
 }

@@ -204,6 +204,9 @@ impl Check<'_> {
                 self.ensure_writable()?;
                 self.require_removal(parent, name)?;
                 self.require_removal(new_parent, new_name)?;
+                if let RenameMode::Whiteout { uid, gid, .. } = mode {
+                    self.create(parent, &NewNode::WHITEOUT, &mut 0, [uid, gid])?;
+                }
                 if parent != new_parent {
                     self.move_away(*parent, name)?;
                     if *mode == RenameMode::Exchange {
@@ -319,7 +322,8 @@ impl Check<'_> {
         self.ensure_writable()?;
         match node {
             NewNode::CharDevice(_) | NewNode::BlockDevice(_) => {
-                self.ensure(self.grant.has_root(), "has no root privileges and cannot create device files")?;
+                let is_allowed = self.grant.has_root() || *node == NewNode::WHITEOUT;
+                self.ensure(is_allowed, "has no root privileges and cannot create device files")?;
             }
             NewNode::File | NewNode::Directory | NewNode::Symlink(_) | NewNode::Fifo | NewNode::Socket => {}
         }

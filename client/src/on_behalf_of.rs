@@ -2,6 +2,9 @@
 
 use std::future::Future;
 
+/// Stands for a user or a group that the client cannot determine. Linux never assigns this ID.
+pub const UNKNOWN_ID: u32 = u32::MAX;
+
 tokio::task_local! {
     static USER: u32;
 }
@@ -11,7 +14,7 @@ pub fn on_behalf_of<T>(user: u32, call: impl Future<Output = T>) -> impl Future<
     USER.scope(user, call)
 }
 
-/// Returns the user on whose behalf the current call runs, if one was set.
+/// Returns the user on whose behalf the current call runs, if it is known.
 pub(crate) fn user() -> Option<u32> {
-    USER.try_with(|user| *user).ok()
+    USER.try_with(|user| *user).ok().filter(|user| *user != UNKNOWN_ID)
 }

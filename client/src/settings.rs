@@ -83,6 +83,8 @@ pub struct MountSettings {
     pub synchronous: bool,
     /// Whether other users may access the mount. This is always the case when root mounts the file system.
     pub allow_other: bool,
+    /// Whether ID-mapped mounts may be made of this mount.
+    pub idmap: bool,
     /// The name that the kernel's mount table shows as the source.
     pub source: String,
     /// The delay before updated access times are sent to the cluster.
@@ -153,6 +155,7 @@ impl Default for MountSettings {
             no_directory_atime: false,
             synchronous: false,
             allow_other: false,
+            idmap: false,
             source: "cairn".to_owned(),
             access_time_delay: Duration::from_secs(1),
             uploads_at_once: 8,

@@ -1,6 +1,6 @@
 //! Interprets a volume capability, which says how a volume is mounted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_runtime::cache_options;
 use tonic::Status;
@@ -12,8 +12,11 @@ use crate::messages::access_mode::{
 };
 
 const READ_ONLY: &str = "--read-only";
+/// The mount option, parameter and volume attribute that allows ID-mapped mounts.
+pub(crate) const IDMAP: &str = "idmap";
+const IDMAP_FLAG: &str = "--idmap";
 /// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
-const OPTIONS: [(&str, Option<&str>); 14] = [
+const OPTIONS: [(&str, Option<&str>); 15] = [
     ("ro", Some(READ_ONLY)),
     ("noatime", Some("--noatime")),
     ("strictatime", Some("--strictatime")),
@@ -24,6 +27,7 @@ const OPTIONS: [(&str, Option<&str>); 14] = [
     ("dirsync", Some("--delay-names=false")),
     ("nocache", Some("--nocache")),
     ("nocompress", Some("--nocompress")),
+    (IDMAP, Some(IDMAP_FLAG)),
     ("rw", None),
     ("relatime", None),
     ("nosuid", None),
@@ -106,9 +110,21 @@ impl Access {
         Ok(Self { flags, group, is_exclusive })
     }
 
+    /// Adds the flags that the attributes of a volume call for.
+    pub(crate) fn with_attributes(mut self, attributes: &BTreeMap<String, String>) -> Result<Self, Status> {
+        self.flags.extend(wants_idmap(attributes)?.then(|| IDMAP_FLAG.to_owned()));
+        Ok(self)
+    }
+
     pub(crate) fn is_read_only(&self) -> bool {
         self.flags.contains(READ_ONLY)
     }
+}
+
+/// Returns whether the parameters or the attributes of a volume allow ID-mapped mounts.
+pub(crate) fn wants_idmap(given: &BTreeMap<String, String>) -> Result<bool, Status> {
+    let Some(value) = given.get(IDMAP) else { return Ok(false) };
+    value.parse().map_err(|_| Status::invalid_argument(format!("{IDMAP} must be true or false, not {value:?}")))
 }
 
 /// Parses a user ID or a group ID. Linux reserves the largest value.

@@ -141,6 +141,9 @@ pub struct Arguments {
     /// Allow other users to access the mount. If root mounts the file system, other users always have access
     #[arg(long, help_heading = "Access control")]
     pub allow_other: bool,
+    /// Allow ID-mapped mounts of this mount, which containers with user namespaces need. Requires Linux 6.12
+    #[arg(long, help_heading = "Access control")]
+    pub idmap: bool,
     /// Show this name as the source in the kernel's mount table
     #[arg(long, default_value = "cairn", value_name = "NAME")]
     pub source: String,
@@ -205,6 +208,7 @@ impl Arguments {
             no_programs: self.noexec,
             no_symlinks: self.nosymfollow,
             allow_other: self.allow_other,
+            idmap: self.idmap,
             source: self.source.clone(),
             ..MountSettings::default()
         }

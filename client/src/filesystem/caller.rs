@@ -22,7 +22,7 @@ pub struct Caller {
 /// considered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallerGroups {
-    /// The caller's supplementary groups.
+    /// The caller's supplementary groups, possibly together with its primary group.
     pub supplementary: Vec<u32>,
     /// Whether the caller has CAP_FSETID, which preserves the setgid bit regardless of groups.
     pub keeps_setgid: bool,

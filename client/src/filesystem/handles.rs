@@ -94,7 +94,7 @@ impl Handles {
                 self.policy.record_create(request, parent, &name).await;
                 return Ok((shown, self.add_handle(reference, options, None)?.0));
             }
-            if attributes.kind != NodeKind::File || uid != 0 {
+            if attributes.kind != NodeKind::File || uid != 0 || !caller.keeps_suid_sgid {
                 return Err(FsError::Stale.into());
             }
             match self.open_found(caller, reference, shown, options).await {

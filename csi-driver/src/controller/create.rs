@@ -1,6 +1,5 @@
 //! `CreateVolume`. A volume is built under a temporary name and then renamed, so it is complete once it has its name.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, SnapshotId};
@@ -15,7 +14,7 @@ use super::mark::Mark;
 use super::parameters::{DIRECTORY, Parameters};
 use super::snapshots::{self, Found};
 use super::state::{CREATING, Controller};
-use crate::access::Access;
+use crate::access::{Access, IDMAP};
 use crate::cluster::{Files, status_of};
 use crate::handles::{VolumeHandle, file_name};
 use crate::messages::{CreateVolumeRequest, CreateVolumeResponse, Volume, VolumeContentSource};
@@ -116,7 +115,7 @@ pub(super) async fn create_volume(
     let volume = Volume {
         capacity_bytes: bytes.unwrap_or(0).try_into().unwrap_or(i64::MAX),
         volume_id: VolumeHandle { cluster: files.cluster, inode }.to_string(),
-        volume_context: BTreeMap::new(),
+        volume_context: request.parameters.into_iter().filter(|(key, _)| key == IDMAP).collect(),
         content_source: request.volume_content_source,
     };
     Ok(CreateVolumeResponse { volume: Some(volume) })

@@ -6,7 +6,7 @@ use cairn_proto::name::Name;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
-use crate::access::parse_id;
+use crate::access::{IDMAP, parse_id, wants_idmap};
 
 /// The sidecars add parameters with this prefix.
 const KUBERNETES_PREFIX: &str = "csi.storage.k8s.io/";
@@ -44,8 +44,9 @@ impl Parameters {
                     return Err(invalid("the name of a directory in the driver's directory, without a leading dot"));
                 }
                 DIRECTORY => {}
+                IDMAP => wants_idmap(given).map(drop)?,
                 _ => {
-                    let remedy = "use only mode, uid, gid, inodes and directory";
+                    let remedy = "use only mode, uid, gid, inodes, directory and idmap";
                     return Err(Status::invalid_argument(format!("the parameter {key:?} is unknown; {remedy}")));
                 }
             }
@@ -71,7 +72,8 @@ mod tests {
         assert_eq!(parse("gid", "4294967294").unwrap().gid, Some(u32::MAX - 1));
         assert_eq!(parse("inodes", "1").unwrap().inodes, Some(1));
         assert_eq!(parse("csi.storage.k8s.io/pvc/name", "data").unwrap(), Parameters::default());
-        for (key, value) in [("mode", "10000"), ("mode", "8"), ("uid", ""), ("gid", "-1"), ("inodes", "0"), ("x", "1")]
+        for (key, value) in
+            [("mode", "10000"), ("mode", "8"), ("uid", ""), ("gid", "-1"), ("inodes", "0"), ("idmap", "1"), ("x", "1")]
         {
             assert!(parse(key, value).unwrap_err().message().contains(key), "{key}={value}");
         }

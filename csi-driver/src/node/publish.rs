@@ -20,6 +20,7 @@ pub(super) async fn publish_volume(node: Arc<Node>, request: NodePublishVolumeRe
     let path = table_path("target_path", &request.target_path)?;
     let access = Access::of(request.volume_capability.as_ref());
     let access = access.map_err(|refusal| refusal.status(Status::failed_precondition))?;
+    let access = access.with_attributes(&request.volume_context)?;
     if request.staging_target_path.is_empty() {
         return Err(Status::failed_precondition("the request needs a staging_target_path"));
     }

@@ -29,6 +29,7 @@ pub(super) async fn stage_volume(node: Arc<Node>, request: NodeStageVolumeReques
     let path = table_path("staging_target_path", &request.staging_target_path)?;
     let access = Access::of(request.volume_capability.as_ref());
     let access = access.map_err(|refusal| refusal.status(Status::failed_precondition))?;
+    let access = access.with_attributes(&request.volume_context)?;
     let volume = stage(&node, path, (request.volume_id, &request.volume_context), &access).await?;
     if volume.staging.flags != access.flags {
         return Err(Status::already_exists(

@@ -28,7 +28,7 @@ storageClass:
   name: cairn
   isDefault: false
   reclaimPolicy: Delete
-  # mode, uid, gid, inodes and directory. Put the mode in quotes, as in "0770".
+  # mode, uid, gid, inodes, directory and idmap. Put the mode in quotes, as in "0770".
   parameters: {}
   mountOptions: []
 

@@ -55,7 +55,7 @@ const OTHERS: [InitFlags; 7] = [
 
 /// Returns all capabilities that this version of the client can use.
 fn usable() -> InitFlags {
-    WANTED.into_iter().chain(OTHERS).fold(NEEDED, InitFlags::union)
+    WANTED.into_iter().chain(OTHERS).fold(NEEDED | InitFlags::FUSE_ALLOW_IDMAP, InitFlags::union)
 }
 
 /// The result of FUSE_INIT, which applies for as long as the connection exists.
@@ -70,6 +70,11 @@ impl Agreement {
     /// Returns whether the kernel can resend the requests that a dead client has left unanswered (Linux 6.9).
     pub(super) fn resends(self) -> bool {
         self.minor >= 40 && self.capabilities & InitFlags::FUSE_HAS_RESEND.bits() != 0
+    }
+
+    /// Returns whether the kernel allows ID-mapped mounts. Its requests then do not contain the caller's IDs.
+    pub(super) fn maps_ids(self) -> bool {
+        self.capabilities & InitFlags::FUSE_ALLOW_IDMAP.bits() != 0
     }
 
     /// Checks that this version of the client can serve a connection that another version has set up.
@@ -107,7 +112,7 @@ pub(super) struct Abilities {
 
 impl Abilities {
     /// Negotiates the features that both the kernel and the client support.
-    pub(super) fn negotiate(config: &mut KernelConfig) -> io::Result<Self> {
+    pub(super) fn negotiate(config: &mut KernelConfig, maps_ids: bool) -> io::Result<Self> {
         let pretended = std::env::var(PRETEND).ok();
         let minor = config.kernel_abi().1.min(minor_of(pretended.as_deref())?);
         check(minor)?;
@@ -125,6 +130,13 @@ impl Abilities {
                 tracing::warn!(?capability, "this kernel's FUSE lacks a capability");
             }
         }
+        let mut used = usable();
+        used.set(InitFlags::FUSE_ALLOW_IDMAP, maps_ids);
+        if maps_ids && (minor < 41 || config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_err()) {
+            return Err(io::Error::other(
+                "idmap needs Linux 6.12 or later, and a mount by root or with allow_other; otherwise omit the option",
+            ));
+        }
         let abilities = Self {
             reports_privileges: minor >= 33 && config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok(),
             makes_unnamed: minor >= 37,
@@ -132,7 +144,7 @@ impl Abilities {
             expires_names: minor >= 38 && config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
             maps_past_pages: minor >= 39 && config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok(),
             requests_birth: minor >= 39,
-            agreement: Agreement { minor, capabilities: (config.capabilities() & usable()).bits() },
+            agreement: Agreement { minor, capabilities: (config.capabilities() & used).bits() },
         };
         tracing::info!(minor, pretended, ?abilities, "negotiated the FUSE capabilities with the kernel");
         Ok(abilities)

@@ -16,6 +16,8 @@ use cairn_runtime::backoff::Backoff;
 use cairn_runtime::blocking;
 use serde::{Deserialize, Serialize};
 
+use super::task_status::TaskStatus;
+
 /// The pauses between checks of a task that is still running on a CPU.
 const POLL_INTERVALS: Backoff = Backoff::new(Duration::from_micros(100), Duration::from_millis(5));
 /// If the client does not see a task sleeping within this time, it assumes that the task is not waiting for a response.
@@ -127,8 +129,15 @@ impl CallerTask {
         looking.await.ok().flatten().unwrap_or(false)
     }
 
+    /// Returns the identity of the task, if it is visible. Linux produces this file without waiting for the task.
+    pub(super) fn status(self) -> Option<TaskStatus> {
+        // The file contains the name of the thread, which need not be UTF-8.
+        let bytes = std::fs::read(format!("/proc/{}/status", self.0)).ok()?;
+        Some(TaskStatus(String::from_utf8_lossy(&bytes).into_owned()))
+    }
+
     /// Reads one of the task's files in /proc. Returns None if the task is not visible.
-    pub(super) async fn read(self, what: &'static str) -> Option<String> {
+    async fn read(self, what: &'static str) -> Option<String> {
         let path = format!("/proc/{}/{what}", self.0);
         blocking::run(move || std::fs::read_to_string(path).ok()).await.ok().flatten()
     }
@@ -158,7 +167,7 @@ impl CallerTask {
     }
 
     fn signals(self) -> Option<Signals> {
-        Signals::of(&std::fs::read_to_string(format!("/proc/{}/status", self.0)).ok()?)
+        Signals::of(&self.status()?.0)
     }
 }
 

@@ -9,6 +9,7 @@ mod attributes;
 mod cache_requests;
 mod cache_ttls;
 mod caller_groups;
+mod caller_ids;
 mod caller_task;
 mod convert;
 pub mod cpu_affinity;
@@ -49,6 +50,7 @@ mod snapshot_entries;
 mod snapshot_names;
 mod snapshot_reads;
 mod space;
+mod task_status;
 mod unmounting;
 mod virtual_xattrs;
 
@@ -56,11 +58,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use cairn_proto::ids::RequestId;
 use fuser::{Errno, Request};
 
 use self::abilities::Abilities;
 use self::cache_requests::CacheJobs;
+use self::caller_ids::caller;
 use self::cpu_affinity::CpuAffinity;
 use self::in_flight::InFlight;
 use self::kernel::Kernel;
@@ -69,7 +71,7 @@ use self::no_replace::NoReplaceThreads;
 use self::space::Space;
 use self::unmounting::UnmountGuard;
 use cairn_client::detached_call::Bound;
-use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::filesystem::Filesystem;
 use cairn_client::serving::Serving;
 use cairn_client::snapshots::SnapshotTree;
 
@@ -89,6 +91,8 @@ pub struct FuseAdapter {
     in_flight: InFlight,
     lock_queue: Arc<LockQueue>,
     abilities: Abilities,
+    /// Whether ID-mapped mounts are allowed. This cannot change while the file system is mounted.
+    maps_ids: bool,
     /// Whether the kernel has unmounted the file system.
     ended: Arc<AtomicBool>,
 }
@@ -96,7 +100,7 @@ pub struct FuseAdapter {
 impl FuseAdapter {
     /// Creates an adapter whose requests run on `runtime`.
     pub fn new(filesystem: Arc<Filesystem>, runtime: tokio::runtime::Handle) -> Self {
-        let bound = filesystem.bound();
+        let (bound, maps_ids) = (filesystem.bound(), filesystem.settings().idmap);
         let (kernel, cpu_affinity, space) = (Arc::default(), CpuAffinity::start(), Arc::default());
         let (unmount_guard, abilities, ended) = (Arc::default(), Abilities::default(), Arc::default());
         let serving = Arc::new(Serving::new(filesystem));
@@ -116,6 +120,7 @@ impl FuseAdapter {
             in_flight,
             lock_queue,
             abilities,
+            maps_ids,
             ended,
         }
     }
@@ -136,17 +141,6 @@ impl FuseAdapter {
         self.cpu_affinity.count_request(request.pid());
         Instant::now()
     }
-}
-
-/// Linux's overflow user and group ID.
-const NOBODY: u32 = 65534;
-
-fn caller(request: &Request) -> Caller {
-    // The kernel always sends the IDs, because the client does not enable idmapped mounts.
-    let (uid, gid) = (request.uid().unwrap_or(NOBODY), request.gid().unwrap_or(NOBODY));
-    // The kernel says whether the caller has CAP_FSETID only in write requests. For other requests, the client assumes
-    // that root has that capability and that other users do not.
-    Caller { request: RequestId::random(), uid, gid, umask: 0, keeps_suid_sgid: uid == 0 }
 }
 
 fn fuse_errno(errno: i32) -> Errno {

@@ -59,13 +59,14 @@ pub fn mount(adapter: FuseAdapter, path: &Path, is_transferable: bool) -> io::Re
 
 /// Starts serving the existing mount at a canonical path, which has this connection and this device number.
 pub(super) fn adopt(
-    adapter: FuseAdapter,
+    mut adapter: FuseAdapter,
     path: &Path,
     connection: BorrowedFd<'_>,
     agreement: Agreement,
     device: Option<String>,
 ) -> io::Result<Mounted> {
     let config = mount_call::config(adapter.core().settings(), true);
+    adapter.maps_ids = agreement.maps_ids();
     adapter.kernel.adopted();
     let connect = |adapter| Ok((adoption::adopt(adapter, connection, agreement, config)?, device));
     Ok(Mounted { is_adopted: true, ..serve(adapter, path, connect)? })

@@ -80,7 +80,7 @@ macro_rules! checked {
 
 impl fuser::Filesystem for FuseAdapter {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        self.abilities = Abilities::negotiate(config)?;
+        self.abilities = Abilities::negotiate(config, self.maps_ids)?;
         self.kernel.agreement.get_or_init(|| self.abilities.agreement);
         if self.abilities.expires_names {
             self.kernel.can_forget_names();
@@ -158,7 +158,7 @@ impl fuser::Filesystem for FuseAdapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
+        let (serving, caller) = (self.serving.clone(), self.identify(req));
         let changes = AttributeChanges {
             mode: mode.map(|mode| mode & 0o7777),
             uid,
@@ -202,11 +202,11 @@ impl fuser::Filesystem for FuseAdapter {
         mode: u32,
         umask: u32,
         rdev: u32,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let node = checked!(new_node(mode, rdev), reply);
-        self.make("mknod", Caller { umask, ..caller(req) }, parent, child, node, mode, reply);
+        self.make("mknod", self.creator(owner, umask), parent, child, node, mode, reply);
     }
 
     fn mkdir(
@@ -216,26 +216,26 @@ impl fuser::Filesystem for FuseAdapter {
         child: &OsStr,
         mode: u32,
         umask: u32,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.make("mkdir", Caller { umask, ..caller(req) }, parent, child, NewNode::Directory, mode, reply);
+        self.make("mkdir", self.creator(owner, umask), parent, child, NewNode::Directory, mode, reply);
     }
 
-    fn symlink(&self, req: &Request, parent: INodeNo, child: &OsStr, target: &Path, _owner: Owner, reply: ReplyEntry) {
+    fn symlink(&self, req: &Request, parent: INodeNo, child: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
         let node = NewNode::Symlink(bytes(target.as_os_str()));
-        self.make("symlink", caller(req), parent, child, node, 0o777, reply);
+        self.make("symlink", self.creator(owner, 0), parent, child, node, 0o777, reply);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, child: &OsStr, reply: ReplyEmpty) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
+        let (serving, caller) = (self.serving.clone(), self.identify(req));
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let work = on_behalf_of(caller.uid, async move { serving.ready().await?.unlink(caller, parent, child).await });
         self.run("unlink", caller.request, work, |result| reply_empty(reply, result));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, child: &OsStr, reply: ReplyEmpty) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
+        let (serving, caller) = (self.serving.clone(), self.identify(req));
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let (kernel, removed) = (self.kernel.clone(), child.clone());
         let work = on_behalf_of(caller.uid, async move {
@@ -276,7 +276,7 @@ impl fuser::Filesystem for FuseAdapter {
         } else {
             return reply.error(Errno::EINVAL);
         };
-        self.move_name(caller(req), (inode(parent), from), (inode(newparent), to), mode, reply);
+        self.move_name(self.identify(req), (inode(parent), from), (inode(newparent), to), mode, reply);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
@@ -318,11 +318,11 @@ impl fuser::Filesystem for FuseAdapter {
         umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
         let (serving, options) = (self.serving.clone(), open_options(flags));
-        let caller = Caller { umask, ..caller(req) };
+        let caller = self.creator(owner, umask);
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let place = Some((parent, child.clone()));
         let work = async move { serving.ready().await?.create(caller, parent, child, mode, options).await };
@@ -337,14 +337,14 @@ impl fuser::Filesystem for FuseAdapter {
         umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
         if !self.abilities.makes_unnamed {
             return reply.error(Errno::ENOSYS);
         }
         let (serving, options) = (self.serving.clone(), open_options(flags));
-        let caller = Caller { umask, ..caller(req) };
+        let caller = self.creator(owner, umask);
         let work = async move { serving.ready().await?.create_unnamed(caller, inode(parent), mode, options).await };
         self.make_and_open("tmpfile", caller, None, work, reply);
     }
@@ -580,7 +580,7 @@ impl fuser::Filesystem for FuseAdapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
+        let (serving, caller) = (self.serving.clone(), self.identify(req));
         let mode = checked!(xattr_mode(flags), reply);
         let (key, value) = (bytes(key), Bytes::copy_from_slice(value));
         if let Some(kind) = AclKind::of_xattr(&key) {
@@ -611,7 +611,7 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let caller = caller(req);
+        let caller = self.identify(req);
         // As on local Linux file systems, only root sees the attributes in the `trusted` namespace.
         let shows_trusted = caller.uid == 0;
         let work = self.query(move |core| async move { core.xattr_names(caller, inode(ino), shows_trusted).await });
@@ -619,7 +619,7 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, key: &OsStr, reply: ReplyEmpty) {
-        let (serving, caller, key) = (self.serving.clone(), caller(req), bytes(key));
+        let (serving, caller, key) = (self.serving.clone(), self.identify(req), bytes(key));
         if let Some(kind) = AclKind::of_xattr(&key) {
             return self.set_acl(req, inode(ino), kind, None, reply);
         }
@@ -698,7 +698,7 @@ impl fuser::Filesystem for FuseAdapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
+        let (serving, caller, task) = (self.serving.clone(), self.identify(req), CallerTask::of(req.pid()));
         let Some((mode, keep_size)) = allocate_mode(mode) else { return reply.error(Errno::EOPNOTSUPP) };
         let work = async move {
             let filesystem = serving.ready().await?;
@@ -723,7 +723,7 @@ impl fuser::Filesystem for FuseAdapter {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
+        let (serving, caller, task) = (self.serving.clone(), self.identify(req), CallerTask::of(req.pid()));
         // The length is limited because the response cannot express a larger byte count. After a short copy,
         // applications request the remainder.
         let length = len.min(u64::from(MAX_COPY_BYTES));
@@ -753,7 +753,7 @@ impl fuser::Filesystem for FuseAdapter {
 impl FuseAdapter {
     fn set_acl(&self, req: &Request, inode: InodeId, kind: AclKind, acl: Option<Bytes>, reply: ReplyEmpty) {
         let operation = if acl.is_some() { "setxattr" } else { "removexattr" };
-        let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
+        let (serving, caller, task) = (self.serving.clone(), self.identify(req), CallerTask::of(req.pid()));
         let work = on_behalf_of(caller.uid, async move {
             let filesystem = serving.ready().await?;
             filesystem.set_acl(caller, inode, kind, acl, groups_of(task)).await

@@ -53,7 +53,7 @@ impl FuseAdapter {
     }
 
     pub(super) fn snapshot_xattr_names(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let (serving, tree, caller) = (self.serving.clone(), self.snapshots.clone(), caller(request));
+        let (serving, tree, caller) = (self.serving.clone(), self.snapshots.clone(), self.identify(request));
         let work = async move {
             tree.xattr_names(serving.ready().await?.snapshots(), caller.request, InodeId(ino.0), caller.uid == 0).await
         };

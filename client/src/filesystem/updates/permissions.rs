@@ -31,7 +31,9 @@ impl Updates {
         let may_clear = kind == AclKind::Access && acl.is_some();
         let clear_sgid = may_clear && {
             let now = self.lookups.attributes(caller.request, inode).await?;
-            now.mode & SETGID != 0 && now.gid != caller.gid && {
+            // The client does not know how a mount maps the caller's groups. On a directory, the bit gives no rights.
+            let is_exempt = self.shared.settings.idmap && now.kind == NodeKind::Directory;
+            now.mode & SETGID != 0 && !is_exempt && now.gid != caller.gid && {
                 let groups = groups.await;
                 !groups.keeps_setgid && !groups.supplementary.contains(&now.gid)
             }

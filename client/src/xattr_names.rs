@@ -1,9 +1,12 @@
 //! The rules for the names of extended attributes.
 
 use bytes::Bytes;
+use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::limits::XATTR_NAME_MAX_BYTES;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
+
+use crate::cluster::ClientError;
 
 /// The supported namespaces of extended attributes. "system." is omitted because it contains only access control lists.
 const NAMESPACES: [&[u8]; 3] = [b"user.", TRUSTED, b"security."];
@@ -24,6 +27,14 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), FsError> {
         None => Err(FsError::NotSupported),
         Some([]) => Err(FsError::Invalid),
         Some(_) => Ok(()),
+    }
+}
+
+/// Converts the result of a query for the attribute that holds an inode's flags.
+pub(crate) fn flags_in(answer: Result<Bytes, ClientError>) -> Result<InodeFlags, ClientError> {
+    match answer {
+        Err(ClientError::Fs(FsError::NoAttribute)) => Ok(InodeFlags::default()),
+        answer => answer.map(|letters| InodeFlags::of(&letters)),
     }
 }
 

@@ -92,6 +92,10 @@ fn is_unused(path: &Path) -> io::Result<bool> {
 
 fn make_immutable(path: &Path) -> io::Result<()> {
     let directory = File::open(path)?;
+    // If the mount point itself is on Cairn, the flag would protect it on all machines.
+    if rustix::fs::fstatfs(&directory)?.f_type == libc::FUSE_SUPER_MAGIC {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
     let flags = ioctl_getflags(&directory)?;
     if !flags.contains(IFlags::IMMUTABLE) {
         ioctl_setflags(&directory, flags | IFlags::IMMUTABLE)?;

@@ -55,11 +55,13 @@ impl From<Failure> for S3Error {
                 StatusCode::INSUFFICIENT_STORAGE,
                 "The cluster is full. Delete objects, or add disks.".into(),
             ),
-            ClientError::Refused { .. }
-            | ClientError::ReadOnly
-            | ClientError::Fs(FsError::AccessDenied | FsError::NotPermitted) => {
+            ClientError::Refused { .. } | ClientError::ReadOnly | ClientError::Fs(FsError::AccessDenied) => {
                 s3_error!(AccessDenied, "The grant of the gateway's certificate does not allow this: {error}.")
             }
+            ClientError::Fs(FsError::NotPermitted) => s3_error!(
+                AccessDenied,
+                "The file or its directory is immutable or append-only, or the name is reserved. See `lsattr` on a mount."
+            ),
             ClientError::Fs(FsError::Stale | FsError::NotFound | FsError::Exists) => contended(),
             ClientError::Fs(FsError::TooBig) => {
                 s3_error!(MetadataTooLarge, "The metadata exceeds 64 KiB when it is stored. Send less.")

@@ -7,6 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use cairn_proto::extent::BlockReference;
 use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
@@ -132,6 +133,14 @@ impl Client {
             };
             if matches!(result, Err(ClientError::Fs(FsError::NoAttribute))) { Ok(()) } else { result }
         })
+    }
+
+    /// Returns the flags that an inode has in a snapshot.
+    pub fn flags_in_snapshot(&self, snapshot: SnapshotId, inode: InodeId) -> Call<InodeFlags> {
+        self.run(
+            "lsattr",
+            move |core, caller| async move { core.snapshots().flags(caller.request, snapshot, inode).await },
+        )
     }
 
     /// Makes all earlier changes durable. Fails if the session has ended.

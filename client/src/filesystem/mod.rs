@@ -15,6 +15,7 @@ mod caller;
 mod delegation_policy;
 pub mod delegations;
 pub mod directories;
+pub mod flags;
 pub mod handles;
 mod handover;
 mod idle_caches;
@@ -43,6 +44,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
@@ -58,6 +60,7 @@ use self::cache::{CachedName, MetadataCache};
 use self::delegation_policy::DelegationPolicy;
 use self::delegations::{Delegations, LogPosition};
 use self::directories::{Directories, ListedEntry};
+use self::flags::Flags;
 use self::handles::Handles;
 use self::handover::suspension::{self, Suspension};
 use self::idle_caches::Resting;
@@ -114,6 +117,7 @@ pub struct Filesystem {
     kernel_writes: Arc<KernelWrites>,
     snapshots: SnapshotReader,
     recalls: Arc<Recalls>,
+    flags: Arc<Flags>,
     /// The session has only a weak reference to this component.
     _resting: Arc<Resting>,
     suspension: Suspension,
@@ -154,7 +158,7 @@ impl Filesystem {
         let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
         let locations = Locations::new(&shared, &router, &writeback);
         let locks = Locks::new(&shared, &delegations, &router, &registrations);
-        let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
+        let handles = Handles::new(&shared, &cache, &access_times, &lookups, &policy, &registrations, &updates, &locks);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
@@ -162,6 +166,7 @@ impl Filesystem {
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
         let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer);
         let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);
+        let flags = Flags::new(&router, &lookups, &recalls);
         let resting = Resting::new(&shared, &cache, &delegations, &router, &recalls);
         shared.backend.metadata().rest_with(Arc::<Resting>::downgrade(&resting));
         tokio::spawn(writeback::background_flush::run(Arc::downgrade(&writeback)));
@@ -197,6 +202,7 @@ impl Filesystem {
             kernel_writes,
             snapshots,
             recalls,
+            flags,
             _resting: resting,
             suspension: Suspension::default(),
         })
@@ -404,7 +410,12 @@ forward! { access_times: AccessTimes {
     async fn send_accesses(delay: Duration);
 }}
 
+forward! { flags: Flags {
+    async fn set_flags(request: RequestId, inode: InodeId, flags: InodeFlags) -> Result<()>;
+}}
+
 forward! { lookups: Lookups {
+    async fn flags(request: RequestId, inode: InodeId) -> Result<InodeFlags>;
     async fn xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes>;
     async fn xattr_names(caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes>;
     async fn statfs(caller: Caller) -> Result<Statfs>;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{CommitSequence, DataVersion, InodeId};
+use cairn_proto::inode_flags::is_hidden_xattr;
 use cairn_proto::limits::POSIX_ACL_MAX_BYTES;
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
-use cairn_proto::protocol::publication::LABEL_XATTR;
 use cairn_proto::tunables::tunables;
 
 use super::listing::{Listing, ListingEntries, ListingEntry, WholeListing, by_name_hash};
@@ -252,8 +252,8 @@ impl CachedInode {
             return Some(known.clone());
         }
         let has_none = self.attributes.is_some_and(|known| !known.xattrs.may_have(name))
-            // A label is never listed.
-            || (name != LABEL_XATTR && self.xattr_names.as_ref().is_some_and(|names| !names.iter().any(|known| known == name)));
+            || (!is_hidden_xattr(name)
+                && self.xattr_names.as_ref().is_some_and(|names| !names.iter().any(|known| known == name)));
         has_none.then_some(None)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::extent::BlockReference;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
 use cairn_proto::mode::{CAPABILITY_XATTR, SETGID, SETUID};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, Query};
@@ -18,7 +19,7 @@ use super::xattr_kinds::XattrKinds;
 use crate::backend::Backend;
 use crate::cluster::ClientError;
 use crate::open_files::data_reader::DataReader;
-use crate::xattr_names::{check_name, join_names};
+use crate::xattr_names::{check_name, flags_in, join_names};
 
 type Result<T> = std::result::Result<T, ClientError>;
 
@@ -134,6 +135,11 @@ impl SnapshotReader {
             return Err(FsError::NoAttribute.into());
         }
         self.ask(request, snapshot, typed!(Query::Xattr { inode, name })).await
+    }
+
+    /// Returns the flags that an inode had.
+    pub async fn flags(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<InodeFlags> {
+        flags_in(self.ask(request, snapshot, typed!(Query::Xattr { inode, name: FLAGS_XATTR.into() })).await)
     }
 
     /// Returns the names of all extended attributes, each followed by a NUL. Names in the `trusted.` namespace are

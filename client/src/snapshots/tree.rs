@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, XattrPresence};
@@ -166,6 +167,15 @@ impl SnapshotTree {
         }
         let (tag, inode) = self.tags.resolve(number)?;
         reader.xattr(request, tag.snapshot, inode, name).await
+    }
+
+    /// See [`SnapshotReader::flags`].
+    pub async fn flags(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<InodeFlags> {
+        if owner_of_snapshots(number).is_some() {
+            return Ok(InodeFlags::default());
+        }
+        let (tag, inode) = self.tags.resolve(number)?;
+        reader.flags(request, tag.snapshot, inode).await
     }
 
     /// See [`SnapshotReader::xattr_names`].

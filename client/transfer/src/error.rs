@@ -23,6 +23,12 @@ pub enum Error {
         /// The user or the group.
         id: u32,
     },
+    /// A flag forbids a change. Nothing has been changed.
+    #[error("{path} is immutable or append-only, and would have to change; clear its flags with `chattr -ia`")]
+    Protected {
+        /// The quoted path below the destination.
+        path: String,
+    },
     /// A path does not lead to a directory.
     #[error(
         "there is no directory {path:?}; paths start at the client's root, symlinks are not followed, and the parent \

@@ -11,7 +11,7 @@ use crate::holds::SessionHold;
 use crate::marks::{BEFORE_ROLLBACK, RESULT};
 use crate::producer::{Data, produce};
 use crate::progress::{Amount, Progress, Stage};
-use crate::rights::{require_owners, require_writable};
+use crate::rights::{require_owners, require_unprotected, require_writable};
 use crate::room::{Incoming, Room, check_clone};
 use crate::snapshot_admin::SnapshotAdmin;
 use crate::tree::Tree;
@@ -76,6 +76,7 @@ async fn roll_back_held(workspace: &mut Workspace<'_>, wanted: &Tree) -> Result<
     workspace.require_slots(ROLLBACK_SLOTS).await?;
     let present = workspace.preserve(BEFORE_ROLLBACK).await?;
     require_owners(workspace.directory, Incoming::Trees { old: Some(&present), new: wanted }).await?;
+    require_unprotected(&present, wanted).await?;
     let room = Room::for_rollback(workspace.directory, &present, wanted).await?;
     let outcome = workspace.roll_back(&present, wanted, RESULT).await;
     let released = room.release().await;

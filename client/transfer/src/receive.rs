@@ -19,7 +19,7 @@ use crate::metadata::Metadata;
 use crate::producer::{Data, produce};
 use crate::progress::Amount;
 use crate::replaced::Replaced;
-use crate::rights::require_owners;
+use crate::rights::{require_owners, require_unprotected};
 use crate::room::{Incoming, Room};
 use crate::route::Options;
 use crate::send_file::Header;
@@ -172,6 +172,7 @@ impl Transfer<'_, '_> {
         let (directory, base) = (self.workspace.directory, self.base);
         if has_changed {
             require_owners(directory, Incoming::Trees { old: Some(start), new: base }).await?;
+            require_unprotected(start, base).await?;
         }
         if self.is_present {
             return Ok(if has_changed { Some(Room::for_rollback(directory, start, base).await?) } else { None });

@@ -1,7 +1,7 @@
 //! What an inode adds to the usage of a directory. The metadata servers and the clients use the same formula.
 
+use crate::inode_flags::is_hidden_xattr;
 use crate::protocol::metadata::NodeKind;
-use crate::protocol::publication::LABEL_XATTR;
 
 /// The attribute with which the CSI driver marks a volume. Only privileged processes can read or change the attributes
 /// in the namespace `trusted`.
@@ -17,8 +17,8 @@ pub fn of_target(kind: NodeKind, size: u64) -> u64 {
     if kind == NodeKind::Symlink { size } else { 0 }
 }
 
-/// Returns the bytes that an extended attribute or an ACL counts as from feature level 7 on. The label of an S3 object
-/// and the mark of a volume are free, because they are Cairn's own short records.
+/// Returns the bytes that an extended attribute or an ACL counts as from feature level 7 on. Flags, the label of an
+/// S3 object and the mark of a volume are free, because they are Cairn's own short records.
 pub fn of_xattr(name: &[u8], value_bytes: usize) -> u64 {
-    if name == LABEL_XATTR || name == VOLUME_XATTR.as_bytes() { 0 } else { (name.len() + value_bytes) as u64 }
+    if is_hidden_xattr(name) || name == VOLUME_XATTR.as_bytes() { 0 } else { (name.len() + value_bytes) as u64 }
 }

@@ -12,6 +12,7 @@ pub mod erasure;
 pub mod extent;
 pub mod grant_rules;
 pub mod ids;
+pub mod inode_flags;
 pub mod limits;
 pub mod lock_spans;
 pub mod mode;

@@ -11,8 +11,10 @@ pub(crate) fn status_of(error: ClientError) -> Status {
         ClientError::Fs(FsError::NoSpace | FsError::QuotaExceeded) | ClientError::NoSpace { .. } => {
             Code::ResourceExhausted
         }
-        ClientError::Fs(FsError::AccessDenied | FsError::NotPermitted) | ClientError::Refused { .. } => {
-            Code::PermissionDenied
+        ClientError::Fs(FsError::AccessDenied) | ClientError::Refused { .. } => Code::PermissionDenied,
+        ClientError::Fs(FsError::NotPermitted) => {
+            let remedy = "if the volume has immutable or append-only files, clear their flags with `chattr -R -ia`";
+            return Status::permission_denied(format!("{error}; {remedy}"));
         }
         _ if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => {
             let remedy = "the driver needs feature level 6; run `cairnctl feature-level --raise`";

@@ -15,6 +15,7 @@ mod convert;
 pub mod cpu_affinity;
 mod directory_dentries;
 mod dispatch;
+mod flags;
 pub mod guarded;
 pub mod handover;
 mod in_flight;

@@ -675,17 +675,16 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn ioctl(
         &self,
-        _req: &Request,
-        _ino: INodeNo,
+        req: &Request,
+        ino: INodeNo,
         _fh: FileHandle,
         _flags: IoctlFlags,
-        _cmd: u32,
-        _in_data: &[u8],
+        command: u32,
+        input: &[u8],
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        // isatty(3) also sends an ioctl. ENOTTY is the correct response to isatty(3) and to every other ioctl.
-        reply.error(Errno::ENOTTY);
+        self.control(req, inode(ino), command, input, reply);
     }
 
     fn fallocate(

@@ -86,6 +86,8 @@ pub enum Feature {
     StorageClasses,
     /// A rename may leave a whiteout.
     Whiteouts,
+    /// Files and directories may be immutable or append-only.
+    InodeFlags,
 }
 
 impl Feature {
@@ -114,6 +116,7 @@ impl Feature {
             | Self::ProtectedNames
             | Self::BucketSettings
             | Self::Whiteouts
+            | Self::InodeFlags
             | Self::StorageClasses => 7,
         }
     }

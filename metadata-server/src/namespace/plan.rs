@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::inode_flags::FLAGS_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode};
 use cairn_proto::protocol::publication::{Condition, Content};
@@ -79,9 +80,10 @@ pub fn needs_mutation_fence(mutation: &Mutation) -> bool {
 pub fn keeps_data(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::SetAttributes { changes, .. } => changes.size.is_none(),
+        // Pages that were modified through a mapping must be stored before a flag forbids that.
+        Mutation::SetXattr { name, .. } => name != FLAGS_XATTR,
         Mutation::Open { .. }
         | Mutation::Hold { .. }
-        | Mutation::SetXattr { .. }
         | Mutation::RemoveXattr { .. }
         | Mutation::SetAcl { .. }
         | Mutation::Link { .. }

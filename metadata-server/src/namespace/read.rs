@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use cairn_proto::ids::{CommitSequence, InodeId, SessionId};
+use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::protocol::publication::{LABEL_XATTR, current_label};
@@ -147,4 +148,13 @@ pub(crate) fn label(view: &dyn ReadView, attributes: &Attributes) -> Result<Byte
     }
     let stored = latest::<Opaque>(view, &keys::xattr(attributes.inode, LABEL_XATTR))?;
     Ok(stored.map(|(_, Opaque(stored))| current_label(attributes, &stored)).unwrap_or_default())
+}
+
+/// Returns the flags of an inode. An inode that does not exist has none.
+pub(crate) fn flags(view: &dyn ReadView, id: InodeId) -> Result<InodeFlags, StorageError> {
+    if inode(view, id)?.is_none_or(|inode| inode.xattr_list_bytes == 0) {
+        return Ok(InodeFlags::default());
+    }
+    let stored = latest::<Opaque>(view, &keys::xattr(id, FLAGS_XATTR))?;
+    Ok(stored.map(|(_, Opaque(letters))| InodeFlags::of(&letters)).unwrap_or_default())
 }

@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 
+use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, MutationResult, RenameMode, Stamp};
 use cairn_runtime::telemetry::{AuditLog, AuditedOperation};
@@ -126,6 +127,10 @@ fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<Descripti
         }
         Mutation::SetAcl { inode, acl: Some(_), .. } => (inode, b"an access control list".to_vec()),
         Mutation::SetAcl { inode, acl: None, .. } => (inode, b"no access control list".to_vec()),
+        Mutation::SetXattr { inode, name, value, .. } if name == FLAGS_XATTR => {
+            (inode, format!("the flags {}", InodeFlags::of(value).letters()).into_bytes())
+        }
+        Mutation::RemoveXattr { inode, name } if name == FLAGS_XATTR => (inode, b"no flags".to_vec()),
         Mutation::SetXattr { inode, name, .. } => (inode, [b"the attribute ", &name[..]].concat()),
         Mutation::RemoveXattr { inode, name } => (inode, [b"no attribute ", &name[..]].concat()),
         _ => return None,

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
+use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
 use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
@@ -183,6 +184,16 @@ impl MetadataCache {
         let value = self.shared.leases.read_cached(|cache, time| cache.xattr(inode, name, time))?;
         self.shared.leases.hit();
         Some(value.ok_or(ClientError::Fs(FsError::NoAttribute)))
+    }
+
+    /// Returns the flags of an inode if they are known. The cluster leases no inode with flags exclusively.
+    pub(super) fn try_flags(&self, inode: InodeId) -> Option<InodeFlags> {
+        let time = self.shared.leases.time();
+        if self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.may_buffer(&time)) {
+            return Some(InodeFlags::default());
+        }
+        let letters = self.shared.leases.read_cached(|cache, time| cache.xattr(inode, FLAGS_XATTR, time))?;
+        Some(InodeFlags::of(&letters.unwrap_or_default()))
     }
 
     /// Returns whether the kernel may cache an access control list that it is about to receive. A `value` of `None`

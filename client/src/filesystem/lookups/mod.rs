@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
 use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
@@ -22,7 +23,7 @@ use super::router::Router;
 use super::shared::Shared;
 use super::usage::{Space, UsageAttribute};
 use crate::cluster::ClientError;
-use crate::xattr_names::{check_name, join_names};
+use crate::xattr_names::{check_name, flags_in, join_names};
 
 component! {
     /// Reads metadata from the cache or from the cluster.
@@ -111,6 +112,14 @@ impl Lookups {
             inner.no_capability |= generation == Some(inner.capability_epoch);
         }
         value
+    }
+
+    /// Returns the flags of an inode.
+    pub async fn flags(&self, request: RequestId, inode: InodeId) -> Result<InodeFlags, ClientError> {
+        match self.cache.try_flags(inode) {
+            Some(flags) => Ok(flags),
+            None => flags_in(self.router.ask(request, typed!(Query::Xattr { inode, name: FLAGS_XATTR.into() })).await),
+        }
     }
 
     /// Returns the names of all extended attributes, each followed by a NUL. Names in the `trusted.` namespace are

@@ -143,6 +143,24 @@ impl Recalls {
         metrics::histogram!(MOUNT_RECALL_SECONDS, "kind" => kind).record(begun.elapsed());
     }
 
+    /// Stores the buffered changes of an inode and releases its exclusive lease, although no other client needs it.
+    /// The cached entries of a directory stay valid. The kernel could not drop them while it waits for the caller.
+    pub(super) async fn stop_buffering(&self, request: RequestId, inode: InodeId, is_file: bool) {
+        let _release = self.shared.leases.begin_lease_release(|| vec![inode]);
+        let now = self.shared.leases.time().now;
+        let cached = is_file.then(|| self.shared.leases.lock().recall(inode, true, now));
+        let held = self.delegations.stop_logged_mutations(inode);
+        self.delegations.mark_seen(inode);
+        if let Some(file) = self.shared.files.get(inode) {
+            file.lock().exclusive_lease.announce_recall();
+        }
+        if let Some(cached) = cached {
+            self.cache.invalidate_kernel(inode, cached, true).await;
+        }
+        self.router.release_exclusive(request, held).await;
+        as_release(self.flush_and_release(request, inode)).await;
+    }
+
     /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
     async fn flush_and_release(&self, request: RequestId, inode: InodeId) {
         // The client sends a release even if it has no record of the lease. The response that grants the lease may

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Timestamp;
 use crate::extent::{Extent, NewExtent};
 use crate::ids::{Generation, InodeId, SnapshotId};
+use crate::inode_flags::FLAGS_XATTR;
 use crate::name::Name;
 use crate::posix_acl::AclKind;
 use crate::protocol::attributes::Attributes;
@@ -174,7 +175,8 @@ pub enum Mutation {
         clear_suid_sgid: bool,
     },
     /// Sets an extended attribute. Names in the `system.` namespace fail with `NotSupported`, because access control
-    /// lists are set with `SetAcl`.
+    /// lists are set with `SetAcl`. The exception is [`FLAGS_XATTR`], which fails with `Locked` while the session holds
+    /// the exclusive lease.
     SetXattr {
         /// The inode.
         inode: InodeId,
@@ -437,9 +439,9 @@ impl Mutation {
             Self::SetAttributes { changes: AttributeChanges { mode, uid, gid, .. }, .. } => {
                 mode.is_some() || uid.is_some() || gid.is_some()
             }
-            // The extended attributes that are checked here hold file capabilities and security labels.
+            // The extended attributes that are checked here hold flags, file capabilities and security labels.
             Self::SetXattr { name, .. } | Self::RemoveXattr { name, .. } => {
-                name.starts_with(b"security.") || name.starts_with(b"trusted.")
+                name.starts_with(b"security.") || name.starts_with(b"trusted.") || name == FLAGS_XATTR
             }
             _ => false,
         }

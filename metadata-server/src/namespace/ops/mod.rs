@@ -15,6 +15,7 @@ mod conversion;
 mod create;
 mod defrag;
 mod directory;
+mod flags;
 mod folder_replicas;
 mod holds;
 mod implicit;

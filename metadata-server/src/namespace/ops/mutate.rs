@@ -16,7 +16,8 @@ use super::create::{self, Create, CreateUnnamed};
 use super::ranges::{self, Range};
 use super::rename::{self, Place};
 use super::{
-    accessed, acl, claims, inode_numbers, link, locks, opens, publish, restores, set_attributes, unlink, uploads, xattr,
+    accessed, acl, claims, flags, inode_numbers, link, locks, opens, publish, restores, set_attributes, unlink,
+    uploads, xattr,
 };
 use crate::namespace::claims as claimed;
 use crate::namespace::command::Outcome;
@@ -173,6 +174,7 @@ pub(crate) fn perform(
     number: Option<InodeId>,
     keep_open: Option<&[SessionId]>,
 ) -> Result<MutationResult, Fault> {
+    flags::check(state.view(), session, mutation)?;
     let openers = keep_open.unwrap_or_default();
     let result = match mutation {
         Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease } => {

@@ -108,13 +108,16 @@ pub(super) fn release_exclusive(
 
 /// Takes the exclusive lease if no other session can hold a lease on the inode. This is the case if the inode is new,
 /// or has a mutation fence (the leader has then recalled all other leases). If a file's lease keeps moving between
-/// clients, the leader deliberately omits the fence, so that this function does not take the lease. A full quota
-/// and the claim of another session also prevent the lease.
+/// clients, the leader deliberately omits the fence, so that this function does not take the lease. A full quota, the
+/// flags of the inode and the claim of another session also prevent the lease.
 fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
     match read::exclusive_holder(state.view(), id)? {
         Some(holder) if holder == session => {}
         Some(_) => return Err(Fault::OutsideFence(vec![id])),
-        None if state.affected.may_take(id) && !usage::forbids_lease(state, id)? => {
+        None if state.affected.may_take(id)
+            && !read::flags(state.view(), id)?.any()
+            && !usage::forbids_lease(state, id)? =>
+        {
             let is_admitted = state.affected.created.contains(&id) || claims::admit_lease(state, session, id)?;
             if is_admitted {
                 state.put(keys::exclusive(id), &Number(session.0));

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
+use cairn_proto::inode_flags::FLAGS_XATTR;
 use cairn_proto::limits::{XATTR_LIST_MAX_BYTES, XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, XattrMode};
@@ -29,7 +30,7 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), FsError> {
 
 fn check_settable(name: &[u8]) -> Result<(), FsError> {
     check_name(name)?;
-    if name.starts_with(SYSTEM) { Err(FsError::NotSupported) } else { Ok(()) }
+    if name.starts_with(SYSTEM) && name != FLAGS_XATTR { Err(FsError::NotSupported) } else { Ok(()) }
 }
 
 pub(super) fn set(

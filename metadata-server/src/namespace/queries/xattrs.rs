@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
+use cairn_proto::inode_flags::is_hidden_xattr;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::QueryResult;
-use cairn_proto::protocol::publication::LABEL_XATTR;
 
 use crate::namespace::fault::Fault;
 use crate::namespace::keys::{self, KeyFields};
@@ -34,7 +34,7 @@ pub(super) fn names(view: &dyn ReadView, id: InodeId) -> Result<QueryResult, Fau
         read::scan(view, keys::xattrs(id), Direction::Forward, &mut |key, _| {
             let mut fields = KeyFields::of(key);
             fields.u64()?;
-            names.extend(Some(fields.rest()).filter(|name| *name != LABEL_XATTR).map(Bytes::copy_from_slice));
+            names.extend(Some(fields.rest()).filter(|name| !is_hidden_xattr(name)).map(Bytes::copy_from_slice));
             Ok(ControlFlow::Continue(()))
         })?;
     }

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::ids::RequestId;
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::limits::SHARED_LEASE;
+use cairn_proto::protocol::load::LoadSource;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
-use crate::cluster::ClientError;
+use crate::cluster::{ClientError, Measured};
 use crate::filesystem::writeback::SyncScope;
 use crate::filesystem::{Caller, Filesystem};
 
@@ -34,6 +35,16 @@ impl Serving {
     /// Returns the current `Filesystem`, for requests that are served from memory or do not need the cluster.
     pub fn core(&self) -> Arc<Filesystem> {
         self.core.read().clone()
+    }
+
+    /// See [`LoadMeter::begin`](crate::cluster::LoadMeter::begin).
+    pub fn measure(
+        &self,
+        caller: (u32, Option<u32>),
+        inode: Option<InodeId>,
+        identify: impl FnOnce() -> LoadSource,
+    ) -> Measured {
+        self.core.read().backend().metadata().load().begin(caller, inode, identify)
     }
 
     /// Returns the `Filesystem` for a call that needs the cluster. If the session may have ended, waits until there is

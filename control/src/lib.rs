@@ -13,6 +13,7 @@ mod dev;
 mod error;
 mod files;
 mod health;
+mod inspection;
 mod nodes;
 mod output;
 mod quotas;
@@ -38,6 +39,7 @@ use crate::clients::{leases, locks};
 use crate::command_line::CommandLine;
 use crate::error::ControlError;
 use crate::health::{fsck, repair, status, workers};
+use crate::inspection::{info, top};
 use crate::nodes::drain;
 use crate::setup::{cluster, join, token_source};
 use crate::storage::{class, defrag, feature_level, meta, replicas};
@@ -139,6 +141,23 @@ enum Command {
         ("Stop the background writes", "cairnctl defrag --off"),
     ]))]
     Defrag(defrag::DefragArguments),
+    /// Show live which clients, users, processes and files cause the load, and which leases are contended.
+    ///
+    /// Clients measure their calls only while this command runs. A client's certificate shows only its own clients.
+    #[command(after_help = examples(&[
+        ("Watch the cluster until Ctrl-C is pressed", "cairnctl top"),
+        ("Record a minute, with one line of JSON for each second", "cairnctl top --json --count 60"),
+    ]))]
+    Top(top::TopArguments),
+    /// Explain a file or a directory: its storage class, blocks, quotas, snapshots, leases and locks.
+    ///
+    /// Clients first send the changes that they have buffered. The blocks are not read, so the command reports only the
+    /// damage that a read or a scrub has found.
+    #[command(after_help = examples(&[
+        ("Find out whether a file is healthy, and who is using it", "cairnctl info /db/app.sqlite"),
+        ("List the disks of each block", "cairnctl info --blocks /images/disk.img"),
+    ]))]
+    Info(info::InfoArguments),
     /// Show the leases under which clients cache files and directories.
     #[command(after_help = examples(&[
         ("Show which clients cache a file", "cairnctl leases --path /teams/one/report.txt"),
@@ -256,6 +275,8 @@ async fn execute(command: &Command) -> Result<ExitCode, ControlError> {
         Command::Cluster(command) => cluster::run(command).boxed_local(),
         Command::Join(arguments) => join::run(arguments).boxed_local(),
         Command::Token(command) => tokens::run(command).boxed_local(),
+        Command::Top(arguments) => top::run(arguments).boxed_local(),
+        Command::Info(arguments) => info::run(arguments).boxed_local(),
         Command::Leases(arguments) => leases::show(arguments).boxed_local(),
         Command::Locks(arguments) => locks::show(arguments).boxed_local(),
         Command::Workers(arguments) => workers::run(arguments).boxed_local(),

@@ -23,20 +23,26 @@ pub struct OpenFile {
 impl OpenFile {
     /// Reads `length` bytes, or fewer at the end of the file.
     pub fn read(&self, offset: u64, length: u32) -> Call<Vec<u8>> {
-        self.run(
-            "read",
-            move |core, caller, file| async move { core.read(caller.request, &file, offset, length).await },
-        )
+        let (handle, measured) = (self.handle, self.client.measure(Some(self.inode)));
+        self.client.run_unmeasured("read", move |core, caller| async move {
+            let read = core.read(caller.request, &*core.handle(handle)?, offset, length).await;
+            read.inspect(|data| measured.transferred(data.len(), 0))
+        })
     }
 
     /// Writes data, and returns the number of bytes that were written.
     pub fn write(&self, offset: u64, data: Bytes) -> Call<u32> {
-        self.run("write", move |core, caller, file| async move { core.write(caller, &file, offset, data).await })
+        let (handle, measured) = (self.handle, self.client.measure(Some(self.inode)));
+        self.client.run_unmeasured("write", move |core, caller| async move {
+            let written = core.write(caller, &*core.handle(handle)?, offset, data).await;
+            written.inspect(|bytes| measured.transferred(0, *bytes as usize))
+        })
     }
 
     /// Works like [`Self::write`], but as the user root. Returns `None` if the data cannot be buffered without waiting.
     pub fn try_write(&self, offset: u64, data: &[u8]) -> Option<Result<u32, ClientError>> {
-        self.client.serving.core().try_write(caller((0, 0)), self.handle, offset, data)
+        let written = self.client.serving.core().try_write(caller((0, 0)), self.handle, offset, data)?;
+        Some(written.inspect(|bytes| self.client.measure(Some(self.inode)).transferred(0, *bytes as usize)))
     }
 
     /// Turns a range into a hole or into zeros.

@@ -14,7 +14,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, MetadataRequest, NewNode, NodeKind, Query, RenameMode, XattrMode,
 };
-use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
+use cairn_proto::protocol::publication::{Condition, Content, Publication, ScannedEntry};
 use cairn_proto::protocol::quotas::InodeUsage;
 use cairn_proto::typed;
 
@@ -46,8 +46,6 @@ forward! {
     "statfs" fn space(inode: InodeId) -> Space;
     /// Creates an inode with one name.
     "mknod" fn make_node(parent: InodeId, name: Name, node: NewNode, mode: u32) -> Attributes;
-    /// Creates or replaces an entry together with its contents, in one step.
-    "publish" fn publish(publication: Publication) -> Attributes;
     /// Gives a file another name.
     "link" fn link(inode: InodeId, parent: InodeId, name: Name) -> Attributes;
     /// Renames an entry atomically.
@@ -75,6 +73,15 @@ impl Client {
             Some(known) => Box::pin(ready(known)),
             None => self.run("lookup", move |core, caller| async move { core.lookup(caller, parent, name).await }),
         }
+    }
+
+    /// Creates or replaces an entry together with its contents, in one step.
+    pub fn publish(&self, publication: Publication) -> Call<Attributes> {
+        let bytes = if let Content::Inline(data) = &publication.content { data.len() } else { 0 };
+        let measured = self.measure(Some(publication.parent));
+        self.run_unmeasured("publish", move |core, caller| async move {
+            core.publish(caller, publication).await.inspect(|_| measured.transferred(0, bytes))
+        })
     }
 
     /// Returns the parent of a directory.

@@ -13,15 +13,17 @@ mod snapshot_file;
 
 use std::sync::Arc;
 
-use cairn_proto::ids::RequestId;
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::load::{LoadSource, Process};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::task::AbortHandle;
 
 pub use self::file::OpenFile;
 pub use self::path::{Resolved, View, parts_of};
 pub use self::snapshot_file::OpenSnapshotFile;
-use crate::cluster::ClientError;
+use crate::cluster::{ClientError, Measured};
 use crate::detached_call::{keep, run_detached};
 use crate::filesystem::shutdown::Unstored;
 use crate::filesystem::{Caller, Filesystem};
@@ -123,6 +125,23 @@ impl Client {
     }
 
     fn run<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send + 'static>(
+        &self,
+        what: &'static str,
+        call: impl FnOnce(Arc<Filesystem>, Caller) -> F + Send + 'static,
+    ) -> Call<T> {
+        let measured = self.measure(None);
+        self.run_unmeasured(what, move |core, caller| call(core, caller).inspect(move |_| drop(measured)))
+    }
+
+    /// Counts a call as load of this process.
+    fn measure(&self, inode: Option<InodeId>) -> Measured {
+        self.serving.measure((0, Some(self.user.0)), inode, || {
+            let name = std::fs::read_to_string("/proc/self/comm").unwrap_or_default().trim_end().to_owned();
+            LoadSource { process: Some(Process { pid: std::process::id(), name }), ..LoadSource::default() }
+        })
+    }
+
+    fn run_unmeasured<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send + 'static>(
         &self,
         what: &'static str,
         call: impl FnOnce(Arc<Filesystem>, Caller) -> F + Send + 'static,

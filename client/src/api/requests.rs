@@ -3,6 +3,7 @@
 use cairn_proto::ids::{InodeId, SessionId, SnapshotId};
 use cairn_proto::protocol::catalog::{GatewayReply, GatewayRequest};
 use cairn_proto::protocol::holds::{HoldReply, HoldRequest};
+use cairn_proto::protocol::inspection::{InspectReply, InspectRequest};
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Query, QueryResult};
 use cairn_proto::protocol::quotas::InodeUsage;
@@ -66,7 +67,19 @@ impl Client {
 
     /// Sends a request about the catalog of access keys and buckets. An error names it by `what`.
     pub fn use_catalog(&self, what: &'static str, request: GatewayRequest) -> Call<GatewayReply> {
-        self.ask(what, |session| typed!(MetadataRequest::Gateway { session, request }))
+        // A gateway always has a long poll in progress, which is no load.
+        self.run_unmeasured(what, move |core, caller| async move {
+            let request = typed!(MetadataRequest::Gateway { session: core.backend().session(), request });
+            Ok(core.backend().metadata().request(caller.request, what, request).await??)
+        })
+    }
+
+    /// Asks for the load, or for the description of a file. An error names the request by `what`.
+    pub fn inspect(&self, what: &'static str, request: InspectRequest) -> Call<InspectReply> {
+        self.run_unmeasured(what, move |core, caller| async move {
+            let request = typed!(MetadataRequest::Inspect { session: core.backend().session(), request });
+            core.backend().metadata().request(caller.request, what, request).await
+        })
     }
 
     /// Returns the quota of an inode, and its usage.

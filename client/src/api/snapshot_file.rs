@@ -30,9 +30,10 @@ impl OpenSnapshotFile {
 
     /// Reads `length` bytes, or fewer at the end of the file.
     pub fn read(&self, offset: u64, length: u32) -> Call<Vec<u8>> {
-        let file = self.file.clone();
-        self.client.run("read", move |core, caller| async move {
-            file.read(core.snapshots(), caller.request, offset, length).await
+        let (file, measured) = (self.file.clone(), self.client.measure(None));
+        self.client.run_unmeasured("read", move |core, caller| async move {
+            let read = file.read(core.snapshots(), caller.request, offset, length).await;
+            read.inspect(|data| measured.transferred(data.len(), 0))
         })
     }
 }

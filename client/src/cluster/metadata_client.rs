@@ -17,6 +17,7 @@ use super::chunk_client::TableSource;
 use super::error::ClientError;
 use super::idleness::{IdleCaches, Stage};
 use super::lease_clock::LeaseClock;
+use super::load_meter::LoadMeter;
 use super::metadata_settings::MetadataClientSettings;
 use super::sender_memory::SenderMemory;
 use super::session::{Answer, Changed, ClientEvent, Session};
@@ -186,6 +187,11 @@ impl MetadataClient {
     /// Returns the time at which the shared leases of an [abandoned](Self::abandon) session run out.
     pub(crate) fn abandoned_leases_end(&self) -> Option<Instant> {
         self.abandoned_leases_end.get().copied()
+    }
+
+    /// Returns what measures the calls of applications for `cairnctl top`.
+    pub fn load(&self) -> &Arc<LoadMeter> {
+        &self.session.load
     }
 
     /// Returns the ID of the session.

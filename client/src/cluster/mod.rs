@@ -19,6 +19,8 @@ mod idle_period;
 mod idleness;
 mod introduction;
 pub mod lease_clock;
+mod load_meter;
+mod load_reports;
 pub mod metadata_client;
 mod metadata_settings;
 pub mod put_content;
@@ -40,6 +42,7 @@ pub use chunk_client::{ChunkClient, ChunkClientSettings, TableSource, VerifiedRa
 pub use error::ClientError;
 pub(crate) use idleness::IdleCaches;
 pub use lease_clock::{LeaseClock, LeaseTime};
+pub use load_meter::{LoadMeter, Measured};
 pub use metadata_client::{MetadataClient, Reclaimed};
 pub use metadata_settings::MetadataClientSettings;
 pub use sender_memory::{NoCache, SenderMemory};

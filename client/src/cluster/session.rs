@@ -13,6 +13,7 @@ use super::compat;
 use super::error::ClientError;
 use super::idleness::Idleness;
 use super::lease_clock::LeaseClock;
+use super::load_meter::LoadMeter;
 use super::sender_memory::{NoCache, SenderMemory};
 use super::slot_pool::{Slot, SlotClass, SlotPool};
 use super::space_reservation::SpaceReservation;
@@ -82,6 +83,7 @@ pub(super) struct Session {
     pub(super) wakes: Wakes,
     /// The number of queries and mutations since this count was last reported to the leader.
     pub(super) asked: AtomicU64,
+    pub(super) load: Arc<LoadMeter>,
     pub(super) idleness: Idleness,
     pub(super) fenced: watch::Sender<bool>,
     pub(super) closed: AtomicBool,
@@ -112,6 +114,7 @@ impl Session {
             slots,
             wakes: Wakes::default(),
             asked: AtomicU64::new(0),
+            load: Arc::default(),
             idleness: Idleness::default(),
             fenced: watch::Sender::new(false),
             closed: AtomicBool::new(false),

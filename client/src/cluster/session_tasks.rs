@@ -14,8 +14,10 @@ use super::error::ClientError;
 use super::idle_period::{self, Disuse};
 use super::idleness::Stage;
 use super::introduction;
+use super::load_reports;
 use super::session::{ClientEvent, Session};
 use cairn_proto::ids::{LeaseGeneration, RequestId};
+use cairn_proto::protocol::load::MEASURE_LOAD;
 use cairn_proto::protocol::metadata::{MetadataRequest, SessionEvent, is_wake_ticket};
 use cairn_proto::typed;
 use cairn_runtime::persistent;
@@ -40,7 +42,8 @@ impl SessionTasks {
         let polls = persistent::run("event polling", move || poll_events(polling.clone(), events.clone()));
         let distances = tokio::spawn(distances::report_periodically(session.clone()));
         let introduction = tokio::spawn(introduction::report_periodically(session.clone()));
-        Self { tasks: vec![tokio::spawn(renewal), tokio::spawn(polls), distances, introduction] }
+        let load = tokio::spawn(load_reports::report_on_request(session.clone()));
+        Self { tasks: vec![tokio::spawn(renewal), tokio::spawn(polls), distances, introduction, load] }
     }
 
     pub(super) fn stop(&self) {
@@ -131,6 +134,8 @@ async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<Client
                     let SessionEvent::Recall { ticket, .. } = event;
                     if is_wake_ticket(ticket) {
                         session.wakes.wake(ticket);
+                    } else if ticket == MEASURE_LOAD {
+                        session.load.requested.notify_one();
                     } else if events.send(ClientEvent::FromLeader(event)).is_err() {
                         return;
                     }

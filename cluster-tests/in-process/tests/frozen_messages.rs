@@ -24,7 +24,9 @@ use cairn_proto::protocol::catalog::{BucketCreation, CatalogReply, CatalogReques
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::holds::{HoldError, HoldMode, HoldReply, HoldRequest};
+use cairn_proto::protocol::inspection::{InspectReply, InspectRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_proto::protocol::load::LoadOrder;
 use cairn_proto::protocol::locks::{LockKind, LockWait};
 use cairn_proto::protocol::losses::LossKind;
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};
@@ -121,6 +123,9 @@ fn service_messages() -> Tracer {
         HoldReply,
         RestoreRequest,
         RestoreReply,
+        LoadOrder,
+        InspectRequest,
+        InspectReply,
         MetadataRequest,
         MetadataReply,
         Encoding,

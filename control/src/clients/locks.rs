@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{AdminRequest, LockReport};
+use cairn_proto::protocol::inspection::HIDDEN_SESSION;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
 use cairn_proto::typed;
 use clap::Args;
@@ -32,7 +33,7 @@ pub(crate) struct LocksArguments {
 
 /// The output of the command, which is printed as text or as JSON.
 #[derive(Serialize)]
-struct Locks {
+pub(crate) struct Locks {
     held: Vec<Lock>,
     /// The waiting requests, in order of arrival.
     waiting: Vec<Lock>,
@@ -58,7 +59,7 @@ struct Lock {
 }
 
 impl Locks {
-    fn of(report: LockReport, has_path: bool) -> Self {
+    pub(crate) fn of(report: LockReport, has_path: bool) -> Self {
         let client = |session: SessionId| {
             let known = report.clients.iter().find(|(known, _)| *known == session);
             known.map_or_else(|| "?".to_owned(), |(_, client)| client.clone())
@@ -95,6 +96,9 @@ impl fmt::Display for Lock {
         match self.end {
             Some(end) => write!(f, "{end}")?,
             None => f.write_str("the end")?,
+        }
+        if self.session == HIDDEN_SESSION.0 {
+            return f.write_str("  another client");
         }
         write!(f, "  session {}  {}  process {}", self.session, Printable(&self.client), self.pid)
     }

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use cairn_net::identity::Identity;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::printable::Printable;
+use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::holds::{Hold, HoldRequest};
+use cairn_proto::protocol::inspection::InspectRequest;
 use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotStatus, SnapshotsOf};
 use cairn_proto::protocol::{Role, Typed};
 use cairn_proto::typed;
@@ -15,7 +17,7 @@ use clap::Args;
 
 use super::copies::interruption;
 use super::requests::Leader;
-use super::session::Session;
+use super::session::{Session, cannot};
 use super::view::{DirectoryView, SnapshotView};
 use crate::admin::connect::connect;
 use crate::admin::{AdminClient, path_bytes};
@@ -27,7 +29,7 @@ use crate::{compat, dev};
 
 /// The options that select a cluster and a certificate.
 #[derive(Args)]
-pub(super) struct Selection {
+pub(crate) struct Selection {
     /// The configuration file of an administrator or a client, which specifies the metadata servers and the
     /// certificate to use [default: the only NAME-admin.toml in /etc/cairn, or else the only NAME-mount.toml]
     #[arg(long, value_name = "FILE", help_heading = "Cluster selection")]
@@ -48,7 +50,7 @@ enum Cluster {
 }
 
 /// Sends the requests of a command.
-pub(super) enum Connection<'a> {
+pub(crate) enum Connection<'a> {
     Administrator(Leader<'a>),
     Client(&'a Session),
 }
@@ -61,7 +63,7 @@ pub(super) enum Wanted<'a> {
 
 impl Selection {
     /// Connects, runs `work`, and closes the session if there is one.
-    pub(super) async fn with<T>(
+    pub(crate) async fn with<T>(
         &self,
         work: impl AsyncFnOnce(&mut Connection<'_>) -> Result<T, ControlError>,
     ) -> Result<T, ControlError> {
@@ -104,6 +106,23 @@ fn own_client(directory: &Path) -> Option<PathBuf> {
 }
 
 impl Connection<'_> {
+    /// Sends a request of `top` or `info`.
+    pub(crate) async fn inspect<T>(
+        &mut self,
+        what: &'static str,
+        request: Typed<InspectRequest, T>,
+    ) -> Result<T, ControlError> {
+        let reply = match self {
+            Self::Administrator(leader) => {
+                leader.request(what, &typed!(AdminRequest::Inspect(request.message))).await?
+            }
+            Self::Client(session) => {
+                session.0.inspect(what, request.message).await.map_err(|error| cannot(what, error))?
+            }
+        };
+        request.expected.of(reply).map_err(|_| ControlError::UnexpectedResponse { what })
+    }
+
     pub(super) async fn create(&mut self, directory: &Path, name: String) -> Result<SnapshotStatus, ControlError> {
         let uuid = SnapshotUuid::random();
         match self {

@@ -1,7 +1,7 @@
 //! `cairnctl snapshot …`: creates, lists, deletes, holds, schedules and copies snapshots of directories.
 
 mod backup_health;
-mod connection;
+pub(crate) mod connection;
 mod copies;
 mod holds;
 pub(crate) mod interval;

@@ -19,7 +19,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const LIST: &str = "list snapshots";
 
 /// The leader to which a command sends its requests.
-pub(super) struct Leader<'a> {
+pub(crate) struct Leader<'a> {
     client: &'a AdminClient,
     address: SocketAddr,
 }

@@ -29,7 +29,7 @@ const LIST: &str = "list snapshots";
 type Places = BTreeMap<InodeId, (InodeId, Name)>;
 
 /// An open session of a client.
-pub(super) struct Session(pub(super) Client);
+pub(crate) struct Session(pub(super) Client);
 
 impl Session {
     #[boxed(?Send)]
@@ -180,6 +180,6 @@ impl Session {
     }
 }
 
-fn cannot(what: &str, reason: impl ToString) -> ControlError {
+pub(super) fn cannot(what: &str, reason: impl ToString) -> ControlError {
     ControlError::failed(format!("cannot {what}"), reason)
 }

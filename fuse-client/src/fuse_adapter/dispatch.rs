@@ -9,7 +9,7 @@ use cairn_client::cluster::ClientError;
 use cairn_proto::ids::RequestId;
 use fuser::Errno;
 
-use super::{FuseAdapter, fuse_errno, meters};
+use super::{FuseAdapter, fuse_errno, load, meters};
 use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
 use cairn_client::errno::errno;
 use cairn_client::filesystem::Filesystem;
@@ -98,9 +98,10 @@ fn answer<T>(
     request: RequestId,
     reply: impl FnOnce(Result<T, Errno>),
 ) -> impl FnOnce(Result<T, ClientError>) -> Result<(), Result<T, ClientError>> {
-    let begun = Instant::now();
+    let (begun, measured) = (Instant::now(), load::take());
     move |result| {
         reply(finish(operation, request, begun, result));
+        drop(measured);
         Ok(())
     }
 }

@@ -47,13 +47,13 @@ impl Guarded {
     }
 
     /// Starts handling a request. If the reply object is dropped, the kernel receives EIO.
-    fn begin(&self, operation: &'static str, request: &Request, answer: impl FnOnce(&FuseAdapter)) {
+    fn begin(&self, operation: &'static str, request: &Request, ino: INodeNo, answer: impl FnOnce(&FuseAdapter)) {
         request_arrived(request.pid(), operation);
+        let answer = || self.adapter.measure(operation, request, InodeId(ino.0), answer);
         self.readers.at_work(|| {
             if may_be_done_already(request, operation) {
                 tracing::warn!(operation, "the previous client died during this change; responding with EIO");
-            } else if !self.readers.are_dismissed() && catch_unwind(AssertUnwindSafe(|| answer(&self.adapter))).is_err()
-            {
+            } else if !self.readers.are_dismissed() && catch_unwind(AssertUnwindSafe(answer)).is_err() {
                 tracing::error!(operation, "a request panicked; responding with EIO");
             }
         });
@@ -72,14 +72,14 @@ impl Guarded {
 macro_rules! guarded {
     (
         |$adapter:ident, $request:ident|
-        $($name:ident($($argument:ident: $kind:ty),*) $(if $condition:expr => $diverted:expr),*;)*
+        $($name:ident($ino:ident: INodeNo, $($argument:ident: $kind:ty),*) $(if $condition:expr => $diverted:expr),*;)*
     ) => {
-        $(fn $name(&self, $request: &Request, $($argument: $kind),*) {
-            self.begin(stringify!($name), $request, |$adapter| {
+        $(fn $name(&self, $request: &Request, $ino: INodeNo, $($argument: $kind),*) {
+            self.begin(stringify!($name), $request, $ino, |$adapter| {
                 $(if $condition {
                     return $diverted;
                 })*
-                $adapter.$name($request, $($argument),*)
+                $adapter.$name($request, $ino, $($argument),*)
             });
         })*
     };

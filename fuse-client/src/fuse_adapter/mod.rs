@@ -23,6 +23,7 @@ mod kernel;
 mod late_lookups;
 mod listing;
 mod listing_reply;
+mod load;
 mod locations;
 mod lock_queue;
 mod lock_request;

@@ -35,7 +35,7 @@ use super::replies::{
 use super::snapshot_names::check_is_live;
 use super::space::{reply_space, reported_inode};
 use super::unmounting::bounded_for_unmount;
-use super::{FuseAdapter, caller, fuse_errno, meters};
+use super::{FuseAdapter, caller, fuse_errno, load, meters};
 use cairn_client::errno::fs_errno;
 use cairn_client::filesystem::Caller;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
@@ -360,13 +360,14 @@ impl fuser::Filesystem for FuseAdapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let begun = self.begun(req);
+        let (begun, measured) = (self.begun(req), load::take());
         let (core, fills_pages) = (self.core(), !goes_past_pages(lock_owner));
         if fills_pages {
             core.reads_into_pages(inode(ino));
         }
         if let Some(data) = core.try_read_of(fh.0, offset, size) {
             meters::count("read", true, begun.elapsed());
+            measured.transferred(data.len(), 0);
             return reply.data(&data);
         }
         self.cpu_affinity.waits();
@@ -380,6 +381,7 @@ impl fuser::Filesystem for FuseAdapter {
         let pending = self.kernel.releases.begin_read(fh.0);
         let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
         self.run("read", request, work, move |result| {
+            measured.transferred(result.as_ref().map_or(0, Vec::len), 0);
             reply_data(reply, result);
             drop((pending, page_lock));
         });
@@ -398,7 +400,11 @@ impl fuser::Filesystem for FuseAdapter {
         reply: ReplyWrite,
     ) {
         self.cpu_affinity.waits();
-        let begun = Instant::now();
+        let (begun, measured) = (Instant::now(), load::take());
+        let reply = move |result: Result<u32, Errno>| {
+            measured.transferred(0, result.unwrap_or(0) as usize);
+            reply_written(reply, result);
+        };
         let (serving, caller) = (self.serving.clone(), self.writer(req, write_flags));
         let write = KernelWrite {
             inode: inode(ino),
@@ -420,7 +426,7 @@ impl fuser::Filesystem for FuseAdapter {
             && let Some(result) = core.try_write_for_kernel(caller, &write, data)
         {
             drop(change);
-            return reply_written(reply, finish("write", caller.request, begun, result));
+            return reply(finish("write", caller.request, begun, result));
         }
         let (data, task) = (Bytes::copy_from_slice(data), CallerTask::of(req.pid()));
         let page_lock = (!write.past_pages).then(|| self.kernel.page_locks.begin(write.inode));
@@ -433,7 +439,7 @@ impl fuser::Filesystem for FuseAdapter {
             }
             Ok(written)
         };
-        self.run("write", caller.request, work, |result| reply_written(reply, result));
+        self.run("write", caller.request, work, reply);
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) {

@@ -14,7 +14,7 @@ use fuser::{
 use super::attributes::AttributesReply;
 use super::convert::{bytes, open_options};
 use super::replies::{reply_data, reply_offset, reply_xattr};
-use super::{FuseAdapter, caller};
+use super::{FuseAdapter, caller, load};
 
 /// The kernel adds this flag (`__FMODE_EXEC`) when it opens a file to execute it.
 const OPENED_TO_EXECUTE: i32 = 0x20;
@@ -81,8 +81,9 @@ impl FuseAdapter {
         let (serving, file, request) = (self.serving.clone(), self.snapshots.file(fh.0), RequestId::random());
         let work = async move { file?.read(serving.ready().await?.snapshots(), request, offset, size).await };
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.
-        let pending = self.kernel.releases.begin_read(fh.0);
+        let (pending, measured) = (self.kernel.releases.begin_read(fh.0), load::take());
         self.run("read", request, work, move |result| {
+            measured.transferred(result.as_ref().map_or(0, Vec::len), 0);
             reply_data(reply, result);
             drop(pending);
         });

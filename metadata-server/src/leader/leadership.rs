@@ -27,6 +27,7 @@ use super::sessions::client_names::ClientNames;
 use super::sessions::client_releases::ClientReleases;
 use super::sessions::idle_records::IdleRecords;
 use super::sessions::leases::Leases;
+use super::sessions::load_watch::LoadWatch;
 use super::sessions::lock_waits::LockWaits;
 use super::sessions::outages::LastServed;
 use super::sessions::parked::ParkedRequests;
@@ -69,6 +70,8 @@ pub(crate) struct Leader {
     pub(crate) leases: Leases,
     /// The clients' space reservations, which limit how much uncommitted data a client may acknowledge to applications.
     pub(crate) reserve: WriteReserve,
+    /// The load of the clients, while `cairnctl top` runs.
+    pub(crate) load: LoadWatch,
     /// The lock requests that are waiting.
     pub(crate) locks: LockWaits,
     /// Clients that are being asked whether they still hold a lock.
@@ -122,6 +125,7 @@ impl Leader {
             table_answers: TableAnswers::default(),
             leases: Leases::new(leases),
             reserve: WriteReserve::new(reserve),
+            load: LoadWatch::default(),
             locks: LockWaits::default(),
             release_checks: ReleaseChecks::default(),
             turns: TurnQueues::default(),

@@ -22,6 +22,7 @@ pub mod feature_level;
 mod file_map;
 pub mod folder_pools;
 pub mod holds;
+pub mod inspection;
 pub mod invariants;
 pub mod inventory_position;
 mod kept_blocks;

@@ -13,6 +13,7 @@ use cairn_proto::protocol::snapshots::SnapshotRequest;
 use cairn_proto::protocol::{Role, ServiceError};
 
 use super::expected_transfers::expect_transfers;
+use super::inspection::{self, Viewer};
 use super::{
     access_report, block_report, classes, folder_replicas, gateways, identities, lease_report, lock_report, management,
     parity_check, quota_admin, snapshot_admin, status, tokens,
@@ -269,6 +270,9 @@ pub(super) async fn handle(
             let directory = access_report::resolve_directory(context, &leader, &path).await?;
             tracing::warn!(request = incoming.request.0, by = peer.name, %directory, ?class, "setting a storage class");
             folder_replicas::set(context, &leader, incoming.request, directory, class).await.map(|()| AdminReply::Done)
+        }
+        AdminRequest::Inspect(message) => {
+            inspection::handle(context, &leader, Viewer::ADMINISTRATOR, message).await.map(AdminReply::Inspect)
         }
         AdminRequest::Classes => Ok(AdminReply::Classes(classes::report(context, &leader).await?)),
         AdminRequest::LabelDisks { disks, label } => {

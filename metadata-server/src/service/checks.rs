@@ -5,6 +5,7 @@
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::MAX_DELETES;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
+use cairn_proto::protocol::load::{MAX_ENTRIES, MAX_PROCESS_NAME};
 use cairn_proto::protocol::locks::LockRequest;
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, RenameMode};
 use cairn_proto::protocol::programs::MAX_PROGRAM_TEXT;
@@ -44,6 +45,11 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
         MetadataRequest::Describe { program, .. } | MetadataRequest::Idle { program, .. } => {
             let longest = program.release.len().max(program.wire.len());
             at_most("bytes in the name of a release", longest, MAX_PROGRAM_TEXT)
+        }
+        MetadataRequest::ReportLoad { entries, .. } => {
+            at_most("entries", entries.len(), MAX_ENTRIES)?;
+            let mut processes = entries.iter().filter_map(|(source, _)| source.process.as_ref());
+            processes.try_for_each(|it| at_most("bytes in the name of a process", it.name.len(), MAX_PROCESS_NAME))
         }
         MetadataRequest::Discard { blocks, .. } => at_most("discarded blocks", blocks.len(), MAX_DELETES),
         _ => Ok(()),
@@ -110,6 +116,7 @@ pub(super) fn bounded(report: ReserveReport) -> ReserveReport {
 #[cfg(test)]
 mod tests {
     use cairn_proto::ids::InodeId;
+    use cairn_proto::protocol::load::{Load, LoadSource, Process};
     use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
 
     use super::*;
@@ -127,6 +134,21 @@ mod tests {
         };
         assert!(check(&unlock(tunables().leases_per_message)).is_ok());
         assert!(matches!(check(&unlock(tunables().leases_per_message + 1)), Err(ServiceError::Invalid { .. })));
+    }
+
+    #[test]
+    fn a_load_report_is_accepted_up_to_its_limits() {
+        let is_accepted = |(entries, bytes): (usize, usize)| {
+            let source =
+                LoadSource { process: Some(Process { pid: 1, name: "x".repeat(bytes) }), ..LoadSource::default() };
+            check(&MetadataRequest::ReportLoad {
+                session: STAMP.session,
+                entries: vec![(source, Load::default()); entries],
+            })
+            .is_ok()
+        };
+        let sizes = [(MAX_ENTRIES, MAX_PROCESS_NAME), (MAX_ENTRIES + 1, 1), (1, MAX_PROCESS_NAME + 1)];
+        assert_eq!(sizes.map(is_accepted), [true, false, false]);
     }
 
     #[test]

@@ -17,9 +17,11 @@ use tokio::time::Instant;
 use super::audit::Author;
 use super::checks;
 use super::compat;
+use super::events;
 use super::folder_replicas;
 use super::gateways;
 use super::holds;
+use super::inspection::{self, Viewer};
 use super::lock_releases::await_releases;
 use super::lock_wait;
 use super::loss_reports;
@@ -36,7 +38,7 @@ use super::snapshot_reads::{self, read_for};
 use super::tables::{self, Form};
 use super::turns;
 use crate::errors::invalid;
-use crate::leader::context::{Context, broken};
+use crate::leader::context::{Context, broken, require_session};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
 use crate::leader::sessions::mutation_fence::WaitLimit;
@@ -218,12 +220,20 @@ async fn answer(
         }
         MetadataRequest::PollEvents { session, wait_ms } => {
             let wait = poll_wait(incoming, wait_ms);
-            Ok(MetadataReply::Events(tokio::select! {
-                biased;
-                recalls = sessions::poll(context, leader, session, wait) => recalls?,
-                checks = leader.release_checks.next(&leader.leases, session) => checks,
-                wakes = leader.parked.next(&leader.leases, session) => wakes,
-            }))
+            events::poll(context, leader, (&peer.name, incoming.version), session, wait)
+                .await
+                .map(MetadataReply::Events)
+        }
+        MetadataRequest::Inspect { request: message, .. } => {
+            let viewer = Viewer { certificate: Some(peer.name.clone()), grant };
+            Box::pin(inspection::handle(context, leader, viewer, message)).await.map(MetadataReply::Inspect)
+        }
+        MetadataRequest::ReportLoad { session, entries } => {
+            require_session(&*context.group.view(), session)?;
+            if leader.load.covers(&peer.name, received) {
+                leader.load.report(session, Some(entries.into()), received);
+            }
+            Ok(MetadataReply::Done)
         }
         MetadataRequest::RecallsDone { session, recalls } => {
             recalls

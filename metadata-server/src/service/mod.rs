@@ -13,6 +13,7 @@ mod checks;
 mod chunk_control;
 mod classes;
 mod compat;
+mod events;
 mod expected_transfers;
 mod folder_replicas;
 mod gateways;
@@ -21,6 +22,7 @@ mod holds;
 mod identities;
 #[cfg(feature = "in-memory")]
 pub mod in_memory;
+mod inspection;
 mod joining;
 mod lease_releases;
 mod lease_report;

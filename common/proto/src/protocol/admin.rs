@@ -26,6 +26,7 @@ use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::chunk_control::DiskReport;
 use crate::protocol::classes::{ClassReport, Compression};
 use crate::protocol::defrag::DefragStatus;
+use crate::protocol::inspection::{InspectReply, InspectRequest};
 use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
 use crate::protocol::locks::{HeldLock, LockRequest};
@@ -335,6 +336,8 @@ pub enum AdminRequest {
         /// Whether to replace wrong parity.
         repair: bool,
     },
+    /// Shows the load, or describes a file.
+    Inspect(InspectRequest),
 }
 
 crate::requests! {
@@ -387,6 +390,7 @@ crate::requests! {
     V4 FailingWorkers -> Vec<FailingWorker>: { FailingWorkers(workers) => workers }
     V4 SharedRanges -> u64: { SharedRanges(count) => count }
     V4 SetClass | LabelDisks -> (): { Done => () }
+    V4 Inspect[0: InspectRequest] -> InspectReply: { Inspect(reply) => reply }
     V4 Classes -> ClassReport: { Classes(report) => report }
     V4 Compression -> Compression: { Compression(compression) => compression }
     V4 CheckParity -> CheckedPage: { Checked(page) => *page }
@@ -785,4 +789,6 @@ pub enum AdminReply {
     Classes(ClassReport),
     /// What compression saves.
     Compression(Compression),
+    /// The load, or the description of a file.
+    Inspect(InspectReply),
 }

@@ -27,6 +27,8 @@ use crate::protocol::access::KnownGrant;
 use crate::protocol::catalog::{GatewayReply, GatewayRequest};
 use crate::protocol::holds::{HoldReply, HoldRequest};
 use crate::protocol::idleness::Woken;
+use crate::protocol::inspection::{InspectReply, InspectRequest};
+use crate::protocol::load::{Load, LoadSource};
 use crate::protocol::locks::{LockRequest, LockWait};
 use crate::protocol::losses::{LossReceipt, LossReport};
 use crate::protocol::management::{ManageReply, ManageRequest};
@@ -395,6 +397,20 @@ pub enum MetadataRequest {
         /// The epoch that the sender has.
         known: TableEpoch,
     },
+    /// Shows the load, or describes a file.
+    Inspect {
+        /// The session.
+        session: SessionId,
+        /// The request.
+        request: InspectRequest,
+    },
+    /// Reports what the client's applications have done since its last report.
+    ReportLoad {
+        /// The session.
+        session: SessionId,
+        /// The loads per second, at most `MAX_ENTRIES`.
+        entries: Vec<(LoadSource, Load)>,
+    },
 }
 
 crate::requests! {
@@ -448,6 +464,8 @@ crate::requests! {
     V4 Restore[request: RestoreRequest] -> Result<RestoreReply, FsError>: { Restore(reply) => reply }
     V4 ReportLosses -> LossReceipt: { Losses(receipt) => receipt }
     V4 Idle -> (Option<Spread>, Vec<SocketAddr>): { Idle { accepted, servers } => (accepted, servers) }
+    V4 Inspect[request: InspectRequest] -> InspectReply: { Inspect(reply) => reply }
+    V4 ReportLoad -> (): { Done => () }
     V4 Wake -> Woken: { Woken(woken) => woken }
     V4 TableChanges -> TableUpdate: {
         TableChanges(changes) => TableUpdate::Changes(changes),
@@ -613,6 +631,8 @@ pub enum MetadataReply {
     Woken(Woken),
     /// The differences between the sender's partition table and the newest one.
     TableChanges(Box<TableChanges>),
+    /// The load, or the description of a file.
+    Inspect(InspectReply),
 }
 
 impl MetadataRequest {
@@ -669,6 +689,8 @@ impl MetadataRequest {
             | Self::ReportLosses { session, .. }
             | Self::Restore { session, .. }
             | Self::Idle { session, .. }
+            | Self::Inspect { session, .. }
+            | Self::ReportLoad { session, .. }
             | Self::Wake { session, .. }
             | Self::StillSending { session } => Some(*session),
             Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {

@@ -6,6 +6,7 @@ pub(crate) mod client_releases;
 pub(crate) mod expiry;
 pub(crate) mod idle_records;
 pub(crate) mod leases;
+pub(crate) mod load_watch;
 pub(crate) mod lock_waits;
 pub(crate) mod mutation_fence;
 pub(crate) mod outage_watch;

@@ -10,6 +10,7 @@ use cairn_proto::mode::SETGID;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::access::{Grant, NOBODY};
 use cairn_proto::protocol::catalog::GatewayRequest;
+use cairn_proto::protocol::inspection::InspectRequest;
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query, RenameMode};
 use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, Publication};
@@ -74,6 +75,11 @@ impl Check<'_> {
                     RestoreRequest::End | RestoreRequest::Attachments { .. } => Ok(()),
                 }
             }
+            MetadataRequest::Inspect { request, .. } => match request {
+                InspectRequest::Blocks { inode, .. } => self.require(inode, Need::Reach).map(drop),
+                // These responses are built from what the grant allows.
+                InspectRequest::Load { .. } | InspectRequest::Details(_) => Ok(()),
+            },
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => self.ensure_writable(),
             MetadataRequest::KeepAlive { reserve, .. } | MetadataRequest::Wake { reserve, .. } => {
@@ -87,6 +93,7 @@ impl Check<'_> {
             | MetadataRequest::CloseSession { .. }
             | MetadataRequest::ResumeSession { .. }
             | MetadataRequest::Holdings { .. }
+            | MetadataRequest::ReportLoad { .. }
             | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }

@@ -1,0 +1,223 @@
+//! `cairnctl info`: explains one file or directory.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use cairn_admin::cluster_report::{UsageView, bytes, counted};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::SessionId;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::inspection::{InodeDetails, InspectRequest, StoredDetails};
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::storage_class::StorageClass;
+use cairn_proto::typed;
+use clap::Args;
+use serde::Serialize;
+
+use super::blocks::{DataView, storage_text};
+use crate::admin::path_bytes;
+use crate::clients::locks::Locks;
+use crate::error::ControlError;
+use crate::output::{self, directory_text};
+use crate::snapshots::connection::{Connection, Selection};
+use crate::snapshots::interval;
+
+const WHAT: &str = "describe the file";
+
+/// `cairnctl info`
+#[derive(Args)]
+pub(crate) struct InfoArguments {
+    #[command(flatten)]
+    selection: Selection,
+    /// The file or directory, given as a path from the root of the Cairn file system.
+    #[arg(value_name = "PATH")]
+    path: PathBuf,
+    /// List each block of a file with its disks.
+    #[arg(long)]
+    blocks: bool,
+    /// Print the output as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct InfoView {
+    path: String,
+    inode: u64,
+    kind: &'static str,
+    /// The size in bytes, or the number of entries of a directory.
+    size: u64,
+    mode: String,
+    uid: u32,
+    gid: u32,
+    links: u32,
+    immutable: bool,
+    append_only: bool,
+    /// False if a client has not sent its buffered changes and locks in time.
+    current: bool,
+    class: Option<String>,
+    /// Null unless the inode is a regular file.
+    data: Option<DataView>,
+    /// The usage below a directory.
+    used_bytes: Option<u64>,
+    used_inodes: Option<u64>,
+    /// What the tightest quota leaves, even if that quota is not visible.
+    quota_free_bytes: Option<u64>,
+    quota_free_inodes: Option<u64>,
+    quotas: Vec<UsageView>,
+    snapshots: Vec<Snapshot>,
+    snapshot_count: u64,
+    leases: Vec<Lease>,
+    lease_count: u64,
+    /// Whether the leader has stopped granting leases.
+    uncached: bool,
+    locks: Locks,
+}
+
+#[derive(Serialize)]
+struct Snapshot {
+    id: u64,
+    name: String,
+    /// Null if the directory is not visible.
+    directory: Option<String>,
+    created_s: i64,
+}
+
+/// The session and the client are null if they are not visible.
+#[derive(Serialize)]
+struct Lease {
+    kind: &'static str,
+    session: Option<u64>,
+    client: Option<String>,
+}
+
+/// Runs `cairnctl info`.
+pub(crate) async fn run(arguments: &InfoArguments) -> Result<(), ControlError> {
+    let view = arguments.selection.with(async |connection| fetch(connection, arguments).await).await?;
+    output::show(&view, arguments.json);
+    Ok(())
+}
+
+async fn fetch(connection: &mut Connection<'_>, arguments: &InfoArguments) -> Result<InfoView, ControlError> {
+    let path = arguments.path.to_string_lossy().into_owned();
+    let not_found = || {
+        let remedy = "give the path from the root of the Cairn file system, without the mount point, `..`, `.snapshots` \
+                      and symbolic links";
+        ControlError::failed(format!("there is no file or directory {path:?}"), remedy)
+    };
+    let details = connection.inspect(WHAT, typed!(InspectRequest::Details(path_bytes(&arguments.path)))).await?;
+    let details = details.ok_or_else(not_found)?;
+    let (inode, kind) = (details.stored.attributes.inode, details.stored.attributes.kind);
+    let (mut data, mut next) = ((kind == NodeKind::File).then(|| DataView::new(arguments.blocks)), Some(0));
+    while let Some((data, from)) = data.as_mut().zip(next) {
+        let page =
+            connection.inspect(WHAT, typed!(InspectRequest::Blocks { inode, from })).await?.ok_or_else(not_found)?;
+        next = page.next;
+        data.add(page);
+    }
+    Ok(InfoView::of(path, details, data))
+}
+
+fn class_text(StorageClass { pool, after_s }: StorageClass) -> String {
+    let text = storage_text(pool.code().map(|code| code.to_string()), pool.copies(0), pool.label());
+    if after_s > 0 { format!("{text} after {}", interval::text(after_s.into())) } else { text }
+}
+
+impl InfoView {
+    fn of(path: String, details: InodeDetails, data: Option<DataView>) -> Self {
+        let InodeDetails { stored, is_current, exclusive, shared, shared_count, is_uncached, locks } = details;
+        let StoredDetails { attributes, flags, class, usage, quotas, snapshots, snapshot_count } = stored;
+        let lease = |kind, holder: SessionId| {
+            let known = locks.clients.iter().find(|(session, _)| *session == holder);
+            let (session, client) = known.map(|(session, client)| (session.0, client.clone())).unzip();
+            Lease { kind, session, client }
+        };
+        let mut leases = Vec::from_iter(exclusive.map(|holder| lease("exclusive", holder)));
+        leases.extend(shared.into_iter().map(|holder| lease("shared", holder)));
+        let snapshots = snapshots.into_iter().map(|(directory, snapshot)| {
+            let directory = directory.as_deref().map(directory_text);
+            Snapshot { id: snapshot.id.0, name: snapshot.name, directory, created_s: snapshot.created.seconds }
+        });
+        Self {
+            path,
+            inode: attributes.inode.0,
+            kind: match attributes.kind {
+                NodeKind::File => "file",
+                NodeKind::Directory => "directory",
+                NodeKind::Symlink => "symlink",
+                NodeKind::Fifo => "fifo",
+                NodeKind::Socket => "socket",
+                NodeKind::CharDevice | NodeKind::BlockDevice => "device",
+            },
+            size: attributes.size,
+            mode: format!("{:04o}", attributes.mode),
+            uid: attributes.uid,
+            gid: attributes.gid,
+            links: attributes.links,
+            immutable: flags.immutable,
+            append_only: flags.append_only,
+            current: is_current,
+            class: class.map(class_text),
+            data,
+            used_bytes: usage.used.map(|used| used.bytes),
+            used_inodes: usage.used.map(|used| used.inodes),
+            quota_free_bytes: usage.tightest.bytes.map(|limit| limit.free()),
+            quota_free_inodes: usage.tightest.inodes.map(|limit| limit.free()),
+            quotas: quotas.iter().map(UsageView::of).collect(),
+            snapshots: snapshots.collect(),
+            snapshot_count,
+            leases,
+            lease_count: shared_count + u64::from(exclusive.is_some()),
+            uncached: is_uncached,
+            locks: Locks::of(locks, true),
+        }
+    }
+}
+
+impl fmt::Display for InfoView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { kind, inode, mode, uid, gid, .. } = self;
+        let links = counted(self.links.into(), "link");
+        writeln!(f, "{}: {kind}, inode {inode}, mode {mode}, owner {uid}:{gid}, {links}", Printable(&self.path))?;
+        let size = match self.used_bytes.zip(self.used_inodes) {
+            Some((used, inodes)) => format!("{} in {}", bytes(used), counted(inodes, "inode")),
+            None if self.kind == "directory" => output::quantity(self.size, "entry", "entries"),
+            None => bytes(self.size),
+        };
+        section(f, "size", [size])?;
+        let flags = [self.immutable.then_some("immutable"), self.append_only.then_some("append-only")];
+        section(f, "flags", flags.into_iter().flatten())?;
+        section(f, "class", &self.class)?;
+        self.data.iter().flat_map(DataView::sections).try_for_each(|(title, lines)| section(f, title, lines))?;
+        let free = [self.quota_free_bytes.map(bytes), self.quota_free_inodes.map(|free| counted(free, "inode"))];
+        let free = free.into_iter().flatten().map(|free| format!("{free} left"));
+        section(f, "quotas", self.quotas.iter().map(UsageView::to_string).chain(free))?;
+        let snapshots = self.snapshots.iter().map(|Snapshot { name, directory, created_s, .. }| {
+            let directory = Printable(directory.as_deref().unwrap_or("a parent directory"));
+            format!("{} of {directory}, {}", Printable(name), Timestamp { seconds: *created_s, nanos: 0 })
+        });
+        section(f, "snapshots", snapshots.chain(rest(self.snapshot_count, self.snapshots.len())))?;
+        let leases = self.leases.iter().map(|Lease { kind, session, client }| match session.zip(client.as_ref()) {
+            Some((session, client)) => format!("{kind}  session {session}  {}", Printable(client)),
+            None => format!("{kind}  another client"),
+        });
+        let uncached = self.uncached.then(|| "no new leases are granted, because clients contend for it".to_owned());
+        section(f, "leases", leases.chain(rest(self.lease_count, self.leases.len())).chain(uncached))?;
+        section(f, "locks", self.locks.to_string().lines())?;
+        if !self.current {
+            writeln!(f, "a client has not released its lease in time, so its latest changes and locks are not shown")?;
+        }
+        Ok(())
+    }
+}
+
+fn rest(total: u64, listed: usize) -> Option<String> {
+    (total > listed as u64).then(|| format!("and {} more", total - listed as u64))
+}
+
+fn section(f: &mut fmt::Formatter<'_>, mut title: &str, lines: impl IntoIterator<Item: fmt::Display>) -> fmt::Result {
+    for line in lines {
+        writeln!(f, "{:11}{line}", std::mem::take(&mut title))?;
+    }
+    if title.is_empty() { Ok(()) } else { writeln!(f, "{title:11}none") }
+}

@@ -1,0 +1,47 @@
+//! Responds to a client's poll with recalls, release checks and wakes, and asks the client to measure its load.
+
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::load::MEASURE_LOAD;
+use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::protocol::{ServiceError, WireVersion};
+
+use super::sessions;
+use crate::leader::context::Context;
+use crate::leader::leadership::Leader;
+
+/// Waits until there are events for a session, but no longer than `wait`.
+pub(super) async fn poll(
+    context: &Context,
+    leader: &Leader,
+    (certificate, version): (&str, WireVersion),
+    session: SessionId,
+    wait: Duration,
+) -> Result<Vec<SessionEvent>, ServiceError> {
+    let now = || context.clock.monotonic();
+    let (mut events, are_recalls) = tokio::select! {
+        biased;
+        recalls = sessions::poll(context, leader, session, wait) => (recalls?, true),
+        checks = leader.release_checks.next(&leader.leases, session) => (checks, false),
+        wakes = leader.parked.next(&leader.leases, session) => (wakes, false),
+        () = leader.load.begins(certificate, now) => (Vec::new(), false),
+    };
+    if !leader.load.covers(certificate, now()) {
+        return Ok(events);
+    }
+    if are_recalls {
+        leader.load.recalled(session, events.iter().map(|SessionEvent::Recall { inode, .. }| *inode), now());
+    }
+    if version >= WireVersion::V4 {
+        events.push(SessionEvent::Recall {
+            inode: InodeId::ROOT,
+            ticket: MEASURE_LOAD,
+            exclusive: false,
+            last_name: false,
+        });
+    } else {
+        leader.load.report(session, None, now());
+    }
+    Ok(events)
+}

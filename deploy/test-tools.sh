@@ -22,6 +22,10 @@ export SPARK_HOME=${SPARK_HOME:-$TOOLS/spark/pyspark}
 # deploy/kubernetes-node needs a Kubernetes that supports cgroup v1.
 KUBERNETES_VERSION=1.34.3
 HELM_VERSION=4.2.0
+# The servers of docs/nfs-and-smb.md, and the clients with which they are tested.
+FILE_SERVER_PACKAGES=(libnfs-utils nfs-ganesha nfs-ganesha-vfs rpcbind samba samba-vfs-modules smbclient)
+SMBPROTOCOL_VERSION=1.17.0
+export CAIRN_FILE_SERVERS=$TOOLS/file-servers
 
 # install_crate NAME VERSION OPTIMIZATION-LEVEL. Most tools run for a moment only, and compile much faster at level 0.
 install_crate() {
@@ -107,6 +111,33 @@ install_kubernetes() {
     echo "$KUBERNETES_VERSION $HELM_VERSION" >"$directory/installed"
 }
 
+# Installing these packages would start servers. They are only extracted, together with the dependencies that this
+# machine lacks, and the test lays them over /usr in a mount namespace of its own.
+install_file_servers() {
+    local directory=$CAIRN_FILE_SERVERS wanted package
+    packages python3-venv
+    # The missing dependencies are part of the record, because they change with the machine's own packages.
+    wanted="$SMBPROTOCOL_VERSION $(file_server_packages || true)"
+    [ "$(cat "$directory/installed" 2>/dev/null)" != "$wanted" ] || return 0
+    rm -rf "$directory"
+    mkdir -p "$directory"/debian/usr/{bin,lib,sbin}
+    ln -s usr/{bin,lib,sbin} "$directory/debian"
+    as_root apt-get update -q
+    (cd "$directory" && file_server_packages | xargs apt-get download -q)
+    for package in "$directory"/*.deb; do
+        dpkg-deb --fsys-tarfile "$package" | tar -x --keep-directory-symlink -C "$directory/debian"
+        rm "$package"
+    done
+    /usr/bin/python3 -m venv "$directory/python"
+    "$directory/python/bin/pip" install --quiet --disable-pip-version-check "smbprotocol==$SMBPROTOCOL_VERSION"
+    echo "$SMBPROTOCOL_VERSION $(file_server_packages)" >"$directory/installed"
+}
+
+file_server_packages() {
+    apt-get install --simulate --reinstall --no-install-recommends "${FILE_SERVER_PACKAGES[@]}" |
+        awk '$1 == "Inst" { print $2 }'
+}
+
 install_default_tools() {
     mkdir -p "$TOOLS/bin"
     packages acl attr btrfs-progs git iproute2 python3 qemu-user rclone restic rsync shellcheck xfsprogs zstd
@@ -127,5 +158,6 @@ install_release_tools() {
     install_s3_programs
     install_spark
     install_kubernetes
+    install_file_servers
     { command -v prometheus && command -v promtool; } >/dev/null || install_prometheus
 }

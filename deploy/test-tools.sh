@@ -26,6 +26,8 @@ HELM_VERSION=4.2.0
 FILE_SERVER_PACKAGES=(libnfs-utils nfs-ganesha nfs-ganesha-vfs rpcbind samba samba-vfs-modules smbclient)
 SMBPROTOCOL_VERSION=1.17.0
 export CAIRN_FILE_SERVERS=$TOOLS/file-servers
+# The lower layer in the test of overlayfs.
+export CAIRN_DEBIAN_ROOT=$TOOLS/debian-root
 
 # install_crate NAME VERSION OPTIMIZATION-LEVEL. Most tools run for a moment only, and compile much faster at level 0.
 install_crate() {
@@ -138,6 +140,17 @@ file_server_packages() {
         awk '$1 == "Inst" { print $2 }'
 }
 
+# The system also contains the file of a package that is not installed.
+install_debian_root() {
+    [ ! -d "$CAIRN_DEBIAN_ROOT" ] || return 0
+    local new=$CAIRN_DEBIAN_ROOT.new
+    packages debootstrap
+    as_root rm -rf --one-file-system "$new"
+    as_root unshare --mount debootstrap --variant=minbase --include=tzdata bookworm "$new" >/dev/null
+    (cd "$new" && as_root apt-get download -q manpages)
+    as_root mv "$new" "$CAIRN_DEBIAN_ROOT"
+}
+
 install_default_tools() {
     mkdir -p "$TOOLS/bin"
     packages acl attr btrfs-progs git iproute2 python3 qemu-user rclone restic rsync shellcheck xfsprogs zstd
@@ -159,5 +172,6 @@ install_release_tools() {
     install_spark
     install_kubernetes
     install_file_servers
+    install_debian_root
     { command -v prometheus && command -v promtool; } >/dev/null || install_prometheus
 }

@@ -67,7 +67,7 @@ impl Client {
 
     /// Sends a request about the catalog of access keys and buckets. An error names it by `what`.
     pub fn use_catalog(&self, what: &'static str, request: GatewayRequest) -> Call<GatewayReply> {
-        // A gateway always has a long poll in progress, which is no load.
+        // A gateway refreshes its catalog even while nobody uses it, which should not make it appear busy.
         self.run_unmeasured(what, move |core, caller| async move {
             let request = typed!(MetadataRequest::Gateway { session: core.backend().session(), request });
             Ok(core.backend().metadata().request(caller.request, what, request).await??)

@@ -15,7 +15,6 @@ use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::delegation_policy::DelegationPolicy;
 use super::locks::Locks;
-use super::lookups::Lookups;
 use super::registrations::Registrations;
 use super::shared::Shared;
 use super::updates::Updates;
@@ -29,7 +28,6 @@ component! {
         shared: Arc<Shared>,
         cache: Arc<MetadataCache>,
         access_times: Arc<AccessTimes>,
-        lookups: Arc<Lookups>,
         policy: Arc<DelegationPolicy>,
         registrations: Arc<Registrations>,
         updates: Arc<Updates>,
@@ -57,16 +55,9 @@ impl Handles {
         let known = self.registrations.keep_open(caller.request, &reference).await?;
         // A new registration has brought current attributes, which usually show that the file has no flags.
         if !is_first || reference.file().lock().known.is_none_or(|known| known.xattrs.others) {
-            self.check_flags(caller, inode, options).await?;
+            self.updates.check_flags(caller, inode, options).await?;
         }
         Ok(self.add_handle(reference, options, known)?.0)
-    }
-
-    /// Refuses an open for writes that the file's flags forbid. The cluster does not see every open, and does not know
-    /// about O_APPEND, so it would refuse only the writes.
-    async fn check_flags(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Result<(), ClientError> {
-        let is_forbidden = options.write && self.lookups.flags(caller.request, inode).await?.forbid(options.append);
-        if is_forbidden { Err(FsError::NotPermitted.into()) } else { Ok(()) }
     }
 
     /// Opens a file from memory, and returns the handle with its number. Returns `None` if the open needs the cluster.
@@ -132,7 +123,7 @@ impl Handles {
     ) -> Result<(Attributes, u64), ClientError> {
         self.registrations.register(caller.request, &reference).await?;
         if shown.xattrs.others {
-            self.check_flags(caller, shown.inode, options).await?;
+            self.updates.check_flags(caller, shown.inode, options).await?;
         }
         if options.truncate {
             // After a create request, Linux assumes that the file is new and does not truncate it. The client must

@@ -158,7 +158,7 @@ impl Filesystem {
         let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
         let locations = Locations::new(&shared, &router, &writeback);
         let locks = Locks::new(&shared, &delegations, &router, &registrations);
-        let handles = Handles::new(&shared, &cache, &access_times, &lookups, &policy, &registrations, &updates, &locks);
+        let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);

@@ -258,6 +258,21 @@ class Expiry(SettingsTest):
         self.assertEqual([name for name in self.keys() if not name.endswith("/")], kept)
         self.assertEqual(self.listed()["expiry"], {"day_s": 1, "has_rules": True, "key": key["name"]})
 
+    def test_immutable_and_append_only_files_resist_requests_and_rules(self):
+        for flag in "a", "i":
+            self.put(flag, b"kept")
+            subprocess.run(["chattr", f"+{flag}", self.directory / flag], check=True)
+            self.addCleanup(subprocess.run, ["chattr", f"-{flag}", self.directory / flag], check=True)
+            self.refused("AccessDenied", self.put, flag)
+            self.refused("AccessDenied", S3.delete_object, **self.at(flag))
+            tags = {"TagSet": [{"Key": "t", "Value": "1"}]}
+            self.refused("AccessDenied", S3.put_object_tagging, **self.at(flag), Tagging=tags)
+        self.put("later")
+        self.administer("allow-expiry", "--day-seconds", "1")
+        self.set_rules(rule())
+        self.await_expiry("later")
+        self.assertEqual([(self.directory / flag).read_bytes() for flag in "ai"], [b"kept"] * 2)
+
     def test_a_removed_key_deletes_nothing_and_a_fresh_copy_is_not_old(self):
         key = new_key("--user", "0")
         self.administer("allow-expiry")

@@ -12,6 +12,17 @@ use super::files::write_config;
 use super::programs::{cairnctl, run, said};
 
 impl DevCluster {
+    /// Restarts the only metadata server with an audit log, and returns the log's path.
+    pub fn enable_audit_log(&self) -> std::path::PathBuf {
+        let (path, mut settings) = (self.outside().join("audit.log"), self.settings("meta1"));
+        settings.audit_log = Some(path.clone());
+        super::write_config(self.config("meta1"), &settings);
+        self.kill9("meta1");
+        self.prepare_start("meta1").go();
+        self.wait_healthy();
+        path
+    }
+
     /// The command, not started.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = cairnctl(arguments);

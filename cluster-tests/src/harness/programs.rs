@@ -1,6 +1,6 @@
 //! Finds the programs under test, the test tools, and other programs that tests use.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 
 /// The programs that users run.
@@ -89,4 +89,11 @@ pub fn require_sqlite() {
         status.is_ok_and(|status| status.success()),
         "this test needs Python with its sqlite3 module; install it with `apt-get install python3`"
     );
+}
+
+/// Returns a command that runs a shell script in a directory, and stops at the first failure.
+pub fn shell(directory: &Path, script: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-ec", script]).current_dir(directory).env("LC_ALL", "C");
+    command
 }

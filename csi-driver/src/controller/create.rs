@@ -1,5 +1,6 @@
 //! `CreateVolume`. A volume is built under a temporary name and then renamed, so it is complete once it has its name.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, SnapshotId};

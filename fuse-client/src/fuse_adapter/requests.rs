@@ -196,7 +196,7 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn mknod(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         child: &OsStr,
         mode: u32,
@@ -211,7 +211,7 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn mkdir(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         child: &OsStr,
         mode: u32,
@@ -222,7 +222,7 @@ impl fuser::Filesystem for FuseAdapter {
         self.make("mkdir", self.creator(owner, umask), parent, child, NewNode::Directory, mode, reply);
     }
 
-    fn symlink(&self, req: &Request, parent: INodeNo, child: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
+    fn symlink(&self, _req: &Request, parent: INodeNo, child: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
         let node = NewNode::Symlink(bytes(target.as_os_str()));
         self.make("symlink", self.creator(owner, 0), parent, child, node, 0o777, reply);
     }
@@ -311,7 +311,7 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn create(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         child: &OsStr,
         mode: u32,
@@ -331,7 +331,7 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn tmpfile(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         mode: u32,
         umask: u32,

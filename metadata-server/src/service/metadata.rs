@@ -230,6 +230,7 @@ async fn answer(
         }
         MetadataRequest::ReportLoad { session, entries } => {
             require_session(&*context.group.view(), session)?;
+            metrics::counter!(cairn_runtime::telemetry::metric_names::LOAD_REPORTS).increment(1);
             if leader.load.covers(&peer.name, received) {
                 leader.load.report(session, Some(entries.into()), received);
             }

@@ -16,8 +16,16 @@ use cairn_proto::typed;
 use super::Updates;
 use crate::cluster::ClientError;
 use crate::filesystem::{Caller, CallerGroups};
+use crate::open_files::OpenOptions;
 
 impl Updates {
+    /// Refuses an open for writes that the file's flags forbid. The cluster does not see every open, and does not know
+    /// about O_APPEND, so it would refuse only the writes.
+    pub async fn check_flags(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Result<(), ClientError> {
+        let is_forbidden = options.write && self.lookups.flags(caller.request, inode).await?.forbid(options.append);
+        if is_forbidden { Err(FsError::NotPermitted.into()) } else { Ok(()) }
+    }
+
     /// Sets or removes an ACL. Like chmod(2), setting an access ACL clears the setgid bit if the caller is not in the
     /// inode's group (`in_group_or_capable` in Linux). `groups` is awaited only if the result depends on it.
     pub async fn set_acl(

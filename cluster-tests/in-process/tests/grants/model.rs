@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::inspection::InspectRequest;
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, OpenMode, Query, TimeChange};
 use cairn_proto::protocol::publication::Condition;
@@ -166,7 +167,10 @@ impl Model {
                 }
                 other => unreachable!("the trials do not send {other:?}"),
             },
-            MetadataRequest::Usage { inode, .. } => self.about(*inode, |_| true),
+            MetadataRequest::Usage { inode, .. }
+            | MetadataRequest::Inspect { request: InspectRequest::Blocks { inode, .. }, .. } => {
+                self.about(*inode, |_| true)
+            }
             // No certificate in these trials is a manager or a gateway.
             MetadataRequest::Manage { .. } | MetadataRequest::Gateway { .. } => only_if(false),
             MetadataRequest::OpenSession { .. }
@@ -175,6 +179,8 @@ impl Model {
             | MetadataRequest::ResumeSession { .. }
             | MetadataRequest::Holdings { .. }
             | MetadataRequest::SnapshotHolds { .. }
+            | MetadataRequest::Inspect { .. }
+            | MetadataRequest::ReportLoad { .. }
             | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::Reclaim { .. }
             | MetadataRequest::ReturnLeases { .. }
@@ -230,7 +236,7 @@ impl Model {
     pub(super) fn mutation(&self, mutation: &Mutation) -> Verdict {
         match mutation {
             Mutation::Create { parent, node, .. } => {
-                let is_device = matches!(node, NewNode::CharDevice(_) | NewNode::BlockDevice(_));
+                let is_device = matches!(node, NewNode::CharDevice(1..) | NewNode::BlockDevice(_));
                 only_if(self.is_root() || !is_device).max(self.add_name(*parent))
             }
             Mutation::CreateUnnamed { parent, .. } => self.add_name(*parent),

@@ -7,15 +7,17 @@ use cairn_in_process::memory_cluster::name;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionEpoch, SessionId, SnapshotId, TableEpoch};
+use cairn_proto::inode_flags::FLAGS_XATTR;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::catalog::GatewayRequest;
 use cairn_proto::protocol::holds::HoldRequest;
+use cairn_proto::protocol::inspection::InspectRequest;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::losses::LossReport;
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, MetadataRequest, Mutation, NewNode, OpenMode, Query, Stamp, TakenFor, TimeChange,
-    XattrMode,
+    AllocateMode, AttributeChanges, MetadataRequest, Mutation, NewNode, OpenMode, Query, RenameMode, Stamp, TakenFor,
+    TimeChange, XattrMode,
 };
 use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::publication::{Condition, Content, Publication};
@@ -109,6 +111,7 @@ pub(super) fn loggable_mutations(site: Site, other: Site) -> Vec<Mutation> {
         create(parent, "new", NewNode::File, 0, 0o2755),
         create(parent, ENTRY, NewNode::Directory, 1500, 0o755),
         create(parent, "device", NewNode::CharDevice(0x105), 1500, 0o666),
+        create(parent, "whiteout", NewNode::WHITEOUT, 1500, 0),
         create(parent, "disk", NewNode::BlockDevice(0x800), 1500, 0o666),
         open(inode, OpenMode::Read),
         open(inode, OpenMode::Write),
@@ -154,6 +157,14 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         publish(parent, ENTRY, Content::Inline("x".into()), Condition::Any),
         publish(parent, ENTRY, Content::Directory, Condition::Absent),
         Mutation::RemoveIf { parent, name: name(ENTRY), condition: Condition::Any },
+        Mutation::Rename {
+            parent,
+            name: name(ENTRY),
+            new_parent: other.directory,
+            new_name: name(ENTRY),
+            mode: RenameMode::Whiteout { replaces: true, uid, gid },
+        },
+        Mutation::RemoveXattr { inode, name: FLAGS_XATTR.into() },
         Mutation::ReserveInodes { count: 1 },
         Mutation::Hold { inodes: vec![inode, parent] },
     ];
@@ -244,6 +255,8 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::SnapshotHolds { session, request: HoldRequest::List { directory: None, after: None } },
         MetadataRequest::ReportLosses { session, report },
         MetadataRequest::Restore { session, request: RestoreRequest::Begin { directory, growth: Usage::default() } },
+        MetadataRequest::Inspect { session, request: InspectRequest::Blocks { inode: file, from: 0 } },
+        MetadataRequest::ReportLoad { session, entries: Vec::new() },
         MetadataRequest::ResumeSession { session, epoch },
         MetadataRequest::CloseSession { session, epoch: SessionEpoch(epoch.0 + 1) },
     ]

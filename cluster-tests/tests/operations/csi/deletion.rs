@@ -5,11 +5,11 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{names, run};
+use cairn_cluster_tests::harness::{names, run, shell, wait_until};
 use rustix::process::Signal;
 use tonic::Code;
 
-use super::driver::{Driver, MIB, code, end_with};
+use super::driver::{BOUND, Driver, MIB, code, end_with};
 
 #[test]
 fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() {
@@ -71,4 +71,15 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     expected[3] = "doomed";
     expected.splice(..0, others.iter().map(String::as_str));
     driver.wait_for_volumes(&expected);
+}
+
+#[test]
+fn an_immutable_file_outlives_the_deletion_of_its_volume_until_its_flag_is_cleared() {
+    let driver = Driver::start();
+    let id = driver.controller.create_volume("data", MIB, None).expect("a volume").volume_id;
+    run(&mut shell(&driver.volumes(), "echo kept >data/file; chattr +i data/file"));
+    driver.controller.delete_volume(&id).expect("a deletion");
+    wait_until("the warning", BOUND, || driver.log("controller").contains("chattr -R -ia"));
+    assert_eq!(run(&mut shell(&driver.volumes(), "cat .deleting-*/file; chattr -i .deleting-*/file")).trim(), "kept");
+    driver.wait_for_volumes(&[]);
 }

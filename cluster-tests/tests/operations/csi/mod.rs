@@ -15,6 +15,7 @@ mod restarts;
 mod stored_volume;
 mod unstaging;
 mod upgrades;
+mod user_namespaces;
 mod writer;
 
 pub(crate) use stored_volume::check_stored_volume;

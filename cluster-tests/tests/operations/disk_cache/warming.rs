@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{OwnMount, SmallDisks, program, released_programs, run, sync, write_synced};
+use cairn_cluster_tests::harness::{OwnMount, SmallDisks, program, run, sync, write_synced};
 use rustix::fs::{XattrFlags, getxattr, getxattr_query, listxattr, setxattr};
 use rustix::io::Errno;
 use serde_json::Value;
@@ -163,10 +163,7 @@ fn a_path_without_a_cache_is_explained() {
     let cluster = cluster();
     write_synced(cluster.outside().join("local"), "kept");
     sync(cluster.mount(1));
-    let (point, log) = (cluster.outside().join("old"), cluster.outside().join("old.log"));
-    let mut client = Command::new(released_programs("0.3.0").join("cairn-mount"));
-    client.args(["--metrics", "127.0.0.1:0", "--config"]).arg(cluster.config("mount1")).arg(&point);
-    let old = OwnMount::start(point, log, client, |mut command| command.spawn().expect("the client starts"));
+    let old = OwnMount::of_release(&cluster, "0.3.0");
     for verb in ["warm", "status"] {
         assert_fails(&mut command(verb, cluster.mount(1)), "its mount has no disk cache");
         assert_fails(&mut command(verb, old.point()), "too old to have a disk cache");

@@ -42,24 +42,6 @@ pub(crate) const EXCEPTIONS: &[Exception] = &[
     differs("times far away", "before 1901, kept", "Some(((-8589934592, 7), (-8589934592, 7)))", RANGE),
     differs("moved on one mount, used on the other", "dot dot at once", "old", "Linux asks nobody about `..`"),
     differs("access times of reads", "pread at the end", "-", "Linux's FUSE answers a read behind the end itself"),
-    differs(
-        "rename flags",
-        "WHITEOUT, to directory/inner",
-        r#"("EINVAL", "alias directory file second", "inner") first|second|inner"#,
-        "RENAME_WHITEOUT is for overlayfs, and not offered",
-    ),
-    differs(
-        "rename flags",
-        "WHITEOUT, to new",
-        r#"("EINVAL", "alias directory file second", "inner") first|second|"#,
-        "RENAME_WHITEOUT is for overlayfs, and not offered",
-    ),
-    differs(
-        "rename flags",
-        "WHITEOUT, to second",
-        r#"("EINVAL", "alias directory file second", "inner") first|second|second"#,
-        "RENAME_WHITEOUT is for overlayfs, and not offered",
-    ),
     differs("far offsets", "bytes at *", "120", FAR),
     differs("far offsets", "fallocate behind 16 TiB*", "ok", FAR),
     differs("far offsets", "read at *", "1", FAR),
@@ -75,7 +57,6 @@ pub(crate) const EXCEPTIONS: &[Exception] = &[
     differs("direct IO", "write at an odd offset", "4096", DIRECT),
     differs("direct IO", "write of an odd length", "100", DIRECT),
     differs("direct IO", "write from odd memory", "4096", DIRECT),
-    differs("ioctls and advice", "FS_IOC_GETFLAGS", "ENOTTY", "flags of inodes (chattr) are not kept"),
     differs("attribute sizes", "a value of *", "ok", LARGE),
     differs("attribute sizes", "the value of *", "true", LARGE),
 ];

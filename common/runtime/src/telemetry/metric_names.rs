@@ -77,6 +77,7 @@ metrics! {
     LEASE_RECALLS = "cairn_lease_recalls_total", Counter, Count, "Recalls sent to clients, including repeated ones.";
     LEASE_RECALL_SECONDS = "cairn_lease_recall_seconds", Histogram, Seconds, "Time from a recall to the client's response.";
     LEASE_GIVEN_UP = "cairn_lease_given_up_total", Counter, Count, "Times that the leader invalidated a client's shared leases because the client did not respond.";
+    LOAD_REPORTS = "cairn_load_reports_total", Counter, Count, "Reports that clients have sent for `cairnctl top`.";
     LEASE_EVICTIONS = "cairn_lease_evictions_total", Counter, Count, "Sessions that were evicted.";
     LEASE_OLDEST_RECALL_SECONDS = "cairn_lease_oldest_recall_seconds", Gauge, Seconds, "Age of the oldest outstanding recall, or 0 if there is none.";
     LEASE_REVOCATIONS = "cairn_lease_revocations_total", Counter, Count, "Exclusive leases that the leader revoked because the holder did not release them in time.";

@@ -1,0 +1,116 @@
+//! Immutable and append-only files on real mounts. `programs/s3/bucket_settings.py` tests them with the gateway.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::{
+    DevCluster, FileSystem, LoopDisk, OwnMount, Shape, errno, read_log, run, said, shell, wait_until,
+};
+
+use crate::containers::id_maps::AS_USER;
+
+const ATTEMPTS: [&str; 21] = [
+    "echo more >>file",
+    "echo new >file",
+    "echo x | dd of=file conv=notrunc",
+    "truncate -s 1 file",
+    "fallocate -p -l 1 file",
+    "cp other file",
+    "chmod 777 file",
+    "chown 5 file",
+    "touch -d 2001-01-01 file",
+    "setfattr -n user.a -v b file",
+    "setfacl -m u:5:r file",
+    "ln file second",
+    "mv file renamed",
+    "mv other file",
+    "rm -f file",
+    "echo more >>directory/inner",
+    "mkdir directory/new",
+    "ln other directory/link",
+    "mv directory/inner directory/renamed",
+    "rm -f directory/inner",
+    "mv directory renamed",
+];
+
+/// Sets a flag through one path, and returns what the attempts through another path achieve.
+fn outcomes(flag: &str, name: &str, setter: &Path, user: &Path) -> (Vec<&'static str>, String) {
+    // The user's client still buffers these files when they get their flag.
+    run(&mut shell(user, &format!("mkdir -p {name}/directory; cd {name}; echo old | tee file other directory/inner")));
+    run(&mut shell(&setter.join(name), &format!("chattr +{flag} file directory")));
+    let allowed = ATTEMPTS.into_iter().filter(|attempt| said(&mut shell(&user.join(name), attempt)).0 == 0).collect();
+    let state = r"find . -printf '%p %m %U\n' | sort; cat file; getfattr -d -m - file; lsattr -d * | tr -d e-";
+    let state = run(&mut shell(&setter.join(name), state));
+    run(&mut shell(setter, &format!("chattr -R -{flag} {name}")));
+    run(&mut shell(user, &format!("echo new >{name}/file; rm -r {name}")));
+    (allowed, state)
+}
+
+#[test]
+fn the_flags_bind_every_client_as_they_do_on_ext4() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (ext4, old) = (cluster.outside().join("ext4"), OwnMount::of_release(&cluster, "0.3.0"));
+    let _disk = LoopDisk::mount(FileSystem::Ext4, 16, &ext4);
+    let users = [("same", cluster.mount(1)), ("second", cluster.add_mount()), ("old", old.point().to_owned())];
+    for (flag, allowed) in [("i", 1), ("a", 4)] {
+        let expected = outcomes(flag, "local", &ext4, &ext4);
+        assert_eq!(expected.0.len(), allowed);
+        for (name, user) in &users {
+            assert_eq!(outcomes(flag, name, &cluster.mount(1), user), expected, "+{flag} and the {name} client");
+        }
+    }
+    for (name, user) in &users {
+        let mut file = File::create(user.join(name)).expect("create");
+        file.write_all(b"buffered").expect("write");
+        run(&mut shell(&cluster.mount(1), &format!("chattr +i {name}")));
+        assert_eq!(errno(file.write_all_at(b"late", 0)), Some(libc::EPERM), "{name}");
+        for mount in [user, &cluster.mount(1)] {
+            assert_eq!(fs::read_to_string(mount.join(name)).expect("read"), "buffered", "{name}");
+        }
+    }
+}
+
+#[test]
+fn only_root_changes_flags_and_the_audit_log_records_it() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (audit_log, mount) = (cluster.enable_audit_log(), cluster.mount(1));
+    run(&mut shell(&mount, "touch free fixed; chown 1000 free fixed; chattr +i fixed"));
+    let squashed = OwnMount::with_grant(&cluster, "guest", &["--squash-root"]);
+    let old = OwnMount::of_release(&cluster, "0.3.0");
+    for (directory, who) in [(&*mount, AS_USER), (&mount, "unshare -r"), (squashed.point(), ""), (old.point(), AS_USER)]
+    {
+        for change in ["chattr +a free", "chattr -i fixed", "setfattr -x system.cairn.flags fixed"] {
+            assert_ne!(said(&mut shell(directory, &format!("{who} {change}"))).0, 0, "{who} {change} in {directory:?}");
+        }
+    }
+    assert!(said(&mut shell(&mount, "chattr +d free")).1.contains("Operation not supported"));
+    assert_eq!(run(&mut shell(&mount, "echo $(lsattr fixed free | tr -d -); chattr -i fixed")).trim(), "i fixed free");
+    wait_until("the audit log", Duration::from_secs(30), || {
+        ["\"/fixed\" the flags i", "\"/fixed\" no flags"].iter().all(|line| read_log(&audit_log).contains(line))
+    });
+}
+
+#[test]
+fn a_rollback_changes_nothing_if_it_would_change_a_protected_file() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let sh = |script: &str| run(&mut shell(&cluster.mount(1), script));
+    sh("mkdir -p d/sub; echo old | tee d/changed d/constant d/a d/z; chattr +i d/constant");
+    cluster.administer(&["snapshot", "create", "/d", "before"]);
+    sh("echo new | tee d/changed d/added d/sub/added d/a d/z");
+    let state = sh("grep -r . d | sort");
+    for (flag, name) in [("i", "changed"), ("a", "changed"), ("i", "added"), ("a", "sub")] {
+        sh(&format!("chattr +{flag} d/{name}"));
+        cluster.assert_refused(
+            &["snapshot", "rollback", "/d", "before"],
+            &format!("{name}\" is immutable or append-only"),
+        );
+        assert_eq!(sh(&format!("chattr -{flag} d/{name}; grep -r . d | sort")), state);
+    }
+    cluster.administer(&["snapshot", "rollback", "/d", "before"]);
+    cluster.administer(&["snapshot", "clone", "/d", "before", "--to", "/clone"]);
+    let flags = "diff -r d clone; echo $(lsattr d/constant d/.snapshots/before/constant clone/constant | tr -d -)";
+    assert_eq!(sh(flags).trim(), "i d/constant i d/.snapshots/before/constant clone/constant");
+}

@@ -1,0 +1,76 @@
+//! `cairnctl top` beside real writers.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Running, Shape, program, run, shell, wait_for, wait_until};
+
+use super::{BOUND, column, guest, json_as};
+
+/// Starts a process that appends ten bytes at a time to a file.
+fn writer(directory: &Path, name: &str) -> Running {
+    Running::start(&mut shell(directory, &format!("exec >>{name}; while :; do echo 123456789; sleep 0.02 >&-; done")))
+}
+
+#[test]
+fn a_terminal_names_a_busy_writer_among_five_quiet_clients_in_time() {
+    let cluster = DevCluster::start();
+    let [.., busy] = [(); 5].map(|()| cluster.add_mount());
+    let writer = Running::start(&mut shell(&busy, "exec dd if=/dev/urandom of=busy.log bs=512"));
+    let top =
+        format!("stty rows 24 cols 200; exec timeout 20 {:?} top --data {:?}", program("cairnctl"), cluster.data());
+    let (begun, mut terminal) = (Instant::now(), Command::new("script"));
+    let mut terminal =
+        Running::start(terminal.args(["-qfc", &top, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()));
+    let process = format!("dd[{}]", writer.pid());
+    let mut missing = vec!["\x1b[H", "1 busy client", busy.to_str().expect("text"), &process, "/busy.log"];
+    let mut lines = BufReader::new(terminal.stdout.take().expect("a pipe")).lines();
+    while !missing.is_empty() {
+        let line = lines.next().unwrap_or_else(|| panic!("{missing:?} never appeared")).expect("text");
+        missing.retain(|part| !line.contains(part));
+    }
+    eprintln!("the writer was named after {:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(3));
+}
+
+#[test]
+fn a_client_sees_only_its_own_load_and_an_administrator_sees_all() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    run(&mut shell(&cluster.mount(1), "mkdir -m 777 guest; sync ."));
+    let ((config, guest), _old) = (guest(&cluster), OwnMount::of_release(&cluster, "0.3.0"));
+    let writers =
+        [writer(guest.point(), "own"), writer(&cluster.mount(1), "shared"), writer(&cluster.add_mount(), "shared")];
+    wait_until("all three writers", BOUND, || {
+        let all = cluster.json(&["top", "--sort", "bytes"]);
+        eprintln!("{all}");
+        writers.iter().all(|writer| column(&all["processes"], "pid").contains(&writer.pid().into()))
+            && column(&all["paths"], "path").contains(&"/guest/own".into())
+            && column(&all["contended"], "path") == ["/shared"]
+            && column(&all["users"], "user")[0] == 0
+            && all["older_clients"] == 1
+    });
+    // The other clients keep reporting for this administrator.
+    let _watcher = Running::start(cluster.command(&["top", "--count", "1000"]).stdout(Stdio::null()));
+    let sample = || json_as(&config, &["top", "--sort", "bytes", "--limit", "100"]);
+    let own = wait_for("the guest's writer", BOUND, || Some(sample()).filter(|own| own["paths"][0]["path"] == "/own"));
+    assert_eq!([&own["busy_clients"], &own["older_clients"], &own["paths"][0]["pid"]], [1, 0, writers[0].pid()]);
+    assert!(column(&own["contended"], "inode").is_empty() && !own.to_string().contains("shared"), "{own}");
+    cluster.assert_refused(&["top", "--limit", "101"], "1..=100");
+}
+
+#[test]
+fn a_client_reports_only_while_somebody_watches() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let _writer = writer(&cluster.mount(1), "file");
+    let reports = || cluster.counter("meta1", "cairn_load_reports_total", "");
+    let is_silent = || {
+        let before = reports();
+        std::thread::sleep(Duration::from_secs(3));
+        reports() == before
+    };
+    assert!(is_silent() && reports() == 0.0);
+    wait_until("a report", BOUND, || cluster.json(&["top"])["busy_clients"] == 1 && reports() > 0.0);
+    wait_until("the end of the reports", BOUND, is_silent);
+}

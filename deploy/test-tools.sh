@@ -153,7 +153,7 @@ install_debian_root() {
 
 install_default_tools() {
     mkdir -p "$TOOLS/bin"
-    packages acl attr btrfs-progs git iproute2 python3 qemu-user rclone restic rsync shellcheck xfsprogs zstd
+    packages acl attr btrfs-progs git iproute2 libcap2-bin python3 qemu-user rclone restic rsync shellcheck xfsprogs zstd
     { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
     install_crate cargo-nextest $NEXTEST_VERSION 0
     install_crate cargo-deny $DENY_VERSION 0

@@ -75,27 +75,26 @@ impl CallerTask {
 
     /// Returns the kind of call with which the thread is requesting a lock.
     pub(super) async fn lock_call(self) -> LockCall {
-        if self.0 == 0 {
-            return LockCall::Unseen;
-        }
+        self.system_call().await.as_deref().and_then(lock_call_of).unwrap_or(LockCall::Unseen)
+    }
+
+    /// Returns the line of /proc/TID/syscall as soon as the thread sleeps, or `None` if the thread is not visible.
+    pub(super) async fn system_call(self) -> Option<String> {
         // The thread is usually asleep already, so the client first reads the thread's `syscall` file in /proc once
         // without waiting. This fast path matters because a database makes six lock calls per transaction.
-        let line = std::fs::read_to_string(format!("/proc/{}/syscall", self.0));
-        if let Ok(Seen::Call(call)) = line.as_deref().map(lock_call_of) {
-            return call;
-        }
-        let (mut pauses, mut waited) = (POLL_INTERVALS, Duration::ZERO);
-        while waited < SLEEP_TIMEOUT {
-            match self.read("syscall").await.as_deref().map(lock_call_of) {
-                Some(Seen::Call(call)) => return call,
-                Some(Seen::Running) => {}
-                Some(Seen::Other) | None => return LockCall::Unseen,
+        let mut line = std::fs::read_to_string(format!("/proc/{}/syscall", self.0)).ok()?;
+        let (mut pauses, mut pause, mut waited) = (POLL_INTERVALS, Duration::ZERO, Duration::ZERO);
+        while line.starts_with("running") {
+            if waited >= SLEEP_TIMEOUT {
+                return None;
             }
-            let pause = pauses.next_delay();
-            tokio::time::sleep(pause).await;
-            waited += pause;
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
+            line = self.read("syscall").await?;
+            (waited, pause) = (waited + pause, pauses.next_delay());
         }
-        LockCall::Unseen
+        Some(line)
     }
 
     /// Completes when the task has a pending signal that interrupts its call. Never completes if the task is not
@@ -171,33 +170,21 @@ impl CallerTask {
     }
 }
 
-enum Seen {
-    Call(LockCall),
-    /// The task is still running on a CPU.
-    Running,
-    /// The task is not in a locking system call.
-    Other,
-}
-
 /// Parses a line of /proc/TID/syscall, which contains the system call number followed by the arguments.
-fn lock_call_of(line: &str) -> Seen {
+fn lock_call_of(line: &str) -> Option<LockCall> {
     let mut words = line.split_ascii_whitespace();
-    let number = words.next().unwrap_or_default();
-    if number == "running" {
-        return Seen::Running;
-    }
-    let Ok(number) = number.parse::<i64>() else { return Seen::Other };
+    let number = words.next()?.parse::<i64>().ok()?;
     let command = words.nth(1).and_then(|word| u64::from_str_radix(word.trim_start_matches("0x"), 16).ok());
     if number == libc::SYS_flock || number == FLOCK_32 {
-        return Seen::Call(LockCall::Flock);
+        return Some(LockCall::Flock);
     }
     match command {
         Some(command) if number == libc::SYS_fcntl || FCNTL_32.contains(&number) => {
             // Only the lower 32 bits of the command are significant.
             let is_ofd = OFD_COMMANDS.contains(&(command & u64::from(u32::MAX)));
-            Seen::Call(if is_ofd { LockCall::Ofd } else { LockCall::Posix })
+            Some(if is_ofd { LockCall::Ofd } else { LockCall::Posix })
         }
-        _ => Seen::Other,
+        _ => None,
     }
 }
 
@@ -241,14 +228,7 @@ impl Signals {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
-    fn call(line: &str) -> Option<LockCall> {
-        match lock_call_of(line) {
-            Seen::Call(call) => Some(call),
-            Seen::Running | Seen::Other => None,
-        }
-    }
+    use super::{lock_call_of as call, *};
 
     #[test]
     fn calls_are_told_apart() {
@@ -259,9 +239,7 @@ mod tests {
         assert_eq!(call(&format!("{fcntl} 0x3 0x26 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockCall::Ofd));
         assert_eq!(call("143 0x3 0x2 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockCall::Flock));
         assert_eq!(call("221 0x3 0x25 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockCall::Ofd));
-        assert!(matches!(lock_call_of("running\n"), Seen::Running));
-        assert!(matches!(lock_call_of("-1 0x7ffd 0x7f0e\n"), Seen::Other));
-        assert!(matches!(lock_call_of(""), Seen::Other));
+        assert_eq!(["running\n", "-1 0x7ffd 0x7f0e\n", ""].map(call), [None; 3]);
     }
 
     #[test]

@@ -23,14 +23,16 @@ const SET_FSXATTR: Opcode = opcode::write::<[u8; FSXATTR.bytes]>(b'X', 32);
 struct Form {
     immutable: u32,
     append_only: u32,
+    /// Flags that describe how ext4 stores a file. `chattr` on an overlay reads them from the lower layer.
+    ignored: u32,
     /// The size of the part that has a meaning.
     bytes: usize,
 }
 
 /// The argument of FS_IOC_GETFLAGS and FS_IOC_SETFLAGS.
-const WORD: Form = Form { immutable: 0x10, append_only: 0x20, bytes: 4 };
+const WORD: Form = Form { immutable: 0x10, append_only: 0x20, ignored: 0x100c_1000, bytes: 4 };
 /// `struct fsxattr`, the argument of FS_IOC_FSGETXATTR and FS_IOC_FSSETXATTR.
-const FSXATTR: Form = Form { immutable: 0x8, append_only: 0x10, bytes: 28 };
+const FSXATTR: Form = Form { immutable: 0x8, append_only: 0x10, ignored: 0, bytes: 28 };
 
 impl Form {
     fn encode(self, flags: InodeFlags) -> Vec<u8> {
@@ -42,9 +44,11 @@ impl Form {
 
     /// Returns `None` if the argument asks for anything that Cairn does not store.
     fn decode(self, bytes: &[u8]) -> Option<InodeFlags> {
-        let word = u32::from_ne_bytes(*bytes.first_chunk()?);
+        let (word, rest) = bytes.get(..self.bytes)?.split_first_chunk()?;
+        let word = u32::from_ne_bytes(*word);
         let flags = InodeFlags { immutable: word & self.immutable != 0, append_only: word & self.append_only != 0 };
-        bytes.starts_with(&self.encode(flags)).then_some(flags)
+        let unknown = word & !(self.immutable | self.append_only | self.ignored);
+        (unknown == 0 && rest.iter().all(|byte| *byte == 0)).then_some(flags)
     }
 }
 

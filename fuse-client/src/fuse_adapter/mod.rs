@@ -12,6 +12,7 @@ mod caller_groups;
 mod caller_ids;
 mod caller_task;
 mod convert;
+mod copy_up;
 pub mod cpu_affinity;
 mod directory_dentries;
 mod dispatch;

@@ -26,6 +26,7 @@ use super::abilities::Abilities;
 use super::caller_groups::groups_of;
 use super::caller_task::CallerTask;
 use super::convert::{allocate_mode, bytes, file_type, name, new_node, open_options, time_change, xattr_mode};
+use super::copy_up::Privileges;
 use super::dispatch::finish;
 use super::lock_request::KernelLockRequest;
 use super::replies::{
@@ -178,11 +179,14 @@ impl fuser::Filesystem for FuseAdapter {
         let task = CallerTask::of(req.pid());
         let work = on_behalf_of(caller.uid, async move {
             let filesystem = serving.ready().await?;
+            let copied = Box::pin(Privileges::at_stake(&filesystem, (caller, task), inode(ino), changes)).await?;
             if !keeps_suid_sgid {
                 Box::pin(filesystem.clear_setgid(Caller { keeps_suid_sgid, ..caller }, inode(ino), groups_of(task)))
                     .await?;
             }
-            filesystem.set_attributes(caller, inode(ino), changes).await
+            let changed = filesystem.set_attributes(caller, inode(ino), changes).await?;
+            let Some(privileges) = copied else { return Ok(changed) };
+            Box::pin(privileges.restore(&filesystem, caller, inode(ino))).await
         });
         let work = self.kernel.begin_change(inode(ino)).during(work);
         self.run("setattr", caller.request, work, |result| reply_attr(reply, Duration::ZERO, result));

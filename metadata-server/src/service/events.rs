@@ -20,6 +20,9 @@ pub(super) async fn poll(
     wait: Duration,
 ) -> Result<Vec<SessionEvent>, ServiceError> {
     let now = || context.clock.monotonic();
+    // Such a client is asked at once, because its work may be over before the poll would end.
+    let is_new = leader.load.covers(certificate, now()) && leader.load.is_first_poll(session, now());
+    let wait = if is_new { Duration::ZERO } else { wait };
     let (mut events, are_recalls) = tokio::select! {
         biased;
         recalls = sessions::poll(context, leader, session, wait) => (recalls?, true),

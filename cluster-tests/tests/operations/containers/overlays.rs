@@ -42,15 +42,25 @@ fn compare_with_ext4(cluster: &DevCluster, lower: &Path, script: &str, options: 
 fn every_kind_of_change_to_a_lower_layer_has_the_same_result() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let fill = "mkdir lower; cd lower; mkdir -p gone/deep opaque moved/deep
-        for name in a b c d e f g gone/deep/x opaque/x moved/deep/x; do echo $name >$name; done
-        seq 300000 >large; ln -s a link; setfattr -n user.note -v kept e";
+        for name in flagged a b c d e f g gone/deep/x opaque/x moved/deep/x; do echo $name >$name; done
+        seq 300000 >large; ln -s a link; setfattr -n user.note -v kept e
+        for name in su ping given both; do echo x >$name; chown 3:4 $name; done
+        chmod 6755 su given both; for name in ping given both; do setcap cap_net_raw+p $name; done";
     run(&mut shell(&cluster.outside(), fill));
     let script = "rm a; mv b new; mv c d; echo more >>large; chmod 600 e; chown 7:8 f; ln g second; mv link a
-        rm -r gone opaque; mkdir opaque; mv moved opaque/here; mv new b; mkfifo c";
+        rm -r gone opaque; mkdir opaque; mv moved opaque/here; mv new b; mkfifo c
+        touch su; chmod 700 ping; chown 5:6 given; mv both renamed; chattr +i flagged";
     for options in ["", ",userxattr", ",redirect_dir=on,metacopy=on"] {
         let found = compare_with_ext4(&cluster, &cluster.outside().join("lower"), script, options);
         assert!(found.contains("./opaque/here/deep/x f") && !found.contains("./gone"), "{found}");
     }
+}
+
+#[test]
+fn an_application_that_gives_an_unnamed_file_away_still_clears_its_setuid_bit() {
+    let cluster = DevCluster::shared();
+    let script = "exec 3>file; rm file; chmod 6755 /dev/fd/3; chown 5:6 /dev/fd/3; stat -L -c %a /dev/fd/3";
+    assert_eq!(run(&mut shell(&cluster.mount(1), script)).trim(), "755");
 }
 
 #[test]

@@ -74,3 +74,15 @@ fn a_client_reports_only_while_somebody_watches() {
     wait_until("a report", BOUND, || cluster.json(&["top"])["busy_clients"] == 1 && reports() > 0.0);
     wait_until("the end of the reports", BOUND, is_silent);
 }
+
+#[test]
+fn a_short_burst_of_an_idle_client_is_seen_in_time() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let mount = OwnMount::with_flags(&cluster, "idle", &["--idle-after-s", "1"]);
+    wait_until("an idle client", BOUND, || cluster.counter("meta1", "cairn_sessions_idle", "") > 0.0);
+    let mut top = Running::start(cluster.command(&["top", "--json", "--count", "5"]).stdout(Stdio::piped()));
+    let mut samples = BufReader::new(top.stdout.take().expect("a pipe")).lines().map(|line| line.expect("text"));
+    samples.next().expect("a sample");
+    run(&mut shell(mount.point(), "head -c 1000000 /dev/zero >burst; sync burst"));
+    assert!(samples.any(|sample| sample.contains("/burst")));
+}

@@ -43,7 +43,9 @@ fn register(client: &Client) {
             let sessions = SESSIONS.lock().expect("no holder of the lock panics").clone();
             let closing = futures::future::join_all(sessions.iter().map(Client::close));
             let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
-            eprintln!("cairnctl: interrupted; its work may be incomplete, so run the command again");
+            eprintln!(
+                "cairnctl: interrupted; if the command was making changes, they may be incomplete, so run it again"
+            );
             std::process::exit(128 + kind.as_raw_value());
         });
     }

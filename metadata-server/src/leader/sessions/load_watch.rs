@@ -34,6 +34,8 @@ struct State {
     viewers: BTreeMap<Option<String>, (Duration, Duration)>,
     reports: BTreeMap<SessionId, (Duration, Entries)>,
     recalls: VecDeque<(Duration, SessionId, InodeId)>,
+    /// The time of each session's latest poll.
+    polls: BTreeMap<SessionId, Duration>,
 }
 
 /// What the leader knows at one moment, about all clients that anybody watches.
@@ -65,6 +67,7 @@ impl LoadWatch {
         *latest = now;
         let ready_in = (*first + FIRST_REPORTS).saturating_sub(now);
         state.reports.retain(|_, (time, _)| now < *time + REPORT_LIFETIME);
+        state.polls.retain(|_, time| now < *time + REPORT_LIFETIME);
         Sample {
             ready_in,
             reports: state.reports.iter().map(|(session, (_, entries))| (*session, entries.clone())).collect(),
@@ -87,6 +90,11 @@ impl LoadWatch {
                 return;
             }
         }
+    }
+
+    /// Records a poll of a session that is being watched. Returns whether the client is new or has been idle.
+    pub(crate) fn is_first_poll(&self, session: SessionId, now: Duration) -> bool {
+        self.state.lock().polls.insert(session, now).is_none_or(|last| now >= last + REPORT_LIFETIME)
     }
 
     /// Replaces the report of a session that is being watched.
@@ -117,6 +125,8 @@ mod tests {
         let times = [RECALL_PERIOD - TICK, RECALL_PERIOD, REPORT_LIFETIME - TICK, REPORT_LIFETIME];
         let left = times.map(|now| watch.sample(None, now)).map(|sample| (sample.recalls.len(), sample.reports.len()));
         assert_eq!(left, [(1, 1), (0, 1), (0, 1), (0, 0)]);
+        let polls = [TICK, REPORT_LIFETIME, 2 * REPORT_LIFETIME].map(|now| watch.is_first_poll(SessionId(1), now));
+        assert_eq!(polls, [true, false, true]);
         let end = REPORT_LIFETIME + WATCH_TIME;
         assert_eq!([watch.covers("b", end - TICK), watch.covers("b", end)], [true, false]);
     }

@@ -1,6 +1,7 @@
 //! Enforces the flags of immutable and append-only inodes, by the rules of Linux. Such an inode is never leased
 //! exclusively, so no client of any release can acknowledge a change before it has been checked here.
 
+use cairn_proto::extent::NewExtent;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
 use cairn_proto::name::Name;
@@ -10,7 +11,7 @@ use cairn_proto::protocol::publication::{Condition, Content};
 
 use crate::namespace::fault::Fault;
 use crate::namespace::feature_level::{Feature, Features};
-use crate::namespace::{claims, read};
+use crate::namespace::{claims, file_map, read};
 use crate::storage::ReadView;
 
 /// Fails with `NotPermitted` if a flag forbids the mutation. Also validates a change of the flags.
@@ -37,8 +38,7 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
             if !read::flags(view, *inode)?.any() {
                 return Ok(());
             }
-            let size = read::named_inode(view, *inode)?.size;
-            change(view, *inode, *append || extents.iter().all(|new| new.extent.offset >= size))
+            change(view, *inode, *append || overwrites_nothing(view, *inode, extents)?)
         }
         Mutation::Create { parent, name, .. } => add_entry(view, *parent, name),
         Mutation::Link { inode, parent, name } => {
@@ -90,6 +90,19 @@ fn check_new(view: &dyn ReadView, session: SessionId, id: InodeId, value: &[u8])
     }
     let may_buffer = read::exclusive_holder(view, id)? == Some(session) || claims::is_held(view, session, id)?;
     if may_buffer { Err(FsError::Locked.into()) } else { Ok(()) }
+}
+
+/// A client that resumes its session can repeat an append. It must not take the refusal of that for a loss.
+fn overwrites_nothing(view: &dyn ReadView, id: InodeId, extents: &[NewExtent]) -> Result<bool, Fault> {
+    let inode = read::named_inode(view, id)?;
+    for new in extents.iter().map(|new| &new.extent).filter(|new| new.offset < inode.size) {
+        let (from, to) = (new.offset, new.offset.saturating_add(new.length));
+        let stored = file_map::touching(view, id, &inode, (from, from + 1))?;
+        if stored.first().and_then(|stored| stored.slice(from, to)).as_ref() != Some(new) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn change(view: &dyn ReadView, id: InodeId, only_adds: bool) -> Result<(), Fault> {

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::builders::{ROOT, allocation, chmod, copy, truncate};
+use super::builders::{ROOT, allocation, chmod, copy, inline_extent, truncate};
 use super::tree::Files;
 use crate::namespace::feature_level::Feature;
 
@@ -43,6 +43,10 @@ fn an_append_only_file_accepts_data_from_its_end_on_and_its_flag_needs_no_quota(
     files.set_quota(ROOT, None, None);
     let size = files.machine.attributes(file).unwrap().size;
     assert_eq!([size - 1, size].map(|offset| files.try_to_write(file, offset)), [Err(FsError::NotPermitted), Ok(())]);
+    let end = files.machine.attributes(file).unwrap().size;
+    let results = [b"new", b"new", b"old"]
+        .map(|bytes| files.attempt(files.machine.stored_commit(file, vec![inline_extent(end, bytes)], None)));
+    assert_eq!(results, [Ok(()), Ok(()), Err(FsError::NotPermitted)], "only the same bytes can be sent again");
 }
 
 #[test]

@@ -46,7 +46,9 @@ pub(super) async fn describe(
         inode = found;
     };
     let now = context.clock.monotonic();
-    let (shared, is_uncached) = leader.leases.with(|table| (table.holders_of(inode), table.is_contended(inode, now)));
+    let (mut shared, is_uncached) =
+        leader.leases.with(|table| (table.holders_of(inode), table.is_contended(inode, now)));
+    shared.retain(|holder| Some(*holder) != exclusive);
     let waiting = leader.locks.waiting(Some(inode));
     read_state(move || {
         let Some(stored) = inspection::details(&*view, &viewer.grant, inode)? else { return Ok(None) };

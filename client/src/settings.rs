@@ -85,6 +85,8 @@ pub struct MountSettings {
     pub allow_other: bool,
     /// Whether ID-mapped mounts may be made of this mount.
     pub idmap: bool,
+    /// Whether the kernel is told not to offer file handles.
+    pub no_export: bool,
     /// The name that the kernel's mount table shows as the source.
     pub source: String,
     /// The delay before updated access times are sent to the cluster.
@@ -156,6 +158,7 @@ impl Default for MountSettings {
             synchronous: false,
             allow_other: false,
             idmap: false,
+            no_export: false,
             source: "cairn".to_owned(),
             access_time_delay: Duration::from_secs(1),
             uploads_at_once: 8,

@@ -144,6 +144,10 @@ pub struct Arguments {
     /// Allow ID-mapped mounts of this mount, which containers with user namespaces need. Requires Linux 6.12
     #[arg(long, help_heading = "Access control")]
     pub idmap: bool,
+    /// Offer no file handles, so that the mount can hold lower layers of overlayfs, but cannot be exported over NFS.
+    /// Requires Linux 6.9
+    #[arg(long, help_heading = "Access control")]
+    pub noexport: bool,
     /// Show this name as the source in the kernel's mount table
     #[arg(long, default_value = "cairn", value_name = "NAME")]
     pub source: String,
@@ -209,6 +213,7 @@ impl Arguments {
             no_symlinks: self.nosymfollow,
             allow_other: self.allow_other,
             idmap: self.idmap,
+            no_export: self.noexport,
             source: self.source.clone(),
             ..MountSettings::default()
         }

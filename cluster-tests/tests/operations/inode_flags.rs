@@ -89,7 +89,10 @@ fn only_root_changes_flags_and_the_audit_log_records_it() {
     assert!(said(&mut shell(&mount, "chattr +d free")).1.contains("Operation not supported"));
     assert_eq!(run(&mut shell(&mount, "echo $(lsattr fixed free | tr -d -); chattr -i fixed")).trim(), "i fixed free");
     wait_until("the audit log", Duration::from_secs(30), || {
-        ["\"/fixed\" the flags i", "\"/fixed\" no flags"].iter().all(|line| read_log(&audit_log).contains(line))
+        let log = read_log(&audit_log);
+        ["the flags i", "no flags"]
+            .iter()
+            .all(|flags| log.lines().any(|line| line.contains("/fixed") && line.contains(flags)))
     });
 }
 

@@ -58,7 +58,15 @@ async fn watch(connection: &mut Connection<'_>, arguments: &TopArguments) -> Res
     let terminal = Some(Term::stdout()).filter(|terminal| terminal.is_term() && count.is_none() && !json);
     let mut left = count.unwrap_or(if terminal.is_some() { u64::MAX } else { 1 });
     loop {
-        let overview = connection.inspect("show the load", typed!(InspectRequest::Load { order, limit })).await?;
+        let mut request =
+            std::pin::pin!(connection.inspect("show the load", typed!(InspectRequest::Load { order, limit })));
+        let overview = match tokio::time::timeout(2 * REPORT_INTERVAL, &mut request).await {
+            Ok(overview) => overview?,
+            Err(_) => {
+                eprintln!("the figures are out of date: waiting for the metadata leader");
+                request.await?
+            }
+        };
         if overview.ready_in_ms > 0 {
             tokio::time::sleep(Duration::from_millis(overview.ready_in_ms.into())).await;
             continue;
@@ -73,8 +81,12 @@ async fn watch(connection: &mut Connection<'_>, arguments: &TopArguments) -> Res
         };
         left -= 1;
         // The command also ends when the reader of a pipe has had enough.
-        if writeln!(std::io::stdout(), "{text}").is_err() || left == 0 {
-            return Ok(());
+        match writeln!(std::io::stdout(), "{text}") {
+            Ok(()) if left > 0 => {}
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                return Err(ControlError::failed(format!("cannot write the output: {error}"), "check its destination"));
+            }
+            _ => return Ok(()),
         }
         tokio::time::sleep(REPORT_INTERVAL).await;
     }

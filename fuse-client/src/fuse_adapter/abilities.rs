@@ -58,6 +58,13 @@ fn usable() -> InitFlags {
     WANTED.into_iter().chain(OTHERS).fold(NEEDED | InitFlags::FUSE_ALLOW_IDMAP, InitFlags::union)
 }
 
+/// Makes the kernel refuse file handles. overlayfs would otherwise find a file of a lower layer by its handle, and Linux
+/// cannot revalidate the resulting entry, which has no name. A successor need not know about this capability.
+pub(super) fn refuse_file_handles(config: &mut KernelConfig) -> io::Result<()> {
+    let refused = config.add_capabilities(InitFlags::FUSE_NO_EXPORT_SUPPORT);
+    refused.map_err(|_| io::Error::other("noexport needs Linux 6.9 or later; omit the option"))
+}
+
 /// The result of FUSE_INIT, which applies for as long as the connection exists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Agreement {

@@ -96,6 +96,8 @@ pub struct FuseAdapter {
     abilities: Abilities,
     /// Whether ID-mapped mounts are allowed. This cannot change while the file system is mounted.
     maps_ids: bool,
+    /// Whether FUSE_INIT must switch file handles off.
+    refuses_handles: bool,
     /// Whether the kernel has unmounted the file system.
     ended: Arc<AtomicBool>,
 }
@@ -104,6 +106,7 @@ impl FuseAdapter {
     /// Creates an adapter whose requests run on `runtime`.
     pub fn new(filesystem: Arc<Filesystem>, runtime: tokio::runtime::Handle) -> Self {
         let (bound, maps_ids) = (filesystem.bound(), filesystem.settings().idmap);
+        let refuses_handles = filesystem.settings().no_export;
         let (kernel, cpu_affinity, space) = (Arc::default(), CpuAffinity::start(), Arc::default());
         let (unmount_guard, abilities, ended) = (Arc::default(), Abilities::default(), Arc::default());
         let serving = Arc::new(Serving::new(filesystem));
@@ -124,6 +127,7 @@ impl FuseAdapter {
             lock_queue,
             abilities,
             maps_ids,
+            refuses_handles,
             ended,
         }
     }

@@ -66,7 +66,7 @@ pub(super) fn adopt(
     device: Option<String>,
 ) -> io::Result<Mounted> {
     let config = mount_call::config(adapter.core().settings(), true);
-    adapter.maps_ids = agreement.maps_ids();
+    (adapter.maps_ids, adapter.refuses_handles) = (agreement.maps_ids(), false);
     adapter.kernel.adopted();
     let connect = |adapter| Ok((adoption::adopt(adapter, connection, agreement, config)?, device));
     Ok(Mounted { is_adopted: true, ..serve(adapter, path, connect)? })

@@ -38,10 +38,9 @@ impl FuseAdapter {
             check_is_live(&filesystem, caller, to.0, &to.1).await?;
             match (filesystem.rename(caller, from, to, mode).await, mode) {
                 // Only EINVAL tells the caller that a flag is not supported.
-                (
-                    Err(error @ (ClientError::TooOld { .. } | ClientError::Protocol { .. })),
-                    RenameMode::Whiteout { .. },
-                ) => {
+                (Err(error), RenameMode::Whiteout { .. })
+                    if error.is_unsupported() || matches!(error, ClientError::Protocol { .. }) =>
+                {
                     tracing::warn!(%error, "RENAME_WHITEOUT, and thus the upper layer of overlayfs, needs feature level 7");
                     Err(FsError::Invalid.into())
                 }

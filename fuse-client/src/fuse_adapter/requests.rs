@@ -82,6 +82,9 @@ macro_rules! checked {
 impl fuser::Filesystem for FuseAdapter {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.abilities = Abilities::negotiate(config, self.maps_ids)?;
+        if self.refuses_handles {
+            super::abilities::refuse_file_handles(config)?;
+        }
         self.kernel.agreement.get_or_init(|| self.abilities.agreement);
         if self.abilities.expires_names {
             self.kernel.can_forget_names();

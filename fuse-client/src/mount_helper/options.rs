@@ -68,6 +68,7 @@ pub(super) struct Options {
     pub(super) noexec: bool,
     pub(super) allow_other: bool,
     pub(super) idmap: bool,
+    pub(super) noexport: bool,
     pub(super) nocache: bool,
     pub(super) nocompress: bool,
     /// The client's log file.
@@ -87,7 +88,7 @@ impl Options {
             return Err(format!(
                 "the option {option:?} is not known; the supported options are ro, rw, noatime, strictatime, \
                  nodiratime, lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, nocache, \
-                 nocompress, idmap, log=FILE, {}=…, and the options for mount(8) and systemd",
+                 nocompress, idmap, noexport, log=FILE, {}=…, and the options for mount(8) and systemd",
                 VALUES.join("=…, ")
             ));
         }
@@ -114,6 +115,7 @@ impl Options {
             ("noexec" | "exec", None) => self.noexec = key == "noexec",
             ("allow_other", None) => self.allow_other = true,
             ("idmap", None) => self.idmap = true,
+            ("noexport", None) => self.noexport = true,
             ("nocache", None) => self.nocache = true,
             ("nocompress" | "compress", None) => self.nocompress = key == "nocompress",
             ("log", Some(file)) => self.log = Some(PathBuf::from(file)),
@@ -146,6 +148,7 @@ impl Options {
             ("--noexec", self.noexec),
             ("--allow-other", self.allow_other),
             ("--idmap", self.idmap),
+            ("--noexport", self.noexport),
             ("--nocache", self.nocache),
         ];
         let switches = switches.iter().filter(|(_, is_on)| *is_on).map(|(flag, _)| (*flag).to_owned());
@@ -168,6 +171,7 @@ impl Options {
             (Some(self.nodiratime), has("--nodiratime"), ["diratime", "nodiratime"]),
             (self.strictatime, has("--strictatime"), ["relatime", "strictatime"]),
             (self.idmap.then_some(true), has("--idmap"), ["noidmap", "idmap"]),
+            (self.noexport.then_some(true), has("--noexport"), ["export", "noexport"]),
             (self.nocache.then_some(true), has("--nocache"), ["cache", "nocache"]),
             (self.nocompress.then_some(true), has("--nocompress"), ["compress", "nocompress"]),
         ];
@@ -195,7 +199,7 @@ mod tests {
         assert_eq!(flags("ro,rw,nosuid,suid,noatime,relatime"), "", "the last one counts");
         assert_eq!(flags("call-timeout-s=5,dirty_limit_mib=9"), "--call-timeout-s=5 --dirty-limit-mib=9");
         assert_eq!(flags("read_memory_mib=512,read_ahead_kb=64"), "--read-memory-mib=512 --read-ahead-kb=64");
-        assert_eq!(flags("idmap,X-mount.idmap=b:0:1000:1"), "--idmap");
+        assert_eq!(flags("idmap,X-mount.idmap=b:0:1000:1,noexport"), "--idmap --noexport");
         assert_eq!(flags("local_files=false"), "--local-files=false");
         assert_eq!(flags("compress,nocompress"), "--nocompress");
         assert_eq!(flags("recovery_dir=/srv/lost_data"), "--recovery-dir=/srv/lost_data");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use cairn_proto::grant_rules::Need;
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::inspection::{HIDDEN_SESSION, MAX_LISTED, StoredDetails};
 use cairn_proto::protocol::quotas::DirectoryUsage;
@@ -13,7 +13,7 @@ use cairn_proto::protocol::snapshots::SnapshotStatus;
 
 use super::snapshots::{SnapshotView, catalog};
 use super::usage::{reports, rows};
-use super::{access, ancestry, folder_pools, read};
+use super::{access, ancestry, cluster, folder_pools, read};
 use crate::storage::{ReadView, StorageError};
 
 /// A longer path is not shown, so that all paths of a response fit into one message.
@@ -22,6 +22,16 @@ const PATH_MAX_BYTES: usize = 4096;
 /// Returns whether the permissions of an inode allow an access under a grant.
 pub fn allows(view: &dyn ReadView, grant: &Grant, inode: InodeId, need: Need) -> Result<bool, StorageError> {
     Ok(grant.has_root() || access::facts(view, HIDDEN_SESSION, inode)?.is_some_and(|facts| facts.allow(grant, need)))
+}
+
+/// Returns a live session that has lost its exclusive lease on an inode, and may still have changes or locks.
+pub fn silent_holder(view: &dyn ReadView, inode: InodeId) -> Result<Option<SessionId>, StorageError> {
+    for session in read::claimants(view, inode)? {
+        if cluster::session(view, session)?.is_some() {
+            return Ok(Some(session));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the path of an inode from the granted directory, if a client could find it by listing directories.

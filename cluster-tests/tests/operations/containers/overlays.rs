@@ -64,6 +64,19 @@ fn an_application_that_gives_an_unnamed_file_away_still_clears_its_setuid_bit() 
 }
 
 #[test]
+fn all_layers_can_be_on_a_mount_without_file_handles() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    run(&mut shell(&cluster.mount(1), "mkdir -p lower/d; echo old >lower/d/file"));
+    let [first, cold] = [("first", "echo new >>d/file"), ("cold", "cat d/file d/file")].map(|(name, script)| {
+        let mount = OwnMount::with_flags(&cluster, name, &["--noexport"]);
+        let found = after(script, &mount.point().join("lower"), mount.point(), "");
+        run(&mut shell(mount.point(), "sync ."));
+        found
+    });
+    assert!(first == cold && cold.contains(" 0:0 1 8 "), "{cold}");
+}
+
+#[test]
 fn packages_are_installed_and_removed_in_a_debian_system() {
     let lower = PathBuf::from(std::env::var_os("CAIRN_DEBIAN_ROOT").expect("deploy/test --release creates the system"));
     let script = "chroot . dpkg --log=/dev/null --install manpages_*.deb var/cache/apt/archives/coreutils_*.deb

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Locker, Seed, Shape, cairnctl, random_bytes, run, said, shell, wait_until, write_synced,
+    DevCluster, Locker, Seed, Shape, cairnctl, random_bytes, run, said, shell, wait_for, wait_until, write_synced,
 };
 use serde_json::{Value, json};
 
@@ -34,6 +34,11 @@ fn replicas_and_shards_are_judged_by_the_servers_that_have_them() {
     assert_eq!(plain["data"]["stored_as"], json!({"3 replicas": 8 << 20}));
     assert_eq!(coded["data"]["stored_as"], json!({"erasure code 2+1": 8 << 20}));
     assert_eq!(column(&coded["data"]["blocks"][0]["parts"], "shard"), [0, 1, 2]);
+
+    cluster.kill9("meta1");
+    cluster.prepare_start("meta1").go();
+    let first = wait_for("a new leader", BOUND, || cluster.try_json(&["info", "/coded/file", "--blocks"]));
+    assert_eq!(health(first), ["healthy"]);
 
     cluster.kill9("chunk2");
     assert_eq!(both().map(health), [["degraded"]; 2]);
@@ -102,10 +107,13 @@ fn a_client_that_hangs_is_named_and_a_file_name_stays_text() {
     let file = File::options().write(true).open(second.join(name)).expect("open");
     file.write_all_at(b"buffered", 0).expect("write");
     // A child would inherit the descriptor, and wait for the frozen client when it closes it.
-    let mut asker = shell(&cluster.outside(), "kill -STOP $0; trap \"kill -CONT $0\" EXIT; \"$@\"");
+    let mut asker = shell(&cluster.outside(), "kill -STOP $0; trap \"kill -CONT $0\" EXIT; \"$@\"; sleep 16; \"$@\"");
     let command = cluster.command(&["info", name, "--json"]);
     asker.arg(cluster.pid("mount2").expect("a client").to_string()).arg(command.get_program()).args(command.get_args());
-    let info: Value = serde_json::from_str(&run(&mut asker)).expect("JSON");
-    assert!(info["current"] == false && info["leases"][0]["kind"] == "exclusive", "{info}");
-    assert!(info["leases"][0]["client"].to_string().contains(second.to_str().expect("text")), "{info}");
+    // The second answer comes after the lease has been revoked.
+    for info in serde_json::Deserializer::from_str(&run(&mut asker)).into_iter::<Value>() {
+        let info = info.expect("JSON");
+        assert!(info["current"] == false && info["leases"][0]["kind"] == "exclusive", "{info}");
+        assert!(info["leases"][0]["client"].to_string().contains(second.to_str().expect("text")), "{info}");
+    }
 }

@@ -57,6 +57,8 @@ fn a_client_sees_only_its_own_load_and_an_administrator_sees_all() {
     let own = wait_for("the guest's writer", BOUND, || Some(sample()).filter(|own| own["paths"][0]["path"] == "/own"));
     assert_eq!([&own["busy_clients"], &own["older_clients"], &own["paths"][0]["pid"]], [1, 0, writers[0].pid()]);
     assert!(column(&own["contended"], "inode").is_empty() && !own.to_string().contains("shared"), "{own}");
+    let full = std::fs::File::create("/dev/full").expect("open");
+    assert!(!cluster.command(&["top"]).stdout(full).status().expect("cairnctl starts").success());
     cluster.assert_refused(&["top", "--limit", "101"], "1..=100");
 }
 

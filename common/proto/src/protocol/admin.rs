@@ -29,7 +29,7 @@ use crate::protocol::defrag::DefragStatus;
 use crate::protocol::inspection::{InspectReply, InspectRequest};
 use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
-use crate::protocol::locks::{HeldLock, LockRequest};
+pub use crate::protocol::locks::LockReport;
 use crate::protocol::losses::RecordedLoss;
 use crate::protocol::programs::{DataRoom, Member, Program};
 use crate::protocol::quotas::{DirectoryUsage, QuotaReply, QuotaRequest, QuotaSummary};
@@ -458,19 +458,6 @@ pub struct FeatureLevelStatus {
     /// The members that do not support the leader's newest feature level. Each item is the member's name and the newest
     /// level that the member supports. The level is `None` if the member does not respond.
     pub older: Vec<(String, Option<u32>)>,
-}
-
-/// A report of file locks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockReport {
-    /// Up to `MAX_LOCKS_PER_REPORT` held locks, ordered by file.
-    pub held: Vec<(InodeId, HeldLock)>,
-    /// Up to `MAX_LOCKS_PER_REPORT` locks that clients are waiting for, in order of arrival.
-    pub waiting: Vec<(SessionId, LockRequest)>,
-    /// The host and mount point of each session that appears in the report.
-    pub clients: Vec<(SessionId, String)>,
-    /// The report is truncated.
-    pub more: bool,
 }
 
 /// Selects the leases to report.

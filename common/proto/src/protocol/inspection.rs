@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{DiskId, InodeId, PoolId, SessionId};
 use crate::inode_flags::InodeFlags;
-use crate::protocol::admin::LockReport;
 use crate::protocol::attributes::Attributes;
 use crate::protocol::load::{LoadOrder, LoadOverview};
+use crate::protocol::locks::LockReport;
 use crate::protocol::quotas::{DirectoryUsage, InodeUsage};
 use crate::protocol::snapshots::SnapshotStatus;
 use crate::storage_class::StorageClass;

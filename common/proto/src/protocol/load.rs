@@ -1,5 +1,5 @@
 //! The load that applications put on their clients, for `cairnctl top`. Clients measure it only while the leader asks
-//! them to, which it does only while somebody is watching.
+//! them to, which it does only while a viewer is watching.
 
 use std::time::Duration;
 

@@ -134,3 +134,16 @@ pub enum LockWait {
 /// releases every lock on the inode whose open file description has been closed. The tickets of real recalls never have
 /// this bit set. An older client handles the check as a recall of a shared lease, which is harmless.
 pub const RELEASE_CHECK: u64 = 1 << 63;
+
+/// A report of file locks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockReport {
+    /// Up to `MAX_LOCKS_PER_REPORT` held locks, ordered by file.
+    pub held: Vec<(InodeId, HeldLock)>,
+    /// Up to `MAX_LOCKS_PER_REPORT` locks that clients are waiting for, in order of arrival.
+    pub waiting: Vec<(SessionId, LockRequest)>,
+    /// The host and mount point of each session that appears in the report.
+    pub clients: Vec<(SessionId, String)>,
+    /// The report is truncated.
+    pub more: bool,
+}

@@ -1,4 +1,4 @@
-//! Keeps the latest load reports of the clients and the recent recalls, for as long as somebody is watching them.
+//! Keeps the latest load reports of the clients and the recent recalls, for as long as a viewer is watching them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl LoadWatch {
         state.viewers.keys().any(|viewer| viewer.as_deref().is_none_or(|own| own == certificate))
     }
 
-    /// Waits until somebody starts to watch the clients of this certificate.
+    /// Waits until a viewer starts to watch the clients of this certificate.
     pub(crate) async fn begins(&self, certificate: &str, now: impl Fn() -> Duration) {
         loop {
             self.begun.notified().await;

@@ -27,11 +27,13 @@ fn flags_need_their_level_and_exclude_exclusive_leases() {
     for invalid in [flags(directory, ""), flags(directory, "x"), flags(fifo, "i")] {
         assert_eq!(files.attempt(invalid), Err(FsError::Invalid));
     }
-    assert!(files.lease(directory));
+    assert!(files.hold(directory));
     assert_eq!(files.attempt(flags(directory, "a")), Err(FsError::Locked));
     files.mutate(Mutation::GiveUpExclusive { inodes: vec![directory] });
     files.mutate(flags(directory, "a"));
-    assert!(!files.lease(directory) && !files.hold(directory));
+    let (file, _) = files.file(ROOT, "file");
+    files.mutate(flags(file, "a"));
+    assert!(!files.lease(file) && !files.hold(directory));
 }
 
 #[test]

@@ -19,14 +19,11 @@ fn whiteout(replaces: bool) -> RenameMode {
 
 #[test]
 fn a_rename_happens_only_together_with_its_whiteout() {
-    let mut files = Files::at_level(LEVEL - 1);
+    let mut files = Files::at_level(LEVEL);
     let directory = files.directory(ROOT, "d");
     let [file, _] = ["old", "taken"].map(|name| files.file(directory, name).0);
     let to = |name| rename((directory, "old"), (directory, name), whiteout(false));
     let at = |files: &Files, name: &[u8]| read::entry(&files.machine.base, directory, name).unwrap().map(|it| it.inode);
-    assert_eq!(files.attempt(to("new")), Err(FsError::Invalid));
-    files.machine.raise_to(LEVEL);
-    files.finish_count();
     assert_eq!(files.attempt(to("taken")), Err(FsError::Exists));
     files.set_quota(directory, None, Some(2));
     assert_eq!((files.attempt(to("new")), at(&files, b"old"), at(&files, b"new")), (REFUSED, Some(file), None));

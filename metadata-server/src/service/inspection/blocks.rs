@@ -70,9 +70,12 @@ async fn ask_disks(
     table: &PartitionTable,
     places: BTreeSet<(DiskId, BlockId)>,
 ) -> BTreeMap<(DiskId, BlockId), bool> {
-    let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
+    let (servers, timeout, now) =
+        (&leader.chunk_servers, context.options.timings.chunk_timeout, context.clock.monotonic());
+    // A new leader does not know yet which servers are down.
+    let (asks_all, live) = (servers.is_learning(timeout, |_| true, now), servers.live_disks(timeout, now));
     let mut by_disk: BTreeMap<DiskId, Vec<(BlockId, Generation)>> = BTreeMap::new();
-    for (disk, name) in places.into_iter().filter(|(disk, _)| live.contains(disk)) {
+    for (disk, name) in places.into_iter().filter(|(disk, _)| asks_all || live.contains(disk)) {
         by_disk.entry(disk).or_default().push((name, Generation(0)));
     }
     let probes = Vec::from_iter(by_disk.iter().map(|(disk, names)| probe(context, table, *disk, names.clone())));

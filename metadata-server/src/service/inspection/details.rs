@@ -37,7 +37,9 @@ pub(super) async fn describe(
             is_current &= recall_all(context, leader, deadline, vec![(inode, holder)]).await.is_ok();
             view = context.fresh_view().await?;
         }
-        let Some(name) = names.next() else { break holder };
+        let silent = inspection::silent_holder(&*view, inode).map_err(broken)?;
+        is_current &= silent.is_none();
+        let Some(name) = names.next() else { break holder.or(silent) };
         if !inspection::allows(&*view, &viewer.grant, inode, Need::Search).map_err(broken)? {
             return Err(forbidden("the grant of this certificate does not allow searching a directory on the path"));
         }

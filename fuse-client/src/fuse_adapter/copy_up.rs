@@ -2,7 +2,8 @@
 //!
 //! overlayfs builds the copy as an unnamed file, and sets its size and its owner after these privileges. A local file
 //! system is told to keep them, but FUSE sends the same requests as for truncate(2) and chown(2), which must clear them.
-//! The client tells the cases apart by the system call of the caller. If it cannot see that, the privileges are lost.
+//! Linux removes the capabilities itself before those calls, so any that remain must be kept. For the two bits, the
+//! client tells the cases apart by the system call of the caller. If it cannot see that, they are cleared.
 
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
@@ -14,14 +15,14 @@ use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, XattrMode};
 
 use super::caller_task::CallerTask;
 
-/// The calls that change an owner or a size. The first two are chown and lchown on x86-64, and use no file on ARM64.
-const CALLS: [i64; 6] = [92, 94, libc::SYS_fchown, libc::SYS_fchownat, libc::SYS_truncate, libc::SYS_ftruncate];
+/// The calls that change an owner. The first two are chown and lchown on x86-64, and use no file on ARM64.
+const CALLS: [i64; 4] = [92, 94, libc::SYS_fchown, libc::SYS_fchownat];
 /// The same calls of 32-bit applications on x86 and ARM.
-const CALLS_32: [i64; 12] = [16, 92, 93, 95, 182, 193, 194, 198, 207, 212, 298, 325];
+const CALLS_32: [i64; 8] = [16, 95, 182, 198, 207, 212, 298, 325];
 
 /// What a change of attributes is about to clear by mistake.
 pub(super) struct Privileges {
-    mode: u32,
+    mode: Option<u32>,
     capabilities: Option<Bytes>,
 }
 
@@ -39,14 +40,15 @@ impl Privileges {
         }
         let file = filesystem.attributes(caller.request, inode).await?;
         let may_have_any = file.mode & (SETUID | SETGID) != 0 || file.xattrs.others;
-        if file.links > 0 || !may_have_any || !task.system_call().await.is_some_and(|line| is_other_call(&line)) {
+        if file.links > 0 || !may_have_any {
             return Ok(None);
         }
         let capabilities = match filesystem.xattr(caller, inode, CAPABILITY_XATTR.into()).await {
             Err(ClientError::Fs(FsError::NoAttribute)) => None,
             found => Some(found?),
         };
-        Ok(Some(Self { mode: file.mode, capabilities }))
+        let keeps_mode = changes.size.is_none() && task.system_call().await.is_some_and(|line| is_other_call(&line));
+        Ok(Some(Self { mode: keeps_mode.then_some(file.mode), capabilities }))
     }
 
     /// Gives the privileges back, and returns the new attributes.
@@ -59,11 +61,14 @@ impl Privileges {
         if let Some(value) = self.capabilities {
             filesystem.set_xattr(caller, inode, CAPABILITY_XATTR.into(), value, XattrMode::Any).await?;
         }
-        filesystem.set_attributes(caller, inode, AttributeChanges { mode: Some(self.mode), ..Default::default() }).await
+        if self.mode.is_none() {
+            return filesystem.attributes(caller.request, inode).await;
+        }
+        filesystem.set_attributes(caller, inode, AttributeChanges { mode: self.mode, ..Default::default() }).await
     }
 }
 
-/// Returns whether a line of /proc/TID/syscall shows an application that has not asked for a new owner or size. The line
+/// Returns whether a line of /proc/TID/syscall shows an application that has not asked for a new owner. The line
 /// has the call's number, six arguments and the stack pointer, which is 0 for a thread of the kernel or of io_uring.
 fn is_other_call(line: &str) -> bool {
     let mut words = line.split_ascii_whitespace();

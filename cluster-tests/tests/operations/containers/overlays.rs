@@ -57,9 +57,10 @@ fn every_kind_of_change_to_a_lower_layer_has_the_same_result() {
 }
 
 #[test]
-fn an_application_that_gives_an_unnamed_file_away_still_clears_its_setuid_bit() {
+fn an_application_that_changes_an_unnamed_file_still_clears_its_privileges() {
     let cluster = DevCluster::shared();
-    let script = "exec 3>file; rm file; chmod 6755 /dev/fd/3; chown 5:6 /dev/fd/3; stat -L -c %a /dev/fd/3";
+    let script = "exec 3>given 4>cut; setcap cap_net_raw+p given cap_net_raw+p cut; rm given cut; chmod 6755 /dev/fd/3
+        chown 5:6 /dev/fd/3; truncate -s 9 /dev/fd/4; stat -L -c %a /dev/fd/3; getfattr -d -m - /dev/fd/3 /dev/fd/4";
     assert_eq!(run(&mut shell(&cluster.mount(1), script)).trim(), "755");
 }
 

@@ -142,11 +142,11 @@ pub struct Arguments {
     #[arg(long, help_heading = "Access control")]
     pub allow_other: bool,
     /// Allow ID-mapped mounts of this mount, which containers with user namespaces need. Requires Linux 6.12
-    #[arg(long, help_heading = "Access control")]
+    #[arg(long, help_heading = "Containers")]
     pub idmap: bool,
     /// Offer no file handles, so that the mount can hold lower layers of overlayfs, but cannot be exported over NFS.
     /// Requires Linux 6.9
-    #[arg(long, help_heading = "Access control")]
+    #[arg(long, help_heading = "Containers")]
     pub noexport: bool,
     /// Show this name as the source in the kernel's mount table
     #[arg(long, default_value = "cairn", value_name = "NAME")]

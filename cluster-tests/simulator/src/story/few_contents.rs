@@ -32,7 +32,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
         }
     }
     run.world.workload.set_activity(Activity::ShareContent);
-    let passed = run.pass(10 * SECOND);
+    let passed = run.pass(25 * SECOND);
     run.world.workload.set_activity(Activity::Anything);
     passed?;
     run.until_nothing_lacks(BOUND)

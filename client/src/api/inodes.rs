@@ -142,12 +142,14 @@ impl Client {
         })
     }
 
-    /// Returns the flags that an inode has in a snapshot.
-    pub fn flags_in_snapshot(&self, snapshot: SnapshotId, inode: InodeId) -> Call<InodeFlags> {
-        self.run(
-            "lsattr",
-            move |core, caller| async move { core.snapshots().flags(caller.request, snapshot, inode).await },
-        )
+    /// Returns the flags that an inode has in a snapshot, or in the present state.
+    pub fn flags(&self, snapshot: Option<SnapshotId>, inode: InodeId) -> Call<InodeFlags> {
+        self.run("lsattr", move |core, caller| async move {
+            match snapshot {
+                Some(snapshot) => core.snapshots().flags(caller.request, snapshot, inode).await,
+                None => core.flags(caller.request, inode).await,
+            }
+        })
     }
 
     /// Makes all earlier changes durable. Fails if the session has ended.

@@ -49,6 +49,9 @@ impl Directory {
             Resolved::Directory(inode) => Ok(Self { client, inode, created: None }),
             Resolved::LastMissing(..) if creates && client.grant().read_only => Err(Error::ReadOnly),
             Resolved::LastMissing(parent, name) if creates => {
+                if client.within_timeout("create the destination", client.flags(None, parent)).await?.immutable {
+                    return Err(Error::Protected { path: "the parent of the destination".to_owned() });
+                }
                 let maker = client.clone();
                 let create = async move {
                     let before = maker.attributes(parent).await?.mtime;

@@ -26,7 +26,7 @@ pub enum Error {
     /// A flag forbids a change. Nothing has been changed.
     #[error("{path} is immutable or append-only, and would have to change; clear its flags with `chattr -ia`")]
     Protected {
-        /// The quoted path below the destination.
+        /// The quoted path below the destination, or a description of another directory.
         path: String,
     },
     /// A path does not lead to a directory.

@@ -22,6 +22,7 @@ mod metadata;
 mod paths;
 mod producer;
 mod progress;
+mod protection;
 mod ranges;
 mod receive;
 mod replaced;

@@ -11,7 +11,8 @@ use crate::holds::SessionHold;
 use crate::marks::{BEFORE_ROLLBACK, RESULT};
 use crate::producer::{Data, produce};
 use crate::progress::{Amount, Progress, Stage};
-use crate::rights::{require_owners, require_unprotected, require_writable};
+use crate::protection;
+use crate::rights::{require_owners, require_writable};
 use crate::room::{Incoming, Room, check_clone};
 use crate::snapshot_admin::SnapshotAdmin;
 use crate::tree::Tree;
@@ -37,6 +38,8 @@ async fn clone_held(source: &Tree, destination: &Directory, progress: &Progress)
         return Err(Error::NotEmpty);
     }
     require_owners(destination, Incoming::Trees { old: None, new: source }).await?;
+    let live = Tree { is_live: true, ..destination.at(source.snapshot) };
+    protection::check_top(&live).await?;
     check_clone(source, destination).await?;
     progress.begin(Stage::Copying, None);
     let mut applier = Applier::new(destination, source.top, None);
@@ -46,7 +49,7 @@ async fn clone_held(source: &Tree, destination: &Directory, progress: &Progress)
     let amount = progress.status().done;
     progress.begin(Stage::Verifying, None);
     // A clone does not need the right to create snapshots, so the live directory is compared.
-    match require_copy(source, &Tree { is_live: true, ..destination.at(source.snapshot) }).await {
+    match require_copy(source, &live).await {
         Err(Error::Differs { what }) => Err(Error::BadClone { what }),
         outcome => outcome.map(|()| amount),
     }
@@ -76,7 +79,7 @@ async fn roll_back_held(workspace: &mut Workspace<'_>, wanted: &Tree) -> Result<
     workspace.require_slots(ROLLBACK_SLOTS).await?;
     let present = workspace.preserve(BEFORE_ROLLBACK).await?;
     require_owners(workspace.directory, Incoming::Trees { old: Some(&present), new: wanted }).await?;
-    require_unprotected(&present, wanted).await?;
+    protection::check_rollback(&present, wanted).await?;
     let room = Room::for_rollback(workspace.directory, &present, wanted).await?;
     let outcome = workspace.roll_back(&present, wanted, RESULT).await;
     let released = room.release().await;

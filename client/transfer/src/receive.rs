@@ -18,8 +18,9 @@ use crate::marks::{BASE, BEFORE_RECEIVE, Mark, RESULT, START, is_empty_base, may
 use crate::metadata::Metadata;
 use crate::producer::{Data, produce};
 use crate::progress::Amount;
+use crate::protection;
 use crate::replaced::Replaced;
-use crate::rights::{require_owners, require_unprotected};
+use crate::rights::require_owners;
 use crate::room::{Incoming, Room};
 use crate::route::Options;
 use crate::send_file::Header;
@@ -172,12 +173,18 @@ impl Transfer<'_, '_> {
         let (directory, base) = (self.workspace.directory, self.base);
         if has_changed {
             require_owners(directory, Incoming::Trees { old: Some(start), new: base }).await?;
-            require_unprotected(start, base).await?;
+            protection::check_rollback(start, base).await?;
         }
         if self.is_present {
             return Ok(if has_changed { Some(Room::for_rollback(directory, start, base).await?) } else { None });
         }
         require_owners(directory, self.feed.incoming()).await?;
+        if self.header.base.is_some() {
+            // Without a rollback, files that equal those of the base stay, even if they have other inode numbers.
+            protection::check_incoming(start, if has_changed { base } else { start }, self.feed.incoming()).await?;
+        } else {
+            protection::check_top(start).await?;
+        }
         let mut bytes = if self.options.is_same_cluster { 0 } else { self.feed.amount().await?.bytes };
         if has_changed && bytes > 0 {
             // An interrupted transfer may have stored this part already.

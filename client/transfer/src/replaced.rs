@@ -65,28 +65,9 @@ impl Replaced {
                 inode = parent;
             }
         }
-        // `places` now gets the numbers of the destination, one level of directories at a time.
-        let mut numbers = HashMap::from([(top, start.top)]);
-        places.clear();
-        while !open.is_empty() {
-            let ready = Vec::from_iter(open.extract_if(.., |(_, place)| numbers.contains_key(&place.parent)));
-            if ready.is_empty() {
-                return Err(Error::INCONSISTENT);
-            }
-            let found = for_all(ready, |(inode, Place { parent, name }): (InodeId, Place)| {
-                let (start, parent) = (start.clone(), numbers[&parent]);
-                async move {
-                    let found = start.lookup(parent, name.clone()).await?.ok_or(Error::INCONSISTENT)?;
-                    Ok((inode, found.inode, Place { parent, name }))
-                }
-            })
-            .await?;
-            for (inode, number, place) in found {
-                numbers.insert(inode, number);
-                places.insert(number, place);
-            }
-        }
-        let removed = Vec::from_iter(removed.iter().filter_map(|inode| numbers.get(inode).copied()));
+        let found = start.translate(top, open).await?;
+        let removed = Vec::from_iter(removed.iter().filter_map(|inode| found.get(inode)).map(|(own, _)| *own));
+        let places = HashMap::from_iter(found.into_values());
         let pages: Vec<Vec<InodeId>> = removed.chunks(tunables().leases_per_message).map(<[InodeId]>::to_vec).collect();
         let found = for_all(pages, |page| attachments(start.clone(), page)).await?.concat();
         let warnings = for_all(found, |one| pass_on(start.clone(), one, path_of(one.directory, &places))).await?;

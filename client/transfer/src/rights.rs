@@ -1,17 +1,14 @@
-//! Checks, before anything is changed, that the client's grant and the flags of files allow all changes to a destination.
+//! Checks, before anything is changed, that the client's grant allows all changes to a destination.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
 use cairn_proto::protocol::access::Grant;
 
 use crate::change::{Action, Change, Each};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
-use crate::paths;
 use crate::producer::{Data, produce};
 use crate::room::Incoming;
-use crate::tree::Tree;
-use crate::window::for_all;
 
 pub(crate) fn require_writable(destination: &Directory) -> Result<()> {
     if destination.client.grant().read_only { Err(Error::ReadOnly) } else { Ok(()) }
@@ -53,28 +50,6 @@ pub(crate) async fn require_owners(destination: &Directory, changes: Incoming<'_
         require_ids(&grant, pairs.filter(|(new, old)| new != old).map(|(new, _)| new))?;
     }
     Ok(())
-}
-
-/// Fails if the return from `present` to `wanted` would change an immutable or append-only inode.
-pub(crate) async fn require_unprotected(present: &Tree, wanted: &Tree) -> Result<()> {
-    let (mut created, mut changed) = (HashSet::new(), BTreeSet::from([present.top]));
-    let mut sink = Each(|Change { inode, action }| {
-        if matches!(action, Action::Create { .. }) {
-            created.insert(inode);
-        } else if !created.contains(&inode) {
-            changed.insert(inode);
-        }
-        Ok(())
-    });
-    produce(Some(present), wanted, Data::Omitted, &mut sink).await?;
-    let check = |inode| {
-        let present = present.clone();
-        async move {
-            let flags = present.client.flags_in_snapshot(present.snapshot, inode).await.map_err(Error::of_read)?;
-            if flags.any() { Err(Error::Protected { path: paths::name_in(&present, inode).await }) } else { Ok(()) }
-        }
-    };
-    for_all(Vec::from_iter(changed), check).await.map(drop)
 }
 
 fn require_ids(grant: &Grant, ids: impl IntoIterator<Item = u32>) -> Result<()> {

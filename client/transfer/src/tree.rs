@@ -10,6 +10,7 @@ use cairn_client::cluster::ClientError;
 use cairn_client::extent_page::ExtentPage;
 use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode, NodeKind, Query};
 use cairn_proto::protocol::snapshot_changes::Location;
@@ -73,6 +74,41 @@ impl Tree {
             Err(Error::Cluster(ClientError::Fs(FsError::NotFound))) => Ok(None),
             result => result.map(Some),
         }
+    }
+
+    /// Finds the entries at places that another tree has numbered. `top` is that tree's number for the top directory,
+    /// and the ancestors of each place must be among the places. Returns this tree's number and place for each inode.
+    pub(crate) async fn translate(
+        &self,
+        top: InodeId,
+        places: Vec<(InodeId, Place)>,
+    ) -> Result<HashMap<InodeId, (InodeId, Place)>> {
+        let mut children: HashMap<InodeId, Vec<(InodeId, Name)>> = HashMap::new();
+        for (inode, Place { parent, name }) in places {
+            children.entry(parent).or_default().push((inode, name));
+        }
+        let (mut found, mut level) = (HashMap::new(), vec![(top, self.top)]);
+        while !level.is_empty() {
+            let entries = level.into_iter().flat_map(|(other, parent)| {
+                let below = children.remove(&other).unwrap_or_default();
+                below.into_iter().map(move |(inode, name)| (inode, Place { parent, name }))
+            });
+            let looked_up = for_all(Vec::from_iter(entries), |(inode, place): (InodeId, Place)| {
+                let tree = self.clone();
+                async move {
+                    let own = tree.lookup(place.parent, place.name.clone()).await?.ok_or(Error::INCONSISTENT)?;
+                    Ok((inode, (own.inode, place)))
+                }
+            })
+            .await?;
+            level = looked_up.iter().map(|(inode, (own, _))| (*inode, *own)).collect();
+            found.extend(looked_up);
+        }
+        if children.is_empty() { Ok(found) } else { Err(Error::INCONSISTENT) }
+    }
+
+    pub(crate) async fn flags(&self, inode: InodeId) -> Result<InodeFlags> {
+        self.client.flags(self.view(), inode).await.map_err(Error::of_read)
     }
 
     /// Returns a page of the entries that follow a cookie, and the cookie for the next page if there is one.

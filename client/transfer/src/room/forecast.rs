@@ -78,11 +78,10 @@ impl<'a> Forecast<'a> {
     /// The changes are a rollback if their old tree is `start` itself. `counts_extras` tells whether the cluster counts
     /// extended attributes and the targets of symbolic links.
     pub(super) fn new(ledger: &'a mut Ledger, start: Option<&Tree>, of: &Incoming<'_>, counts_extras: bool) -> Self {
-        let (top, is_measured, is_rollback) = match of {
-            Incoming::Trees { old, new } => {
-                (new.top, true, old.zip(start).is_some_and(|(old, start)| std::ptr::eq(old, start)))
-            }
-            Incoming::File { top, .. } => (*top, false, false),
+        let top = of.top();
+        let (is_measured, is_rollback) = match of {
+            Incoming::Trees { old, .. } => (true, old.zip(start).is_some_and(|(old, start)| std::ptr::eq(old, start))),
+            Incoming::File { .. } => (false, false),
         };
         Self {
             ledger,

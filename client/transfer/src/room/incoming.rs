@@ -24,8 +24,16 @@ pub(crate) trait Listing: Send {
 }
 
 impl Incoming<'_> {
+    /// Returns the number that the top directory has in the changes.
+    pub(crate) fn top(&self) -> InodeId {
+        match self {
+            Self::Trees { new, .. } => new.top,
+            Self::File { top, .. } => *top,
+        }
+    }
+
     /// Pushes all changes. `data` has no effect on a send file, which always contains the data itself.
-    pub(super) async fn push_to(&mut self, data: Data, sink: &mut dyn Sink) -> Result<()> {
+    pub(crate) async fn push_to(&mut self, data: Data, sink: &mut dyn Sink) -> Result<()> {
         match self {
             Self::Trees { old, new } => produce(*old, new, data, sink).await,
             Self::File { changes, .. } => changes.list(sink).await,

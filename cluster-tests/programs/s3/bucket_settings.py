@@ -273,6 +273,16 @@ class Expiry(SettingsTest):
         self.await_expiry("later")
         self.assertEqual([(self.directory / flag).read_bytes() for flag in "ai"], [b"kept"] * 2)
 
+    def test_a_flag_on_an_empty_directory_or_on_its_parent_denies_the_removal(self):
+        (self.directory / "outer/inner").mkdir(parents=True)
+        for name in "outer", "outer/inner":
+            subprocess.run(["chattr", "+a", self.directory / name], check=True)
+            try:
+                self.refused("AccessDenied", S3.delete_object, **self.at("outer/inner/"))
+                self.refused("AccessDenied", S3.delete_bucket, Bucket=self.bucket)
+            finally:
+                subprocess.run(["chattr", "-a", self.directory / name], check=True)
+
     def test_a_removed_key_deletes_nothing_and_a_fresh_copy_is_not_old(self):
         key = new_key("--user", "0")
         self.administer("allow-expiry")

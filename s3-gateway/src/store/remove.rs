@@ -71,7 +71,9 @@ async fn delete_directory(files: &Files, trail: &Trail, key: &Key, entry: &Attri
         // The data version of a directory changes with its entries, but the object that it stands for does not.
         match files.remove_if(parent.inode, key.name.clone(), Condition::Labeled(label.clone())).await {
             Err(ClientError::Fs(FsError::NotEmpty)) => {}
-            Err(ClientError::Fs(FsError::NotPermitted)) => return Err(protected("settings of its own")),
+            Err(ClientError::Fs(FsError::NotPermitted)) if !has_flags(files, [parent, &directory]).await? => {
+                return Err(protected("settings of its own"));
+            }
             removed => {
                 removed?;
                 prune_for(files, &trail.directories, &key.parents, directory.uid).await;
@@ -137,12 +139,20 @@ pub(crate) async fn remove_bare_directories(bucket: &OpenBucket) -> Result<()> {
     }
     for (parent, entry, _) in found.into_iter().rev() {
         match files.remove_if(parent.inode, entry.name, Condition::Labeled(entry.label)).await {
-            Err(ClientError::Fs(FsError::NotEmpty | FsError::NotPermitted | FsError::Stale)) => break,
+            Err(ClientError::Fs(FsError::NotEmpty | FsError::Stale)) => break,
+            Err(ClientError::Fs(FsError::NotPermitted)) if !has_flags(files, [&parent, &entry.attributes]).await? => {
+                break;
+            }
             Err(ClientError::Fs(FsError::NotFound)) => {}
             removed => removed?,
         }
     }
     Ok(())
+}
+
+/// Tells a refusal because of `chattr` from one because of a setting. The cluster reports both in the same way.
+async fn has_flags(files: &Files, [parent, directory]: [&Attributes; 2]) -> Result<bool> {
+    Ok(files.flags(None, parent.inode).await?.any() || files.flags(None, directory.inode).await?.any())
 }
 
 fn protected(setting: &str) -> Failure {

@@ -14,6 +14,7 @@ pub fn errno(error: &ClientError) -> i32 {
         ClientError::NoReplica { .. } => libc::EIO,
         ClientError::NoSpace { .. } => libc::ENOSPC,
         ClientError::ReadOnly => libc::EROFS,
+        ClientError::MappingProtected => libc::EPERM,
         ClientError::TooOld { .. } => libc::EOPNOTSUPP,
         ClientError::OutOfSequence { .. } => libc::EIO,
         ClientError::Protocol { .. } => libc::EIO,

@@ -63,6 +63,9 @@ pub enum ClientError {
     /// The call would change a snapshot.
     #[error("snapshots are read-only")]
     ReadOnly,
+    /// A flag of the file forbids the changes that were made through a mapping.
+    #[error("the file is immutable or append-only, so the changes to its memory mapping were discarded")]
+    MappingProtected,
     /// The metadata servers run an older version than this process and do not support the request.
     #[error("{reason}")]
     TooOld {
@@ -108,7 +111,7 @@ impl ClientError {
         match self {
             Self::TimedOut { .. } | Self::NoReplica { .. } | Self::OutOfSequence { .. } => true,
             Self::Fs(_) | Self::SessionFenced { .. } | Self::Refused { .. } | Self::NoSpace { .. } => false,
-            Self::ReadOnly | Self::Protocol { .. } | Self::TooOld { .. } => false,
+            Self::ReadOnly | Self::MappingProtected | Self::Protocol { .. } | Self::TooOld { .. } => false,
         }
     }
 }

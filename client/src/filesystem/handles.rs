@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_proto::ids::InodeId;
+use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
@@ -193,7 +194,7 @@ impl Handles {
             // Appends bypass the page cache, because the kernel may not know where the file currently ends.
             OpenMode::Write if options.append => false,
             OpenMode::Write => has_pages || (is_alone && file.lock().exclusive_lease.may_buffer(&time)),
-            OpenMode::Read => has_pages || is_alone,
+            OpenMode::Read => (has_pages || is_alone) && !self.may_have_forbidden_pages(file, &attributes),
         };
         // Under `strictatime`, the client must see every read in order to update the access time.
         if !may_cache || self.shared.settings.access_rule == AccessRule::Strict {
@@ -204,6 +205,13 @@ impl Handles {
         // other client has changed the file since the pages were read.
         let keeps = self.shared.leases.read_cached(|cache, time| Some(cache.opened(file.inode, version, time)));
         if keeps == Some(true) { KernelPages::Keep } else { KernelPages::Renew }
+    }
+
+    /// Returns whether a file may be protected and yet have a writable mapping, which FUSE cannot refuse. The kernel's
+    /// pages can then hold changes that will be discarded.
+    fn may_have_forbidden_pages(&self, file: &FileState, attributes: &Attributes) -> bool {
+        let has_writer = || file.lock().registration(OpenMode::Write).references > 0;
+        attributes.xattrs.others && has_writer() && self.cache.try_flags(file.inode).is_none_or(InodeFlags::any)
     }
 
     /// Releases a handle after its last descriptor has been closed.

@@ -116,10 +116,13 @@ impl KernelWrites {
             return self.rejected(&write, data, self.shared.session_is_over()).await;
         }
         let waiting = self.cache.pages().write_waits(write.inode);
-        let written = self.write_and_sync(caller, &write, data.clone()).await;
-        if written.is_err() && !write.past_pages && !write.stores_mapping {
+        let written = self.write_and_sync(caller, &write, data.clone()).await.map_err(|error| match error {
+            ClientError::Fs(FsError::NotPermitted) if write.stores_mapping => ClientError::MappingProtected,
+            error => error,
+        });
+        if written.as_ref().is_err_and(|error| if write.stores_mapping { !is_loss(error) } else { !write.past_pages }) {
             // The pages must be dropped after a failed write. Linux has already copied the bytes into its cached pages,
-            // and not every Linux version reverts the pages after an error.
+            // and not every Linux version reverts the pages after an error. No version reverts those of a mapping.
             self.cache.pages().fills_unleased(write.inode);
         }
         if write.appends_through_pages() {
@@ -146,7 +149,7 @@ impl KernelWrites {
         };
         let (file, length) = (handle.file(), data.len());
         tracing::warn!(inode = %file.inode, %error, "cannot store the changes that were made through a memory mapping");
-        // A refusal by a quota does not stop writes, so it must not replace a pending failure that does.
+        // A refusal by a quota or a flag does not stop writes, so it must not replace a pending failure that does.
         let earlier = (!is_loss(&error)).then(|| self.pending_failure_of(file.inode)).flatten();
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
@@ -182,7 +185,7 @@ impl KernelWrites {
 
     /// Returns the handle of a WRITE. Fails if the handle has not reported a loss yet, with two exceptions. If the
     /// WRITE stores a mapping, the application has already made those changes, and refusing them would lose them too.
-    /// If a quota has refused mapped pages, no acknowledged change is lost, and overwriting must still work.
+    /// If a quota or a flag has refused mapped pages, no acknowledged change is lost, and other writes must still work.
     fn handle_for(&self, write: &KernelWrite) -> Result<Arc<FileHandle>, ClientError> {
         let handle = self.handles.handle(write.handle)?;
         let has_lost = |error: &ClientError| is_loss(error) || self.shared.files.losses.has(write.inode);

@@ -13,10 +13,10 @@ use crate::handover::{Change, Entry, JournalLink, Kept, Key, LostName};
 /// Stands for the whole mount, whose losses the next fsync of any directory reports. No inode has this number.
 pub(crate) const WHOLE_MOUNT: InodeId = InodeId(0);
 
-/// Returns whether a failure of a file has lost an acknowledged change. A quota refuses only the pages of a mapping,
-/// which the client has never acknowledged.
+/// Returns whether a failure of a file has lost an acknowledged change. The other failures are refusals of the pages
+/// of a mapping, which the client has never acknowledged.
 pub(crate) fn is_loss(failure: &ClientError) -> bool {
-    *failure != FsError::QuotaExceeded.into()
+    !matches!(failure, ClientError::Fs(FsError::QuotaExceeded) | ClientError::MappingProtected)
 }
 
 /// The inodes with unreported losses.

@@ -223,7 +223,9 @@ fn refused_writeback(cluster: &DevCluster, views: &Views) {
     assert_eq!(errno(mapped.file.write_all_at(b"y", 0)), None, "an overwrite needs no space");
     assert_eq!(errno(mapped.mapping.sync()), Some(libc::EDQUOT));
     assert_eq!(errno(mapped.file.sync_all()), None, "the refusal is reported once");
-    assert_eq!(fs::read(views[1].join("file")).expect("read")[..2], *b"yx");
+    let [here, there] = [0, 1].map(|view| fs::read(views[view].join("file")).expect("read"));
+    assert_eq!((&there[..2], there[MIB / 2]), (&b"yx"[..], 0));
+    assert!(here == there, "the refused page is still visible");
 }
 
 const CASES: &[(&str, Case)] = &[

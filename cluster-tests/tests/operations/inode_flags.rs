@@ -7,7 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, FileSystem, LoopDisk, OwnMount, Shape, errno, read_log, run, said, shell, wait_until,
+    DevCluster, FileSystem, LoopDisk, OwnMount, Shape, SharedMapping, errno, read_log, run, said, shell, wait_until,
+    write_synced,
 };
 
 use crate::containers::id_maps::AS_USER;
@@ -74,6 +75,31 @@ fn the_flags_bind_every_client_as_they_do_on_ext4() {
 }
 
 #[test]
+fn a_store_into_a_mapping_of_a_protected_file_is_not_read_and_stops_no_append() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    for flag in ["a", "i"] {
+        let path = cluster.mount(1).join(flag);
+        write_synced(&path, "genuine");
+        let [early, mut logger, mapped] =
+            [false, true, true].map(|append| File::options().read(true).append(append).open(&path).expect("open"));
+        run(&mut shell(&cluster.mount(1), &format!("chattr +{flag} {flag}")));
+        let mut mapping = SharedMapping::of(&mapped, 7).expect("mmap");
+        mapping.bytes_mut().copy_from_slice(b"altered");
+        assert_eq!(fs::read_to_string(&path).expect("read"), "genuine");
+        mapping.bytes_mut().copy_from_slice(b"altered");
+        assert_eq!(errno(mapping.sync()), Some(libc::EPERM));
+        let mut bytes = [0; 7];
+        early.read_exact_at(&mut bytes, 0).expect("read");
+        assert_eq!([&bytes[..], mapping.bytes_mut()], [b"genuine"; 2], "+{flag}");
+        drop((mapping, mapped));
+        if flag == "a" {
+            logger.write_all(b" first").expect("an append");
+            assert_eq!(run(&mut shell(&cluster.mount(1), "echo ' second' >>a; cat a")).trim(), "genuine first second");
+        }
+    }
+}
+
+#[test]
 fn only_root_changes_flags_and_the_audit_log_records_it() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let (audit_log, mount) = (cluster.enable_audit_log(), cluster.mount(1));
@@ -116,4 +142,41 @@ fn a_rollback_changes_nothing_if_it_would_change_a_protected_file() {
     cluster.administer(&["snapshot", "clone", "/d", "before", "--to", "/clone"]);
     let flags = "diff -r d clone; echo $(lsattr d/constant d/.snapshots/before/constant clone/constant | tr -d -)";
     assert_eq!(sh(flags).trim(), "i d/constant i d/.snapshots/before/constant clone/constant");
+}
+
+#[test]
+fn a_transfer_changes_nothing_if_it_would_change_a_protected_file() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (sh, file) = (|script: &str| run(&mut shell(&cluster.mount(1), script)), cluster.outside().join("changes"));
+    sh(
+        "mkdir -p d/sub/deep d/gone d/still; cd d; echo old | tee a z moved linked still/constant gone/x sub/deep/changed",
+    );
+    cluster.administer(&["snapshot", "create", "/d", "one"]);
+    cluster.administer(&["snapshot", "send", "/d", "one", "--to", "/copy"]);
+    sh("cd d; echo new | tee a z sub/deep/changed sub/added; rm -r gone; mv moved new; ln linked second");
+    cluster.administer(&["snapshot", "create", "/d", "two"]);
+    let file = file.to_str().expect("UTF-8");
+    cluster.administer(&["snapshot", "send", "/d", "two", "--base", "one", "--file", file]);
+    let commands = [&["snapshot", "send", "/d", "two", "--to", "/copy"][..], &["snapshot", "receive", file, "/copy"]];
+    // A destination that has changed is first rolled back to the base.
+    for change in ["true", "rm copy/a; echo local >copy/z"] {
+        sh(change);
+        let state = sh("grep -r . copy | sort");
+        for (flag, name) in [("i", "sub/deep/changed"), ("a", "sub"), ("i", "gone/x"), ("a", "moved"), ("i", "linked")]
+        {
+            sh(&format!("chattr +{flag} copy/{name}"));
+            for command in commands {
+                cluster.assert_refused(command, &format!("\"{name}\" is immutable or append-only"));
+            }
+            assert_eq!(sh(&format!("chattr -{flag} copy/{name}; grep -r . copy | sort")), state, "{name}");
+        }
+    }
+    sh("chattr +i copy/still copy/still/constant copy/sub/deep");
+    cluster.administer(commands[0]);
+    sh("diff -r d copy; mkdir empty; chattr +a empty");
+    for verb in ["send", "clone"] {
+        cluster.assert_refused(&["snapshot", verb, "/d", "two", "--to", "/empty"], "destination is immutable");
+    }
+    assert_eq!(sh("ls -A empty; chattr +i empty"), "");
+    cluster.assert_refused(&["snapshot", "clone", "/d", "two", "--to", "/empty/new"], "parent of the destination is");
 }

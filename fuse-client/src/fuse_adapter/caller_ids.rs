@@ -14,6 +14,11 @@ pub(super) fn caller(request: &Request) -> Caller {
     with_ids(request.uid().zip(request.gid()))
 }
 
+/// Returns the caller as /proc describes it. A caller that the client cannot see is unknown and has no privileges.
+pub(super) fn process_of(request: &Request) -> Caller {
+    with_ids(CallerTask::of(request.pid()).status().and_then(|status| status.uid().zip(status.gid())))
+}
+
 fn with_ids(ids: Option<(u32, u32)>) -> Caller {
     let (uid, gid) = ids.unwrap_or((UNKNOWN_ID, UNKNOWN_ID));
     // The kernel says whether the caller has CAP_FSETID only in write requests. For other requests, the client assumes
@@ -25,10 +30,7 @@ impl FuseAdapter {
     /// Returns the caller of a request that is audited or depends on privileges. The IDs are those on this machine, so
     /// the root user of a container is not mistaken for the real one.
     pub(super) fn identify(&self, request: &Request) -> Caller {
-        if !self.maps_ids {
-            return caller(request);
-        }
-        with_ids(CallerTask::of(request.pid()).status().and_then(|status| status.uid().zip(status.gid())))
+        if self.maps_ids { process_of(request) } else { caller(request) }
     }
 
     /// Returns the caller of a request that creates an inode. A mapped owner says nothing about privileges.

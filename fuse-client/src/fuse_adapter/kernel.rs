@@ -24,7 +24,7 @@ use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
 use super::overdue_pages::OverduePages;
-use super::own_lookup::is_own_thread;
+use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::release_barrier::ReleaseBarrier;
 use cairn_client::kernel_caches::KernelCaches;
@@ -204,12 +204,28 @@ impl Kernel {
     async fn follow(&self, directory: InodeId) {
         let (Some(notifier), Some(mount_point)) = (self.notifier(), self.mount_point.get()) else { return };
         while let Some(target) = self.moved.target(directory) {
-            let parent = target.parent;
-            match notifier.look_up(mount_point.clone(), target).await {
+            let (parent, mount_point) = (target.parent, mount_point.clone());
+            match notifier.look_up(move || look_up(&mount_point, &target)).await {
                 Err(error) if error.raw_os_error() == Some(libc::ESTALE) => tokio::time::sleep(RETRY_DELAYS[0]).await,
                 Err(error) => return tracing::debug!(%directory, %error, "cannot look up a moved directory"),
                 Ok(()) => self.moved.followed(directory, parent),
             }
+        }
+    }
+
+    /// Makes the kernel fetch the attributes of an inode now, and returns whether it has done so.
+    pub(super) async fn renew_attributes(&self, inode: InodeId) -> bool {
+        let (Some(notifier), Some(mount_point)) = (self.notifier(), self.mount_point.get().cloned()) else {
+            return false;
+        };
+        let fetching = notifier.look_up(move || fetch_attributes(&mount_point, inode));
+        matches!(tokio::time::timeout(FOLLOW_WITHIN, fetching).await, Ok(Ok(())))
+    }
+
+    /// Makes the kernel look up every cached directory entry again before it uses the entry.
+    pub(super) async fn invalidate_all_names(&self) {
+        for directory in self.names.get().map(|names| names.directories()).unwrap_or_default() {
+            self.invalidate_names(directory).await;
         }
     }
 

@@ -3,6 +3,7 @@
 //! kernel's caches. Every request has a timeout, and no request blocks the threads that read the kernel's queue.
 
 mod abilities;
+mod acls;
 mod adoption;
 mod attribute_changes;
 mod attributes;
@@ -40,6 +41,7 @@ mod name_ttls;
 mod no_replace;
 pub mod notifier;
 mod overdue_pages;
+mod overlays;
 mod own_lookup;
 mod pause;
 mod readers;
@@ -71,6 +73,7 @@ use self::in_flight::InFlight;
 use self::kernel::Kernel;
 use self::lock_queue::LockQueue;
 use self::no_replace::NoReplaceThreads;
+use self::overlays::UpperLayers;
 use self::space::Space;
 use self::unmounting::UnmountGuard;
 use cairn_client::detached_call::Bound;
@@ -90,6 +93,7 @@ pub struct FuseAdapter {
     space: Arc<Space>,
     unmount_guard: Arc<UnmountGuard>,
     no_replace: NoReplaceThreads,
+    upper_layers: UpperLayers,
     cache_jobs: CacheJobs,
     in_flight: InFlight,
     lock_queue: Arc<LockQueue>,
@@ -122,6 +126,7 @@ impl FuseAdapter {
             space,
             unmount_guard,
             no_replace,
+            upper_layers: UpperLayers::default(),
             cache_jobs: CacheJobs::default(),
             in_flight,
             lock_queue,

@@ -143,6 +143,11 @@ impl NameTtls {
         ttl
     }
 
+    /// Returns the directories of which the kernel may have cached entries.
+    pub(super) fn directories(&self) -> Vec<InodeId> {
+        self.directories.lock().keys().copied().collect()
+    }
+
     /// Starts the invalidation of a directory's entries after the lease on the directory has ended. Until the
     /// invalidation is complete, no response about the directory may have a TTL.
     pub(super) fn forget(&self, directory: InodeId) -> Forget {

@@ -25,7 +25,6 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -43,7 +42,6 @@ use tokio::sync::{Semaphore, oneshot};
 use super::cpu_affinity::thread_waits;
 use super::late_lookups::wait_until_applied;
 use super::lock_waiters::LockWaiters;
-use super::own_lookup::{Target, look_up};
 
 /// Codes of the kernel's `enum fuse_notify_code`.
 const INVAL_INODE: i32 = 2;
@@ -113,12 +111,12 @@ impl Notifier {
         Ok(Self { device, pages, written, free, directories, own_lookups })
     }
 
-    /// Looks up an entry through the mount, as an application would. The call may wait for any request of the mount.
-    pub(super) async fn look_up(&self, mount_point: PathBuf, target: Target) -> io::Result<()> {
+    /// Makes a call of [`super::own_lookup`] on the mount, as an application would. It may wait for any request.
+    pub(super) async fn look_up(&self, call: impl FnOnce() -> Result<(), Errno> + Send + 'static) -> io::Result<()> {
         let permit = self.own_lookups.clone().acquire_owned().await.map_err(io::Error::other)?;
         let (done, answer) = oneshot::channel();
         self.directories.run(move |_, answers| {
-            let result = look_up(&mount_point, &target);
+            let result = call();
             answers.give(move || drop((permit, done.send(result))));
         });
         Ok(answer.await.map_err(io::Error::other)??)

@@ -21,9 +21,11 @@ use fuser::{
     ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
     StatxMask, TimeOrNow, WriteFlags,
 };
+use futures::FutureExt;
 
 use super::abilities::Abilities;
 use super::caller_groups::groups_of;
+use super::caller_ids::process_of;
 use super::caller_task::CallerTask;
 use super::convert::{allocate_mode, bytes, file_type, name, new_node, open_options, time_change, xattr_mode};
 use super::copy_up::Privileges;
@@ -162,7 +164,11 @@ impl fuser::Filesystem for FuseAdapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let (serving, caller) = (self.serving.clone(), self.identify(req));
+        // overlayfs makes its changes as the user who has mounted it, so the kernel's flag may not describe the caller.
+        let may_be_overlay = self.upper_layers.exist();
+        let (serving, caller) =
+            (self.serving.clone(), if may_be_overlay { process_of(req) } else { self.identify(req) });
+        let kill_suid_gid = kill_suid_gid || (may_be_overlay && size.is_some() && !caller.keeps_suid_sgid);
         let changes = AttributeChanges {
             mode: mode.map(|mode| mode & 0o7777),
             uid,
@@ -561,11 +567,13 @@ impl fuser::Filesystem for FuseAdapter {
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let (begun, of) = (self.begun(req), reported_inode(inode(ino)));
         let stores_first = self.unmount_guard.applies(&self.core(), req.pid());
+        let preparation = self.prepare_layer(req, inode(ino));
         if !stores_first && let Some(known) = self.space.fresh(of, begun) {
-            return reply_space(reply, known);
+            return self.begin("statfs", preparation.map(move |()| reply_space(reply, known)));
         }
         let (serving, caller, pid, guard) = (self.serving.clone(), caller(req), req.pid(), self.unmount_guard.clone());
         let work = async move {
+            preparation.await;
             if stores_first {
                 guard.store(&serving.core(), pid).await?;
             }
@@ -599,7 +607,14 @@ impl fuser::Filesystem for FuseAdapter {
         if let Some(kind) = AclKind::of_xattr(&key) {
             return self.set_acl(req, inode(ino), kind, Some(value), reply);
         }
-        let work = async move { serving.ready().await?.set_xattr(caller, inode(ino), key, value, mode).await };
+        // The client may not have seen the caller of the STATFS with which the mount of an overlay began.
+        let kernel = self.upper_layers.notice(&key, &value).then(|| self.kernel.clone());
+        let work = async move {
+            if let Some(kernel) = kernel {
+                kernel.invalidate_all_names().await;
+            }
+            serving.ready().await?.set_xattr(caller, inode(ino), key, value, mode).await
+        };
         self.run("setxattr", caller.request, on_behalf_of(caller.uid, work), |result| reply_empty(reply, result));
     }
 
@@ -763,17 +778,6 @@ impl fuser::Filesystem for FuseAdapter {
 }
 
 impl FuseAdapter {
-    fn set_acl(&self, req: &Request, inode: InodeId, kind: AclKind, acl: Option<Bytes>, reply: ReplyEmpty) {
-        let operation = if acl.is_some() { "setxattr" } else { "removexattr" };
-        let (serving, caller, task) = (self.serving.clone(), self.identify(req), CallerTask::of(req.pid()));
-        let work = on_behalf_of(caller.uid, async move {
-            let filesystem = serving.ready().await?;
-            filesystem.set_acl(caller, inode, kind, acl, groups_of(task)).await
-        });
-        let work = self.kernel.begin_change(inode).during(work);
-        self.run(operation, caller.request, work, |result| reply_empty(reply, result));
-    }
-
     /// Returns the caller of a write. A write must clear the setuid and setgid bits if the caller lacks CAP_FSETID, and
     /// the kernel sets a flag on such writes. Before Linux 5.11, the kernel sets the flag only on direct writes. For
     /// other writes, those kernels clear the bits themselves, but only if their cached attributes show the bits. On

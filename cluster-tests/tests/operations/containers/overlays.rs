@@ -6,6 +6,8 @@ use std::process::Command;
 
 use cairn_cluster_tests::harness::{DevCluster, FileSystem, LoopDisk, OwnMount, Shape, run, shell};
 
+use super::id_maps::AS_USER;
+
 /// Prints everything about a tree except its times and inode numbers.
 const DESCRIBE: &str = r"{
     find . -type d -printf '%p %m %U:%G\n' -o -printf '%p %y %m %U:%G %n %s %l\n'
@@ -53,6 +55,64 @@ fn every_kind_of_change_to_a_lower_layer_has_the_same_result() {
     for options in ["", ",userxattr", ",redirect_dir=on,metacopy=on"] {
         let found = compare_with_ext4(&cluster, &cluster.outside().join("lower"), script, options);
         assert!(found.contains("./opaque/here/deep/x f") && !found.contains("./gone"), "{found}");
+    }
+}
+
+#[test]
+fn the_permissions_that_the_overlay_shows_are_those_that_it_enforces() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (lower, ext4) = (cluster.outside().join("lower"), cluster.outside().join("ext4"));
+    let _disk = LoopDisk::mount(FileSystem::Ext4, 16, &ext4);
+    run(&mut shell(&cluster.outside(), "mkdir -p lower/tree/d; cd lower; echo x | tee tree/d/file old edited"));
+    let plain = format!(
+        "echo x | tee new listed stripped cut opened written kept; mkdir closed; cp new closed
+        setfacl -m o::- new old closed; sed -i s/x/y/ edited; cp -a tree copy
+        chmod 600 stripped; setfacl -m u:1000:r stripped; touch stripped; setfacl -b stripped
+        chmod 6777 cut opened kept; chmod 2767 written; truncate -s 1 kept
+        {AS_USER} sh -ec 'truncate -s 1 cut; : >opened; echo >>written'"
+    );
+    let probe = format!(
+        "for name in new old closed/new edited copy/d/file listed stripped; do
+            if {AS_USER} cat $name; then touch readable-$(echo $name | tr / -); fi
+        done"
+    );
+    // Only a client that can open files by their handles keeps up with entries for single users.
+    let named = "chmod 600 listed; setfacl -m u:1000:r listed";
+    for (name, flags, more) in [("handles", &[][..], named), ("none", &["--noexport"], "true")] {
+        let (mount, script) = (OwnMount::with_flags(&cluster, name, flags), format!("{plain}\n{more}\n{probe}"));
+        let [expected, found] = [&*ext4, mount.point()].map(|parent| {
+            fs::create_dir(parent.join(name)).expect("mkdir");
+            after(&script, &lower, &parent.join(name), "")
+        });
+        assert_eq!(found, expected, "{name}");
+        assert!(found.contains("readable-edited") && !found.contains("readable-old") && found.contains("./cut f 777"));
+    }
+}
+
+#[test]
+fn the_cached_mode_of_a_directory_follows_its_acl_as_fuse_overlayfs_expects() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let script = "mkdir -m 755 d; setfacl -m o::- d; stat --cached=always -c %a d";
+    assert_eq!(run(&mut shell(&cluster.mount(1), script)).trim(), "750");
+}
+
+#[test]
+fn an_overlay_sees_what_has_changed_in_its_layers_just_before_it_is_mounted() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (here, there) = (cluster.mount(1), cluster.add_mount());
+    let check = format!("cp a copy-a; cp b copy-b; cmp a copy-a; cmp b copy-b; ! {AS_USER} sh -c 'cat a || cat b'");
+    // With the upper layer elsewhere, only a STATFS tells the client about the overlay.
+    for (name, layers) in [("both", here.join("both")), ("lower", cluster.outside().join("layers"))] {
+        let (files, local) = (if name == "both" { "lower/a upper/b" } else { "lower/a lower/b" }, here.join(name));
+        run(&mut shell(
+            &here,
+            &format!("mkdir -p {layers:?} {name}/lower {name}/upper; cd {name}; seq 9 | tee {files}"),
+        ));
+        let change =
+            format!("sync .; cat {files}; cd {:?}; seq 9999 | tee -a {files}; chmod 600 {files}", there.join(name));
+        run(&mut shell(&local, &change));
+        let found = after(&check, &local.join("lower"), &layers, "");
+        assert!(found.contains("./copy-b f 600 0:0 1 48906"), "{name}: {found}");
     }
 }
 

@@ -10,8 +10,11 @@ use cairn_runtime::held_mount::HeldMount;
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use serde::{Deserialize, Serialize};
 
+use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::abilities::Agreement;
 use crate::fuse_adapter::lock_queue::WaitingLock;
+use crate::fuse_adapter::no_replace::NoReplaceThreads;
+use crate::fuse_adapter::overlays::UpperLayers;
 
 /// The first bytes of the description. The number is the version of the formats of all files except the journal and the
 /// session's record, which have their own versions.
@@ -41,8 +44,8 @@ pub(super) struct MemoryFiles {
     description: File,
     /// This file is empty while a client serves the mount, and after a crash.
     suspension: File,
-    /// The threads whose renames must not replace their target.
-    pub(super) threads: File,
+    /// The threads whose renames must not replace their target, and whether the mount holds an upper layer.
+    threads: File,
     /// The journal of the open handles.
     pub(super) journal: File,
 }
@@ -72,6 +75,13 @@ impl MemoryFiles {
         let files = [&self.description, &self.suspension, &self.threads, &self.journal].map(AsFd::as_fd);
         let copies = [device].into_iter().chain(files).map(|descriptor| descriptor.try_clone_to_owned());
         HeldMount::from_descriptors(copies.collect::<io::Result<_>>()?)
+    }
+
+    /// Makes an adapter use the records in the file of the threads.
+    pub(super) fn attach_threads(&self, adapter: &mut FuseAdapter) -> io::Result<()> {
+        adapter.no_replace = NoReplaceThreads::kept_in(self.threads.try_clone()?)?;
+        adapter.upper_layers = UpperLayers::kept_in(self.threads.try_clone()?)?;
+        Ok(())
     }
 
     /// Acquires the right to serve the mount, or returns `None` if another process has that right. The right is a lock

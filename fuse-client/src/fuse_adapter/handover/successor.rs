@@ -24,7 +24,6 @@ use crate::fuse_adapter::adoption::resend_requests;
 use crate::fuse_adapter::kernel::{CACHES_EXPIRE_WITHIN, Kernel};
 use crate::fuse_adapter::lock_queue::WaitingLock;
 use crate::fuse_adapter::mount::{Mounted, adopt};
-use crate::fuse_adapter::no_replace::NoReplaceThreads;
 
 /// The name of the other client in errors.
 const PREDECESSOR: &str = "the running client";
@@ -219,7 +218,7 @@ impl Offered {
         })??;
         let mut adapter = FuseAdapter::new(core.clone(), tokio::runtime::Handle::current());
         (adapter.kernel, adapter.snapshots) = (kernel, snapshots);
-        adapter.no_replace = NoReplaceThreads::kept_in(self.files.threads.try_clone()?)?;
+        self.files.attach_threads(&mut adapter)?;
         let lock_queue = adapter.lock_queue.clone();
         if has_crashed {
             resend_requests(self.device.as_fd())?;

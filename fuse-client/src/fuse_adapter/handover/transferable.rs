@@ -15,7 +15,6 @@ use cairn_runtime::mount_control::Channel;
 use super::memory_files::{Description, MemoryFiles};
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::mount::{Mounted, mount};
-use crate::fuse_adapter::no_replace::NoReplaceThreads;
 
 /// What a client needs in order to pass its mount on.
 #[derive(Debug)]
@@ -38,7 +37,7 @@ pub async fn mount_transferable(
     let lock = files.try_lock()?.ok_or(io::ErrorKind::WouldBlock)?;
     let journal = Journal::new(files.journal.try_clone()?).map_err(io::Error::other)?;
     let mut adapter = FuseAdapter::new(filesystem.clone(), tokio::runtime::Handle::current());
-    adapter.no_replace = NoReplaceThreads::kept_in(files.threads.try_clone()?)?;
+    files.attach_threads(&mut adapter)?;
     connector.keep_journal(&journal, &filesystem, &adapter.snapshots);
     let path = path.to_owned();
     let mounted = blocking::run(move || mount(adapter, &path, true)).await??;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{DevCluster, FileSystem, LoopDisk, OwnMount, Shape, run, shell};
+use cairn_cluster_tests::harness::{DevCluster, FileSystem, LoopDisk, OwnMount, Shape, repository, run, shell};
 
 use super::id_maps::AS_USER;
 
@@ -18,7 +18,8 @@ const DESCRIBE: &str = r"{
 /// Mounts the overlay in a mount namespace of its own, runs a script in it, and describes the result.
 fn after(script: &str, lower: &Path, layers: &Path, options: &str) -> String {
     let mount = format!("mount -t overlay overlay -o lowerdir=$0,upperdir=upper,workdir=work{options} merged");
-    let script = format!("mkdir -p upper work merged; {mount}; cd merged; ({script}) >&2; {DESCRIBE}");
+    let isolate = format!("{:?} {lower:?} {layers:?}", repository("cluster-tests/programs/drop-other-mounts"));
+    let script = format!("{isolate}; mkdir -p upper work merged; {mount}; cd merged; ({script}) >&2; {DESCRIBE}");
     run(Command::new("unshare").args(["--mount", "sh", "-ec", &script]).arg(lower).current_dir(layers))
 }
 

@@ -145,7 +145,7 @@ fn figures(name: &str, delay_ms: u64, mbit: f64, lost_percent: f64) {
     copy(&local, &near);
     copy(&local, &exported);
     let server = SshServer::start(&outside);
-    let mib = size("CAIRN_LINK_MIB", (32, 128));
+    let mib = size(32, 32, 128);
     let ours = measure(|| OwnMount::of_cluster(&cluster, &machine, "far", &[]), mib, &local);
     let theirs = measure(|| server.mount(&machine, &exported, outside.join("ssh")), mib, &local);
     println!("{name}, {mib} MiB; seconds, and the same with sshfs");

@@ -27,7 +27,7 @@ const MOST_INPUTS: usize = 5_000_000;
 
 /// Returns the number of inputs for each type.
 fn inputs() -> usize {
-    size("CAIRN_FUZZ_INPUTS", (100_000, 1_500_000, 1_000_000_000))
+    size(100_000, 1_500_000, 1_000_000_000)
 }
 
 /// Notes the largest single allocation of the thread. All tests of this executable use it, and the models spend much of

@@ -217,7 +217,7 @@ async fn every_request_is_answered_whatever_it_says() {
     let seed = Seed::new("extreme_requests");
     let (_cluster, filesystem) = one_mount().await;
     let kernel = Kernel::mount(filesystem.clone());
-    let requests = size("CAIRN_REQUESTS", (20_000, 1_000_000));
+    let requests = size(20_000, 20_000, 1_000_000);
     let asking = tokio::task::spawn_blocking(move || {
         let mut made = Requests { random: seed.rng(0), handles: Vec::new() };
         let mut waiting = Vec::new();

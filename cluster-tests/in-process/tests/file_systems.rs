@@ -33,7 +33,7 @@ fn random(seed: &Seed, number: usize, bytes: u64) -> Vec<u8> {
 /// Each file system holds one metadata server and one replica of all data.
 #[test]
 fn data_survives_a_restart_and_deleted_data_frees_space() {
-    let (seed, count) = (Seed::new("file_systems"), size("CAIRN_FILE_SYSTEM_MIB", (84, 700)));
+    let (seed, count) = (Seed::new("file_systems"), size(84, 84, 700));
     let (mut meta, mut chunk) = (Vec::new(), Vec::new());
     let cluster = DevCluster::on_data(Shape::STANDARD, |data, _| {
         for (number, file_system) in (1..).zip(FileSystem::ALL) {

@@ -15,7 +15,7 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
 /// Prints its seeds; three of them are run twice, and must leave the same trace.
 #[test]
 fn a_fresh_batch_of_seeds_breaks_nothing() {
-    let seeds = size("CAIRN_SIMULATED_SEEDS", (20, 60, 10_000)).to_string();
+    let seeds = size(20, 60, 10_000).to_string();
     let mut arguments = vec!["run", "--seeds", &seeds];
     let first = std::env::var("CAIRN_SEED");
     if let Ok(first) = &first {
@@ -37,24 +37,24 @@ fn plays(story: &str, seeds: usize, twice: &str, paths: &[&str]) {
 }
 
 fn is_survived(story: &str, paths: &[&str]) {
-    plays(story, size("CAIRN_STORY_SEEDS", (3, 60, 1000)), "0", paths);
+    plays(story, size(3, 60, 1000), "0", paths);
 }
 
 /// A fresh batch rarely has this story, and it is the only one with folder pools.
 #[test]
 fn numbers_of_replicas_change_and_nothing_is_lost() {
-    plays("folder-replicas", size("CAIRN_REPLICA_SEEDS", (3, 60, 60)), "1", &[]);
+    plays("folder-replicas", size(3, 60, 60), "1", &[]);
 }
 
 #[test]
 fn files_are_defragmented_and_nothing_is_lost() {
-    plays("defragmentation", size("CAIRN_DEFRAG_SEEDS", (3, 60, 60)), "1", &[]);
+    plays("defragmentation", size(3, 60, 60), "1", &[]);
 }
 
 #[test]
 fn sessions_are_handed_over_and_nothing_is_lost() {
     let paths = ["handover that succeeded", "handover that was refused"];
-    plays("handovers", size("CAIRN_HANDOVER_SEEDS", (4, 60, 1000)), "1", &paths);
+    plays("handovers", size(4, 60, 1000), "1", &paths);
 }
 
 #[test]

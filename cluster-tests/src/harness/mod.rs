@@ -28,7 +28,6 @@ mod programs;
 mod s3_request;
 mod seed;
 mod shared;
-mod size;
 mod small_disks;
 mod status;
 mod stored;
@@ -39,6 +38,7 @@ mod wait;
 
 pub use addresses::{free_address, own_loopback};
 pub use booted_machine::BootedMachine;
+pub use cairn_test_size::{FULL, scale, size};
 pub use cases::Cases;
 pub use cluster::{DevCluster, PreparedStart, Shape};
 pub use encrypted_disk::{EncryptedDisk, Policy};
@@ -63,7 +63,6 @@ pub use programs::{
 };
 pub use s3_request::{S3Connection, S3Key, S3Response};
 pub use seed::{Seed, random_bytes};
-pub use size::size;
 pub use small_disks::SmallDisks;
 pub use status::{Availability, Disk, Mount, Node, Status};
 pub use thin_disk::ThinDisk;

@@ -25,7 +25,7 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
     let far = OwnMount::with_flags(&cluster, "far", &["--local-files=false"]);
     let mut files: Vec<(PathBuf, Vec<u8>)> = Vec::new();
     let sizes = [(13 << 20) + 7, 5 << 20, 300 << 10, 40_000, 16_385].into_iter().cycle();
-    for (number, size) in sizes.take(size("CAIRN_ROT_FILES", (5, 25, 25))).enumerate() {
+    for (number, size) in sizes.take(size(5, 25, 25)).enumerate() {
         let bytes = random_bytes(&mut rng, size);
         let path = mount.join(format!("file{number}"));
         write_synced(&path, &bytes);

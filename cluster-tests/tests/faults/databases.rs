@@ -73,8 +73,8 @@ fn sqlite_keeps_every_transaction_when_anything_is_killed() {
     let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(512));
     let printed = cluster.outside().join("printed");
     let mut dice = seed.rng(0);
-    let most_transactions = size("CAIRN_DATABASE_TRANSACTIONS", (100, 600, 600));
-    for round in 0..size("CAIRN_DATABASE_ROUNDS", (1, 20)) {
+    let most_transactions = size(100, 600, 600);
+    for round in 0..size(1, 1, 20) {
         for (mode, killed) in ["delete", "wal"].iter().flat_map(|mode| KILLS.map(|killed| (*mode, killed))) {
             let path = cluster.mount(1).join(format!("{mode}.db"));
             let writer = start_writer(&mut python(WRITER, &path, &[mode]), &printed);
@@ -115,7 +115,7 @@ fn snapshots_under_load(cluster: &DevCluster, printed: &Path, seed: &Seed) -> Ve
         cluster.administer(&["snapshot", "create", "/db", &number.to_string()]);
         before
     };
-    (0..size("CAIRN_DATABASE_SNAPSHOTS", (4, 50, 50))).map(snapshot).collect()
+    (0..size(4, 50, 50)).map(snapshot).collect()
 }
 
 /// Clones each snapshot, and checks the number of rows that `recover` finds in the clone.

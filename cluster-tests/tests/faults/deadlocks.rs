@@ -242,7 +242,7 @@ fn healthy_clients_never_wait_for_each_other_in_a_circle() {
     let cluster = DevCluster::start();
     let mounts = [cluster.mount(1), cluster.add_mount(), cluster.add_mount()];
     let mut cases = Cases::from_environment();
-    for round in 0..size("CAIRN_ROUNDS", (1, 3, 20)) {
+    for round in 0..size(1, 3, 20) {
         for (name, case) in CASES {
             if cases.selects(name) {
                 cases.run_one(&format!("{name} {round}"), &mounts[2], |directory| {

@@ -74,10 +74,10 @@ fn rounds(what: &str, rounds: usize, power_loss: bool) {
 
 #[test]
 fn fsync_survives_kill_of_every_process() {
-    rounds("kill of everything", size("CAIRN_ROUNDS", (3, 8, 1_000)), false);
+    rounds("kill of everything", size(3, 8, 1_000), false);
 }
 
 #[test]
 fn fsync_survives_power_loss() {
-    rounds("power loss", size("CAIRN_POWER_ROUNDS", (5, 200)), true);
+    rounds("power loss", size(5, 5, 200), true);
 }

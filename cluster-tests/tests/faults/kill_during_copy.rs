@@ -21,13 +21,13 @@ fn copies_survive(what: &str, usage: u64, victim: impl Fn(&DevCluster, usize) ->
     let cluster = DevCluster::start();
     let mount = cluster.mount(1);
     let source = cluster.outside().join("source");
-    tree::generate(&source, size("CAIRN_KILL_FILES", (120, 250, 250)), &mut rng).expect("source tree");
+    tree::generate(&source, size(120, 250, 250), &mut rng).expect("source tree");
     let start = Instant::now();
     assert_eq!(tree::copy(&source, &mount.join("rehearsal")), (true, String::new()));
     let rehearsal = start.elapsed();
 
     let mut worst = Pauses::default();
-    for round in 0..size("CAIRN_KILLS", (1, 2, 20)) {
+    for round in 0..size(1, 2, 20) {
         let name = victim(&cluster, round);
         let opened = File::create_new(mount.join(format!("open{round}"))).expect("a file opened before the kill");
         let meter = PauseMeter::start(&mount.join("pauses"));

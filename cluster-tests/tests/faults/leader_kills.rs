@@ -18,7 +18,7 @@ fn three_mounts_wait_little_when_the_leader_dies() {
     (1..MOUNTS).for_each(|_| drop(cluster.add_mount()));
     let mut pauses = Vec::new();
     let mut operations = 0;
-    for round in 0..size("CAIRN_LEADER_KILLS", (2, 3, 50)) {
+    for round in 0..size(2, 3, 50) {
         let folder = |mount: usize| cluster.mount(mount).join(format!("work{mount}"));
         let meters: Vec<PauseMeter> = (1..=MOUNTS).map(|mount| PauseMeter::start(&folder(mount))).collect();
         meters[round % MOUNTS].wait_for_operations(rng.random_range(30..120));

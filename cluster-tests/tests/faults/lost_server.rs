@@ -12,7 +12,7 @@ fn wiped_chunk_server_is_filled_again() {
     let seed = Seed::new("wiped_chunk_server");
     let cluster = DevCluster::start();
     cluster.switch_defragmentation_off();
-    let tree = cluster.store_new_tree(size("CAIRN_REFILL_FILES", (150, 2_000)), &mut seed.rng(0));
+    let tree = cluster.store_new_tree(size(150, 150, 2_000), &mut seed.rng(0));
     // Each server has a replica of every block, and reports its count once in a while.
     let blocks_on_each = |status: &Status| {
         let [first, second, third] = ["chunk1", "chunk2", "chunk3"].map(|name| {

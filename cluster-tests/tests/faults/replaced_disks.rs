@@ -14,7 +14,7 @@ const REFILL: Duration = Duration::from_secs(120);
 fn disks_that_are_replaced_in_turn_cost_nothing() {
     let seed = Seed::new("replaced_disks");
     let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
-    let tree = cluster.store_new_tree(size("CAIRN_REFILL_FILES", (150, 2_000)), &mut seed.rng(0));
+    let tree = cluster.store_new_tree(size(150, 150, 2_000), &mut seed.rng(0));
     for name in ["chunk1", "chunk2", "chunk3"] {
         replace_disk(&cluster, name);
         wait_until("every block to have its copies", REFILL, || {

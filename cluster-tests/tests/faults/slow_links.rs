@@ -28,7 +28,7 @@ fn both_ways(link: Link, seed: Seed) {
     let cluster = DevCluster::with_shape(Shape { meta: 1, address: Some(NEAR), ..Shape::STANDARD });
     let near = cluster.mount(1);
     let far = OwnMount::of_cluster(&cluster, &machine, "far", &["--call-timeout-s", CALL_TIMEOUT_S]);
-    let mut bytes = random_bytes(&mut seed.rng(0), size("CAIRN_LINK_MIB", (6, 32)) << 20);
+    let mut bytes = random_bytes(&mut seed.rng(0), size(6, 6, 32) << 20);
     write(&far.point().join("closed"), &bytes, false);
     assert!(fs::read(near.join("closed")).expect("read") == bytes, "bytes are missing that were on their way");
     write(&far.point().join("synced"), &bytes, true);

@@ -92,7 +92,7 @@ fn count(path: &Path) -> u64 {
 /// Returns the mounts, which all have a file with a counter of 0.
 fn mounts(cluster: &DevCluster) -> Vec<PathBuf> {
     fs::write(cluster.mount(1).join("counter"), [0; 8]).expect("write");
-    let more = (1..size("CAIRN_TURN_MOUNTS", (3, 3, 16))).map(|_| cluster.add_mount());
+    let more = (1..size(3, 3, 16)).map(|_| cluster.add_mount());
     std::iter::once(cluster.mount(1)).chain(more).collect()
 }
 

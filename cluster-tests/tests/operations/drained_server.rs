@@ -21,7 +21,7 @@ fn node(cluster: &DevCluster, name: &str) -> Option<Value> {
 fn a_chunk_server_is_drained_and_removed_under_programs() {
     let seed = Seed::new("drained_server");
     let cluster = DevCluster::with_shape(Shape { chunk: 4, ..Shape::STANDARD });
-    let tree = cluster.store_new_tree(size("CAIRN_REFILL_FILES", (150, 2_000)), &mut seed.rng(0));
+    let tree = cluster.store_new_tree(size(150, 150, 2_000), &mut seed.rng(0));
     cluster.assert_refused(&["node", "drain", "chunk1", "chunk2"], "add a chunk server first");
     cluster.assert_refused(&["node", "drain", "chunk9"], "there is no chunk server chunk9");
     cluster.assert_refused(&["node", "remove", "chunk1"], "node drain --wait chunk1");

@@ -1,6 +1,6 @@
 //! A cluster that works for a long time on data that does not grow: nothing else grows either. Two mounts make, change,
 //! lock, list, rename and remove files of a fixed set of names; a third comes and goes, in order or killed; leaders change.
-//! `CAIRN_SOAK_SECONDS` makes it long, `CAIRN_SOAK_REST_MS` lets programs rest after each step, and `CAIRN_SOAK_TABLE=FILE`
+//! `CAIRN_SCALE=100` makes it long, and `CAIRN_SOAK_TABLE=FILE`
 //! keeps what was measured (tab-separated, for a plot).
 
 use std::collections::BTreeMap;
@@ -86,7 +86,6 @@ fn step(folder: &Path, dice: &mut StdRng) -> std::io::Result<()> {
 }
 
 fn work(folders: [&Path; 2], mut dice: StdRng, over: &AtomicBool, done: &AtomicU64) {
-    let rest = Duration::from_millis(size("CAIRN_SOAK_REST_MS", (0, 0)) as u64);
     while !over.load(Ordering::Relaxed) {
         let folder = folders[usize::from(dice.random_ratio(1, 4))];
         match step(folder, &mut dice) {
@@ -95,7 +94,6 @@ fn work(folders: [&Path; 2], mut dice: StdRng, over: &AtomicBool, done: &AtomicU
             Err(error) => panic!("a program saw an error in {}: {error}", folder.display()),
         }
         done.fetch_add(1, Ordering::Relaxed);
-        std::thread::sleep(rest);
     }
 }
 
@@ -179,7 +177,7 @@ fn databases_bound_their_own_logs(cluster: &DevCluster) {
 #[test]
 fn nothing_grows_but_the_data() {
     let seed = Seed::new("soak");
-    let length = Duration::from_secs(size("CAIRN_SOAK_SECONDS", (18, 3_600)) as u64);
+    let length = Duration::from_secs(size(18, 18, 3_600) as u64);
     let cluster = DevCluster::start();
     cluster.add_mount();
     cluster.add_mount();

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Seed, Shape, drop_cached_pages, random_bytes, size, wait_for, wait_until, write_synced,
+    DevCluster, FULL, Seed, Shape, drop_cached_pages, random_bytes, scale, size, wait_for, wait_until, write_synced,
 };
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -49,7 +49,7 @@ fn write(path: &Path, rng: &mut StdRng, every: usize) {
 /// A chunk server returns space slowly while any process writes to its device, and other tests do. So in the default tier
 /// each server gets a file system in memory. The release tier uses the machine's disk (size 0) and runs these tests alone.
 fn start_for_removals() -> DevCluster {
-    let mib = size("CAIRN_SPACE_DISK_MIB", (8192, 0, 0)) as u32;
+    let mib = if scale() < FULL { 8192 } else { 0 };
     DevCluster::with_shape(Shape { disk_mib: (mib > 0).then_some(mib), ..Shape::STANDARD })
 }
 
@@ -61,7 +61,7 @@ fn gives_back(cluster: &DevCluster, seed: &Seed, meanwhile: impl Fn()) {
     write_synced(mount.join(KEPT), &kept);
     cluster.wait_healthy();
     let before = taken(cluster);
-    let count = (size("CAIRN_SPACE_MIB", (420, 600, 600)) << 20) / FILE_BYTES;
+    let count = (size(420, 600, 600) << 20) / FILE_BYTES;
     let paths: Vec<_> = (0..count).map(|number| mount.join(format!("f{number}"))).collect();
     paths.iter().for_each(|path| write(path, &mut rng, 1));
     // A write does not wait for a slow server, which gets its replicas through repair.
@@ -125,7 +125,7 @@ fn a_file_that_is_overwritten_for_long_takes_little_more_than_its_size() {
     let [file, plain] = [cluster.mount(1).join("overwritten"), cluster.data().join("plain")]
         .map(|path| File::options().write(true).create_new(true).open(&path).expect("create"));
     // Even the smallest number writes more than the limit, so the test fails if no space is returned.
-    let rounds = size("CAIRN_OVERWRITES", (3_500, 12_000, 360_000)).div_ceil(PARTS * WRITES_AT_ONCE);
+    let rounds = size(3_500, 12_000, 360_000).div_ceil(PARTS * WRITES_AT_ONCE);
     let (mut rates, mut plain_rates, mut most) = (Vec::new(), Vec::new(), 0);
     for _ in 0..PARTS {
         let mut took = [Duration::ZERO; 2];
@@ -149,7 +149,7 @@ fn a_file_that_is_overwritten_for_long_takes_little_more_than_its_size() {
 /// A cluster that is nearly full, and has half of it removed, takes as much again.
 #[test]
 fn a_full_cluster_is_filled_again_and_again() {
-    let disk_mib = size("CAIRN_FILL_DISK_MIB", (256, 768, 768)) as u32;
+    let disk_mib = size(256, 768, 768) as u32;
     let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(disk_mib));
     let (mount, mut rng) = (cluster.mount(1), Seed::new("filled again").rng(0));
     let used = || {
@@ -157,7 +157,7 @@ fn a_full_cluster_is_filled_again_and_again() {
         1.0 - space.f_bavail as f64 / space.f_blocks as f64
     };
     let (mut paths, mut made) = (Vec::new(), 0);
-    for round in 1..=size("CAIRN_FILL_ROUNDS", (2, 10)) {
+    for round in 1..=size(2, 2, 10) {
         wait_until("the space of the removed files", BOUND, || used() < 0.65);
         while used() < 0.95 {
             let (path, bytes) = (mount.join(format!("f{made}")), random_bytes(&mut rng, 2 * PIECE_BYTES));

@@ -63,7 +63,7 @@ fn assert_fresh(cluster: &DevCluster, path: &str, bytes: &[u8]) {
 #[test]
 fn four_plus_two_survives_two_wiped_servers_heals_and_survives_two_more() {
     let (cluster, mut rng) = (with_servers(8), Seed::new("four plus two").rng(0));
-    let (data, bytes) = (cluster.mount(1).join("data"), size("CAIRN_CODED_MIB", (48, 2048)) * MIB);
+    let (data, bytes) = (cluster.mount(1).join("data"), size(48, 48, 2048) * MIB);
     fs::create_dir(&data).expect("mkdir");
     cluster.assert_refused(&["class", "set", "/data", "8+3"], "needs 11");
     set_class(&cluster, "/data", &["4+2"]);

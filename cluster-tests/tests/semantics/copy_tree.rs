@@ -8,7 +8,7 @@ use cairn_cluster_tests::oracle::tree;
 fn copied_tree_is_the_same_everywhere_and_after_a_restart() {
     let seed = Seed::new("copy_tree");
     let cluster = DevCluster::start();
-    let tree = cluster.copy_new_tree(size("CAIRN_TREE_FILES", (250, 1_000, 10_500)), &mut seed.rng(0));
+    let tree = cluster.copy_new_tree(size(250, 1_000, 10_500), &mut seed.rng(0));
     tree.assert_same("after the copy");
     drop_caches();
     tree.assert_same("after dropping caches");

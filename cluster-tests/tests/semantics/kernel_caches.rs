@@ -53,7 +53,7 @@ fn the_other_mounts_last_call_is_seen_at_once() {
     let (_cluster, a, b) = two_mounts();
     fs::write(a.join("stays"), b"0000").expect("write");
     let kept = File::open(a.join("stays")).expect("open");
-    for round in 0..size("CAIRN_ROUNDS", (20, 60, 1_000)) as u64 {
+    for round in 0..size(20, 60, 1_000) as u64 {
         let name = format!("n{round}");
         // What the kernel of mount 1 may believe from here on.
         for _ in 0..3 {
@@ -92,7 +92,7 @@ fn a_name_that_went_to_another_directory_is_not_believed_there() {
     for folder in ["from", "to"] {
         fs::create_dir(a.join(folder)).expect("mkdir");
     }
-    for round in 0..size("CAIRN_ROUNDS", (20, 60, 1_000)) {
+    for round in 0..size(20, 60, 1_000) {
         fs::write(a.join("from/name"), b"x").expect("write");
         assert!(a.join("from/name").exists());
         fs::rename(a.join("from/name"), a.join("to/name")).expect("rename");
@@ -108,7 +108,7 @@ fn a_renamed_name_never_stands_for_the_file_that_was_replaced_before() {
     let (_cluster, a, b) = two_mounts();
     let inode = |path: &Path| fs::metadata(path).ok().map(|found| found.ino());
     let mut replaced_first = 0;
-    for round in 0..size("CAIRN_ROUNDS", (8, 40, 400)) {
+    for round in 0..size(8, 40, 400) {
         // Directories of its own: after such a rename their names get no TTL for a while.
         let [from, to] = ["from", "to"].map(|folder| format!("{folder}-{round}"));
         [&from, &to].into_iter().for_each(|folder| fs::create_dir(b.join(folder)).expect("mkdir"));
@@ -168,7 +168,7 @@ fn answers_on_their_way_bring_nothing_old() {
         scope.spawn(|| look("read", &|| Ok(fs::read(&path)?.len() as u64)));
         scope.spawn(|| look("a listing", &|| Ok(list()?.len())));
         let file = File::options().write(true).open(b.join("counter")).expect("open");
-        let rounds = size("CAIRN_ROUNDS", (50, 300, 1_000)) as u64;
+        let rounds = size(50, 300, 1_000) as u64;
         for round in 1..=rounds {
             if round % 10 == 0 {
                 // Now and then leases have time to come back.
@@ -192,7 +192,7 @@ fn answers_on_their_way_bring_nothing_old() {
 fn what_was_just_made_is_seen_changed() {
     let (_cluster, a, b) = two_mounts();
     let changed = AtomicU64::new(0);
-    let rounds = size("CAIRN_ROUNDS", (50, 150, 1_000)) as u64;
+    let rounds = size(50, 150, 1_000) as u64;
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for round in 1..=rounds {
@@ -268,7 +268,7 @@ fn mapped_writers_in_turn_see_each_other() {
     let open = |folder: &Path| File::options().read(true).write(true).open(folder.join("mapped")).expect("open");
     let files = [open(&a), open(&b)];
     let mut mappings = [&files[0], &files[1]].map(|file| SharedMapping::of(file, LENGTH).expect("mmap"));
-    for round in 0..size("CAIRN_ROUNDS", (60, 200, 10_000)) {
+    for round in 0..size(60, 200, 10_000) {
         let (mine, other, at) = (round % 2, 1 - round % 2, round % LENGTH);
         let byte = (round % 250 + 1) as u8;
         mappings[mine].bytes_mut()[at] = byte;
@@ -290,7 +290,7 @@ fn a_file_that_grew_elsewhere_is_read_to_its_end_whenever_that_is() {
     let kept = open(&b.join("grows"));
     kept.write_all_at(&[1; 8192], 0).expect("write");
     let (grows, mut length) = (open(&a.join("grows")), 8192);
-    for round in 0..size("CAIRN_ROUNDS", (150, 10_000)) as u64 {
+    for round in 0..size(150, 150, 10_000) as u64 {
         kept.write_all_at(&[2; 100], round % 4000).expect("write");
         // The read comes at any time from then on, up to some 20 ms.
         let (begun, pause) = (Instant::now(), Duration::from_micros(round % 150 * 100));

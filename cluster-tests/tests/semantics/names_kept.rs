@@ -65,7 +65,7 @@ fn what_lies_on_a_name_stays_while_others_change() {
     let open = File::open(here.join("image/file")).expect("open");
     let path_of_open = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&open));
 
-    for round in 0..size("CAIRN_ROUNDS", (60, 1_000)) {
+    for round in 0..size(60, 60, 1_000) {
         change_a_name_beside(round, &here, &there);
         let read = fs::read_to_string(overlay.0.join("file"));
         assert_eq!(read.expect("a file of the lower layer"), "of the image", "round {round}");

@@ -26,7 +26,7 @@ enum Until {
 }
 
 fn enough_changes() -> Until {
-    Until::Changes(size("CAIRN_LOOP_CHANGES", (60, 400, 5_000)) as u64)
+    Until::Changes(size(60, 400, 5_000) as u64)
 }
 
 struct Loops {
@@ -226,7 +226,7 @@ fn stores_into_one_mapped_file() {
 
 #[test]
 fn both_mounts_get_their_turns_in_time() {
-    let until = Until::Elapsed(Duration::from_secs(size("CAIRN_LOOP_SECONDS", (4, 60)) as u64));
+    let until = Until::Elapsed(Duration::from_secs(size(4, 4, 60) as u64));
     for run in [rename, create_and_unlink, append, store_into_mappings] {
         run(until);
     }

@@ -141,7 +141,7 @@ fn what_changes_past_the_pages_is_read_by_the_next_call() {
             });
         }
         let mut old = Vec::new();
-        for round in 0..size("CAIRN_ROUNDS", (10, 60, 1_000)) {
+        for round in 0..size(10, 60, 1_000) {
             for (place, (way, change)) in ways.iter().enumerate() {
                 // Asynchronous writes are what Linux leaves to the mount.
                 for time in 0..if place == 0 { 10 } else { 1 } {

@@ -280,7 +280,7 @@ fn large_file(one: &Path, two: &Path) {
 
 /// Every entry that stays is listed exactly once, however many others come and go meanwhile.
 fn big_directory(one: &Path, two: &Path) {
-    let files = size("CAIRN_DIRECTORY_FILES", (3_000, 20_000));
+    let files = size(3_000, 3_000, 20_000);
     std::thread::scope(|scope| {
         for part in 0..4 {
             scope.spawn(move || {

@@ -70,7 +70,7 @@ fn holes(here: &Path, there: &Path) {
 }
 
 fn copies(cluster: &DevCluster, one: &Path, two: &Path) {
-    let length = size("CAIRN_COPY_MIB", (64, 10_240)) as u64 * MIB;
+    let length = size(64, 64, 10_240) as u64 * MIB;
     let (from, to) = (open(&one.join("from")), open(&one.join("to")));
     let chunk = bytes(7, 8 * MIB);
     for offset in (0..length).step_by(8 << 20) {

@@ -14,7 +14,7 @@ fn every_mount_reads_the_parts_that_all_mounts_have_written() {
     let cluster = DevCluster::shared();
     let mounts = [cluster.mount(1), cluster.add_mount(), cluster.add_mount()];
     // The parts end in the middle of a page and of a block.
-    let part_bytes = size("CAIRN_PART_MIB", (10, 40, 200)) * (1 << 20) + 1234;
+    let part_bytes = size(10, 40, 200) * (1 << 20) + 1234;
     let mut expected = vec![0; mounts.len() * part_bytes];
     let mut rng = Seed::new("streaming_writers").rng(0);
     for (name, length) in [("growing", 0), ("preallocated", expected.len())] {

@@ -57,13 +57,13 @@ fn on_small_disks(shape: Shape) -> DevCluster {
 
 /// A million operations are sooner done with one server of each kind.
 fn cluster_for_fsx() -> DevCluster {
-    on_small_disks(Shape::of(size("CAIRN_FSX_SERVERS", (3, 1))))
+    on_small_disks(Shape::of(size(3, 3, 1)))
 }
 
 /// Runs fsx on files of a folder at the same time, each with a random seed of its own.
 fn fsx(seed: Seed, run: u64, operations: usize, configured: &str, folder: &Path) {
     let mut dice = seed.rng(run);
-    let processes = (0..size("CAIRN_FSX_FILES", (2, 100))).map(|file| {
+    let processes = (0..size(2, 2, 100)).map(|file| {
         let mut command = Command::new("fsx");
         command
             .args(["-q", "-N", &operations.to_string(), "-S", &dice.random::<u32>().to_string()])
@@ -86,8 +86,8 @@ fn fsx(seed: Seed, run: u64, operations: usize, configured: &str, folder: &Path)
 #[test]
 fn fsx_finds_no_wrong_byte() {
     let seed = Seed::new("fsx");
-    let operations = size("CAIRN_FSX_OPERATIONS", (500, 3_000, 2_500));
-    for run in 0..size("CAIRN_FSX_SEEDS", (1, 40)) as u64 {
+    let operations = size(500, 3_000, 2_500);
+    for run in 0..size(1, 1, 40) as u64 {
         let cluster = cluster_for_fsx();
         fsx(seed, run, operations, "fsx.toml", &cluster.mount(1));
     }
@@ -102,7 +102,7 @@ fn fsx_finds_no_wrong_byte_in_coded_directories() {
         let directory = cluster.mount(1).join(run.to_string());
         fs::create_dir(&directory).expect("mkdir");
         cluster.administer(&[&["class", "set", "--wait", &format!("/{run}"), "4+2"], delay].concat());
-        fsx(seed, run, size("CAIRN_FSX_CODED", (40, 500)), "fsx-large.toml", &directory);
+        fsx(seed, run, size(40, 40, 500), "fsx-large.toml", &directory);
     }
 }
 
@@ -129,9 +129,9 @@ fn on_two_mounts(cluster: &DevCluster, work: impl FnOnce(&Path) + Send) {
 #[test]
 fn fsx_finds_no_wrong_byte_on_two_mounts_in_turn() {
     let seed = Seed::new("fsx on two mounts");
-    for run in 0..size("CAIRN_FSX_SEEDS", (1, 40)) as u64 {
+    for run in 0..size(1, 1, 40) as u64 {
         let cluster = cluster_for_fsx();
-        let operations = size("CAIRN_FSX_TURNS", (200, 1_000, 2_500));
+        let operations = size(200, 1_000, 2_500);
         on_two_mounts(&cluster, |path| fsx(seed, run, operations, "fsx-turns.toml", path));
     }
 }
@@ -139,9 +139,9 @@ fn fsx_finds_no_wrong_byte_on_two_mounts_in_turn() {
 #[test]
 fn fsx_finds_no_wrong_byte_while_servers_die() {
     let seed = Seed::new("fsx while servers die");
-    for run in 0..size("CAIRN_FSX_SEEDS", (1, 40)) as u64 {
+    for run in 0..size(1, 1, 40) as u64 {
         let cluster = on_small_disks(Shape::STANDARD);
-        let (operations, path) = (size("CAIRN_FSX_KILLED", (500, 3_000, 2_500)), cluster.mount(1));
+        let (operations, path) = (size(500, 3_000, 2_500), cluster.mount(1));
         cluster.while_servers_die(&mut seed.rng(u64::MAX - run), || fsx(seed, run, operations, "fsx.toml", &path));
     }
 }

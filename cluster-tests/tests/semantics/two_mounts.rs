@@ -26,7 +26,7 @@ fn each_mount_sees_the_others_last_step() {
     let seed = Seed::new("two_mounts");
     let cluster = DevCluster::shared();
     cluster.add_mount();
-    take_turns([cluster.mount(1), cluster.mount(2)], size("CAIRN_STEPS", (300, 1_500, 10_000)), &mut seed.rng(0));
+    take_turns([cluster.mount(1), cluster.mount(2)], size(300, 1_500, 10_000), &mut seed.rng(0));
 }
 
 /// Mounts that ask their kernel for no more than older ones offer: they are slower and do the same.
@@ -37,7 +37,7 @@ fn each_mount_sees_the_others_last_step_on_older_kernels() {
     for (usage, release) in ["5.4", "5.10", "5.15", "6.1", "6.6"].into_iter().enumerate() {
         let mounts = [(); 2].map(|()| cluster.add_mount_as_linux(release));
         eprintln!("as Linux {release}:");
-        take_turns(mounts.clone(), size("CAIRN_STEPS", (300, 1_500, 10_000)) / 5, &mut seed.rng(usage as u64));
+        take_turns(mounts.clone(), size(300, 1_500, 10_000) / 5, &mut seed.rng(usage as u64));
         both_map_a_file(&mounts);
     }
 }

@@ -93,9 +93,9 @@ pub(crate) fn is_found(outcome: &ReadOutcome) -> bool {
     matches!(outcome, ReadOutcome::Found { .. })
 }
 
-/// Returns `count` seeds, or `CAIRN_CRASH_SEEDS` of them. Each is printed, so that a failed test shows its seed.
+/// Returns `count` seeds times the scale. Each is printed, so that a failed test shows its seed.
 pub(crate) fn crash_seeds(count: u64) -> impl Iterator<Item = u64> {
-    let count = std::env::var("CAIRN_CRASH_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(count);
+    let count = count * cairn_test_size::scale() as u64;
     (0..count).inspect(|seed| eprintln!("seed {seed}"))
 }
 

@@ -46,7 +46,7 @@ async fn permissions(client: &Filesystem, inode: InodeId) -> impl PartialEq + st
 async fn a_tree_under_a_default_acl_takes_as_few_requests_as_a_plain_tree() {
     // The ACLs are cached even if there is no room for other extended attributes.
     Tunables { cached_xattrs: 0, ..Tunables::PRODUCTION }.install();
-    let files = size("CAIRN_ACL_FILES", (600, 30_000, 30_000));
+    let files = size(600, 30_000, 30_000);
     let mut requests = Vec::new();
     for default in [None, Some(acl([7, 5, 7, 7, 5], false))] {
         let cluster = MemoryCluster::start().await;
@@ -80,7 +80,7 @@ async fn the_leader_stores_what_the_client_has_computed() {
     let (client, other) = (mount_with(&cluster, true).await.filesystem, mount_with(&cluster, false).await.filesystem);
     let (mut directories, mut shown, mut local) =
         (vec![own_directory(&client, "project", 0o2775).await], Vec::new(), 0);
-    for number in 0..size("CAIRN_ACL_STEPS", (1000, 5000, 50_000)) {
+    for number in 0..size(1000, 5000, 50_000) {
         let directory = directories[dice.random_range(directories.len().saturating_sub(2)..directories.len())];
         if number % 10 == 0 {
             let default = acl([(); 5].map(|()| dice.random_range(0..8)), dice.random_bool(0.2));

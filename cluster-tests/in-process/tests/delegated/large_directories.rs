@@ -115,7 +115,7 @@ async fn creates_after_a_listing(entries: usize, text: fn(usize) -> String, spea
 
 #[tokio::test(start_paused = true)]
 async fn creates_in_a_large_directory_take_few_requests() {
-    let entries = size("CAIRN_DIRECTORY_ENTRIES", (8400, 84_000, 84_000));
+    let entries = size(8400, 84_000, 84_000);
     assert!(creates_after_a_listing(entries, counted, false).await <= 30);
 }
 
@@ -146,7 +146,7 @@ async fn creates_stay_local_when_the_directory_outgrows_the_cache() {
 /// The remover is the creator, which may have evicted most inodes, or another client, which recalls every lease.
 #[tokio::test(start_paused = true)]
 async fn removing_a_large_directory_takes_few_requests() {
-    let entries = size("CAIRN_REMOVED_ENTRIES", (4000, 100_000, 100_000));
+    let entries = size(4000, 100_000, 100_000);
     for (is_creator, inodes) in [(true, 2 * entries), (true, entries / 2), (false, 2 * entries)] {
         let cache = CacheLimits { inodes, names: tunables().cached_names };
         let setup = Setup::new(MountSettings { cache, ..impatient(true) }).await;
@@ -187,7 +187,7 @@ async fn a_listing_does_not_hide_a_name_that_is_created_meanwhile() {
 #[tokio::test(start_paused = true)]
 async fn ranges_and_dropped_names_agree_with_a_model() {
     let mut dice = Seed::new("large directories").rng(0);
-    for _ in 0..size("CAIRN_DIRECTORY_ROUNDS", (6, 30, 300)) {
+    for _ in 0..size(6, 30, 300) {
         let (neighbor_names, names_per_directory) = (dice.random_range(1..5), dice.random_range(2..40));
         Tunables { neighbor_names, names_per_directory, held_directory_entries: 4, ..Tunables::PRODUCTION }.install();
         let setup = Setup::new(impatient(true)).await;

@@ -87,7 +87,7 @@ impl Fragmented {
 
 #[tokio::test(start_paused = true)]
 async fn the_cost_of_a_call_is_the_same_in_a_file_of_ten_times_as_many_extents() {
-    let most = size("CAIRN_EXTENTS", (12_000, 100_000, 1_000_000)) as u64;
+    let most = size(12_000, 100_000, 1_000_000) as u64;
     // The smaller file fits into the cache, and the larger file does not.
     let open_file_extents = Tunables::PRODUCTION.open_file_extents.min(most as usize / 8);
     Tunables { open_file_extents, ..Tunables::PRODUCTION }.install();

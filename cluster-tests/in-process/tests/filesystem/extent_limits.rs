@@ -107,7 +107,7 @@ async fn compare(filesystem: &Arc<Filesystem>, inode: InodeId, model: &[u8], pie
 #[tokio::test]
 async fn two_clients_see_the_same_bytes_as_a_model() {
     let first = Seed::new("extent_limits").0;
-    for seed in (0..size("CAIRN_LIMIT_SEEDS", (4, 12, 1000))).map(|number| first.wrapping_add(number as u64)) {
+    for seed in (0..size(4, 12, 1000)).map(|number| first.wrapping_add(number as u64)) {
         eprintln!("seed {seed}");
         Tunables::small(seed).install();
         let (cluster, mut dice) = (MemoryCluster::start().await, Seed(seed).rng(0));

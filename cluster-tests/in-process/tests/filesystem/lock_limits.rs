@@ -95,7 +95,7 @@ async fn run(seed: Seed) -> usize {
 fn a_granted_lock_survives_every_limit() {
     let first = Seed::new("lock limits").0;
     let mut at_limit = 0;
-    for seed in (0..size("CAIRN_LOCK_SEEDS", (10, 500)) as u64).map(|number| first.wrapping_add(number)) {
+    for seed in (0..size(10, 10, 500) as u64).map(|number| first.wrapping_add(number)) {
         eprintln!("lock limits: seed {seed}");
         Tunables::small(seed).install();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -114,7 +114,7 @@ async fn writers_with_locked_pages_do_not_deadlock() {
     let (reader, mut dice) = (mount(&cluster).await.filesystem, seed.rng(CLIENTS as u64));
     cluster.jitter_ms.store(3, Ordering::SeqCst);
     let expected: Vec<u8> = (0..CLIENTS * PIECES).flat_map(piece).collect();
-    for round in 0..size("CAIRN_LOCKED_PAGE_ROUNDS", (40, 200, 2000)) {
+    for round in 0..size(40, 200, 2000) {
         let (inode, created) = create(&clients[0].0, &round.to_string()).await;
         clients[0].0.release(created);
         let mut handles = Vec::new();

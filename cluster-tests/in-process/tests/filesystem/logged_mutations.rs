@@ -106,7 +106,7 @@ fn comparable(attributes: Attributes) -> Attributes {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_comes_to_what_programs_have_seen() {
     let mut dice = Seed::new("logged mutations").rng(0);
-    for round in 0..size("CAIRN_LOGGED_ROUNDS", (4, 20, 200)) {
+    for round in 0..size(4, 20, 200) {
         let cluster = MemoryCluster::start().await;
         let settings = MountSettings { holds_eagerly: round % 4 < 2, ..impatient(true) };
         let mount = mount_as(&cluster, settings).await;

@@ -262,7 +262,7 @@ impl Programs {
 #[tokio::test(start_paused = true)]
 async fn random_calls_of_a_user_exceed_no_quota_by_more_than_the_buffers_of_the_clients() {
     let seed = Seed::new("quota bound");
-    for case in 0..size("CAIRN_CASES", (2, 10, 200)) as u64 {
+    for case in 0..size(2, 10, 200) as u64 {
         let (cluster, clients) = start().await;
         let admin = &clients[0];
         let mut fixed = Vec::new();

@@ -191,7 +191,7 @@ fn runtime(seed: u64) -> tokio::runtime::Runtime {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: size("CAIRN_TWO_MOUNT_CASES", (8, 24, 1000)) as u32, max_shrink_iters: 100, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: size(8, 24, 1000) as u32, max_shrink_iters: 100, ..ProptestConfig::default() })]
 
     #[test]
     fn every_mount_sees_what_was_done_before(steps in prop::collection::vec((any::<bool>(), step()), 1..80), seed: u64) {

@@ -206,7 +206,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: size("CAIRN_WRITE_CASES", (12, 32, 1000)) as u32, max_shrink_iters: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: size(12, 32, 1000) as u32, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
     #[test]
     fn files_are_what_was_written(steps in prop::collection::vec(step(), 1..50)) {

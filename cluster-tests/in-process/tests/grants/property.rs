@@ -230,7 +230,7 @@ impl Trial {
 /// Every fate with every way to have the file open. The second site is random, and mostly usable.
 fn plans(rng: &mut StdRng) -> Vec<[Plan; 2]> {
     let mut plans = Vec::new();
-    for _ in 0..size("CAIRN_GRANT_ROUNDS", (1, 4, 40)) {
+    for _ in 0..size(1, 4, 40) {
         for (fate, open) in FATES.into_iter().chain([Fate::Stays]).flat_map(|fate| OPENS.map(|open| (fate, open))) {
             let other_fate = if rng.random() { Fate::Stays } else { *FATES.choose(rng).expect("fates") };
             let other_open = *OPENS.choose(rng).expect("modes");

@@ -9,7 +9,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 /// Returns whether to use the large bounds, which take minutes and gigabytes (`docs/testing.md`).
 pub(crate) fn at_full_size() -> bool {
-    std::env::var_os("CAIRN_LONG").is_some()
+    cairn_test_size::scale() == cairn_test_size::LONG
 }
 
 /// Explores all states. Every `always` property must hold, and every `sometimes` property must be reached.

@@ -111,9 +111,8 @@ async fn run(seed: u64) {
     assert_eq!(here.names(&source).await.len(), ROUNDS + 3);
 }
 
-/// Set `CAIRN_COPY_SEEDS` to try more seeds.
 async fn run_seeds(first: u64) {
-    let count = std::env::var("CAIRN_COPY_SEEDS").map_or(2, |count| count.parse().expect("a number"));
+    let count = 2 * cairn_test_size::scale() as u64;
     for index in 0..count {
         run(first + 2 * index).await;
     }

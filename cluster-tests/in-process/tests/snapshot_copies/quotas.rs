@@ -426,11 +426,10 @@ async fn run(seed: u64) -> usize {
     refusals
 }
 
-/// Set `CAIRN_COPY_SEEDS` to try more seeds.
 #[tokio::test(start_paused = true)]
 async fn random_changes_under_random_quotas_are_refused_or_done_as_predicted() {
     let mut refusals = 0;
-    for seed in 0..std::env::var("CAIRN_COPY_SEEDS").map_or(9, |count| count.parse().expect("a number")) {
+    for seed in 0..9 * cairn_test_size::scale() as u64 {
         refusals += run(seed).await;
     }
     assert!(refusals > 0);

@@ -103,7 +103,7 @@ fn applications_lose_nothing_through_pauses_partitions_outages_and_crashes() {
     require_sqlite();
     require_program("git", "git");
     let seed = Seed::new("applications");
-    let outage = Duration::from_secs(size("CAIRN_OUTAGE_SECONDS", (8, 120, 120)) as u64);
+    let outage = Duration::from_secs(size(8, 120, 120) as u64);
     // In both forms, an outage is longer than a lease and shorter than a session.
     let (timeouts, pause) = match outage < Duration::from_secs(60) {
         true => (Some(LONG_SESSIONS), BEYOND_LEASE),
@@ -137,7 +137,7 @@ fn applications_lose_nothing_through_pauses_partitions_outages_and_crashes() {
     continue_after("an outage of all servers", &mut loops[..4], &[]);
 
     let (mut kills, mut dice) = (Vec::new(), seed.rng(0));
-    for _ in 0..size("CAIRN_CLIENT_KILLS", (3, 20, 200)) {
+    for _ in 0..size(3, 20, 200) {
         sleep(Duration::from_millis(dice.random_range(0..400)));
         kills.push(supervised.kill_after(now)..now());
         continue_after("a kill", &mut loops[..1], &kills);

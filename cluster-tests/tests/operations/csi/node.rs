@@ -175,7 +175,7 @@ fn each_new_volume_with_the_same_name_is_empty_and_nothing_remains() {
     assert_eq!(code(NodeVolume::create(&driver, "data").publish("second", false)), Code::AlreadyExists);
     first.stop_pod("first");
 
-    for _ in 0..size("CAIRN_CSI_CYCLES", (3, 30, 300)) {
+    for _ in 0..size(3, 30, 300) {
         let volume = NodeVolume::create(&driver, "data");
         let target = volume.start_pod("pod");
         assert!(names(&target).is_empty());

@@ -90,7 +90,7 @@ fn locks_survive_a_long_wait_for_the_next_pod() {
     let (writer, path) = start_writer(&driver, &NodeVolume::create(&driver, "data"), true);
     end_with(mounts, Signal::TERM);
     // After 30 s, the cluster would let another client take the lock.
-    std::thread::sleep(Duration::from_secs(size("CAIRN_CSI_PAUSE", (1, 40, 90)) as u64));
+    std::thread::sleep(Duration::from_secs(size(1, 40, 90) as u64));
     wait_for_children(&driver, driver.launch(next), 1);
     writer.wait_for_progress();
     let locked = File::open(&path).expect("open").try_lock();

@@ -166,7 +166,7 @@ fn kills_under_contention_lose_no_synced_append_and_repeat_none() {
                 }
             });
         }
-        for _ in 0..size("CAIRN_CLIENT_KILLS", (3, 30, 300)) {
+        for _ in 0..size(3, 30, 300) {
             client.kill();
             let before = done[0].load(Ordering::Relaxed);
             wait_until("more appends", BOUND, || done[0].load(Ordering::Relaxed) > before + 5);

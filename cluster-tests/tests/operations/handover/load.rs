@@ -83,7 +83,7 @@ fn handovers_under_fsx_and_sqlite_cause_no_error_and_lose_no_lock() {
         let _stop = Raise(&stop);
         scope.spawn(|| fsx(seed, &here.join("fsx"), &stop));
         wait_until("fsx to start", BOUND, || here.join("fsx").exists());
-        for _ in 0..size("CAIRN_HANDOVERS", (3, 100, 1000)) {
+        for _ in 0..size(3, 100, 1000) {
             client.reload();
             remote.refused("posix f wr 0 10 try", libc::EAGAIN);
         }

@@ -93,7 +93,7 @@ fn deleted_claims_leave_no_mount_session_or_directory() {
         format!("{sessions} sessions\n{rest}")
     };
     let before = traces();
-    for cycle in 0..size("CAIRN_CLAIM_CYCLES", 30) {
+    for cycle in 0..size(30, 30, 300) {
         let claim = claims.create("data", 16 * MIB, None);
         node.start_pod("user", "data", |_| {});
         let work = "ls -A /data; mkdir /data/directory; seq 100000 >/data/directory/file; chmod 500 /data/directory";

@@ -92,7 +92,7 @@ fn prometheus_is_silent_until_servers_die() {
     let other = cluster.add_mount();
     let prometheus = Prometheus::watch(&cluster);
     move_data(&cluster, &other);
-    let (begun, healthy) = (Instant::now(), Duration::from_secs(size("CAIRN_HEALTHY_SECONDS", (10, 3_600)) as u64));
+    let (begun, healthy) = (Instant::now(), Duration::from_secs(size(10, 10, 3_600) as u64));
     let mut empty = panel_expressions(&dashboard(), "");
     while begun.elapsed() < healthy || (!empty.is_empty() && begun.elapsed() < BOUND) {
         // Programs work for a while, and rest for a while.

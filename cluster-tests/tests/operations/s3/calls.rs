@@ -44,20 +44,20 @@ fn known_failures_of_other_gateways_do_not_happen() {
 
 #[test]
 fn listings_equal_the_sorted_keys() {
-    let (Seed(seed), rounds) = (Seed::new("listings"), size("CAIRN_S3_LISTINGS", (2, 20, 200)));
+    let (Seed(seed), rounds) = (Seed::new("listings"), size(2, 20, 200));
     let gateways = Gateways::start();
     pass(gateways.python("listings").env("SEED", seed.to_string()).env("ROUNDS", rounds.to_string()));
 }
 
 #[test]
 fn memory_stays_below_512_mib_with_64_uploads() {
-    let mebibytes = size("CAIRN_S3_UPLOAD_MIB", (32, 64));
+    let mebibytes = size(32, 32, 64);
     pass(Gateways::start().python("costs.Memory").env("MEBIBYTES", mebibytes.to_string()));
 }
 
 #[test]
 fn many_parts_are_completed_and_large_directories_are_listed_in_time() {
-    let keys = size("CAIRN_S3_KEYS", (50_000, 50_000, 1_000_000));
+    let keys = size(50_000, 50_000, 1_000_000);
     pass(Gateways::start().python("costs.Time").env("KEYS", keys.to_string()));
 }
 

@@ -6,13 +6,13 @@ use super::support::{Gateways, pass};
 
 #[test]
 fn exactly_one_conditional_writer_wins() {
-    let races = size("CAIRN_S3_RACES", (30, 1000, 10_000));
+    let races = size(30, 1000, 10_000);
     pass(Gateways::start().python("races").env("RACES", races.to_string()));
 }
 
 #[test]
 fn exactly_one_conditional_writer_wins_while_leaders_are_killed() {
-    let races = size("CAIRN_S3_RACES", (30, 1000, 10_000));
+    let races = size(30, 1000, 10_000);
     let (gateways, seed) = (Gateways::with(Shape::STANDARD, &[]), Seed::new("races"));
     let (mut command, cluster) = (gateways.python("races"), &gateways.cluster);
     // The first leader is killed only once the races have begun.

@@ -25,7 +25,7 @@ const AFTER_THE_TTL: Duration = Duration::from_millis(1300);
 const ACCESS: &str = "system.posix_acl_access";
 
 fn rounds() -> usize {
-    size("CAIRN_ACL_ROUNDS", (6, 25, 25))
+    size(6, 25, 25)
 }
 
 /// A user without privileges, in a process that is there already when it is asked.

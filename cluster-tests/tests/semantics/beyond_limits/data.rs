@@ -61,7 +61,7 @@ fn more_tiny_writes_than_a_commit_has_extents_are_all_stored() {
 
 #[test]
 fn clients_with_more_threads_than_slots_take_files_from_each_other() {
-    let rounds = size("CAIRN_SWAPS", (3, 6, 6));
+    let rounds = size(3, 6, 6);
     let cluster = DevCluster::with_shape(Shape::of(1));
     let mounts = [cluster.mount(1), cluster.add_mount()];
     let threads = usize::from(LIMITS.session_slots) * 7 / 4;

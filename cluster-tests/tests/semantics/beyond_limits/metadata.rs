@@ -35,7 +35,7 @@ fn writes_into_a_punched_range_are_applied_in_time() {
 /// Returns the seconds that the leader needed to apply the same writes in a new file and in a punched one.
 fn rewrite_a_punched_range() -> [f64; 2] {
     const REWRITTEN: usize = 4096;
-    let extents = size("CAIRN_EXTENTS", (8192, 100_000));
+    let extents = size(8192, 8192, 100_000);
     let cluster = DevCluster::start();
     let leader = cluster.leader();
     let apply_seconds = || cluster.counter(&leader, &format!("{NAMESPACE_APPLY_SECONDS}_sum"), "");
@@ -60,7 +60,7 @@ fn a_directory_is_listed_correctly_after_many_files_have_passed_through_it() {
 /// The tests in `metadata-server/src/storage` count the steps instead of measuring the time.
 #[test]
 fn a_directory_that_many_files_have_passed_through_is_listed_in_time() {
-    let [used, new] = list_a_used_and_a_new_directory(size("CAIRN_ENTRIES", (40_000, 400_000)));
+    let [used, new] = list_a_used_and_a_new_directory(size(40_000, 40_000, 400_000));
     assert!(used < 2 * new + Duration::from_millis(1), "{used:?} after many files, {new:?} in a new directory");
 }
 

@@ -13,7 +13,7 @@ use crate::differential::roots::{LIMITS, MOUNTS, Roots, other};
 pub(crate) fn small_directory(_: &DevCluster, roots: &Roots) {
     let mut rng = roots.rng(0);
     let mut directory = MirroredDirectory::create(roots, 0, "small");
-    for _ in 0..size("CAIRN_DIFFERENTIAL_BURSTS", (10, 20, 1000)) {
+    for _ in 0..size(10, 20, 1000) {
         // A long run of changes lets a client hold the directory and change it without asking the servers.
         let mount = rng.random_range(0..2);
         for _ in 0..1 << rng.random_range(0..7) {
@@ -27,7 +27,7 @@ pub(crate) fn small_directory(_: &DevCluster, roots: &Roots) {
 pub(crate) fn large_directory(cluster: &DevCluster, roots: &Roots) {
     let mut rng = roots.rng(0);
     let limit = LIMITS.held_directory_entries.max(LIMITS.numbered_listing_entries as u64);
-    let most = limit + size("CAIRN_DIFFERENTIAL_ENTRIES", (1000, 70_000)) as u64;
+    let most = limit + size(1000, 1000, 70_000) as u64;
     let writer = rng.random_range(0..2);
     let mut directory = MirroredDirectory::create(roots, writer, "large");
     for (from, to) in [(0, limit / 3), (limit / 3, most)] {

@@ -34,7 +34,7 @@ pub(crate) fn sparse_files(cluster: &DevCluster, roots: &Roots) {
         file.apply(writer, Operation::Fsync);
         file.close(writer);
         file.verify_as_reader(other(writer));
-        for _ in 0..size("CAIRN_DIFFERENTIAL_STEPS", (20, 100, 3000)) {
+        for _ in 0..size(20, 100, 3000) {
             generator.step(&mut file);
         }
         file.verify_everywhere();
@@ -53,7 +53,7 @@ pub(crate) fn sparse_files(cluster: &DevCluster, roots: &Roots) {
 /// or one command handles.
 pub(crate) fn fragmented_file(_: &DevCluster, roots: &Roots) {
     let mut rng = roots.rng(0);
-    for round in 0..size("CAIRN_DIFFERENTIAL_ROUNDS", (1, 5)) {
+    for round in 0..size(1, 1, 5) {
         let count = LIMITS.open_file_extents as u64 + rng.random_range(1..MESSAGE);
         let (length, pattern) = (rng.random_range(1..32), rng.random());
         let stride = length + rng.random_range(1..32);
@@ -104,7 +104,7 @@ pub(crate) fn fragmented_file(_: &DevCluster, roots: &Roots) {
 pub(crate) fn tiny_writes(_: &DevCluster, roots: &Roots) {
     let mut rng = roots.rng(0);
     let mut current = MirroredFile::create(roots, 0, "tiny");
-    for round in 0..size("CAIRN_DIFFERENTIAL_BURSTS", (5, 10, 200)) {
+    for round in 0..size(5, 10, 200) {
         let writer = rng.random_range(0..2);
         let mut file = MirroredFile::create(roots, writer, &format!("tiny-{round}"));
         // The last kind fits into the inode, the others need more than one request.

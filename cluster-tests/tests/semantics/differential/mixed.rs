@@ -73,7 +73,7 @@ impl Workload<'_> {
 pub(crate) fn random_operations(cluster: &DevCluster, roots: &Roots) {
     let mut rng = roots.rng(0);
     let mut workload = Workload { roots, files: Vec::new(), created: 0, steps_on_unlinked_files: 0 };
-    for _ in 0..size("CAIRN_DIFFERENTIAL_ROUNDS", (1, 2, 40)) {
+    for _ in 0..size(1, 2, 40) {
         let leader = cluster.leader();
         workload.run(&mut rng, 400);
         workload.for_each_file(|file| file.history.record_event("the leader is killed"));
@@ -95,7 +95,7 @@ pub(crate) fn random_operations(cluster: &DevCluster, roots: &Roots) {
 /// Files that are open on one mount are unlinked on the other one while there is no leader.
 pub(crate) fn unlinked_during_failover(cluster: &DevCluster, roots: &Roots) {
     let mut generator = Generator::for_small_files(roots.rng(0));
-    for round in 0..size("CAIRN_DIFFERENTIAL_ROUNDS", (1, 20)) {
+    for round in 0..size(1, 1, 20) {
         let mut files = Vec::new();
         for index in 0..40 {
             // Changes within one directory would wait for each other in the kernel.

@@ -46,7 +46,7 @@ pub(crate) fn swapped_files(cluster: &DevCluster, roots: &Roots) {
         (file, Generator::for_small_files(roots.rng(index as u64)))
     };
     let mut files: Vec<_> = (0..2 * THREADS).map(create).collect();
-    for round in 0..size("CAIRN_DIFFERENTIAL_SWAPS", (6, 120)) {
+    for round in 0..size(6, 6, 120) {
         let mut swap = || {
             all_at_once(&mut files, |index, (file, generator)| {
                 let mount = (index + round) % 2;
@@ -75,7 +75,7 @@ pub(crate) fn swapped_files(cluster: &DevCluster, roots: &Roots) {
 /// once, in one piece, and after the previous line of its thread.
 pub(crate) fn concurrent_appends(_: &DevCluster, roots: &Roots) {
     const FILES: usize = 5;
-    let lines = size("CAIRN_DIFFERENTIAL_APPENDS", (3, 100));
+    let lines = size(3, 3, 100);
     let mut histories: Vec<_> = (0..2 * THREADS).map(|index| History::new(roots.seed, &index.to_string())).collect();
     all_at_once(&mut histories, |index, history| {
         let (mount, name, mut rng) = (index % 2, format!("log-{}", index % FILES), roots.rng(index as u64));

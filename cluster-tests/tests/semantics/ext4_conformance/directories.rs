@@ -31,7 +31,7 @@ const ROUNDS: usize = 3;
 const PLACES: usize = 60;
 
 fn comings_and_goings(seen: &mut Seen, folder: &Path) {
-    let entries = size("CAIRN_EXT4_ENTRIES", (1_500, 1_000_000));
+    let entries = size(1_500, 1_500, 1_000_000);
     let begun = Instant::now();
     std::thread::scope(|scope| {
         for part in 0..8 {
@@ -241,7 +241,7 @@ fn link_counts(seen: &mut Seen, folder: &Path) {
 }
 
 fn hard_links(seen: &mut Seen, folder: &Path) {
-    let links = size("CAIRN_EXT4_LINKS", (500, 66_000));
+    let links = size(500, 500, 66_000);
     ignore(file(folder.join("first"), b"content"));
     let mut refused = String::new();
     for number in 2..=links {

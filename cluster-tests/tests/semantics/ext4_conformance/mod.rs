@@ -108,7 +108,7 @@ fn system_calls_do_what_they_do_on_ext4() {
     let seen: usize = local.iter().map(|(_, seen)| seen.len()).sum();
     assert!(seen > 0, "no case of this test has CAIRN_CASE in its name");
     // What is looked at are the calls: a million names are made sooner where one server of each kind is enough.
-    let cluster = DevCluster::with_shape(Shape::of(size("CAIRN_EXT4_SERVERS", (3, 1))));
+    let cluster = DevCluster::with_shape(Shape::of(size(3, 3, 1)));
     let mounted = observe_all(&cluster.mount(1), || cluster.add_mount());
     let mut faults = faults(&local, &mounted);
     let (mut cases, name) = (Cases::from_environment(), "unlinked by a mount that is killed");

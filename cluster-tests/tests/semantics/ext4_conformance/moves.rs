@@ -54,7 +54,7 @@ fn used_while_moved(seen: &mut Seen, one: &Path, two: &Path) {
 /// At most one of two such moves may be made, whichever mount asks: the other would cut both off from the root.
 fn into_each_other(seen: &mut Seen, one: &Path, two: &Path) {
     let (mut moved_once, mut whole) = (0, 0);
-    for round in 0..size("CAIRN_EXT4_MOVES", (10, 40, 40)) {
+    for round in 0..size(10, 40, 40) {
         let folder = one.join(round.to_string());
         for name in ["", "a", "b", "a/x", "b/y"] {
             mkdir(folder.join(name), 0o755).expect("mkdir");

@@ -47,7 +47,7 @@ fn mounts_take_turns() {
     let seed = Seed::new("io_exerciser mounts_take_turns");
     let cluster = DevCluster::with_shape(SHAPE);
     let folders = [cluster.mount(1), cluster.add_mount()];
-    exercise(seed, &folders, size("CAIRN_IO_EXERCISER", (400, 3_000, 200_000)), false);
+    exercise(seed, &folders, size(400, 3_000, 200_000), false);
 }
 
 #[test]
@@ -56,6 +56,6 @@ fn mounts_take_turns_while_servers_are_killed() {
     let cluster = DevCluster::with_shape(SHAPE);
     let folders = [cluster.mount(1), cluster.add_mount()];
     cluster.while_servers_die(&mut seed.rng(0), || {
-        exercise(seed, &folders, size("CAIRN_IO_EXERCISER_KILLED", (400, 2_000, 20_000)), true);
+        exercise(seed, &folders, size(400, 2_000, 20_000), true);
     });
 }

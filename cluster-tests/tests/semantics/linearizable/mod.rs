@@ -56,7 +56,7 @@ const OBJECTS_SHOWN: usize = 3;
 fn nothing_fails() {
     let seed = Seed::new("linearizable nothing_fails");
     let cluster = DevCluster::start();
-    let operations = size("CAIRN_LINEARIZABLE", (4_000, 15_000, 100_000)) as u64;
+    let operations = size(4_000, 15_000, 100_000) as u64;
     let seen = run(&cluster, seed, Duration::ZERO, operations, |_| false);
     assert_eq!(seen.unknown, 0, "calls without a definite outcome though nothing failed");
     judge(&cluster, seen, LONGEST);
@@ -66,8 +66,8 @@ fn nothing_fails() {
 fn leader_and_chunk_server_are_killed() {
     let seed = Seed::new("linearizable leader_and_chunk_server_are_killed");
     let cluster = DevCluster::start();
-    let operations = size("CAIRN_LINEARIZABLE_KILLED", (1_000, 2_000, 10_000)) as u64;
-    let kills = size("CAIRN_LINEARIZABLE_KILLS", (1, 3, 20));
+    let operations = size(1_000, 2_000, 10_000) as u64;
+    let kills = size(1, 3, 20);
     let mut dice = seed.rng(0);
     let mut killed = 0;
     let seen = run(&cluster, seed, Duration::from_millis(10), operations, |shared| {

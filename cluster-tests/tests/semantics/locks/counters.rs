@@ -42,7 +42,7 @@ fn nothing_is_lost_under_a_lock() {
     let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     for how in ["flock", "posix", "ofd"] {
-        count(&one, &two, how, size("CAIRN_LOCK_COUNTS", (25, 100, 2_000)) as u64, |_| {});
+        count(&one, &two, how, size(25, 100, 2_000) as u64, |_| {});
     }
 }
 
@@ -61,7 +61,7 @@ for _ in range(rounds):
 #[test]
 fn sqlite_on_two_mounts_loses_no_transaction() {
     require_sqlite();
-    let rounds = size("CAIRN_LOCK_TRANSACTIONS", (5, 30, 500));
+    let rounds = size(5, 30, 500);
     let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let python = |path: &Path, script: &str| {

@@ -109,9 +109,9 @@ fn kill_the_leader_during_waits(killed_within: Duration, woken_within: Duration)
 fn nothing_is_lost_under_a_lock_while_leaders_die() {
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
-    let kills = size("CAIRN_LOCK_KILLS", (1, 2, 10));
+    let kills = size(1, 2, 10);
     for how in ["flock", "posix"] {
-        count(&one, &two, how, size("CAIRN_LOCK_COUNTS", (40, 100, 2_000)) as u64, |wait_for_progress| {
+        count(&one, &two, how, size(40, 100, 2_000) as u64, |wait_for_progress| {
             for _ in 0..kills {
                 let leader = cluster.leader();
                 wait_for_progress();

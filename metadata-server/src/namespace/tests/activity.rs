@@ -42,7 +42,7 @@ fn visible(files: &Files, top: InodeId) -> BTreeMap<InodeId, Attributes> {
 
 #[test]
 fn a_search_finds_a_change_exactly_if_users_can_see_one() {
-    let cases: u64 = std::env::var("CAIRN_CASES").map_or(8, |cases| cases.parse().unwrap());
+    let cases: u64 = 8 * cairn_test_size::scale() as u64;
     let mut answers = [0; 2];
     for seed in 0..cases {
         // In most runs, many searches for snapshots are abandoned, so that the shared history is used.

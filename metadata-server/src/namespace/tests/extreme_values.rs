@@ -1,6 +1,5 @@
 //! No value that a message can hold ends a metadata server: whatever is in a command, `apply` answers it, and the
 //! state holds together. An entry that it cannot apply would end every server, and again after each restart.
-//! `CAIRN_CASES` sets the number of runs.
 
 use cairn_proto::ids::{SessionEpoch, SessionId, SlotId};
 use cairn_proto::limits::FILE_MAX_BYTES;
@@ -38,7 +37,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn cases() -> u32 {
-    std::env::var("CAIRN_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(256)
+    256 * cairn_test_size::scale() as u32
 }
 
 proptest! {

@@ -1,6 +1,6 @@
 //! Random commands against the reference model: every outcome, and again and again everything that
 //! can be asked, is the same; the state holds together; and the bytes do not depend on how the
-//! commands were gathered into entries. `CAIRN_CASES` sets the number of runs.
+//! commands were gathered into entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -533,7 +533,7 @@ fn run(steps: &[Step], max_removals: usize, condemns: bool, defrag_step: Option<
 }
 
 fn config() -> Config {
-    let cases = std::env::var("CAIRN_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(48);
+    let cases = 48 * cairn_test_size::scale() as u32;
     let persistence = FileFailurePersistence::WithSource("regressions");
     Config { cases, failure_persistence: Some(Box::new(persistence)), ..Config::default() }
 }

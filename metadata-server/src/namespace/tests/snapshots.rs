@@ -25,7 +25,7 @@ use crate::storage::test_support::Counting;
 
 #[test]
 fn snapshots_never_change_while_files_and_directories_move() {
-    let cases = std::env::var("CAIRN_CASES").map_or(150, |cases| cases.parse().unwrap());
+    let cases = 150 * cairn_test_size::scale() as u64;
     let (mut abandoned, mut exact) = (0, 0);
     for seed in 0..cases {
         let Tunables {

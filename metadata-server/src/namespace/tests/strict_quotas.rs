@@ -31,7 +31,7 @@ fn limited_and_free(bytes: u64) -> (Files, InodeId, InodeId) {
 #[test]
 fn no_sequence_of_unbuffered_calls_puts_more_below_a_directory_than_its_quota_allows() {
     let (mut refused, mut crossed) = (0, 0);
-    for seed in 0..std::env::var("CAIRN_CASES").map_or(60, |cases| cases.parse().unwrap()) {
+    for seed in 0..60 * cairn_test_size::scale() as u64 {
         eprintln!("seed {seed}");
         let Tunables { usage_levels, quota_links, .. } = Tunables::small(seed);
         Tunables { usage_levels, quota_links, quota_depth: 3 + seed as usize % 5, ..Tunables::PRODUCTION }.install();

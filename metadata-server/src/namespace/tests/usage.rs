@@ -125,7 +125,7 @@ fn compare_with_a_walk(files: &mut Files) {
 #[test]
 fn usage_equals_a_recount_after_any_changes_during_and_after_an_upgrade() {
     let mut refused = 0;
-    for seed in 0..std::env::var("CAIRN_CASES").map_or(150, |cases| cases.parse().unwrap()) {
+    for seed in 0..150 * cairn_test_size::scale() as u64 {
         eprintln!("seed {seed}");
         let Tunables { usage_levels, usage_batch, quota_links, .. } = Tunables::small(seed);
         let quota_depth = 1 + seed as usize % 7;

@@ -188,7 +188,7 @@ fn collection_loses_nothing() {
         Collection { writers: 2, condemned: 2, old: 1, ..WHOLE },
         Collection { condemned: 2, moves: 2, ..WHOLE },
     ];
-    for model in models.iter().take(size("CAIRN_GC_MODELS", (8, 13, models.len()))) {
+    for model in models.iter().take(size(8, 13, models.len())) {
         check::holds(&format!("{model:?}"), *model);
     }
 }
@@ -215,7 +215,7 @@ fn each_rule_of_collection_is_needed() {
         (Without::Base, Collection { old: 1, ..two }, "durable"),
         (Without::ForgetOwners, Collection { moves: 2, ..WHOLE }, "durable"),
     ];
-    for &(without, model, property) in rules.iter().take(size("CAIRN_GC_RULES", (9, rules.len(), rules.len()))) {
+    for &(without, model, property) in rules.iter().take(size(9, rules.len(), rules.len())) {
         check::breaks(&format!("{without:?}"), Collection { without, ..model }, property);
     }
 }

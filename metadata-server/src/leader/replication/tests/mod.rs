@@ -458,9 +458,9 @@ impl World {
     }
 }
 
-/// Returns the number of seeds. Set `CAIRN_HEALING_SEEDS` for a longer run.
+/// Returns the number of seeds.
 fn seeds() -> u64 {
-    std::env::var("CAIRN_HEALING_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(6)
+    6 * cairn_test_size::scale() as u64
 }
 
 /// No data is lost if a disk is removed only when the status shows that every block has all its replicas.

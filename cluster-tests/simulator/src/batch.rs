@@ -107,7 +107,8 @@ impl Batch {
             }
             None => {
                 say(&format!("{failed} seeds with violations: {:?}", sum.failed));
-                say("again, event by event: cairn-simulate replay SEED --tell");
+                let story = self.story.map(|story| format!(" --story {}", story.name())).unwrap_or_default();
+                say(&format!("again, event by event: cairn-simulate replay SEED{story} --tell"));
                 ExitCode::FAILURE
             }
         }

@@ -52,7 +52,7 @@ mod world;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::batch::Batch;
 use crate::planted::Planted;
@@ -92,12 +92,18 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Prints the name of every story.
+    Stories,
 }
 
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Run(batch) => batch.run(),
         Command::Replay { seed, planted, story, tell, json } => replay(Options { seed, planted, story, tell }, json),
+        Command::Stories => {
+            Story::value_variants().iter().for_each(|story| batch::say(&story.name()));
+            ExitCode::SUCCESS
+        }
     }
 }
 

@@ -1,3 +1,4 @@
 //! The tests that run the simulator.
 
+mod planted_bugs;
 mod simulation;

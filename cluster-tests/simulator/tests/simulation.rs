@@ -1,29 +1,47 @@
-//! A fresh batch of simulated clusters, and proof that the simulation finds bugs: each planted one within a stated
-//! number of seeds. `CAIRN_SIMULATED_SEEDS` sets the size of the batch, and `CAIRN_SEED` its first seed.
+//! Simulated clusters survive random faults and every story. Tests that must reach certain paths always use the same
+//! seeds, and the others start at `CAIRN_SEED`.
 
 use std::process::Command;
 
 use cairn_cluster_tests::harness::size;
 
-fn simulate(arguments: &[&str]) -> (bool, String) {
+/// Runs the simulator, and returns whether it succeeded and what it printed.
+pub(crate) fn simulate(arguments: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_cairn-simulate")).args(arguments).output().expect("it starts");
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     eprintln!("cairn-simulate {}\n{said}{}", arguments.join(" "), String::from_utf8_lossy(&output.stderr));
     (output.status.success(), said)
 }
 
-/// Prints its seeds; three of them are run twice, and must leave the same trace.
+fn first_seed() -> usize {
+    std::env::var("CAIRN_SEED").map_or(100, |seed| seed.parse().expect("CAIRN_SEED is a number"))
+}
+
+/// Each seed selects its own story. Three of them are run twice, and must leave the same trace.
 #[test]
-fn a_fresh_batch_of_seeds_breaks_nothing() {
-    let seeds = size(20, 60, 10_000).to_string();
-    let mut arguments = vec!["run", "--seeds", &seeds];
-    let first = std::env::var("CAIRN_SEED");
-    if let Ok(first) = &first {
-        arguments.extend(["--first", first]);
-    }
-    let (well, said) = simulate(&arguments);
+fn a_batch_of_seeds_breaks_nothing() {
+    let (first, seeds) = (first_seed().to_string(), size(3, 60, 10_000).to_string());
+    let (well, said) = simulate(&["run", "--first", &first, "--seeds", &seeds]);
     assert!(well, "violations, or a seed whose runs differ; see above");
     assert!(said.contains("no violation"), "it says so");
+}
+
+/// The list comes from the simulator, so it includes every new story.
+#[test]
+fn every_story_is_survived() {
+    let (listed, stories) = simulate(&["stories"]);
+    assert!(listed && stories.lines().any(|story| story == "plain"), "the stories are not listed");
+    let (seeds, mut failed) = (size(1, 4, 100), Vec::new());
+    for (number, story) in stories.lines().enumerate() {
+        // A seed also selects the limits, so different seeds for each story cover more of them.
+        let first = (first_seed() + number * seeds).to_string();
+        let (well, said) =
+            simulate(&["run", "--first", &first, "--seeds", &seeds.to_string(), "--twice", "0", "--story", story]);
+        if !(well && said.contains("no violation")) {
+            failed.push(story);
+        }
+    }
+    assert!(failed.is_empty(), "violations in {failed:?}; see above");
 }
 
 /// Plays a story, and checks that its seeds reach these paths. The first `twice` seeds must also be deterministic.
@@ -40,7 +58,6 @@ fn is_survived(story: &str, paths: &[&str]) {
     plays(story, size(3, 60, 1000), "0", paths);
 }
 
-/// A fresh batch rarely has this story, and it is the only one with folder pools.
 #[test]
 fn numbers_of_replicas_change_and_nothing_is_lost() {
     plays("folder-replicas", size(3, 60, 60), "1", &[]);
@@ -107,151 +124,4 @@ fn the_same_seed_leaves_the_same_trace() {
     assert!(first.1.contains("trace"), "it prints the hash");
     assert_eq!(first, simulate(&["replay", "7"]));
     assert_ne!(first, simulate(&["replay", "8"]));
-}
-
-/// A planted bug and the seeds within which it must be found.
-fn is_found(planted: &str, seeds: &str) {
-    let mut arguments = vec!["run", "--first", "1", "--seeds", seeds, "--planted", planted];
-    // A short search ends at one of its first seeds, so a parallel job would only run a seed that is not needed.
-    if seeds.parse().is_ok_and(|seeds: u32| seeds <= 10) {
-        arguments.extend(["--jobs", "1"]);
-    }
-    let (found, said) = simulate(&arguments);
-    assert!(found && said.contains("found by seed"), "{planted} was not found within {seeds} seeds");
-}
-
-#[test]
-fn a_chunk_server_that_acknowledges_before_fdatasync_is_found() {
-    is_found("ack-before-sync", "5");
-}
-
-#[test]
-fn a_raft_log_that_acknowledges_before_the_sync_is_found() {
-    is_found("log-ack-before-sync", "5");
-}
-
-#[test]
-fn a_fenced_flush_that_is_accepted_is_found() {
-    is_found("fenced-flush-accepted", "10");
-}
-
-#[test]
-fn a_grant_between_check_and_apply_is_found() {
-    is_found("grant-between-check-and-apply", "10");
-}
-
-#[test]
-fn a_lifetime_longer_than_the_lease_is_found() {
-    is_found("ttl-longer-than-lease", "120");
-}
-
-#[test]
-fn a_recall_that_is_answered_before_the_flush_is_found() {
-    is_found("recall-answered-early", "10");
-}
-
-#[test]
-fn a_turn_that_is_taken_without_recalls_is_found() {
-    is_found("turn-without-recalls", "20");
-}
-
-#[test]
-fn an_empty_disk_that_is_believed_to_be_full_is_found() {
-    is_found("empty-disk-believed", "5");
-}
-
-#[test]
-fn metadata_servers_that_do_not_compare_their_clocks_are_found() {
-    is_found("clocks-not-compared", "10");
-}
-
-#[test]
-fn names_that_are_told_of_before_their_inodes_are_found() {
-    is_found("names-before-creates", "5");
-}
-
-#[test]
-fn a_batch_that_is_carried_out_twice_is_found() {
-    is_found("batch-twice", "20");
-}
-
-#[test]
-fn inode_numbers_that_are_given_out_twice_are_found() {
-    is_found("numbers-given-twice", "20");
-}
-
-#[test]
-fn a_delete_without_a_generation_is_found() {
-    is_found("delete-without-generation", "5");
-}
-
-#[test]
-fn a_condemned_replica_that_counts_is_found() {
-    is_found("condemned-is-held", "5");
-}
-
-#[test]
-fn space_that_is_given_back_before_the_index_knows_is_found() {
-    is_found("space-before-index", "30");
-}
-
-/// These searches take many seeds or long ones, so only the release tier runs them.
-mod long_searches {
-    use super::is_found;
-
-    #[test]
-    fn a_chunk_server_that_trusts_the_cache_after_a_failed_sync_is_found() {
-        is_found("disk-trusts-cache", "20");
-    }
-
-    #[test]
-    fn a_commit_that_skips_the_floor_is_found() {
-        is_found("commit-skips-floor", "5");
-    }
-
-    #[test]
-    fn defragmentation_that_undoes_a_write_is_found() {
-        is_found("defrag-without-comparison", "20");
-    }
-
-    #[test]
-    fn a_directory_that_is_removed_under_its_holder_is_found() {
-        is_found("removed-under-holder", "30");
-    }
-
-    #[test]
-    fn a_lease_that_ends_without_a_recall_is_found() {
-        is_found("lease-ends-silently", "60");
-    }
-
-    #[test]
-    fn a_metadata_server_that_trusts_the_cache_after_a_failed_sync_is_found() {
-        is_found("log-trusts-cache", "60");
-    }
-
-    #[test]
-    fn a_new_leader_that_does_not_wait_is_found() {
-        is_found("no-wait-after-failover", "200");
-    }
-
-    #[test]
-    fn a_slow_leader_that_keeps_its_lease_is_found() {
-        // One in some two hundred seeds finds it, and any change of timing makes that another one.
-        is_found("handover-keeps-lease", "1000");
-    }
-
-    #[test]
-    fn a_wiped_metadata_server_that_takes_part_again_is_found() {
-        is_found("past-forgotten", "20");
-    }
-
-    #[test]
-    fn a_snapshot_without_slots_is_found() {
-        is_found("snapshot-without-slots", "20");
-    }
-
-    #[test]
-    fn repair_that_revives_is_found() {
-        is_found("repair-revives", "5");
-    }
 }

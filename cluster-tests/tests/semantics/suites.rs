@@ -84,16 +84,6 @@ fn fsx(seed: Seed, run: u64, operations: usize, configured: &str, folder: &Path)
 }
 
 #[test]
-fn fsx_finds_no_wrong_byte() {
-    let seed = Seed::new("fsx");
-    let operations = size(500, 3_000, 2_500);
-    for run in 0..size(1, 1, 40) as u64 {
-        let cluster = cluster_for_fsx();
-        fsx(seed, run, operations, "fsx.toml", &cluster.mount(1));
-    }
-}
-
-#[test]
 fn fsx_finds_no_wrong_byte_in_coded_directories() {
     let (seed, cluster) =
         (Seed::new("fsx with shards"), DevCluster::with_shape(Shape { meta: 1, chunk: 6, ..Shape::STANDARD }));

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Flipper, OwnMount, Seed, drop_cached_pages, random_bytes, size, wait_for, wait_until, write_synced,
+    DevCluster, Flipper, OwnMount, Seed, Shape, drop_cached_pages, random_bytes, size, wait_for, wait_until,
+    write_synced,
 };
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -20,7 +21,7 @@ const STEP: u64 = 20_000;
 fn flipped_bytes_are_read_around_shown_and_repaired() {
     let seed = Seed::new("bit_rot");
     let mut rng = seed.rng(0);
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
     let mount = cluster.mount(1);
     let far = OwnMount::with_flags(&cluster, "far", &["--local-files=false"]);
     let mut files: Vec<(PathBuf, Vec<u8>)> = Vec::new();

@@ -4,13 +4,13 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Status, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, Status, size, wait_for};
 use cairn_cluster_tests::oracle::tree::assert_same;
 
 #[test]
 fn wiped_chunk_server_is_filled_again() {
     let seed = Seed::new("wiped_chunk_server");
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
     cluster.switch_defragmentation_off();
     let tree = cluster.store_new_tree(size(150, 150, 2_000), &mut seed.rng(0));
     // Each server has a replica of every block, and reports its count once in a while.

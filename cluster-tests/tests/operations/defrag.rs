@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, random_bytes, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, random_bytes, wait_for, wait_until};
 use rand::Rng;
 use serde_json::Value;
 
@@ -20,7 +20,7 @@ fn defrag(cluster: &DevCluster, flags: &[&str]) -> Value {
 
 #[test]
 fn cut_and_overwritten_files_take_only_the_space_of_their_data() {
-    let (cluster, mut rng) = (DevCluster::start(), Seed::new("defrag").rng(0));
+    let (cluster, mut rng) = (DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD }), Seed::new("defrag").rng(0));
     let mount = cluster.mount(1);
     assert_eq!(defrag(&cluster, &["--off"])["enabled"], false);
     let mut files = Vec::new();

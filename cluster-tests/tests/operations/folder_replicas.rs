@@ -95,7 +95,8 @@ fn the_disks_hold_as_many_copies_as_folders_ask_for() {
 
 #[test]
 fn a_folder_with_two_copies_does_without_a_server_and_heals() {
-    let (cluster, mut rng) = (DevCluster::start(), Seed::new("two_copies").rng(0));
+    let (cluster, mut rng) =
+        (DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD }), Seed::new("two_copies").rng(0));
     let (mount, meter) = (cluster.mount(1), PauseMeter::start(&cluster.mount(1).join("pauses")));
     cluster.administer(&["replicas", "set", "--wait", "/", "2"]);
     let before = write_files(&mount.join("before"), &mut rng);

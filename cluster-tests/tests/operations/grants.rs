@@ -148,7 +148,7 @@ fn requests_about(client: &Client, outside: &Path, inside: InodeId) -> Vec<Metad
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let all = cluster.mount(1);
     fs::create_dir_all(all.join("teams/one/deep")).expect("mkdir");
     fs::create_dir(all.join("secret")).expect("mkdir");
@@ -221,7 +221,7 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
 /// The response to a batch can be lost. Its retry then names a directory that the first attempt has removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_that_has_removed_a_directory_can_be_repeated() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let team = cluster.mount(1).join("team");
     fs::create_dir_all(team.join("old/inner")).expect("mkdir");
     let old = inode(&team.join("old"));
@@ -283,7 +283,7 @@ fn a_client_that_was_away_replays_nothing_into_a_newly_granted_directory() {
 
 #[test]
 fn a_mount_reads_only_or_speaks_for_some_users_only() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let all = cluster.mount(1);
     let files = [("roots", 0, 0o600), ("readable", 0, 0o644), ("theirs", 1500, 0o600)];
     for (file, owner, mode) in files {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, program, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, program, wait_until};
 use cairn_runtime::mount_table;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -46,7 +46,7 @@ fn abort(cluster: &DevCluster, device: &str) -> io::Result<()> {
 
 #[test]
 fn a_mount_says_how_it_has_ended() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
 
     let mut own = start(&cluster, "unmounted");
     let file = own.point().join("file");

@@ -10,7 +10,7 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, SharedMapping, open, size, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Shape, SharedMapping, open, size, sync, wait_for, wait_until};
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
 /// Only turns a hang into a failure.
@@ -387,7 +387,7 @@ fn the_size_never_goes_back_during_a_large_write() {
 /// The append cannot return while the chunk servers are stopped, but a read already sees its bytes.
 #[test]
 fn stat_shows_an_unfinished_append_that_a_read_has_seen() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
     let bytes = vec![7; 100_000];
     let stop = || [1, 2, 3].map(|number| cluster.freeze(&format!("chunk{number}")));
     let grow = |file: &File| file.write_all_at(&bytes, 3).expect("append");

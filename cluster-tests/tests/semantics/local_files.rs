@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Seed, drop_caches, require_program, run, sync, wait_until};
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnMount, Seed, Shape, drop_caches, require_program, run, sync, wait_until,
+};
 use rand::RngCore;
 
 const LOCAL: &str = "cairn_mount_local_read_bytes_total";
@@ -78,7 +80,7 @@ fn a_mount_gets_and_closes_files_of_its_machine_in_time() {
 
 /// Each attempt uses a new mount, because a mount has what it wrote or read in memory.
 fn read_local_files(attempts: usize, closed_within: Duration) {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
     let files = written(&cluster);
     // An fsync needs only two replicas, and in the end this test reads every block from chunk3.
     cluster.wait_healthy();
@@ -102,7 +104,7 @@ fn read_local_files(attempts: usize, closed_within: Duration) {
 
 #[test]
 fn a_mount_that_is_told_so_reads_over_the_network() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
     let files = written(&cluster);
     let mount = OwnMount::with_flags(&cluster, "far", &["--local-files=false"]);
     read_all(mount.point(), &files);
@@ -114,7 +116,7 @@ fn a_mount_that_is_told_so_reads_over_the_network() {
 #[test]
 fn a_process_without_a_certificate_gets_no_file_even_as_root() {
     require_program("python3", "python3");
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let config: toml::Table = fs::read_to_string(cluster.config("chunk1")).expect("read").parse().expect("TOML");
     let address = config["listen"].as_str().expect("an address");
     let answered = |user: u32| {

@@ -40,7 +40,7 @@ const CASES: [Case; 9] = [
 
 #[test]
 fn the_first_call_on_a_moved_directory_succeeds() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (here, there) = (cluster.mount(1), cluster.add_mount());
     for ((name, call, result), is_in_use) in CASES.into_iter().flat_map(|case| [(case, false), (case, true)]) {
         let name = format!("{name}-{is_in_use}");
@@ -63,7 +63,7 @@ fn the_first_call_on_a_moved_directory_succeeds() {
 fn several_workers_finish_the_jobs_that_another_mount_has_moved() {
     const WORKERS: usize = 3;
     const JOBS: usize = 30;
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (here, there) = (cluster.mount(1), cluster.add_mount());
     let step = |root: &Path, job: usize, from: &str, to: &str| {
         let moved = fs::rename(root.join(format!("{from}/{job}")), root.join(format!("{to}/{job}")));

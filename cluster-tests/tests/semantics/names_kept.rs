@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use cairn_cluster_tests::harness::{DevCluster, Running, size};
+use cairn_cluster_tests::harness::{DevCluster, Running, Shape, size};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Something that is mounted for the test, and is not afterwards.
@@ -44,7 +44,7 @@ fn change_a_name_beside(round: usize, here: &Path, there: &Path) {
 
 #[test]
 fn what_lies_on_a_name_stays_while_others_change() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let (here, there) = (cluster.mount(1).join("shared"), cluster.add_mount().join("shared"));
     for folder in ["", "elsewhere", "image", "root"] {
         fs::create_dir(here.join(folder)).expect("mkdir");

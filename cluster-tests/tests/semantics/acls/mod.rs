@@ -8,7 +8,7 @@ mod two_mounts;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, require_program};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Shape, require_program};
 
 /// The programs that the tests run, and their Debian packages.
 const NEEDED: [(&str, &str); 5] =
@@ -79,7 +79,7 @@ fn a_list_that_one_mount_sets_counts_on_the_other() {
 #[test]
 fn files_without_lists_cost_no_request() {
     NEEDED.into_iter().for_each(|(name, package)| require_program(name, package));
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let mut cases = Cases::from_environment();
     let without_lists = |one: &Path, two: &Path| two_mounts::files_without_lists_cost_no_request(&cluster, one, two);

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, allow_many_open_files, errno, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Locker, Shape, allow_many_open_files, errno, wait_for};
 use cairn_proto::tunables::Tunables;
 use rustix::fs::{FlockOperation, flock};
 
@@ -65,7 +65,7 @@ fn a_contended_lock_passes_to_the_next_waiter_in_time() {
 /// Returns the time from the holder's unlock until every waiter has had the lock.
 fn pass_a_lock_through_its_waiters() -> Duration {
     const WAITERS: usize = 6;
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let path = cluster.mount(1).join("file");
     let holder = open(&path, true);
     // The client holds the file exclusively, and after its first locks it could grant further ones locally.

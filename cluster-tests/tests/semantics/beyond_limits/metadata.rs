@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, size, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, size, wait_for, wait_until};
 use cairn_proto::tunables::Tunables;
 use cairn_runtime::telemetry::metric_names::{NAMESPACE_APPLY_SECONDS, NAMESPACE_SLOWEST_COMMAND_SECONDS};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -36,7 +36,7 @@ fn writes_into_a_punched_range_are_applied_in_time() {
 fn rewrite_a_punched_range() -> [f64; 2] {
     const REWRITTEN: usize = 4096;
     let extents = size(8192, 8192, 100_000);
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let leader = cluster.leader();
     let apply_seconds = || cluster.counter(&leader, &format!("{NAMESPACE_APPLY_SECONDS}_sum"), "");
     let file = File::create(cluster.mount(1).join("image")).expect("create");
@@ -145,7 +145,7 @@ fn begin_to_delay_changes(directory: &Path) {
 
 #[test]
 fn acknowledged_changes_survive_when_their_directory_is_moved_out_of_a_grant() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let all = cluster.mount(1);
     fs::create_dir_all(all.join("team/outer")).expect("mkdir");
     let guest = OwnMount::with_grant(&cluster, "guest", &["--folder", "/team"]);
@@ -162,7 +162,7 @@ fn acknowledged_changes_survive_when_their_directory_is_moved_out_of_a_grant() {
 
 #[test]
 fn a_change_that_a_grant_forbids_is_refused_at_once_and_loses_no_others() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let all = cluster.mount(1);
     fs::set_permissions(&all, Permissions::from_mode(0o777)).expect("chmod");
     let guest = OwnMount::with_grant(&cluster, "guest", &["--users", "1000-1999"]);

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, wait_for};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, Shape, wait_for};
 
 /// A case, given a folder on two mounts.
 type Case = fn(&Path, &Path);
@@ -75,7 +75,7 @@ fn wait_until_queued(cluster: &DevCluster, waiter: &Locker) {
 
 #[test]
 fn locks_hold_across_mounts_and_end_with_their_owner() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let mut cases = Cases::from_environment();
     cases.run(ORDINARY, &one, &two);

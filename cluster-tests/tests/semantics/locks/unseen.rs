@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, OwnMount, program, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Locker, OwnMount, Shape, program, wait_until};
 use cairn_proto::limits::CALL_TIMEOUT;
 
 use super::{KEPT_OUT, TIMEOUT};
@@ -26,7 +26,7 @@ fn mount_inside(cluster: &DevCluster, call_timeout: Duration) -> OwnMount {
 
 #[test]
 fn whole_files_of_unseen_callers_exclude_every_kind_of_lock() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::of(1));
     cluster.add_mount();
     let inside = mount_inside(&cluster, CALL_TIMEOUT);
     let (one, two) = (cluster.mount(1), inside.point());

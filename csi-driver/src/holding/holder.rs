@@ -9,6 +9,8 @@ use std::time::Duration;
 use cairn_proto::block::BlockHash;
 use cairn_runtime::durable_file;
 use cairn_runtime::held_mount::HeldMount;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use super::volume::{Staging, Volume};
@@ -17,7 +19,7 @@ use crate::error::Error;
 use crate::socket;
 
 /// Receives a volume whose mount has ended without a process, and the descriptors of that mount.
-type OnAbandoned = Box<dyn Fn(Arc<Volume>, HeldMount) + Send + Sync>;
+type OnAbandoned = Box<dyn Fn(Arc<Volume>, HeldMount) -> BoxFuture<'static, ()> + Send + Sync>;
 
 pub(crate) struct Holder {
     sockets: PathBuf,
@@ -56,8 +58,12 @@ impl Holder {
     }
 
     /// Sets the function that is called when a mount has ended without a process.
-    pub(crate) fn on_abandoned(&self, handle: impl Fn(Arc<Volume>, HeldMount) + Send + Sync + 'static) {
-        self.on_abandoned.get_or_init(|| Box::new(handle));
+    pub(crate) fn on_abandoned<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        handle: impl Fn(Arc<Volume>, HeldMount) -> F + Send + Sync + 'static,
+    ) {
+        let boxed: OnAbandoned = Box::new(move |volume, held| handle(volume, held).boxed());
+        self.on_abandoned.get_or_init(|| boxed);
     }
 
     /// Returns the handover socket for a mount point.
@@ -86,12 +92,25 @@ impl Holder {
         let (holder, followed) = (self.clone(), volume.clone());
         tokio::spawn(async move {
             let abandoned = followed.follow(holder.timeout).await;
-            holder.volumes.lock().retain(|_, volume| !Arc::ptr_eq(volume, &followed));
+            // A successor keeps the journal locked until it exits.
+            followed.started().await;
             if let Some((held, handle)) = abandoned.zip(holder.on_abandoned.get()) {
-                handle(followed, held);
+                handle(followed.clone(), held).await;
             }
+            holder.volumes.lock().retain(|_, volume| !Arc::ptr_eq(volume, &followed));
+            followed.set_settled();
         });
         volume
+    }
+
+    /// Waits until the mounts that have ended are [settled](Volume::settled). The exit of a role ends its container,
+    /// and with it a process that is saving changes.
+    pub(crate) async fn settled(&self) {
+        let volumes = Vec::from_iter(self.volumes.lock().values().cloned());
+        let ended = join_all(volumes.iter().filter(|volume| !volume.is_connected()).map(|volume| volume.settled()));
+        if tokio::time::timeout(self.timeout, ended).await.is_err() {
+            tracing::error!("the process of an ended mount has not finished; its buffered changes may be lost");
+        }
     }
 
     /// Returns the volume that is staged at a path, if its connection still exists.

@@ -56,6 +56,10 @@ pub(crate) struct Volume {
     /// The time at which the mount is aborted unless it has a process again.
     deadline: Mutex<Option<Instant>>,
     has_failed: AtomicBool,
+    /// Locked while this process has started a successor that neither serves the mount nor has exited.
+    pub(crate) starting: tokio::sync::Mutex<()>,
+    /// Whether the mount has ended, and this process has no successor left for it and no changes to save.
+    is_settled: watch::Sender<bool>,
 }
 
 impl Volume {
@@ -76,6 +80,8 @@ impl Volume {
             client: watch::Sender::new(Client::Unknown),
             deadline,
             has_failed: AtomicBool::new(false),
+            starting: tokio::sync::Mutex::new(()),
+            is_settled: watch::Sender::new(false),
         }
     }
 
@@ -92,6 +98,21 @@ impl Volume {
 
     pub(crate) async fn ended(&self) {
         self.wait_until(|_| false).await;
+    }
+
+    /// Waits until the successor that this process is starting, if any, serves the mount or has exited.
+    pub(crate) async fn started(&self) {
+        drop(self.starting.lock().await);
+    }
+
+    /// Waits for the end of the mount, of a successor that was still starting, and of the saving of its changes.
+    pub(crate) async fn settled(&self) {
+        // The wait cannot fail, because `self` has the sender.
+        let _ = self.is_settled.subscribe().wait_for(|is_settled| *is_settled).await;
+    }
+
+    pub(super) fn set_settled(&self) {
+        self.is_settled.send_replace(true);
     }
 
     /// Returns whether the last mount process has reported lost changes or a fault when the mount ended.
@@ -148,10 +169,11 @@ impl Volume {
                 *own = held;
             }
             self.deadline.lock().take();
-            self.set_client(Client::Serving(watch.pid()));
+            let pid = watch.pid();
+            self.set_client(Client::Serving(pid));
             match watch.ended().await {
                 Ending::HandedOver | Ending::Suspended => {}
-                Ending::Died => tracing::warn!(volume, "the mount process has died"),
+                Ending::Died => tracing::warn!(volume, pid, "the mount process has died"),
                 Ending::Unmounted { failed } => {
                     if failed {
                         tracing::error!(volume, "the mount has ended with an error");

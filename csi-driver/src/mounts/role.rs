@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::launcher::Launcher;
-use super::supervisor::{Duties, Supervisor};
+use super::supervisor::{Duties, SUCCESSOR_GRACE, Supervisor};
 use crate::arguments::HolderRole;
 use crate::error::Error;
 use crate::holding::peer::{self, FETCH_INTERVAL};
@@ -99,6 +99,8 @@ pub(crate) async fn run(
         if timeout(holder.timeout, role.leave(linger)).await.is_err() {
             role.give_up().await;
         }
+        role.set_leaving(true);
+        holder.settled().await;
     };
     tokio::select! {
         result = role.maintain() => result,
@@ -167,6 +169,11 @@ impl Role {
     async fn leave(&self, linger: Duration) {
         let (supervisor, holder, begun) = (&self.supervisor, &self.supervisor.holder, Instant::now());
         let _no_new_volumes = supervisor.admission.write().await;
+        // The end of the container would kill a successor in the middle of its handover, which pods see as a crash.
+        let volumes = holder.all();
+        if timeout(SUCCESSOR_GRACE, join_all(volumes.iter().map(|volume| volume.started()))).await.is_err() {
+            tracing::warn!("no longer waiting for a new mount process to take over");
+        }
         while !holder.all().is_empty() {
             let has_child = holder.all().iter().any(|volume| supervisor.own_child(volume).is_some());
             let other = Some(&self.role_socket.path).filter(|_| !self.role_socket.is_own());

@@ -29,6 +29,8 @@ const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(100), Duration:
 const UNMOUNT_GRACE: Duration = Duration::from_secs(2);
 /// How long a process may take to store its data and exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a successor that is still starting gets to finish, once its mount has ended or this process must stop.
+pub(super) const SUCCESSOR_GRACE: Duration = Duration::from_secs(5);
 /// How long a process without the role waits before it replaces a dead mount process. The successor of a bad release
 /// could otherwise get the right to serve the mount first, and then hang.
 const RESCUE_DELAY: Duration = Duration::from_secs(2);
@@ -75,8 +77,11 @@ impl Supervisor {
         let supervisor = Self { holder, launcher, duties, admission, pending, children };
         let (launcher, duties) = (supervisor.launcher.clone(), supervisor.duties.subscribe());
         supervisor.holder.on_abandoned(move |volume, held| {
-            if duties.borrow().has_role {
-                tokio::spawn(launcher.clone().save_changes(volume, held));
+            let (launcher, has_role) = (launcher.clone(), duties.borrow().has_role);
+            async move {
+                if has_role {
+                    launcher.save_changes(volume, held).await;
+                }
             }
         });
         Arc::new(supervisor)
@@ -146,13 +151,16 @@ impl Supervisor {
         Ok(self.supervise_with(|| self.holder.hold(staging, mount.device, held, None), Some(pid)))
     }
 
-    /// Ends the process of a volume that is no longer mounted at its path.
+    /// Ends the processes of a volume that is no longer mounted at its path.
     async fn release(&self, path: &Path) {
         let known = self.children.lock().get(path).map(|(volume, _)| volume.clone());
         let Some(volume) = known else { return };
         // The kernel keeps the file system while a file is open, or while another namespace has a copy of the mount.
         if timeout(UNMOUNT_GRACE, volume.ended()).await.is_err() {
             self.terminate(&volume).await;
+        }
+        if timeout(EXIT_TIMEOUT, volume.settled()).await.is_err() {
+            tracing::warn!(volume = volume.staging.id, "the changes of an unmounted volume are still being saved");
         }
     }
 
@@ -186,7 +194,14 @@ impl Supervisor {
                     () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
                 }
             }
-            match self.start_successor(&volume, client).await {
+            let starting = volume.starting.lock().await;
+            // A task that has waited for this lock relies on no successor starting afterwards without a reason.
+            if volume.client() != client || duties.borrow().delay(client).is_none() {
+                continue;
+            }
+            let outcome = self.start_successor(&volume, client).await;
+            drop(starting);
+            match outcome {
                 Ok(pid) => (child, delays) = (Some(pid), RETRY_DELAYS),
                 Err(error) => {
                     tracing::warn!(volume = volume.staging.id, %error, "a new mount process has not taken over");
@@ -194,10 +209,11 @@ impl Supervisor {
                 }
             }
         }
+        volume.settled().await;
         self.children.lock().retain(|_, (known, _)| !Arc::ptr_eq(known, &volume));
     }
 
-    /// Starts a process, and waits until it serves the volume.
+    /// Starts a process, and waits until it serves the volume or has exited.
     async fn start_successor(&self, volume: &Volume, client: Client) -> io::Result<u32> {
         let command = self.launcher.command(&volume.staging, &volume.socket, Some(TAKE_OVER));
         let held = (client == Client::Missing).then(|| volume.descriptors()).transpose()?;
@@ -210,7 +226,13 @@ impl Supervisor {
         let client = child.until(volume.wait_until(|client| client == Client::Serving(pid))).await?;
         let client = client.map_err(|status| io::Error::other(format!("cairn-mount failed ({status})")))?;
         if client == Client::Ended {
-            child.kill()?;
+            // The process may have served the mount before the holder noticed it. It must then close its session, or
+            // other clients would have to wait for its leases.
+            if child.until(sleep(SUCCESSOR_GRACE)).await?.is_ok() {
+                child.kill()?;
+                // A thread that hangs in the kernel can delay the exit without a limit.
+                let _ = child.until(sleep(SUCCESSOR_GRACE)).await?;
+            }
         } else {
             tracing::info!(volume = volume.staging.id, pid, "a new mount process has taken over");
         }

@@ -77,6 +77,7 @@ pub(crate) async fn run(
         if timeout(holder.timeout, wait_for_holder(&holder, &mounts, (&own, &own_file))).await.is_err() {
             tracing::error!("no other process holds the mounts");
         }
+        holder.settled().await;
     };
     tokio::select! {
         result = register(arguments) => result,
@@ -89,11 +90,11 @@ pub(crate) async fn run(
 fn save_abandoned_changes(holder: &Holder, launcher: Launcher, mounts: PathBuf) {
     holder.on_abandoned(move |volume, held| {
         let (launcher, mounts) = (launcher.clone(), mounts.clone());
-        tokio::spawn(async move {
+        async move {
             if peer::status(&mounts).await.is_none() {
                 launcher.save_changes(volume, held).await;
             }
-        });
+        }
     });
 }
 

@@ -111,8 +111,8 @@ pub(super) async fn release(node: &Node, path: &Path, known: Option<&Volume>) {
     // Without the role `mounts`, the process ends automatically.
     let _ = timeout(ORDER_TIMEOUT, peer::order(&node.holder, &node.mounts, Order::Release(path.into()))).await;
     let Some(volume) = known else { return };
-    if timeout(EXIT_TIMEOUT, volume.ended()).await.is_err() {
-        tracing::warn!(volume = volume.staging.id, "the mount process continues until its last file is closed");
+    if timeout(EXIT_TIMEOUT, volume.settled()).await.is_err() {
+        tracing::warn!(volume = volume.staging.id, "a mount process continues until its last file is closed or saved");
     }
     volume.end();
 }

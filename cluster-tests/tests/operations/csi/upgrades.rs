@@ -53,6 +53,10 @@ fn upgrade_from(programs: &Path) {
     let is_second = |process: &(i32, i32)| process.1 == old && !first.contains(process);
     end_with(driver.mount_processes().into_iter().find(is_second).expect("a second process").0, Signal::KILL);
     fs::write(target.join("file"), "x").expect("write");
+    if programs != todays_programs() {
+        // Release 0.4.0 leaves a process behind if a volume is unstaged before it has noticed the successor.
+        wait_for_log(&driver, "has taken over", 1);
+    }
     later.stop_pod("later");
     assert_eq!([old, bad].map(|pid| driver.passes_probe(pid)), [true, false]);
     end_with(bad, Signal::TERM);
@@ -82,8 +86,46 @@ fn a_bad_release_stalls_the_rollout_and_ends_no_mount() {
 }
 
 #[test]
-fn a_bad_release_does_not_displace_a_pod_of_0_3_0() {
-    upgrade_from(&released_programs("0.3.0"));
+fn a_bad_release_does_not_displace_a_pod_of_0_4_0() {
+    upgrade_from(&released_programs("0.4.0"));
+}
+
+#[test]
+fn a_stopping_pod_waits_for_the_successor_that_it_has_started() {
+    let driver = Driver::start();
+    driver.start_node(&[]);
+    NodeVolume::create(&driver, "data").start_pod("pod");
+    let first = driver.mount_processes();
+    let bad = driver.launch_container(&bad_release(&driver, "echo a slow start >&2; sleep 2; exit 1"), &[]);
+    wait_for_log(&driver, "a slow start", 1);
+    end_with(bad, Signal::TERM);
+    assert_eq!(driver.mount_processes(), first);
+}
+
+#[test]
+fn unstaging_lets_an_unnoticed_successor_end_and_leaves_no_process() {
+    let driver = Driver::start();
+    let script = format!(
+        r#"case "$*" in
+        *--take-over*)
+            echo the successor runs >&2
+            while grep -qF "$HOME_OF_DRIVER/staged" /proc/self/mounts; do sleep 0.1; done
+            sleep 1; echo the successor ends in order >&2; exit;;
+        *--save-changes*) sleep 1;;
+        esac; exec '{}' "$@""#,
+        program("cairn-mount").display()
+    );
+    driver.launch(driver.prepare("node", &[]));
+    driver.launch(driver.prepare_with(&[], &bad_release(&driver, &script), "mounts", &[]));
+    ["node", "mounts"].into_iter().for_each(|role| driver.wait_until_ready(role));
+    let volume = NodeVolume::create(&driver, "data");
+    volume.start_pod("pod");
+    end_with(driver.mount_processes()[0].0, Signal::KILL);
+    wait_for_log(&driver, "the successor runs", 1);
+    volume.stop_pod("pod");
+    let left = driver.mount_processes();
+    assert!(left.is_empty(), "{left:?}");
+    assert!(driver.log("mounts").contains("the successor ends in order"));
 }
 
 #[test]

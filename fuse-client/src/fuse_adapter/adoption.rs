@@ -63,14 +63,14 @@ pub(super) fn resend_requests(device: BorrowedFd<'_>) -> io::Result<()> {
 /// Works like [`may_be_done_already`] for a WRITE. The writeback of a mapping is repeated, because it stores the current
 /// contents of its pages. No application could repeat it, so a failure would lose those contents.
 pub(super) fn may_be_written_already(request: &Request, flags: WriteFlags) -> bool {
-    request.unique().0 & UNIQUE_RESEND != 0 && !flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+    request.request_id().0 & UNIQUE_RESEND != 0 && !flags.contains(WriteFlags::FUSE_WRITE_CACHE)
 }
 
 /// Returns whether a request makes a change that a dead client may already have made. Such a request must fail, because
 /// an append, for example, must not happen twice. Lock requests can be repeated. A WRITE is judged by
 /// [`may_be_written_already`].
 pub(super) fn may_be_done_already(request: &Request, operation: &str) -> bool {
-    request.unique().0 & UNIQUE_RESEND != 0
+    request.request_id().0 & UNIQUE_RESEND != 0
         && matches!(
             operation,
             "setattr"

@@ -2,9 +2,8 @@
 //! system call the task is in, and whether the task has a pending signal. This is possible because the task sleeps
 //! until the response arrives.
 //!
-//! The inspection works around two limitations of the fuser library. The kernel reports whether a lock request comes
-//! from `flock`, but fuser drops that flag. The kernel can also send an INTERRUPT request when a caller receives a
-//! signal, but fuser rejects such requests.
+//! The inspection takes the place of two parts of the protocol that the adapter does not use: the flag that marks a
+//! request from `flock`, and the INTERRUPT request that the kernel can send when a caller receives a signal.
 //!
 //! The client cannot inspect a caller in an unrelated PID namespace. It also needs permission to read the caller's
 //! /proc files.

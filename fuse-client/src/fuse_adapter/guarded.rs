@@ -94,8 +94,13 @@ impl fuser::Filesystem for Guarded {
         self.adapter.init(request, config)
     }
 
-    fn destroy(&mut self) {
+    fn destroy(&self) {
         self.adapter.destroy();
+    }
+
+    /// The client polls for signals instead. fuser's default responds in the same way, but logs a warning.
+    fn interrupt(&self, _request: &Request, _interrupted: fuser::RequestId) -> Result<(), Errno> {
+        Err(Errno::ENOSYS)
     }
 
     guarded! {

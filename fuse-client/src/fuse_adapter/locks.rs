@@ -21,7 +21,7 @@ impl FuseAdapter {
             _ => return reply.error(Errno::EINVAL),
         };
         if wait {
-            let waiting = WaitingLock { unique: req.unique().0, asked, write };
+            let waiting = WaitingLock { unique: req.request_id().0, asked, write };
             return self.begin("setlk", self.lock_queue.clone().wait(waiting, Some(reply)));
         }
         let (serving, request, begun) = (self.serving.clone(), RequestId::random(), Instant::now());

@@ -94,7 +94,7 @@ impl fuser::Filesystem for FuseAdapter {
         Ok(())
     }
 
-    fn destroy(&mut self) {
+    fn destroy(&self) {
         self.ended.store(true, Ordering::Release);
     }
 

@@ -411,7 +411,7 @@ fn config(cluster: String, timings: &GroupTimings) -> Result<Config, GroupError>
         snapshot_policy: SnapshotPolicy::Never,
         // openraft must not purge the log automatically either, because it ignores what other members need.
         max_in_snapshot_log_to_keep: u64::MAX,
-        backoff: "20ms 50ms 100ms 200ms ...500ms".into(),
+        backoff: Some("20ms 50ms 100ms 200ms ...500ms".into()),
         ..Config::default()
     };
     config.validate().map_err(|e| GroupError::Raft(e.to_string()))

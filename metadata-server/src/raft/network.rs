@@ -12,13 +12,13 @@ use openraft::EntryPayload;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 
 use super::commit_notices::coalesced;
 use super::link::{Failure, Link, Network, restored};
-use super::records::{AppendAnswer, Recorded};
+use super::records::{Candidacy, Recorded};
 use super::snapshot_directory::SnapshotDirectory;
 use super::snapshot_sender;
 use super::state_machine::SnapshotOf;
@@ -48,7 +48,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
+    ) -> Result<AppendResult<TypeConfig>, Failure> {
         self.follow_target();
         // These entries are due to be purged, but openraft postpones the purge while it streams them to a member.
         // Returning an error ends the stream. Otherwise a member that never catches up would make the log grow until
@@ -59,7 +59,6 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let payload = encode_entries(&rpc.entries).map_err(|e| NetworkError::new(&e))?;
         let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
         let committed = rpc.leader_commit.map_or(0, |committed| committed.index);
-        let reaches = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id).map_or(0, |last| last.index);
         // A member must know that one change of the membership is committed when it receives the next one.
         let changes_members = rpc.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
         let last = rpc.entries.last().filter(|_| !changes_members).map(|entry| entry.log_id);
@@ -71,23 +70,20 @@ impl RaftNetworkV2<TypeConfig> for Link {
             entries: rpc.entries.len() as u32,
         });
         let answer = self.ask(message, payload, timeout).await?;
-        let taken = match answer {
-            AppendAnswer::Taken => Some(reaches),
-            AppendAnswer::TakenUpTo(last) => Some(last.map_or(0, |last| last.index)),
-            AppendAnswer::Gap | AppendAnswer::Newer(_) => None,
-        };
-        if let Some(taken) = taken {
+        let result = answer.result(rpc.prev_log_id, rpc.last_log_id()).map_err(|e| NetworkError::new(&e))?;
+        if let Ok(taken) = result {
             self.meet().await?;
-            self.network.acquaintances.holds(MemberIncarnation::of(&self.target), committed.min(taken));
+            let held = committed.min(taken.map_or(0, |taken| taken.index));
+            self.network.acquaintances.holds(MemberIncarnation::of(&self.target), held);
         }
-        restored(answer)
+        Ok(result)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failure>>, Failure>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, Failure>>, Failure>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -99,7 +95,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        let answer = self.ask(typed!(RaftRequest::Vote(rpc.record())), Vec::new(), SMALL_TIMEOUT).await?;
+        let answer = self.ask(typed!(RaftRequest::Vote(Candidacy::of(&rpc))), Vec::new(), SMALL_TIMEOUT).await?;
         self.meet().await?;
         restored(answer)
     }
@@ -109,7 +105,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        restored(self.ask(typed!(RaftRequest::PreVote(rpc.record())), Vec::new(), SMALL_TIMEOUT).await?)
+        restored(self.ask(typed!(RaftRequest::PreVote(Candidacy::of(&rpc))), Vec::new(), SMALL_TIMEOUT).await?)
     }
 
     async fn transfer_leader(

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::admission::Admission;
 use super::handle::RaftHandle;
 use super::link::Network;
-use super::records::Recorded;
+use super::records::{AppendAnswer, Candidacy, Recorded};
 use super::snapshot_inbox::SnapshotInbox;
 use super::state_machine::describe;
 use super::types::Vote;
@@ -91,18 +91,21 @@ impl RaftService {
         incoming: &Incoming,
     ) -> Result<RaftReply, ServiceError> {
         let raft = self.raft.raft();
+        let vote_request = |candidacy: Candidacy| candidacy.request_for(self.raft.metrics().vote).map_err(invalid);
         match request {
             RaftRequest::Append { vote, previous, committed, entries } => {
                 let entries = decode_entries(entries, &incoming.payload).map_err(invalid)?;
                 let (vote, prev_log_id, leader_commit) = (restored(vote)?, restored(previous)?, restored(committed)?);
                 let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-                Ok(RaftReply::Append(raft.append_entries(request).await.map_err(internal)?.record()))
+                let last = request.last_log_id();
+                let result = raft.append_entries(request).await.map_err(internal)?;
+                Ok(RaftReply::Append(AppendAnswer::of(&result, last)))
             }
             RaftRequest::Vote(request) => {
-                Ok(RaftReply::Vote(raft.vote(restored(request)?).await.map_err(internal)?.record()))
+                Ok(RaftReply::Vote(raft.vote(vote_request(request)?).await.map_err(internal)?.record()))
             }
             RaftRequest::PreVote(request) => {
-                Ok(RaftReply::Vote(raft.pre_vote(restored(request)?).await.map_err(internal)?.record()))
+                Ok(RaftReply::Vote(raft.pre_vote(vote_request(request)?).await.map_err(internal)?.record()))
             }
             RaftRequest::TransferLeader(request) => {
                 let answer = raft.handle_transfer_leader(restored(request)?).await.map_err(internal)?;

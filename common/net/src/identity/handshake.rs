@@ -42,8 +42,12 @@ macro_rules! signatures_of_tls13 {
 
 pub(super) use signatures_of_tls13;
 
+/// Prefers X25519, as all releases do. By default, rustls computes shares for ML-KEM and P-384 in every handshake. These
+/// need more time and a second packet, which matters when all clients connect to a new leader at once.
 pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
+    use aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+    let kx_groups = vec![X25519, SECP256R1, SECP384R1, X25519MLKEM768];
+    Arc::new(CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() })
 }
 
 fn client_verifier(authorities: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, IdentityError> {

@@ -1,14 +1,14 @@
 //! The records for openraft's requests and responses, which are sent inside the messages of [`crate::raft::wire`].
 
 use openraft::raft::{
-    AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
 use super::stored::{Position, VoteRecord};
 use super::{InvalidRecord, Recorded};
-use crate::raft::types::TypeConfig;
+use crate::raft::types::{LogId, TypeConfig, Vote};
 
 /// A candidate's request for a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,16 +85,20 @@ pub struct SnapshotAnswer {
     pub vote: VoteRecord,
 }
 
-impl Recorded for VoteRequest<TypeConfig> {
-    type Record = Candidacy;
-
-    fn record(&self) -> Candidacy {
-        Candidacy { vote: self.vote.record(), last: self.last_log_id.record(), handover: self.leadership_transfer }
+impl Candidacy {
+    pub(crate) fn of(request: &VoteRequest<TypeConfig>) -> Self {
+        let handover = request.leadership_transfer_from.is_some();
+        Self { vote: request.vote.record(), last: request.last_log_id.record(), handover }
     }
 
-    fn restore(record: Candidacy) -> Result<Self, InvalidRecord> {
-        let (vote, last_log_id) = (Recorded::restore(record.vote)?, Recorded::restore(record.last)?);
-        Ok(Self { vote, last_log_id, leadership_transfer: record.handover })
+    /// Returns the request for a voter whose vote is `own`. The record does not name the leader that hands over, but a
+    /// successor stands in the term after that leader's, and a term has one leader. A delayed handover therefore cannot
+    /// override the voter's promise to a later leader.
+    pub(crate) fn request_for(self, own: Vote) -> Result<VoteRequest<TypeConfig>, InvalidRecord> {
+        let VoteRecord { term, elected, .. } = own.record();
+        let is_from_own_leader = self.handover && elected && term.checked_add(1) == Some(self.vote.term);
+        let (vote, last_log_id) = (Recorded::restore(self.vote)?, Recorded::restore(self.last)?);
+        Ok(VoteRequest { vote, last_log_id, leadership_transfer_from: is_from_own_leader.then_some(own) })
     }
 }
 
@@ -111,24 +115,32 @@ impl Recorded for VoteResponse<TypeConfig> {
     }
 }
 
-impl Recorded for AppendEntriesResponse<TypeConfig> {
-    type Record = AppendAnswer;
-
-    fn record(&self) -> AppendAnswer {
-        match self {
-            Self::Success => AppendAnswer::Taken,
-            Self::PartialSuccess(last) => AppendAnswer::TakenUpTo(last.record()),
-            Self::Conflict => AppendAnswer::Gap,
-            Self::HigherVote(vote) => AppendAnswer::Newer(vote.record()),
+impl AppendAnswer {
+    /// Records the result of a request that ends with the entry `last`.
+    pub(crate) fn of(result: &AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
+        match result {
+            Ok(taken) if *taken == last => Self::Taken,
+            Ok(taken) => Self::TakenUpTo(taken.record()),
+            // Without the hint, the leader finds the last common entry by binary search.
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Gap,
+            Err(AppendError::HigherVote(vote)) => Self::Newer(vote.record()),
         }
     }
 
-    fn restore(record: AppendAnswer) -> Result<Self, InvalidRecord> {
-        Ok(match record {
-            AppendAnswer::Taken => Self::Success,
-            AppendAnswer::TakenUpTo(last) => Self::PartialSuccess(Recorded::restore(last)?),
-            AppendAnswer::Gap => Self::Conflict,
-            AppendAnswer::Newer(vote) => Self::HigherVote(Recorded::restore(vote)?),
+    /// Returns the result of a request whose entries follow `previous` and end with `last`.
+    pub(crate) fn result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Result<AppendResult<TypeConfig>, InvalidRecord> {
+        Ok(match self {
+            Self::Taken => Ok(last),
+            Self::TakenUpTo(taken) => Ok(Recorded::restore(taken)?),
+            Self::Gap => {
+                let log_id = previous.ok_or_else(|| InvalidRecord("a gap before the first entry".into()))?;
+                Err(AppendError::Conflict { log_id, hint: None })
+            }
+            Self::Newer(vote) => Err(AppendError::HigherVote(Recorded::restore(vote)?)),
         })
     }
 }

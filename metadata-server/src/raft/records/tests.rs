@@ -11,8 +11,8 @@ use cairn_proto::codec;
 use cairn_proto::ids::{Incarnation, MetadataNodeId};
 use cairn_proto::protocol::admin::MetadataMember;
 use openraft::raft::{
-    AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendError, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{EntryPayload, Membership};
 use proptest::collection::{btree_map, vec};
@@ -153,11 +153,18 @@ proptest! {
         flag in any::<bool>(),
         node in any::<u64>(),
     ) {
-        type Answer = AppendEntriesResponse<TypeConfig>;
-        for answer in [Answer::Success, Answer::PartialSuccess(last), Answer::Conflict, Answer::HigherVote(mine)] {
-            same(&answer);
+        // openraft does not encode these two, so their bytes are spelled out.
+        let answers = [
+            (AppendAnswer::Taken, codec::encode(&0_u32)),
+            (AppendAnswer::TakenUpTo(last.record()), codec::encode(&(1_u32, last))),
+            (AppendAnswer::Gap, codec::encode(&2_u32)),
+            (AppendAnswer::Newer(mine.record()), codec::encode(&(3_u32, mine))),
+        ];
+        for (answer, bytes) in answers {
+            prop_assert_eq!(codec::encode(&answer).unwrap(), bytes.unwrap());
         }
-        same(&VoteRequest::<TypeConfig> { vote: mine, last_log_id: last, leadership_transfer: flag });
+        let request = VoteRequest { vote: mine, last_log_id: last, leadership_transfer_from: flag.then_some(other) };
+        prop_assert_eq!(codec::encode(&Candidacy::of(&request)).unwrap(), codec::encode(&(mine, last, flag)).unwrap());
         same(&VoteResponse::<TypeConfig> { vote: mine, vote_granted: flag, last_log_id: last });
         same(&SnapshotResponse::<TypeConfig> { vote: mine });
         same(&TransferLeaderRequest::<TypeConfig>::new(mine, node, last));
@@ -168,10 +175,34 @@ proptest! {
         same::<TransferLeaderResponse<TypeConfig>>(&Ok(()));
         refusals.into_iter().for_each(|refusal| same::<TransferLeaderResponse<TypeConfig>>(&Err(refusal)));
     }
+
+    #[test]
+    fn the_leader_gets_the_result_of_an_append((previous, last) in (log_id(), log_id()), vote in vote()) {
+        let gap = AppendError::Conflict { log_id: previous, hint: None };
+        let (previous, last) = (Some(previous), Some(last));
+        prop_assert_eq!(AppendAnswer::of(&Ok(last), last), AppendAnswer::Taken);
+        for result in [Ok(last), Ok(previous), Err(gap), Err(AppendError::HigherVote(vote))] {
+            prop_assert_eq!(AppendAnswer::of(&result, last).result(previous, last), Ok(result));
+        }
+    }
+}
+
+#[test]
+fn a_handover_overrides_only_the_promise_to_the_leader_of_the_previous_term() {
+    let (candidate, leader) = (Vote::new(5, 2), Vote::new_committed(4, 1));
+    let request =
+        |handover, own| Candidacy { vote: candidate.record(), last: None, handover }.request_for(own).unwrap();
+    let ordinary = VoteRequest::new(candidate, None);
+    assert_eq!(request(true, leader), VoteRequest { leadership_transfer_from: Some(leader), ..ordinary });
+    assert_eq!(request(false, leader), ordinary);
+    for own in [Vote::new(4, 1), Vote::new_committed(3, 1), Vote::new_committed(5, 3)] {
+        assert_eq!(request(true, own), ordinary);
+    }
 }
 
 #[test]
 fn what_makes_no_sense_is_refused() {
+    assert!(AppendAnswer::Gap.result(None, None).is_err());
     assert!(Vote::restore(VoteRecord { term: 3, candidate: None, elected: true }).is_err());
     let members = Members { voters: vec![BTreeSet::from([7])], nodes: BTreeMap::new() };
     assert!(<Membership<u64, Member>>::restore(members).is_err(), "a voter that is nobody");

@@ -4,7 +4,9 @@
 //! The addresses of a stored cluster are part of its data, so only one test may use each archive.
 
 mod administration;
+mod blocks;
 mod objects;
+mod protection;
 mod snapshots;
 
 use std::collections::BTreeSet;
@@ -100,10 +102,16 @@ struct Release {
 const RELEASE_0_1_0: Release = Release { commit: "5f01e99", feature_level: 1 };
 const RELEASE_0_2_0: Release = Release { commit: "9e65546", feature_level: 5 };
 const RELEASE_0_3_0: Release = Release { commit: "a51d6af3", feature_level: 6 };
+const RELEASE_0_4_0: Release = Release { commit: "829d8e24", feature_level: 7 };
 
 impl Release {
     fn file(&self, name: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(self.commit).join(name)
+    }
+
+    /// Returns what S3 clients and Kubernetes have kept.
+    fn handles(&self) -> Value {
+        serde_json::from_str(&fs::read_to_string(self.file("handles.json")).expect("read")).expect("JSON")
     }
 }
 
@@ -131,7 +139,7 @@ fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl Fn
         cluster.assert_refused(&["du", "/"], "cairnctl feature-level --raise");
     }
     // The stored sessions keep deleted files open, which count as usage. Their clients never return, so they end after
-    // 30 s at the stored level, but would last for 5 minutes at the newest level.
+    // 30 s below level 7, but would last for 5 minutes after the raise.
     wait_until("the end of the stored sessions", BOUND, || {
         let sessions = cluster.json(&["session", "list"]);
         sessions.as_array().expect("a list").iter().all(|session| session["checked_in"] == true)
@@ -196,24 +204,51 @@ fn three_killed_servers_of_0_2_0_keep_their_data_settings_backup_fields_and_metr
 #[test]
 fn a_killed_server_of_0_3_0_keeps_its_snapshots_quotas_objects_volumes_fields_and_metrics() {
     let release = &RELEASE_0_3_0;
-    let handles = fs::read_to_string(release.file("handles.json")).expect("read");
-    let handles: Value = serde_json::from_str(&handles).expect("JSON");
     let cluster = open_and_change(release, "one", Shape::of(1), |cluster| {
         check_fields_with_locks(cluster, release);
         check_metrics(cluster, release);
         snapshots::check_contents(&cluster.mount(1), release);
     });
-    snapshots::check_contents(&cluster.mount(1), release);
     snapshots::check_settings(&cluster);
+    use_and_restore(cluster, release, "one.txt", |_, _| ());
+}
+
+#[test]
+fn killed_servers_of_0_4_0_keep_their_shards_holds_flags_rules_fields_and_metrics() {
+    let (release, shape) = (&RELEASE_0_4_0, Shape { chunk: 3, replicas: 2, ..Shape::of(1) });
+    let cluster = open_and_change(release, "coded", shape, |cluster| {
+        administration::evict_stored_sessions(cluster);
+        check_fields_with_locks(cluster, release);
+        check_metrics(cluster, release);
+        blocks::check_encodings(cluster);
+    });
+    blocks::check_decoding(&cluster, &lines_of(&release.file("coded.txt")));
+    snapshots::check_settings(&cluster);
+    protection::check_hold(&cluster, "first", "audit");
+    protection::check_hold(&cluster, "last", "late");
+    protection::check_flags(&cluster.mount(1));
+    objects::check_settings(&cluster, &release.handles());
+    use_and_restore(cluster, release, "coded.txt", |cluster, mount| {
+        protection::check_hold(cluster, "first", "audit");
+        protection::check_flags(mount);
+    });
+}
+
+/// Uses the snapshots, send files, objects and the volume that releases have stored since 0.3.0. Then restores the
+/// backup, compares it with the listing `tree`, and passes its mount to `inspect`.
+fn use_and_restore(cluster: DevCluster, release: &Release, tree: &str, inspect: impl FnOnce(&DevCluster, &Path)) {
+    let handles = release.handles();
+    snapshots::check_contents(&cluster.mount(1), release);
     snapshots::check_send_files(&cluster, release);
     objects::check(&cluster, &handles);
     check_fields(&cluster, &release.file("answers-changes.json"));
     let handle = |name: &str| handles[name].as_str().expect("a handle");
     crate::csi::check_stored_volume(cluster, handle("volume"), handle("volume_snapshot"), |cluster| {
         let restored = administration::restore_backup(cluster);
-        let found = wait_for("the chunk server to return", BOUND, || listing::lines(restored.point()).ok());
-        same("after the restore", &lines_of(&release.file("one.txt")), &found, |_| false);
+        let found = wait_for("the chunk servers to return", BOUND, || listing::lines(restored.point()).ok());
+        same("after the restore", &lines_of(&release.file(tree)), &found, |_| false);
         snapshots::check_contents(restored.point(), release);
+        inspect(cluster, restored.point());
     });
 }
 

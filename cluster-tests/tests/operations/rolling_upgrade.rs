@@ -9,8 +9,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    PauseMeter, Running, drop_cached_pages, is_alive, names, program, released_programs, run, wait_for, wait_until,
-    write_synced,
+    PauseMeter, Running, drop_cached_pages, is_alive, names, program, released_programs, run, sync, wait_for,
+    wait_until, write_synced,
 };
 use serde_json::Value;
 
@@ -22,6 +22,8 @@ const BOUND: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_secs(10);
 const METADATA: [&str; 3] = ["meta1", "meta2", "meta3"];
 const CHUNK: [&str; 3] = ["chunk1", "chunk2", "chunk3"];
+/// A text file consists of so many copies of its name.
+const TEXT_REPEATS: usize = 1_000_000;
 const TWO_COPIES: [&str; 5] = ["replicas", "set", "--wait", "/", "2"];
 
 /// A local cluster whose programs change.
@@ -67,12 +69,16 @@ impl Upgraded {
 
     /// Stops one program in order, and starts today's in its place.
     fn update(&self, name: &str) {
+        self.stop_when_allowed(name);
+        self.now(&["dev", "up"]);
+    }
+
+    fn stop_when_allowed(&self, name: &str) {
         let may_stop = || self.call(&["node", "may-stop", name]).status.success().then_some(());
         if name != "mount1" {
             wait_for(&format!("that {name} may be stopped"), BOUND, may_stop);
         }
         self.stop(name);
-        self.now(&["dev", "up"]);
     }
 
     fn stop(&self, name: &str) {
@@ -117,6 +123,27 @@ impl Upgraded {
         // The granted directory of an unrestricted client is the root.
         self.now(&["quota", "set", "/", "--bytes", "1T"]);
         wait_until("`df` to show the quota", BOUND, || df(&mount)[0] == 1 << 40);
+    }
+
+    /// Creates `/coded` with the class 2+1.
+    fn create_coded_directory(&self) {
+        fs::create_dir(self.path("mount1/coded")).expect("mkdir");
+        sync(self.path("mount1"));
+        self.formerly(&["class", "set", "--wait", "/coded", "2+1"]);
+    }
+
+    /// Writes a compressible file with at least one full block, both as replicas and as shards.
+    fn write_text(&self, root: &str, name: &str) {
+        for directory in [self.path(root), self.path(root).join("coded")] {
+            write_synced(directory.join(name), name.repeat(TEXT_REPEATS));
+        }
+    }
+
+    /// Reads the files of [`Self::write_text`].
+    fn check_text(&self, root: &str, name: &str) {
+        for path in [self.path(root).join(name), self.path(root).join("coded").join(name)] {
+            assert!(fs::read_to_string(&path).expect("read") == name.repeat(TEXT_REPEATS), "{path:?} has other bytes");
+        }
     }
 
     /// Updates the old mount, and checks that its successor sees everything that it wrote.
@@ -213,6 +240,47 @@ fn a_cluster_is_updated_from_0_3_0_while_it_is_used() {
         .command(&cluster.old.join("cairnctl"), &["dev", "mount", "--mount", late.to_str().expect("UTF-8")])
         .output();
     assert!(!mounted.expect("cairnctl starts").status.success(), "an old client has mounted a cluster with shards");
+}
+
+#[test]
+fn a_cluster_is_updated_from_0_4_0_while_it_is_used() {
+    let cluster = Upgraded::start("0.4.0");
+    cluster.create_coded_directory();
+    cluster.write_text("mount1", "before");
+    cluster.formerly(&["snapshot", "create", "/", "before"]);
+    cluster.formerly(&["snapshot", "hold", "/", "before", "--tag", "audit"]);
+    cluster.update_servers("0.4.0");
+
+    let refused = cluster.call(&["snapshot", "delete", "/", "before"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("audit"), "{refused:?}");
+    cluster.check_text("mount2/.snapshots/before", "before");
+    // The older `cairnctl` still administers the cluster.
+    cluster.formerly(&["snapshot", "release", "/", "before"]);
+    cluster.formerly(&["snapshot", "delete", "/", "before"]);
+    for (writer, reader) in [("mount1", "mount2"), ("mount2", "mount1")] {
+        cluster.write_text(writer, writer);
+        cluster.check_text(reader, writer);
+    }
+    cluster.check_quota_of_old_mount(ErrorKind::QuotaExceeded);
+    cluster.update_mount();
+    cluster.check_text("mount1", "before");
+}
+
+/// The feature level has not changed, so the release must read everything that today's programs have stored.
+#[test]
+fn an_update_from_0_4_0_is_rolled_back() {
+    let cluster = Upgraded::start("0.4.0");
+    cluster.formerly(&["dev", "down"]);
+    cluster.now(&["dev", "up"]);
+    cluster.create_coded_directory();
+    cluster.write_text("mount1", "updated");
+    for name in ["mount1"].into_iter().chain(CHUNK).chain(METADATA) {
+        cluster.stop_when_allowed(name);
+        cluster.formerly(&["dev", "up"]);
+    }
+    METADATA.iter().chain(&CHUNK).for_each(|name| cluster.wait_for_release(name, "0.4.0"));
+    cluster.check_text("mount1", "updated");
+    cluster.write_text("mount1", "rolled-back");
 }
 
 #[test]

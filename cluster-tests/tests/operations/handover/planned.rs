@@ -227,6 +227,38 @@ fn a_mount_of_an_inode_keeps_its_root_when_the_directory_is_renamed() {
 }
 
 #[test]
+fn a_client_of_0_4_0_hands_its_mount_over_and_takes_it_back() {
+    let (cluster, old, new) = (small_cluster(), released_programs("0.4.0").join("cairn-mount"), program("cairn-mount"));
+    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
+    keeps_everything(&cluster, &mut client, |client| {
+        for build in [&new, &old, &new] {
+            client.wait_until_supervised();
+            client.install(build);
+            client.reload();
+            assert!(client.runs(build));
+        }
+    });
+}
+
+#[test]
+fn a_client_of_0_4_0_that_crashes_after_an_upgrade_keeps_its_buffered_changes() {
+    let (cluster, old, new) = (small_cluster(), released_programs("0.4.0").join("cairn-mount"), program("cairn-mount"));
+    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
+    let file = open(&client.point.join("open"));
+    client.install(&new);
+    // In the second round, the supervisor of the release replaces today's client.
+    for (offset, text) in [(0, "one"), (3, " two")] {
+        client.wait_until_supervised();
+        file.write_all_at(text.as_bytes(), offset).expect("write");
+        client.kill();
+        assert!(client.runs(&new));
+        file.sync_all().expect("fsync");
+    }
+    assert_eq!(fs::read_to_string(cluster.mount(1).join("open")).expect("read"), "one two");
+}
+
+/// Only this release has version 1 of the journal.
+#[test]
 fn a_client_of_0_3_0_hands_its_mount_over_but_cannot_take_it_back() {
     let (cluster, old, new) = (small_cluster(), released_programs("0.3.0").join("cairn-mount"), program("cairn-mount"));
     let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);

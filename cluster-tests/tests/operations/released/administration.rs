@@ -52,6 +52,14 @@ pub(super) fn check_replayed_log(cluster: &DevCluster) {
     }
 }
 
+/// Ends the sessions of the killed clients, which would last for 5 minutes from feature level 7 on.
+pub(super) fn evict_stored_sessions(cluster: &DevCluster) {
+    let sessions = cluster.json(&["session", "list"]);
+    for session in sessions.as_array().expect("a list").iter().filter(|session| session["checked_in"] == false) {
+        cluster.administer(&["session", "evict", "--session", &session["session"].to_string()]);
+    }
+}
+
 /// `/t/kinds` has two replicas, and all of them are on the disks.
 pub(super) fn check_pool(cluster: &DevCluster) {
     // The leader works through the conversion queue in the background.

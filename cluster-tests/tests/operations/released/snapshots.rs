@@ -1,4 +1,4 @@
-//! Checks the snapshots, quotas and send files that release 0.3.0 has stored.
+//! Checks the snapshots, quotas and send files that releases have stored since 0.3.0.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -6,7 +6,13 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # All build output goes to this directory, outside the source tree.
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/cairn/target}"
-BIN="$CARGO_TARGET_DIR/release"
+[[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
+# The optimized programs.
+BIN=$CARGO_TARGET_DIR/release
+# The scripts compile a copy of the sources in $COPY, and Cargo writes to $BUILD.
+COPY=$CARGO_TARGET_DIR/source
+BUILD=$CARGO_TARGET_DIR/build
+ALL_PROGRAMS=(cairn-meta cairn-chunk cairn-mount cairnctl cairn-s3 cairn-csi)
 MIN_RUST=1.95
 # The space that a first build needs, with a margin.
 MIN_FREE_GIB=6
@@ -78,7 +84,7 @@ check_space() {
     mkdir -p "$CARGO_TARGET_DIR"
     local free
     free=$(df --output=avail -BG "$CARGO_TARGET_DIR" | tail -1 | tr -dc 0-9)
-    [ -x "$BIN/cairn-meta" ] || [ "$free" -ge $MIN_FREE_GIB ] || refuse \
+    [ -d "$BUILD" ] || [ "$free" -ge $MIN_FREE_GIB ] || refuse \
         "$CARGO_TARGET_DIR has $free GiB free; the build needs $MIN_FREE_GIB GiB" \
         "Free some space, or choose another directory: CARGO_TARGET_DIR=DIR $0"
 }
@@ -94,7 +100,7 @@ packages() {
         return
     fi
     command -v apt-get >/dev/null || refuse "these packages are missing, and there is no apt-get: ${missing[*]}" \
-        "Install them (a C++ compiler, libclang, FUSE 3) with your system's package manager, then run this again."
+        "Install them (a C++ compiler, libclang, FUSE 3, rsync) with your system's package manager, then run this again."
     may_be_root || refuse "these packages are missing: ${missing[*]}" \
         "You are not root, and sudo is not installed. Ask an administrator to run: apt-get install ${missing[*]}"
     say "installing ${missing[*]}"
@@ -102,57 +108,63 @@ packages() {
     as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${missing[@]}"
 }
 
-# Installs what the build needs: a C++ compiler for RocksDB, libclang for its bindings, and fusermount3.
-build_packages() { packages g++ libclang-dev fuse3; }
+# Installs what the build needs: a C++ compiler for RocksDB, libclang for its bindings, fusermount3 and rsync.
+build_packages() { packages g++ libclang-dev fuse3 rsync; }
 
-# Makes later Cargo commands link the shared RocksDB library, and builds it if necessary.
+# use_shared_rocksdb prebuilt|source: makes later Cargo commands link the library of deploy/rocksdb.
 use_shared_rocksdb() {
-    ROCKSDB_LIB_DIR=$(deploy/rocksdb)
+    ROCKSDB_LIB_DIR=$(deploy/rocksdb "--$1")
     export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 }
 
-# Stores the checksums of the source files in the fingerprint directory of each crate of Cairn that is up to date.
-# A crate gets none if it contains the path of the checkout, or if Cargo watches one of its sources by its absolute
-# path, as it does for files outside the crate's package.
-record_built_sources() {
-    local unit listing sources
-    for unit in "$CARGO_TARGET_DIR"/{debug,release}/.fingerprint/cairn-*; do
-        rm -f "$unit/sources.sha256"
-        listing=("$unit"/../../deps/*-"${unit##*-}".d)
-        [ -f "${listing[0]}" ] || continue
-        ! grep -qsF "$(pwd -P)/" "$unit"/dep-* || continue
-        ! grep -q '^# env-dep:CARGO_MANIFEST_' "${listing[0]}" || continue
-        mapfile -t sources < <(sed -n 's/^\([^#].*\):$/\1/p' "${listing[0]}")
-        [ ${#sources[@]} -gt 0 ] || continue
-        sha256sum "${sources[@]}" >"$unit/sources.new" 2>/dev/null || continue
-        [ -z "$(find "${sources[@]}" -newer "$unit"/dep-* 2>&1)" ] || continue
-        mv "$unit/sources.new" "$unit/sources.sha256"
-    done
+# conda_packages DIRECTORY PACKAGE…: installs packages from conda-forge.
+conda_packages() {
+    command -v micromamba >/dev/null || refuse "micromamba is not installed, and Debian lacks these: ${*:2}" \
+        "Install micromamba, which fetches them from conda-forge, then run this again."
+    micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "${@:2}"
 }
 
-# Cargo compares modification times only, and they mean nothing to another checkout. When the checkout changes, this
-# keeps the crates whose recorded sources equal those of this checkout, and makes Cargo compile the others again.
-claim_build_directory() {
-    local record=$CARGO_TARGET_DIR/checkout unit
-    [ "$(cat "$record" 2>/dev/null)" != "$PWD" ] || return 0
-    mkdir -p "$CARGO_TARGET_DIR"
-    rm -f "$record"
-    for unit in "$CARGO_TARGET_DIR"/{debug,release}/.fingerprint/cairn-*; do
-        # Cargo renews invoked.timestamp whenever it compiles a crate, which outdates the checksums.
-        if [ "$unit/sources.sha256" -nt "$unit/invoked.timestamp" ] &&
-            sha256sum --check --strict --status "$unit/sources.sha256" 2>/dev/null; then
-            touch "$unit"/dep-*
-        else
-            rm -rf "$unit"
-        fi
-    done
-    printf '%s\n' "$PWD" >"$record"
+# Makes $COPY equal to this checkout. Cargo compares only modification times, which mean nothing to another checkout.
+# In the copy, a file is new exactly if its contents have changed. The script then has the copy and $BUILD to itself,
+# until it and its children have closed descriptor 8.
+copy_sources() {
+    mkdir -p "$COPY"
+    [ /dev/fd/8 -ef "$COPY.lock" ] || exec 8>"$COPY.lock"
+    flock --nonblock 8 || { say "waiting for another build or test run in $CARGO_TARGET_DIR" && flock 8; }
+    rsync --recursive --links --executability --checksum --delete --exclude={/.git,/target} \
+        --exclude="/$(realpath --relative-to=. "$CARGO_TARGET_DIR")" ./ "$COPY"
+    local link
+    if link="gitdir: $(git --git-dir=.git rev-parse --absolute-git-dir 2>/dev/null)"; then
+        [ "$(cat "$COPY/.git" 2>/dev/null)" = "$link" ] || echo "$link" >"$COPY/.git"
+    else
+        rm -f "$COPY/.git"
+    fi
 }
 
-# Builds the six programs into $BIN. Tests and packages both use this, so that what is tested is what is packaged.
+# in_copy COMMAND…: runs Cargo, or a command that calls it, on the copy of the sources.
+in_copy() { (cd "$COPY" && CARGO_TARGET_DIR=$BUILD "$@" 8>&-); }
+
+# The options for quick_cargo. The release profile shares the dependencies with the optimized programs. Those that use
+# tokio are compiled again, with its test-util, and the large ones need no optimization then.
+# shellcheck disable=SC2034 # Other scripts use it.
+QUICK=(--release --locked --config=profile.release.package.{h2,hyper,proptest,s3s,serde-reflection,tonic}.opt-level=0)
+
+# quick_cargo COMMAND "${QUICK[@]}" ARGUMENT…: runs Cargo for the tests.
+quick_cargo() { CARGO_INCREMENTAL=1 RUSTC_WORKSPACE_WRAPPER=$COPY/deploy/quick-rustc in_copy cargo "$@"; }
+
+# build_programs NAME…: builds optimized programs into $BIN. Every choice of names resolves the same features.
 build_programs() {
-    claim_build_directory
-    cargo build --release --locked -p cairn
+    copy_sources
+    in_copy cargo build --release --locked "${@/#/--bin=}"
+    mkdir -p "$BIN"
+    ln -f "${@/#/$BUILD/release/}" "$BIN"
+}
+
+# Builds the programs for distribution. They contain RocksDB from source, and line tables for backtraces.
+build_for_packages() {
+    use_shared_rocksdb source
+    export CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
+    build_programs "${ALL_PROGRAMS[@]}"
 }
 
 check_machine() {
@@ -161,6 +173,5 @@ check_machine() {
     check_rust
     check_fuse
     check_space
-    claim_build_directory
     say "$(rustc --version), /dev/fuse works, building in $CARGO_TARGET_DIR"
 }

@@ -3,9 +3,9 @@
 
 # Tools that are not in PATH are installed here, beside the build output, in these versions.
 TOOLS=$CARGO_TARGET_DIR/tools
-export PATH=$PATH:$TOOLS/bin
-NEXTEST_VERSION=0.9.143
-DENY_VERSION=0.20.2
+export PATH=$TOOLS/bin:$PATH
+NEXTEST_VERSION=0.9.132
+DENY_VERSION=0.19.0
 RUFF_VERSION=0.17.8
 MYPY_VERSION=2.5.0
 # These two are test suites for POSIX file systems.
@@ -29,10 +29,25 @@ export CAIRN_FILE_SERVERS=$TOOLS/file-servers
 # The lower layer in the test of overlayfs.
 export CAIRN_DEBIAN_ROOT=$TOOLS/debian-root
 
+# is_installed NAME VERSION succeeds if the program exists, and does not report an older version.
+is_installed() {
+    command -v "$1" >/dev/null || return 1
+    { echo "$2"; "$1" --version 2>/dev/null | grep -m1 -oP '^\S+ \K[\d.]+' || true; } | sort --version-sort --check=quiet
+}
+
 # install_crate NAME VERSION OPTIMIZATION-LEVEL. Most tools run for a moment only, and compile much faster at level 0.
 install_crate() {
-    command -v "$1" >/dev/null || env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
-        CARGO_PROFILE_DEV_OPT_LEVEL="$3" cargo install --debug --locked --root "$TOOLS" "$1@$2"
+    is_installed "$1" "$2" || env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+        CARGO_PROFILE_DEV_OPT_LEVEL="$3" cargo install --debug --force --locked --root "$TOOLS" "$1@$2"
+}
+
+# install_cargo_tool NAME VERSION takes the program from conda-forge if it can, which saves minutes.
+install_cargo_tool() {
+    mkdir -p "$TOOLS/bin"
+    if ! is_installed "$1" "$2" && command -v micromamba >/dev/null && conda_packages "$TOOLS/$1" "$1==$2"; then
+        ln -sf "../$1/bin/$1" "$TOOLS/bin"
+    fi
+    install_crate "$1" "$2" 0
 }
 
 # install_python_tool NAME VERSION
@@ -46,6 +61,7 @@ install_python_tool() {
 
 # Installing Debian's package would start a server, so only its programs are extracted.
 install_prometheus() {
+    ! { command -v prometheus && command -v promtool; } >/dev/null || return 0
     local directory
     directory=$(mktemp -d)
     as_root apt-get update -q
@@ -70,13 +86,6 @@ install_javascript_sdk() {
     npm install --prefix "$directory" --loglevel error --no-audit --no-fund --no-update-notifier --ignore-scripts \
         @aws-sdk/{client-s3,s3-presigned-post,s3-request-presigner}@$S3_JAVASCRIPT_SDK_VERSION
     echo $S3_JAVASCRIPT_SDK_VERSION >"$directory/installed"
-}
-
-# conda_packages DIRECTORY PACKAGE... installs programs that Debian lacks, or has only in old versions.
-conda_packages() {
-    command -v micromamba >/dev/null || refuse "micromamba is not installed, and Debian lacks these: ${*:2}" \
-        "Install micromamba, which fetches them from conda-forge, then run this again."
-    micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "${@:2}"
 }
 
 install_s3_programs() {
@@ -151,27 +160,43 @@ install_debian_root() {
     as_root mv "$new" "$CAIRN_DEBIAN_ROOT"
 }
 
-install_default_tools() {
-    mkdir -p "$TOOLS/bin"
-    packages acl attr btrfs-progs git iproute2 libcap2-bin python3 qemu-user rclone restic rsync shellcheck xfsprogs zstd
-    { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
-    install_crate cargo-nextest $NEXTEST_VERSION 0
-    install_crate cargo-deny $DENY_VERSION 0
-    install_crate pjdfstest $PJDFSTEST_VERSION 0
-    install_crate fsx $FSX_VERSION 1
+install_nextest() { install_cargo_tool cargo-nextest $NEXTEST_VERSION; }
+
+install_script_linters() {
+    packages shellcheck
     install_python_tool ruff $RUFF_VERSION
     install_python_tool mypy $MYPY_VERSION
-    install_s3_clients "${S3_CLIENTS[@]}"
-    install_javascript_sdk
 }
 
-install_release_tools() {
-    packages chromium postgresql
-    install_s3_clients "${S3_DATA_CLIENTS[@]}"
-    install_s3_programs
-    install_spark
-    install_kubernetes
-    install_file_servers
-    install_debian_root
-    { command -v prometheus && command -v promtool; } >/dev/null || install_prometheus
+install_linters() {
+    { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
+    install_cargo_tool cargo-deny $DENY_VERSION
+    install_script_linters
+}
+
+# needed_by PATTERN COMMAND... runs the command if the name of one of the tests begins with the pattern.
+needed_by() { if grep -qP "^($1)" <<<"$TEST_NAMES"; then "${@:2}"; fi; }
+
+# install_tools_for NAMES installs what mounted tests need. NAMES has a line for each test.
+install_tools_for() {
+    local TEST_NAMES=$1
+    # These are small, and many tests use them.
+    packages acl attr git iproute2 libcap2-bin python3 systemd zstd
+    needed_by 'build_scripts::new_scripts' install_script_linters
+    needed_by 'containers::overlays::packages_' install_debian_root
+    needed_by 'databases::postgresql' packages postgresql
+    needed_by 'file_systems::|direct_io::' packages btrfs-progs xfsprogs
+    needed_by 'hadoop::' install_spark
+    needed_by 'kubernetes::(?!chart::the_version)' install_kubernetes
+    needed_by 'monitoring::(watched::|each_alert_|prometheus_|panels::state_panels)' install_prometheus
+    needed_by 'nfs_and_smb::' install_file_servers
+    needed_by 'old_processor::' packages qemu-user
+    needed_by 's3::(calls|clients|races|administration::(anonymous|lifecycle))' install_s3_clients "${S3_CLIENTS[@]}"
+    needed_by 's3::clients::.*(rclone|restic)' packages rclone restic
+    needed_by 's3::clients::large_tools::' install_s3_programs
+    needed_by 's3::clients::pyarrow' install_s3_clients "${S3_DATA_CLIENTS[@]}"
+    needed_by 's3::clients::the_javascript' install_javascript_sdk
+    needed_by 'status_page::|s3::clients::large_tools::a_browser' packages chromium
+    needed_by 'suites::fsx|handover::load::' install_crate fsx $FSX_VERSION 1
+    needed_by 'suites::pjdfstest' install_crate pjdfstest $PJDFSTEST_VERSION 0
 }

@@ -56,7 +56,8 @@ async fn puts(
     time: Duration,
 ) -> Result<(u64, Duration), Box<dyn std::error::Error>> {
     let began = Instant::now();
-    let tasks: Vec<_> = (0..in_flight).map(|_| tokio::spawn(put_until(store.clone(), size, began + time))).collect();
+    let tasks: Vec<_> =
+        (0..in_flight).map(|_| cairn_runtime::task::spawn(put_until(store.clone(), size, began + time))).collect();
     let mut blocks = 0;
     for task in tasks {
         blocks += task.await?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_runtime::{blocking, service_notify};
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::JoinError;
 use tokio::time::Instant;
 
 use crate::block_store::{Progress, StoreOptions};
@@ -27,7 +27,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Opening {
     disks: Arc<DiskSet>,
     progress: Arc<Progress>,
-    task: JoinHandle<()>,
+    task: blocking::Running<()>,
     is_over: bool,
 }
 

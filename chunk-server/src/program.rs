@@ -143,8 +143,8 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     service_notify::ready();
     let readiness = server.readiness();
     health.ready_if(move || std::future::ready(readiness()));
-    let watching = tokio::spawn(watch(disks.clone(), health.clone()));
-    let reopening = tokio::spawn(reopening::run(disks.clone(), options));
+    let watching = cairn_runtime::task::spawn(watch(disks.clone(), health.clone()));
+    let reopening = cairn_runtime::task::spawn(reopening::run(disks.clone(), options));
     stop.await;
     tracing::info!("stopping");
     service_notify::stopping();
@@ -156,7 +156,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     opening.stop().await.context("cannot stop opening the disks")?;
     // Flush the indexes explicitly. A store flushes its index when its last reference is dropped, but repair tasks may
     // still hold references at this point.
-    tokio::task::spawn_blocking(move || disks.close()).await.context("cannot close the disks")?;
+    cairn_runtime::blocking::run(move || disks.close()).await.context("cannot close the disks")?;
     tracing::info!("stopped");
     Ok(())
 }

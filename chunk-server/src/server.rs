@@ -107,8 +107,8 @@ impl ChunkServer {
         let registered = reporter.registered();
         Ok(Self {
             quic,
-            reporter: tokio::spawn(reporter.run()),
-            moved_copies: tokio::spawn(moved_copies.run()),
+            reporter: cairn_runtime::task::spawn(reporter.run()),
+            moved_copies: cairn_runtime::task::spawn(moved_copies.run()),
             registered,
             disks,
             local_mounts: local_mounts.ok(),

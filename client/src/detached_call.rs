@@ -15,6 +15,7 @@ use std::time::Duration;
 use crate::cluster::ClientError;
 use cairn_net::transport::Transport;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 tokio::task_local! {
@@ -99,7 +100,10 @@ pub async fn run_detached<T: Send + 'static, U: Future<Output = ()> + Send + 'st
 /// Runs a task on this thread until the task first has to wait, and then moves the task to the current runtime.
 /// Switching to the runtime and back takes longer than most calls do. Returns whether the task had to wait.
 pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> bool {
-    let mut task = Box::pin(task);
+    poll_or_spawn(what, Box::pin(task))
+}
+
+fn poll_or_spawn(what: &'static str, mut task: BoxFuture<'static, ()>) -> bool {
     // Polling with a no-op waker is safe. If the task is pending, it is spawned on the runtime, which polls the task
     // again with a real waker.
     match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut Context::from_waker(Waker::noop())))) {

@@ -218,7 +218,7 @@ impl Connector {
         metadata.choose_root(*self.root.lock().get_or_insert(root));
         let settings = self.settings_of_session(metadata.grant().await?, root);
         let filesystem = Filesystem::start(self.backend(metadata), settings, received);
-        tokio::spawn(publish_metrics(Arc::downgrade(&filesystem)));
+        cairn_runtime::task::spawn(publish_metrics(Arc::downgrade(&filesystem)));
         Ok(filesystem)
     }
 
@@ -290,7 +290,7 @@ impl Connector {
         filesystem.set_kernel(kernel);
         filesystem.inherit_losses(journal);
         filesystem.keep_journal(journal, snapshots);
-        tokio::spawn(publish_metrics(Arc::downgrade(&filesystem)));
+        cairn_runtime::task::spawn(publish_metrics(Arc::downgrade(&filesystem)));
         Ok((filesystem, leftovers))
     }
 
@@ -347,7 +347,7 @@ impl Connector {
             };
             serving.replace(successor.clone());
             drop(lost);
-            tokio::spawn(async move { successor.drop_leftovers(leftovers).await });
+            cairn_runtime::task::spawn(async move { successor.drop_leftovers(leftovers).await });
         }
     }
 

@@ -250,8 +250,8 @@ async fn run(
         ),
     }
     let mut signals = Signals::new(transferable.is_some())?;
-    let remounts = tokio::spawn(remounts::follow(mount_point.clone(), serving.clone()));
-    let sessions = tokio::spawn(connector.keep_serving(serving.clone()));
+    let remounts = cairn_runtime::task::spawn(remounts::follow(mount_point.clone(), serving.clone()));
+    let sessions = cairn_runtime::task::spawn(connector.keep_serving(serving.clone()));
     let mut failure = None;
     match listen(&mounted, transferable, arguments, command).await {
         Ok(control) => observers.control = control,
@@ -360,7 +360,7 @@ async fn start_serving(
         mounted.map(|(mounted, transferable)| (mounted, Some(transferable)))
     } else {
         let (adapter, at) = (FuseAdapter::new(filesystem, tokio::runtime::Handle::current()), path.to_owned());
-        tokio::task::spawn_blocking(move || mount(adapter, &at, false)).await?.map(|mounted| (mounted, None))
+        cairn_runtime::blocking::run(move || mount(adapter, &at, false)).await?.map(|mounted| (mounted, None))
     };
     let mounted = mounted.with_context(|| format!("cannot mount at {shown}"))?;
     tracing::info!(path = %shown, "mounted");
@@ -431,7 +431,7 @@ fn core_probe(serving: &Arc<Serving>) -> Probe {
     let serving = serving.clone();
     Probe::new("core", move || {
         let filesystem = serving.core();
-        let looking = tokio::task::spawn_blocking(move || (filesystem.dirty_bytes(), filesystem.leases_held()));
+        let looking = cairn_runtime::blocking::run(move || (filesystem.dirty_bytes(), filesystem.leases_held()));
         async move { drop(looking.await) }
     })
 }
@@ -478,14 +478,14 @@ async fn end_mount(mounted: Mounted, end: End) -> Option<String> {
         End::Signal => {
             // The unmount runs on a separate thread. The call may block until the kernel has written its dirty pages,
             // and this client must keep serving those writes.
-            let unmount = tokio::task::spawn_blocking(move || mounted.unmount());
+            let unmount = cairn_runtime::blocking::run(move || mounted.unmount());
             if tokio::time::timeout(UNMOUNT_TIMEOUT, unmount).await.is_err() {
                 tracing::warn!("the kernel has not completed the unmount yet");
             }
             None
         }
         End::Kernel => {
-            let why = tokio::task::spawn_blocking(move || mounted.exit_reason()).await;
+            let why = cairn_runtime::blocking::run(move || mounted.exit_reason()).await;
             why.unwrap_or_else(|panic| Err(panic.to_string())).err()
         }
     }

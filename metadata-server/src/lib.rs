@@ -5,18 +5,16 @@
 //! depend on tokio, a clock, randomness or the iteration order of a hash map.
 
 pub mod arguments;
-pub mod block_gc;
-mod errors;
 mod leader;
 pub mod lease;
 pub mod lock_queue;
-pub mod namespace;
 pub mod placement;
 pub mod program;
-pub mod raft;
 pub mod service;
-pub mod stalls;
-pub mod storage;
 #[cfg(test)]
 mod tests;
 pub mod write_reserve;
+
+pub use cairn_meta_namespace::{self as namespace, block_gc, storage};
+pub use cairn_meta_raft as raft;
+use cairn_meta_raft::{errors, stalls};

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use cairn_net::exit_status::{self, Misconfigured};
-use cairn_net::identity::{ACCESS_FILE, AccessList, Identity};
+use cairn_net::identity::{ACCESS_FILE, Identity, read_access_list};
 use cairn_net::membership::{LeaderSearch, RENEWED, follow_access_list, keep_renewed};
 use cairn_net::transport::quic::{QuicServer, QuicTransport};
 use cairn_proto::clock::SystemClock;
@@ -157,7 +157,7 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
         false => Box::new(BufReader::new(File::open(&arguments.backup).with_context(within)?)),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let access_list = arguments.access_list.as_deref().map(|file| AccessList::read(cluster, file)).transpose()?;
+    let access_list = arguments.access_list.as_deref().map(|file| read_access_list(cluster, file)).transpose()?;
     let restoring = restore::restore(data, file, access_list.as_ref(), cluster, config.name.clone(), address);
     let head = runtime.block_on(restoring).with_context(within)?;
     let mut text = format!(

@@ -1,14 +1,10 @@
 //! The values that the unit tests of several modules build.
 
 use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::ids::{ChunkNodeId, DiskId, PoolId, SessionEpoch, SessionId, SlotId, TableEpoch};
+use cairn_proto::ids::{ChunkNodeId, DiskId, PoolId, TableEpoch};
 use cairn_proto::partition_table::{PartitionRow, PartitionTable};
-use cairn_proto::protocol::metadata::Stamp;
 
 use crate::placement::PlacementDisk;
-
-/// The stamp of the first mutation of session 1.
-pub(crate) const STAMP: Stamp = Stamp { session: SessionId(1), epoch: SessionEpoch(1), slot: SlotId(0), sequence: 1 };
 
 /// Returns the block of the default pool whose hash repeats this byte.
 pub(crate) fn block(byte: u8) -> BlockId {

@@ -98,7 +98,7 @@ impl Gateway {
         }
         // A change has several steps, which must all run even if the client disconnects.
         let gateway = self.clone();
-        let task = tokio::spawn(async move { gateway.respond(request).await });
+        let task = cairn_runtime::task::spawn(async move { gateway.respond(request).await });
         task.await.unwrap_or_else(|_| {
             error_response(s3_error!(InternalError, "The request has failed. See the gateway's log."))
         })

@@ -111,8 +111,9 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         let gateway = Gateway::new(&client, catalog.clone(), settings);
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let listener = Listener::bind(address, tls, limits)?;
-        tokio::spawn(catalog.clone().keep_current());
-        let expiry = tokio::spawn(gateway.clone().expire_uploads(Duration::from_secs(arguments.upload_expiry)));
+        cairn_runtime::task::spawn(catalog.clone().keep_current());
+        let expiry =
+            cairn_runtime::task::spawn(gateway.clone().expire_uploads(Duration::from_secs(arguments.upload_expiry)));
         tracing::info!(endpoint, "serving S3");
         report_readiness(&health, client.clone(), catalog);
         let stop = async {
@@ -144,7 +145,7 @@ fn report_readiness(health: &telemetry::Health, client: Client, catalog: Arc<Clu
     // The probe only takes the client's locks, so an unreachable cluster does not count as a hang.
     let probes = vec![Probe::new("core", move || {
         let client = client.clone();
-        let looking = tokio::task::spawn_blocking(move || client.probe_locks());
+        let looking = cairn_runtime::blocking::run(move || client.probe_locks());
         async move { drop(looking.await) }
     })];
     health.alive_if(&probes);

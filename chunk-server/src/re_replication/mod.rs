@@ -118,7 +118,7 @@ impl Replicator {
                 }
             }
             let this = self.clone();
-            tokio::spawn(async move {
+            cairn_runtime::task::spawn(async move {
                 if !this.carry_out(&task).await {
                     tokio::time::sleep(RETRY_AFTER).await;
                 }

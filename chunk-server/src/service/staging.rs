@@ -50,7 +50,7 @@ impl Staging {
         }
         blocks.arrivals += 1;
         let (number, shared) = (blocks.arrivals, self.0.clone());
-        let expiry = tokio::spawn(async move {
+        let expiry = cairn_runtime::task::spawn(async move {
             tokio::time::sleep(LIFETIME).await;
             shared.lock().remove(number);
         });

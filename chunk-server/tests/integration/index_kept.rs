@@ -7,6 +7,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 #[tokio::test]
 async fn an_index_without_descriptors_is_kept() {
+    if cairn_testing::passed_in_own_process() {
+        return;
+    }
     let (disk, index, _directory) = empty_disk();
     // Several tables, so that it can fail at each.
     for seed in 0..3 {

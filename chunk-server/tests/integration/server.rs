@@ -239,7 +239,7 @@ async fn a_disk_that_fails_for_a_moment_is_opened_again() {
     let mut reopening = Box::pin(reopening::run(server.disks.clone(), quiet()));
     assert!(futures::poll!(&mut reopening).is_pending());
     cluster.wait_for("a report without the disk: no failure", |state| state.reported.is_empty()).await;
-    let reopening = tokio::spawn(reopening);
+    let reopening = cairn_runtime::task::spawn(reopening);
     cluster.wait_for("a report with the disk", |state| state.reported == [server.disk]).await;
     assert_eq!(slot.report().failure, None);
     assert_eq!(cluster.put(&server, 0, std::slice::from_ref(&more)).await, [PutOutcome::Durable]);

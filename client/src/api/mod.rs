@@ -11,6 +11,7 @@ mod path;
 mod requests;
 mod snapshot_file;
 
+use std::any::Any;
 use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, RequestId};
@@ -60,7 +61,10 @@ impl Client {
     /// Opens a new session whenever the current one has ended, until [`Self::close`]. Calls wait in the meantime.
     #[must_use]
     pub fn keep_session(self, connector: Connector) -> Self {
-        Self { renewal: Some(tokio::spawn(connector.keep_serving(self.serving.clone())).abort_handle()), ..self }
+        Self {
+            renewal: Some(cairn_runtime::task::spawn(connector.keep_serving(self.serving.clone())).abort_handle()),
+            ..self
+        }
     }
 
     /// Stores all changes and closes the session.
@@ -121,6 +125,12 @@ impl Client {
 
     /// Runs work to completion, but waits for it only until the call timeout. A late result is dropped.
     pub fn within_timeout<T: Send + 'static>(&self, what: &'static str, work: Call<T>) -> Call<T> {
+        // With the result in a box, all calls share the code of the timeout.
+        let work = self.detach(what, Box::pin(async move { Ok(Box::new(work.await?) as Box<dyn Any + Send>) }));
+        Box::pin(async move { Ok(*work.await?.downcast().expect("the work returns this type")) })
+    }
+
+    fn detach(&self, what: &'static str, work: Call<Box<dyn Any + Send>>) -> Call<Box<dyn Any + Send>> {
         Box::pin(run_detached(self.serving.core().bound(), self.purpose.unwrap_or(what), work, keep))
     }
 

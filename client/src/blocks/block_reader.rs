@@ -59,7 +59,7 @@ impl BlockReader {
         let reader = Arc::new(Self { backend, source, cache, prefetches });
         if let Some(disk) = reader.source.disk.clone() {
             let user = Arc::downgrade(&reader);
-            tokio::spawn(disk.maintain(move || user.strong_count() > 0));
+            cairn_runtime::task::spawn(disk.maintain(move || user.strong_count() > 0));
         }
         reader
     }

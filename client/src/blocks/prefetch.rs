@@ -87,7 +87,7 @@ impl Prefetches {
             ranges.insert((block, at), (end, Arc::downgrade(&prefetch)));
             drop(ranges);
             held.push(prefetch.clone());
-            self.runtime.spawn(async move { prefetch.fetch(block_length, ending).await });
+            cairn_runtime::task::spawn_on(&self.runtime, async move { prefetch.fetch(block_length, ending).await });
             at = end;
         }
         true

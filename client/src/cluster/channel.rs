@@ -175,7 +175,7 @@ mod tests {
         let channel = channel();
         let calling = {
             let channel = channel.clone();
-            tokio::spawn(async move { call(&channel, Duration::from_secs(10)).await })
+            cairn_runtime::task::spawn(async move { call(&channel, Duration::from_secs(10)).await })
         };
         tokio::task::yield_now().await;
         channel.route().found(address(2));

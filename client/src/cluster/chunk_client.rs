@@ -155,7 +155,7 @@ impl Shared {
             reported.insert((block, disk), Instant::now());
         }
         let shared = self.clone();
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             if let Err(error) = shared.tables.report_damage(vec![(block, disk)]).await {
                 tracing::warn!(%block, %disk, %error, "cannot report a damaged replica");
                 shared.reported.lock().remove(&(block, disk));

@@ -54,7 +54,7 @@ impl Forwarding {
     pub(super) fn deliver(self: &Arc<Self>, deliveries: Vec<Delivery>) {
         match &deliveries[..] {
             [(_, job), _, ..] if job.content.sent_bytes() > tunables().forwarded_above_bytes => {
-                tokio::spawn(self.clone().forward(deliveries));
+                cairn_runtime::task::spawn(self.clone().forward(deliveries));
             }
             _ => self.send_directly(deliveries),
         }

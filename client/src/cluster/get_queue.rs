@@ -70,7 +70,7 @@ impl GetQueues {
         queue.push(job);
         if queue.len() == 1 {
             drop(queues);
-            tokio::spawn(self.clone().drain(key));
+            cairn_runtime::task::spawn(self.clone().drain(key));
         }
     }
 

@@ -380,7 +380,7 @@ impl MetadataClient {
     ) -> BoxFuture<'static, Result<Changed, ClientError>> {
         let session = self.session.clone();
         let (answer_to, answer) = oneshot::channel();
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             let _ = answer_to.send(session.perform(request, &mutation, &*memory).await);
         });
         Box::pin(async move {

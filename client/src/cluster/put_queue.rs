@@ -118,7 +118,7 @@ impl PutQueues {
             queue.under_way += 1;
             let queues = self.clone();
             // When the task finds the queue empty, it decrements `under_way` and exits.
-            tokio::spawn(persistent::run("block uploads", move || queues.clone().drain(key)));
+            cairn_runtime::task::spawn(persistent::run("block uploads", move || queues.clone().drain(key)));
         }
     }
 

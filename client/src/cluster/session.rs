@@ -360,7 +360,7 @@ impl Session {
     pub(super) fn learn_of_table(self: &Arc<Self>, epoch: TableEpoch) {
         let (session, have) = (self.clone(), self.tables.current().epoch);
         if epoch > have {
-            tokio::spawn(async move {
+            cairn_runtime::task::spawn(async move {
                 if let Err(error) = session.fetch_table(have).await {
                     tracing::warn!(%error, "cannot fetch the new partition table yet");
                 }

@@ -40,10 +40,18 @@ impl SessionTasks {
         let renewal_events = events.clone();
         let renewal = persistent::run("session renewal", move || keep_alive(renewed.clone(), renewal_events.clone()));
         let polls = persistent::run("event polling", move || poll_events(polling.clone(), events.clone()));
-        let distances = tokio::spawn(distances::report_periodically(session.clone()));
-        let introduction = tokio::spawn(introduction::report_periodically(session.clone()));
-        let load = tokio::spawn(load_reports::report_on_request(session.clone()));
-        Self { tasks: vec![tokio::spawn(renewal), tokio::spawn(polls), distances, introduction, load] }
+        let distances = cairn_runtime::task::spawn(distances::report_periodically(session.clone()));
+        let introduction = cairn_runtime::task::spawn(introduction::report_periodically(session.clone()));
+        let load = cairn_runtime::task::spawn(load_reports::report_on_request(session.clone()));
+        Self {
+            tasks: vec![
+                cairn_runtime::task::spawn(renewal),
+                cairn_runtime::task::spawn(polls),
+                distances,
+                introduction,
+                load,
+            ],
+        }
     }
 
     pub(super) fn stop(&self) {

@@ -376,7 +376,7 @@ mod tests {
         reservation.answered(SECOND, share(IDLE_BYTES));
         let first = reservation.try_charge(3 << 20).unwrap();
         tokio::time::timeout(SECOND, reservation.needs_more()).await.expect("half of it is used: asks at once");
-        let waiter = tokio::spawn({
+        let waiter = cairn_runtime::task::spawn({
             let reservation = reservation.clone();
             async move { reservation.charge(20 << 20).await }
         });

@@ -42,7 +42,7 @@ impl IdleCaches for Resting {
         if !self.delegations.holds_any() {
             return true;
         }
-        tokio::spawn(as_release(async move {
+        cairn_runtime::task::spawn(as_release(async move {
             self.router.release_exclusive(RequestId::random(), self.delegations.begin_release_of_all()).await;
         }));
         false

@@ -105,7 +105,9 @@ impl KernelWrites {
             // dropped.
             self.cache.pages().fills_unleased(write.inode);
             let (this, inode) = (self.clone(), write.inode);
-            self.shared.runtime.spawn(async move { this.cache.pages().drop_pages_after_write(inode).await });
+            cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
+                this.cache.pages().drop_pages_after_write(inode).await
+            });
         }
         written
     }

@@ -169,17 +169,21 @@ impl Filesystem {
         let flags = Flags::new(&router, &lookups, &recalls);
         let resting = Resting::new(&shared, &cache, &delegations, &router, &recalls);
         shared.backend.metadata().rest_with(Arc::<Resting>::downgrade(&resting));
-        tokio::spawn(writeback::background_flush::run(Arc::downgrade(&writeback)));
-        tokio::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
-        tokio::spawn(registrations::release_idle::run(Arc::downgrade(&registrations)));
-        tokio::spawn(block_reader::clear_when_idle(Arc::downgrade(&blocks)));
-        tokio::spawn(access_times::run(Arc::downgrade(&access_times)));
+        cairn_runtime::task::spawn(writeback::background_flush::run(Arc::downgrade(&writeback)));
+        cairn_runtime::task::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
+        cairn_runtime::task::spawn(registrations::release_idle::run(Arc::downgrade(&registrations)));
+        cairn_runtime::task::spawn(block_reader::clear_when_idle(Arc::downgrade(&blocks)));
+        cairn_runtime::task::spawn(access_times::run(Arc::downgrade(&access_times)));
         // Without directory delegations, the client does not use the operation log.
         if shared.settings.delays_names {
-            tokio::spawn(delegation_policy::background::run(Arc::downgrade(&policy)));
-            tokio::spawn(delegation_policy::background::reserve_numbers(Arc::downgrade(&policy)));
+            cairn_runtime::task::spawn(delegation_policy::background::run(Arc::downgrade(&policy)));
+            cairn_runtime::task::spawn(delegation_policy::background::reserve_numbers(Arc::downgrade(&policy)));
         }
-        tokio::spawn(recalls::session_events::run(Arc::downgrade(&recalls), events, shared.paused.subscribe()));
+        cairn_runtime::task::spawn(recalls::session_events::run(
+            Arc::downgrade(&recalls),
+            events,
+            shared.paused.subscribe(),
+        ));
         Arc::new(Self {
             shared,
             cache,

@@ -615,6 +615,15 @@ mod tests {
         model[offset as usize..offset as usize + length].fill(byte);
     }
 
+    /// Counts the bytes that are not zero. Comparing runs of equal bytes is fast even without optimization.
+    fn count(bytes: &[u8]) -> usize {
+        let in_page = |page: &[u8]| match page[1..] == page[..page.len() - 1] {
+            true => page.len() * usize::from(page[0] != 0),
+            false => page.iter().filter(|byte| **byte != 0).count(),
+        };
+        bytes.chunks(4096).map(in_page).sum()
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -685,7 +694,6 @@ mod tests {
                 let open: u64 = map.open_bytes + map.open_segments * SEGMENT_COST;
                 prop_assert!(charged == uploads + open, "{charged} charged for {uploads} and {open}");
                 prop_assert!(charged >= map.bytes());
-                let count = |bytes: &[u8]| bytes.iter().filter(|byte| **byte != 0).count();
                 prop_assert_eq!(map.bytes() as usize, count(&dirty));
                 // Synced bytes count as unsynced again once they are joined with other bytes in one upload.
                 let owed = count(&dirty) - count(&synced);
@@ -695,7 +703,8 @@ mod tests {
                     found[offset as usize..offset as usize + bytes.len()].copy_from_slice(&bytes);
                 }
                 prop_assert!(found == dirty);
-                prop_assert_eq!(map.end().unwrap_or(0) as usize, dirty.iter().rposition(|b| *b != 0).map_or(0, |at| at + 1));
+                let (before, after) = dirty.split_at(map.end().unwrap_or(0) as usize);
+                prop_assert!(before.last() != Some(&0) && count(after) == 0, "the map ends with its last dirty byte");
             }
         }
     }

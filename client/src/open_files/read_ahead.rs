@@ -106,7 +106,7 @@ impl ReadAhead {
         let window = Window { held: VecDeque::new(), held_bytes: 0, end: 0, is_used: true, _share: share };
         let window = Arc::new(Mutex::new(window));
         let owned = window.clone();
-        let task = self.runtime.spawn(async move {
+        let task = cairn_runtime::task::spawn_on(&self.runtime, async move {
             while std::mem::take(&mut owned.lock().is_used) {
                 tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
             }

@@ -358,7 +358,7 @@ async fn without_a_quorum_a_put_waits_until_there_is_one_or_the_time_is_over() {
     let (servers, client) = Servers::with_client();
     servers.moods(&[1, 2], Mood::Dead);
     let (id, bytes) = block(5000, 1);
-    let put = tokio::spawn({
+    let put = cairn_runtime::task::spawn({
         let (client, bytes) = (client.clone(), bytes.clone());
         async move { store(&client, id, bytes).await }
     });
@@ -503,7 +503,7 @@ async fn small_blocks_share_requests() {
     let puts: Vec<_> = (0..300_usize)
         .map(|n| {
             let client = client.clone();
-            tokio::spawn(async move {
+            cairn_runtime::task::spawn(async move {
                 let (id, bytes) = block(100 + n, n as u8);
                 store(&client, id, bytes).await
             })

@@ -167,7 +167,7 @@ async fn client_and_events(
 
 async fn client(group: &Arc<Group>, call_timeout: Duration) -> MetadataClient {
     let (client, mut received) = client_and_events(group, call_timeout).await;
-    tokio::spawn(async move { while received.recv().await.is_some() {} });
+    cairn_runtime::task::spawn(async move { while received.recv().await.is_some() {} });
     client
 }
 
@@ -191,9 +191,9 @@ async fn lost_answers_and_new_leaders_change_nothing_twice() {
     let tasks: Vec<_> = (1..=60)
         .map(|inode| {
             let client = client.clone();
-            tokio::spawn(
-                async move { (inode, client.mutate(RequestId::random(), open(inode), Arc::new(NoCache)).await) },
-            )
+            cairn_runtime::task::spawn(async move {
+                (inode, client.mutate(RequestId::random(), open(inode), Arc::new(NoCache)).await)
+            })
         })
         .collect();
     for task in tasks {

@@ -30,7 +30,7 @@ impl<T: Send + 'static> Window<T> {
     /// Starts a task that holds `bytes` bytes of file data.
     pub(crate) fn start(&mut self, bytes: u64, task: impl Future<Output = Result<T>> + Send + 'static) {
         self.bytes += bytes;
-        self.tasks.push_back((tokio::spawn(task), bytes));
+        self.tasks.push_back((cairn_runtime::task::spawn(task), bytes));
     }
 
     /// Waits for the oldest task if there is no room for another one.

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::memory_cluster::{Kernel, one_mount};
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{Kernel, one_mount};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -213,6 +213,9 @@ fn note_panics() -> Arc<Mutex<Vec<String>>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_request_is_answered_whatever_it_says() {
+    if cairn_testing::passed_in_own_process() {
+        return;
+    }
     let panics = note_panics();
     let seed = Seed::new("extreme_requests");
     let (_cluster, filesystem) = one_mount().await;

@@ -8,7 +8,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_cluster_tests::harness::repository;
+use cairn_cluster_tests::harness::{repository, write_to_repository};
 use cairn_meta::namespace::command::{Action, CatalogChange, Command, DefragItem};
 use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use cairn_meta::raft::records::{
@@ -248,7 +248,7 @@ impl Series {
     fn violations(&self) -> Vec<String> {
         if std::env::var_os("CAIRN_WRITE_SHAPES").is_some() && !self.file(self.newest).exists() {
             let text = serde_json::to_string(&shapes_of(self.tracers)).expect("JSON") + "\n";
-            fs::write(self.file(self.newest), text).expect("write");
+            write_to_repository(&self.file(self.newest), &text);
         }
         let now = all_shapes();
         let mut found = Vec::new();

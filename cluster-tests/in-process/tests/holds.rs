@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, impatient, make_directory, mount_under, mount_with};
 use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
-use cairn_in_process::memory_cluster::{MemoryCluster, impatient, make_directory, mount_under, mount_with};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::ServiceError;

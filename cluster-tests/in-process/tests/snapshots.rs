@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, caller, create, create_synced, create_written, impatient, mount_as, name, own_directory, read_write,
+    sync, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::{Access, Node, SnapshotEntry, SnapshotTree};
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, create_synced, create_written, impatient, mount_as, name, own_directory, read_write,
-    sync, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::admin::AdminRequest;
@@ -117,7 +117,7 @@ async fn a_manual_snapshot_does_not_wait_for_the_end_of_a_busy_writer() {
     let writer = mount_as(&cluster, impatient(true)).await.filesystem;
     let viewer = Viewer::new(&cluster).await;
     let (_, handle) = create_written(&writer, "log", b"x").await;
-    let busy = tokio::spawn(async move {
+    let busy = cairn_runtime::task::spawn(async move {
         for offset in 1..u64::MAX {
             write(&writer, handle, offset, b"x").await;
             writer.release(create(&writer, &offset.to_string()).await.1);

@@ -18,6 +18,8 @@ from support import ENDPOINT, SECOND_ENDPOINT, BucketTest, client
 
 GATEWAYS = [client(endpoint, read_timeout=120) for endpoint in (ENDPOINT, SECOND_ENDPOINT)]
 
+random.seed(os.environ.get("CAIRN_SEED"))
+
 
 class Races(BucketTest):
     def on_mount(self, key, data, start):

@@ -22,7 +22,7 @@ pub(crate) fn with_cache(settings: MountSettings, life: Life, workload: &Arc<Wor
     let disk = workload.cache_disks.lock().entry(life.client).or_default().clone();
     let cache = disk.cache(1 << dice.random_range(15..22), 10);
     let read_memory_bytes = [0, 64 << 10][dice.random_range(0..2)];
-    tokio::spawn(damage(disk, cache.clone(), workload.clone(), dice));
+    cairn_runtime::task::spawn(damage(disk, cache.clone(), workload.clone(), dice));
     MountSettings { disk_cache: Some(cache), read_memory_bytes, ..settings }
 }
 

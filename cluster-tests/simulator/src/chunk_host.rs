@@ -163,7 +163,7 @@ impl ChunkHost {
                 Replicator::new(transport.clone(), disks.clone(), tables.clone(), traffic.clone(), of_copies);
             let moved_copies =
                 MovedCopies::new(transport, disks.clone(), tables.clone(), traffic.clone(), generations.clone());
-            tokio::spawn(moved_copies.run());
+            cairn_runtime::task::spawn(moved_copies.run());
             let incarnation = Incarnation(identity as u128 + 3001);
             let service = ChunkService::new(disks.clone(), tables.clone(), traffic, generations.clone());
             let service = service.introduced_as(incarnation).fetching_with(replicator.clone());

@@ -92,17 +92,17 @@ fn start_programs(client: &Client, filesystem: &Arc<Filesystem>, seeds: Vec<u64>
     let locks = Arc::new(InodeLocks::default());
     let mount = Mount { gate: RequestGate::new(filesystem.clone()), kernel: kernel.clone(), locks };
     for seed in seeds {
-        tokio::spawn(Worker::new(mount.clone(), *life, workload.clone(), seed).run());
+        cairn_runtime::task::spawn(Worker::new(mount.clone(), *life, workload.clone(), seed).run());
     }
     if workload.snapshots.lock().is_enabled {
-        tokio::spawn(SnapshotProgram::new(mount.clone(), *life, workload.clone(), chance).run());
+        cairn_runtime::task::spawn(SnapshotProgram::new(mount.clone(), *life, workload.clone(), chance).run());
     }
     if workload.locks_files.load(Ordering::Relaxed) {
         for process in [1, 2] {
-            tokio::spawn(Locker::new(mount.clone(), *life, workload.clone(), chance, process).run());
+            cairn_runtime::task::spawn(Locker::new(mount.clone(), *life, workload.clone(), chance, process).run());
         }
     }
-    tokio::spawn(Reader::new(mount.clone(), *life, workload.clone(), chance).run());
+    cairn_runtime::task::spawn(Reader::new(mount.clone(), *life, workload.clone(), chance).run());
     mount
 }
 

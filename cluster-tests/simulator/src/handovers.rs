@@ -87,7 +87,7 @@ impl Handovers<'_> {
         self.client.workload.unsent.mounted(self.client.life, &new);
         self.serve(&new, "handover that succeeded");
         let serving = new.clone();
-        tokio::spawn(async move { serving.drop_leftovers(leftovers).await });
+        cairn_runtime::task::spawn(async move { serving.drop_leftovers(leftovers).await });
         Some(new)
     }
 

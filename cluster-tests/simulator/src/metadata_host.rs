@@ -176,7 +176,7 @@ impl MetadataHost {
         let serve = async move {
             let Server { group, service } = disks.start(group, service).await.map_err(|error| error.to_string())?;
             *running.group.lock() = Some(group.clone());
-            tokio::spawn(collect_blocks(group.clone()));
+            cairn_runtime::task::spawn(collect_blocks(group.clone()));
             let mut failure = group.failure();
             let service: Arc<dyn RequestHandler> = match planted {
                 Some(planted) => PlantedService::start(service, group, planted),

@@ -66,7 +66,7 @@ pub(crate) fn newest(command: &Command) -> Command {
 pub(crate) fn newest_as_floor(real: Arc<Generations>) -> Arc<Generations> {
     let forged = Arc::new(Generations::default());
     let following = forged.clone();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         loop {
             following.learn(real.newest(), real.newest());
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -66,7 +66,7 @@ impl PlantedLog {
         let header = encoded(stamp, mutation.clone());
         let again = Call { request: RequestId::random(), header, ..call.clone() };
         let transport = self.transport.clone();
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             tokio::time::sleep(AGAIN_AFTER).await;
             // If this call is lost, the batch is simply applied once.
             let _ = transport.call(address, again).await;

@@ -61,10 +61,10 @@ impl PlantedService {
         let (pinned, led_until) = (Mutex::default(), Mutex::default());
         let planted = Arc::new(Self { service, group, planted, returns, pinned, led_until });
         if planted.planted == Planted::HandoverKeepsLease {
-            tokio::spawn(planted.clone().note_ends());
+            cairn_runtime::task::spawn(planted.clone().note_ends());
         }
         if planted.planted == Planted::NoWaitAfterFailover {
-            tokio::spawn(planted.clone().check_everybody_in());
+            cairn_runtime::task::spawn(planted.clone().check_everybody_in());
         }
         planted
     }

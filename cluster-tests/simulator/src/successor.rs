@@ -122,7 +122,7 @@ impl Client {
         self.workload.unsent.mounted(self.life, &filesystem);
         self.workload.reached(path);
         let serving = filesystem.clone();
-        tokio::spawn(async move { serving.drop_leftovers(leftovers).await });
+        cairn_runtime::task::spawn(async move { serving.drop_leftovers(leftovers).await });
         Some(filesystem)
     }
 }
@@ -147,7 +147,7 @@ fn answer_early(
     mut received: mpsc::UnboundedReceiver<ClientEvent>,
 ) -> mpsc::UnboundedReceiver<ClientEvent> {
     let (events, forwarded) = mpsc::unbounded_channel();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         while let Some(event) = received.recv().await {
             if let ClientEvent::FromLeader(SessionEvent::Recall { inode, ticket, exclusive, .. }) = &event
                 && !is_wake_ticket(*ticket)

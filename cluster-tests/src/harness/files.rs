@@ -48,6 +48,14 @@ pub fn repository(path: &str) -> PathBuf {
     root.expect("the package lies in the workspace").join(path)
 }
 
+/// Writes a file of the repository. `deploy/test` runs in a copy of the sources, so the original is written too.
+pub fn write_to_repository(file: &Path, text: &str) {
+    let relative = file.strip_prefix(repository("")).expect("a file of the repository");
+    for root in std::env::var_os("CAIRN_CHECKOUT").map(PathBuf::from).into_iter().chain([repository("")]) {
+        std::fs::write(root.join(relative), text).expect("write");
+    }
+}
+
 /// Returns the sorted names in a directory.
 #[track_caller]
 pub fn names(directory: &Path) -> Vec<String> {

@@ -38,14 +38,14 @@ mod wait;
 
 pub use addresses::{free_address, own_loopback};
 pub use booted_machine::BootedMachine;
-pub use cairn_test_size::{FULL, scale, size};
+pub use cairn_testing::{FULL, scale, size};
 pub use cases::Cases;
 pub use cluster::{DevCluster, PreparedStart, Shape};
 pub use encrypted_disk::{EncryptedDisk, Policy};
 pub use far_machine::{FarMachine, Link, NEAR, ip, own_network};
 pub use files::{
     allow_many_open_files, any_file_contains, errno, names, open, read_log, repository, show_log, sync, write_config,
-    write_synced,
+    write_synced, write_to_repository,
 };
 pub use flip::Flipper;
 pub use gateway::{OwnGateway, S3Access, TlsFiles};

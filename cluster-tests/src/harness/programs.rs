@@ -6,15 +6,15 @@ use std::process::{Child, Command, Output};
 /// The programs that users run.
 const PRODUCT: [&str; 6] = ["cairn-meta", "cairn-chunk", "cairn-mount", "cairn-s3", "cairn-csi", "cairnctl"];
 
-/// Returns the directory of the running test's Cargo profile, which contains the test tools.
+/// Returns the directory of the running test's Cargo profile, which contains the programs and the test tools.
 fn tools_directory() -> PathBuf {
     let own = std::env::current_exe().expect("a process knows its program");
     own.ancestors().nth(2).expect("tests run from target/PROFILE/deps").to_owned()
 }
 
-/// Returns the directory of the release build, which contains the product and the programs of former releases.
+/// Returns the directory in which the scripts keep the optimized programs and the programs of former releases.
 pub fn release_directory() -> PathBuf {
-    tools_directory().with_file_name("release")
+    tools_directory().parent().expect("a profile lies in Cargo's directory").with_file_name("release")
 }
 
 /// Returns the directory with the programs of a former release.
@@ -22,19 +22,22 @@ pub fn release_directory() -> PathBuf {
 /// # Panics
 /// If they were not built.
 pub fn released_programs(release: &str) -> PathBuf {
+    let mark = format!("_{}", release.replace('.', "_"));
+    let is_marked = std::thread::current().name().is_none_or(|test| test.contains(&mark));
+    assert!(is_marked, "the name of this test must contain {mark}, so that deploy/test builds that release for it");
     let directory = release_directory().join(format!("released-{release}"));
     assert!(directory.join("cairnctl").exists(), "release {release} is not built; run deploy/released {release}");
     directory
 }
 
-/// Returns the path of one of Cairn's programs or test tools. Tests run the product as users build it, so it comes
-/// from the release build, or from the directory in `CAIRN_PROGRAMS`.
+/// Returns the path of one of Cairn's programs or test tools. `CAIRN_PROGRAMS` can name another directory for
+/// the programs.
 ///
 /// # Panics
 /// If the program was not built.
 pub fn program(name: &str) -> PathBuf {
     let directory = if PRODUCT.contains(&name) {
-        std::env::var_os("CAIRN_PROGRAMS").map_or_else(release_directory, PathBuf::from)
+        std::env::var_os("CAIRN_PROGRAMS").map_or_else(tools_directory, PathBuf::from)
     } else {
         tools_directory()
     };

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
@@ -53,17 +53,38 @@ fn outcomes(flag: &str, name: &str, setter: &Path, user: &Path) -> (Vec<&'static
 #[test]
 fn the_flags_bind_every_client_as_they_do_on_ext4() {
     let cluster = DevCluster::with_shape(Shape::of(1));
-    let (ext4, old) = (cluster.outside().join("ext4"), OwnMount::of_release(&cluster, "0.3.0"));
+    check_flags_bind(&cluster, &[("same", cluster.mount(1)), ("second", cluster.add_mount())]);
+}
+
+#[test]
+fn the_flags_bind_a_client_of_0_3_0() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let old = OwnMount::of_release(&cluster, "0.3.0");
+    check_flags_bind(&cluster, &[("old", old.point().to_owned())]);
+    check_flags_stay(&cluster, &[(old.point(), AS_USER)]);
+}
+
+/// Checks that each of the callers, in its mount, can neither set nor clear a flag.
+fn check_flags_stay(cluster: &DevCluster, callers: &[(&Path, &str)]) {
+    run(&mut shell(&cluster.mount(1), "touch free fixed; chown 1000 free fixed; chattr +i fixed"));
+    for (directory, who) in callers {
+        for change in ["chattr +a free", "chattr -i fixed", "setfattr -x system.cairn.flags fixed"] {
+            assert_ne!(said(&mut shell(directory, &format!("{who} {change}"))).0, 0, "{who} {change} in {directory:?}");
+        }
+    }
+}
+
+fn check_flags_bind(cluster: &DevCluster, users: &[(&str, PathBuf)]) {
+    let ext4 = cluster.outside().join("ext4");
     let _disk = LoopDisk::mount(FileSystem::Ext4, 16, &ext4);
-    let users = [("same", cluster.mount(1)), ("second", cluster.add_mount()), ("old", old.point().to_owned())];
     for (flag, allowed) in [("i", 1), ("a", 4)] {
         let expected = outcomes(flag, "local", &ext4, &ext4);
         assert_eq!(expected.0.len(), allowed);
-        for (name, user) in &users {
+        for (name, user) in users {
             assert_eq!(outcomes(flag, name, &cluster.mount(1), user), expected, "+{flag} and the {name} client");
         }
     }
-    for (name, user) in &users {
+    for (name, user) in users {
         let mut file = File::create(user.join(name)).expect("create");
         file.write_all(b"buffered").expect("write");
         run(&mut shell(&cluster.mount(1), &format!("chattr +i {name}")));
@@ -103,15 +124,8 @@ fn a_store_into_a_mapping_of_a_protected_file_is_not_read_and_stops_no_append() 
 fn only_root_changes_flags_and_the_audit_log_records_it() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let (audit_log, mount) = (cluster.enable_audit_log(), cluster.mount(1));
-    run(&mut shell(&mount, "touch free fixed; chown 1000 free fixed; chattr +i fixed"));
     let squashed = OwnMount::with_grant(&cluster, "guest", &["--squash-root"]);
-    let old = OwnMount::of_release(&cluster, "0.3.0");
-    for (directory, who) in [(&*mount, AS_USER), (&mount, "unshare -r"), (squashed.point(), ""), (old.point(), AS_USER)]
-    {
-        for change in ["chattr +a free", "chattr -i fixed", "setfattr -x system.cairn.flags fixed"] {
-            assert_ne!(said(&mut shell(directory, &format!("{who} {change}"))).0, 0, "{who} {change} in {directory:?}");
-        }
-    }
+    check_flags_stay(&cluster, &[(&mount, AS_USER), (&mount, "unshare -r"), (squashed.point(), "")]);
     assert!(said(&mut shell(&mount, "chattr +d free")).1.contains("Operation not supported"));
     assert_eq!(run(&mut shell(&mount, "echo $(lsattr fixed free | tr -d -); chattr -i fixed")).trim(), "i fixed free");
     wait_until("the audit log", Duration::from_secs(30), || {

@@ -5,6 +5,7 @@ mod backup_recipes;
 mod backups;
 mod block_locations;
 mod boot_and_shutdown;
+mod build_scripts;
 mod containers;
 mod csi;
 mod defrag;

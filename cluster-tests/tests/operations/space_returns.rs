@@ -46,7 +46,7 @@ fn write(path: &Path, rng: &mut StdRng, every: usize) {
     file.sync_all().expect("fsync");
 }
 
-/// A chunk server returns space slowly while any process writes to its device, and other tests do. So in the default tier
+/// A chunk server returns space slowly while any process writes to its device, and other tests do. So in CI
 /// each server gets a file system in memory. The release tier uses the machine's disk (size 0) and runs these tests alone.
 fn start_for_removals() -> DevCluster {
     let mib = if scale() < FULL { 8192 } else { 0 };

@@ -39,6 +39,8 @@ fn files_that_follow_head(workspace: &Path) -> Vec<PathBuf> {
         path.is_file().then_some(path)
     };
     let mut files = Vec::from_iter(existing("HEAD"));
+    // A file with this name points to the repository, and may point to another one later.
+    files.extend(Some(workspace.join(".git")).filter(|link| link.is_file()));
     if let Some(branch) = git(workspace, &["symbolic-ref", "--quiet", "HEAD"]) {
         files.extend(existing(&branch));
     }

@@ -108,7 +108,7 @@ async fn run(
             let transport = transport.clone();
             let payload = data.slice(..load.send_bytes);
             let header = Bytes::copy_from_slice(&[load.receive_shift]);
-            tokio::spawn(async move {
+            cairn_runtime::task::spawn(async move {
                 let (mut requests, mut worst) = (0, Duration::ZERO);
                 while started.elapsed() < duration {
                     let call = Call {

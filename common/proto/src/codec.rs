@@ -1,5 +1,7 @@
 //! Encodes and decodes values with bincode, which no other module uses directly. The decoder checks every received
 //! length against a limit before allocating memory, and rejects trailing bytes.
+//!
+//! With `#[inline(never)]`, a crate uses the code that one of its dependencies has already generated for a type.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -25,6 +27,7 @@ fn config() -> impl bincode::config::Config {
 }
 
 /// Encodes a value (variable-length integers, little endian).
+#[inline(never)]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
     bincode::serde::encode_to_vec(value, config()).map_err(|e| CodecError::Encode(e.to_string()))
 }
@@ -37,6 +40,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 /// Returns the size of a value in bytes, as the decoder counts it when it checks its size limit. The decoder counts the
 /// full width of every integer, even though small integers are encoded in fewer bytes. The result can therefore be many
 /// times the encoded length.
+#[inline(never)]
 pub fn decoded_size<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecError> {
     let mut size = bincode::enc::write::SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard().with_fixed_int_encoding())
@@ -45,6 +49,7 @@ pub fn decoded_size<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecErro
 }
 
 /// Like [`decode`], for a value whose [`decoded_size`] is at most `LIMIT`.
+#[inline(never)]
 pub fn decode_within<const LIMIT: usize, T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let config = bincode::config::standard().with_limit::<LIMIT>();
     let (value, used) =

@@ -1,6 +1,7 @@
 //! The types that all Cairn programs must agree on: IDs, block hashes, messages, their encoding, limits, and the rules
 //! that both the client and the servers apply. This crate does not use the network or the disk.
 
+pub mod access_list;
 pub mod block;
 pub mod block_part;
 pub mod block_tree;

@@ -24,6 +24,7 @@ pub mod program_version;
 pub mod quantity;
 pub mod service_notify;
 pub mod supervision;
+pub mod task;
 pub mod telemetry;
 mod unwritten_ranges;
 pub mod workers;

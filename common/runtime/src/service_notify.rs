@@ -131,7 +131,7 @@ impl Probe {
 pub fn watch(probes: Vec<Probe>) -> Option<JoinHandle<()>> {
     let limit = sd_notify::watchdog_enabled()?;
     tracing::info!(?limit, "the service manager's watchdog is enabled");
-    Some(tokio::spawn(watch_with(limit / ROUNDS, probes, || notify(&[NotifyState::Watchdog]))))
+    Some(crate::task::spawn(watch_with(limit / ROUNDS, probes, || notify(&[NotifyState::Watchdog]))))
 }
 
 async fn watch_with(pause: Duration, probes: Vec<Probe>, alive: impl Fn()) {

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use cairn_net::identity::ShownCertificate;
+use cairn_net::identity::{ShownCertificate, read_certificate};
 use cairn_proto::clock::{Clock, SystemClock, Timestamp};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
@@ -121,7 +121,7 @@ pub(crate) async fn run(command: &CertificateCommand) -> Result<(), ControlError
         CertificateCommand::List(Listing { target, json }) => list(target, *json).await,
         CertificateCommand::Revoke { target, role, name, check } => revoke(target, (*role).into(), name, check).await,
         CertificateCommand::Revoked(Listing { target, json }) => list_revoked(target, *json).await,
-        CertificateCommand::Admit { target, file } => admit(target, ShownCertificate::read(file)?).await,
+        CertificateCommand::Admit { target, file } => admit(target, read_certificate(file)?).await,
         CertificateCommand::RequireRecords { target } => {
             target.client()?.request("require key records", &typed!(AdminRequest::RequireKeyRecords)).await?;
             output::line("A certificate that was obtained with a token is now refused unless its key is recorded.");

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use cairn_net::identity::ShownCertificate;
+use cairn_net::identity::read_certificate;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::protocol::admin::AdminRequest;
@@ -84,7 +84,7 @@ impl NameCheck {
 
 fn is_issued_in(directory: &Path, role: Role, name: &str) -> bool {
     [directory, &directory.join(AUTHORITY)].iter().any(|directory| {
-        let issued = ShownCertificate::read(&directory.join(format!("{name}.pem")));
+        let issued = read_certificate(&directory.join(format!("{name}.pem")));
         issued.is_ok_and(|issued| (issued.key.role, &*issued.key.name) == (role, name))
     })
 }

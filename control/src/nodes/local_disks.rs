@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_net::identity::ShownCertificate;
+use cairn_net::identity::read_certificate;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config::{self, NodeConfig};
 use cairn_runtime::durable_file;
@@ -120,7 +120,7 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
 /// Loads the configuration of a chunk server. Fails if the file cannot be changed or belongs to another program.
 fn load(file: &Path) -> Result<NodeConfig, ControlError> {
     let config = config::load(file)?;
-    if ShownCertificate::read(&config.identity.certificate).is_ok_and(|shown| shown.key.role != Role::Chunk) {
+    if read_certificate(&config.identity.certificate).is_ok_and(|shown| shown.key.role != Role::Chunk) {
         return Err(ControlError::unusable(
             file,
             "it does not configure a chunk server: specify the configuration file of a chunk server",

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use cairn_net::identity::ShownCertificate;
+use cairn_net::identity::read_certificate;
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::join_token::{AuthorityPin, JoinToken};
@@ -60,7 +60,7 @@ fn has_joined(program: &OwnProgram, token: &JoinToken) -> bool {
 }
 
 fn is_of_cluster(certificate: &Path, token: &JoinToken) -> bool {
-    ShownCertificate::read(certificate).is_ok_and(|certificate| certificate.cluster == token.cluster)
+    read_certificate(certificate).is_ok_and(|certificate| certificate.cluster == token.cluster)
 }
 
 fn how_to_join_again(program: &OwnProgram) -> String {

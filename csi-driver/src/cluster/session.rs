@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_client::api::Client;
 use cairn_client::settings::{MountSettings, Relatime};
 use cairn_client::startup::Connector;
-use cairn_net::identity::ShownCertificate;
+use cairn_net::identity::read_certificate;
 use cairn_proto::ids::ClusterId;
 use cairn_runtime::config::NodeConfig;
 use tokio::sync::watch;
@@ -33,12 +33,12 @@ pub(crate) struct Session {
 impl Session {
     /// Starts to connect. Listings of sessions show `label` where they show the mount point of other clients.
     pub(crate) fn start(config: &NodeConfig, label: &str) -> Result<Self, Error> {
-        let cluster = ShownCertificate::read(&config.identity.certificate)?.cluster;
+        let cluster = read_certificate(&config.identity.certificate)?.cluster;
         // Without delegations, every change is durable when its call returns, and a crash delays no other client.
         let settings = MountSettings { relatime: Relatime::NEVER, delays_names: false, ..MountSettings::default() };
         let connector = Connector::new(config, Path::new("/"), Path::new(label), settings)?;
         let (sender, state) = watch::channel(Err("the first attempt is in progress".to_owned()));
-        let task = tokio::spawn(async move {
+        let task = cairn_runtime::task::spawn(async move {
             let client = loop {
                 match Client::connect(&connector).await {
                     Ok(client) => break client,

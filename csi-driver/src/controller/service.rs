@@ -31,7 +31,7 @@ use crate::pending::Pending;
 /// Starts the background work of the controller, and adds its methods.
 pub(crate) fn start(router: Router, session: Arc<Session>) -> Router {
     let controller = &Arc::new(Controller { session, pending: Pending::default(), has_trash: Notify::new() });
-    tokio::spawn(trash::keep_empty(controller.clone()));
+    cairn_runtime::task::spawn(trash::keep_empty(controller.clone()));
     let capabilities = Capabilities::of(&[
         CREATE_DELETE_VOLUME,
         CREATE_DELETE_SNAPSHOT,

@@ -26,7 +26,7 @@ const REPLACEMENT: &[u8] = b"\x01x";
 /// Returns the connection as the HTTP library should see it.
 pub(super) fn replace_in(connection: UnixStream) -> DuplexStream {
     let (for_library, own) = tokio::io::duplex(MAX_FRAME_BYTES);
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         let ((requests, mut to_client), (mut responses, to_library)) = (connection.into_split(), tokio::io::split(own));
         // The end of either direction, for any reason, closes the connection.
         tokio::select! {

@@ -59,7 +59,7 @@ impl Router {
             let connection = authority::replace_in(socket::accept(&listener).await);
             Some((Ok::<_, Infallible>(connection), listener))
         });
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             if let Err(error) = Server::builder().serve_with_incoming(self, connections).await {
                 tracing::error!(%error, "the gRPC server has stopped");
             }
@@ -99,7 +99,7 @@ impl UnaryService<Bytes> for Unary {
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         let (method, call) = (self.path, (self.handler)(request.into_inner()));
         let log = move |status: &Status| tracing::warn!(method, code = ?status.code(), "{:?}", status.message());
-        let task = call.map(|call| tokio::spawn(call.inspect_err(log)));
+        let task = call.map(|call| cairn_runtime::task::spawn(call.inspect_err(log)));
         Box::pin(async move {
             let task = task.map_err(|error| Status::internal(error.to_string()))?;
             task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)

@@ -90,7 +90,7 @@ impl Holder {
         let volume = Arc::new(Volume::new(staging, device, self.mount_socket(&path), held, time_left));
         volumes.insert(path, volume.clone());
         let (holder, followed) = (self.clone(), volume.clone());
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             let abandoned = followed.follow(holder.timeout).await;
             // A successor keeps the journal locked until it exits.
             followed.started().await;

@@ -79,7 +79,7 @@ pub(crate) async fn serve<F: Future<Output = Result<Option<Arc<Volume>>, String>
         let (mut channel, holder, perform) =
             (Channel::new(socket::accept(&listener).await), holder.clone(), perform.clone());
         // The other side handles a connection that breaks, so the task's result is not needed.
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             let volumes = match channel.receive::<Request>().await?.0 {
                 Request::Status => return channel.send(&Response::Status(status_of(&holder)), &[]).await,
                 Request::Volumes(known) => {

@@ -50,7 +50,7 @@ impl SharedSocket {
         }
         let ((file, listener), supervisor) = (SocketFile::listen(&self.path)?, supervisor.clone());
         let serving = peer::serve(supervisor.holder.clone(), listener, move |order| supervisor.clone().perform(order));
-        if let Some((_, earlier)) = self.listening.lock().replace((file, tokio::spawn(serving))) {
+        if let Some((_, earlier)) = self.listening.lock().replace((file, cairn_runtime::task::spawn(serving))) {
             earlier.abort();
         }
         Ok(())

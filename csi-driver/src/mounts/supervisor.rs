@@ -119,7 +119,7 @@ impl Supervisor {
         let volume = volume();
         if !children.get(&volume.staging.path).is_some_and(|(known, _)| Arc::ptr_eq(known, &volume)) {
             children.insert(volume.staging.path.clone(), (volume.clone(), child));
-            tokio::spawn(self.clone().keep_served(volume.clone(), child));
+            cairn_runtime::task::spawn(self.clone().keep_served(volume.clone(), child));
         }
         volume
     }

@@ -47,7 +47,9 @@ pub(crate) async fn run(
     peer::fetch(&holder, &own).await;
     peer::fetch(&holder, &mounts).await;
     let (own_file, listener) = SocketFile::listen(&own)?;
-    tokio::spawn(peer::serve(holder.clone(), listener, |_| ready(Err("this is the role `node`".to_owned()))));
+    cairn_runtime::task::spawn(peer::serve(holder.clone(), listener, |_| {
+        ready(Err("this is the role `node`".to_owned()))
+    }));
 
     let ((pending, published, unstored), scratch) = (Default::default(), scratch.into());
     let node = Arc::new(Node {

@@ -75,7 +75,7 @@ impl CacheJobs {
             Entry::Occupied(running) => Some(running.get().clone()),
             Entry::Vacant(place) if has_room => {
                 let all = self.clone();
-                let task = tokio::spawn(async move {
+                let task = cairn_runtime::task::spawn(async move {
                     let outcome = work.await;
                     all.0.lock().remove(&job);
                     outcome

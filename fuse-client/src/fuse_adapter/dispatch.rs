@@ -8,6 +8,7 @@ use std::time::Instant;
 use cairn_client::cluster::ClientError;
 use cairn_proto::ids::RequestId;
 use fuser::Errno;
+use futures::FutureExt;
 
 use super::{FuseAdapter, fuse_errno, load, meters};
 use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
@@ -59,8 +60,9 @@ impl FuseAdapter {
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
         undo: impl FnOnce(T) -> U + Send + 'static,
     ) {
-        // The future is several kilobytes in size. Without the box, each wrapping future would copy those bytes.
-        let work = Box::pin(work);
+        // The future is several kilobytes in size. Without the box, each wrapping future would copy those bytes,
+        // and would be compiled again for each kind of work.
+        let work = work.boxed();
         self.begin(
             operation,
             answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), undo),
@@ -85,9 +87,9 @@ impl FuseAdapter {
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) {
         self.cpu_affinity.waits();
-        let work = Box::pin(work);
+        let work = work.boxed();
         let work = answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), keep);
-        self.runtime.spawn(self.in_flight.begin().during(work));
+        cairn_runtime::task::spawn_on(&self.runtime, self.in_flight.begin().during(work));
     }
 }
 
@@ -114,14 +116,16 @@ pub(super) fn finish<T>(
     result: Result<T, ClientError>,
 ) -> Result<T, Errno> {
     meters::count(operation, result.is_ok(), begun.elapsed());
-    result.map_err(|error| {
-        match &error {
-            // File system errors are normal results and are logged only for debugging. An operator should see any other
-            // error.
-            ClientError::Fs(error) => tracing::debug!(operation, %request, %error, "responded with an error"),
-            ClientError::ReadOnly => tracing::debug!(operation, %request, %error, "responded with an error"),
-            error => tracing::warn!(operation, %request, %error, "request failed"),
-        }
-        fuse_errno(errno(&error))
-    })
+    result.map_err(|error| failure(operation, request, error))
+}
+
+fn failure(operation: &str, request: RequestId, error: ClientError) -> Errno {
+    match &error {
+        // File system errors are normal results and are logged only for debugging. An operator should see any other
+        // error.
+        ClientError::Fs(error) => tracing::debug!(operation, %request, %error, "responded with an error"),
+        ClientError::ReadOnly => tracing::debug!(operation, %request, %error, "responded with an error"),
+        error => tracing::warn!(operation, %request, %error, "request failed"),
+    }
+    fuse_errno(errno(&error))
 }

@@ -285,7 +285,7 @@ impl Kernel {
         readers: Vec<u32>,
     ) {
         let names = names.clone();
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             names.until_written();
             or_wait("names", directory, notifier.expire_names(directory, which, readers).await).await;
             names.forgotten(directory);

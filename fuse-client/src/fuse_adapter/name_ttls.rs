@@ -368,7 +368,7 @@ mod tests {
         assert!(names.until_forgotten(ONE).await);
         let getattr = || {
             let names = names.clone();
-            tokio::spawn(async move { names.until_forgotten(ONE).await })
+            cairn_runtime::task::spawn(async move { names.until_forgotten(ONE).await })
         };
         grant(&names, ONE, "a");
         names.forget(ONE);

@@ -45,20 +45,34 @@ struct Reader {
     steps: AtomicU64,
     /// The thread's `stat` file in /proc, if it has one.
     stat: Option<File>,
+    /// The thread's `syscall` file, if it has one.
+    syscall: Option<File>,
 }
 
 impl Reader {
+    fn of_this_thread() -> Self {
+        let [stat, syscall] = ["stat", "syscall"].map(|name| File::open(format!("/proc/thread-self/{name}")).ok());
+        Self { steps: AtomicU64::new(0), stat, syscall }
+    }
+
     fn steps(&self) -> u64 {
         self.steps.load(Ordering::Acquire)
     }
 
-    /// Returns whether the thread is sleeping or its state is unknown. A thread does not sleep between reading a
-    /// request and starting to handle it. A sleeping thread has therefore started every request that it has read.
+    /// Returns whether the thread is sleeping or its state is unknown.
     fn sleeps(&self) -> bool {
         let mut line = [0; 64];
         let Some(Ok(length)) = self.stat.as_ref().map(|stat| stat.read_at(&mut line, 0)) else { return true };
         // In the `stat` file, the thread's state follows the thread's name, which is in parentheses.
         line[..length].rsplit(|byte| *byte == b')').next().is_some_and(|rest| rest.starts_with(b" S"))
+    }
+
+    /// Returns whether the thread has started every request that it has read, as far as /proc tells. Sleeping does not
+    /// show that, because fuser takes a mutex between reading a request and calling its handler.
+    fn awaits_a_request(&self) -> bool {
+        let mut line = [0; 16];
+        let is_known = self.syscall.as_ref().is_some_and(|file| file.read_at(&mut line, 0).is_ok());
+        (!is_known || line.starts_with(format!("{} ", libc::SYS_read).as_bytes())) && self.sleeps()
     }
 }
 
@@ -85,8 +99,7 @@ impl Readers {
     fn step(self: &Arc<Self>) {
         READING.with_borrow_mut(|reading| {
             let reading = reading.get_or_insert_with(|| {
-                let thread =
-                    Arc::new(Reader { steps: AtomicU64::new(0), stat: File::open("/proc/thread-self/stat").ok() });
+                let thread = Arc::new(Reader::of_this_thread());
                 self.threads.lock().push(thread.clone());
                 Reading { readers: self.clone(), thread }
             });
@@ -107,8 +120,9 @@ impl Readers {
     pub(super) async fn dispatched(&self, pause: Duration) {
         for (thread, then) in self.snapshot() {
             // A thread that is between two requests may already have read the next request. Such a thread therefore
-            // counts as idle only if it is sleeping in the kernel.
-            let is_idle = || then % 2 == 0 && thread.sleeps() && thread.steps() == then;
+            // counts as idle only if it waits for the kernel, or if all threads have stopped for a pause.
+            let waits = || thread.awaits_a_request() || self.parked() >= THREADS;
+            let is_idle = || then % 2 == 0 && waits() && thread.steps() == then;
             while thread.steps() <= (then | 1) && !is_idle() {
                 tokio::time::sleep(pause).await;
             }
@@ -181,6 +195,7 @@ impl Readers {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
     use std::sync::mpsc;
 
     use super::*;
@@ -201,6 +216,26 @@ mod tests {
         assert!(!readers.has_lost_thread(), "the others may end, too");
         *readers.ended.lock() = Instant::now().checked_sub(TOGETHER);
         assert!(readers.has_lost_thread());
+    }
+
+    #[tokio::test]
+    async fn a_thread_that_waits_for_a_mutex_may_have_read_a_request() {
+        let (readers, mutex) = (Arc::new(Readers::default()), Arc::new(tokio::sync::Mutex::new(())));
+        let (mut device, kernel) = std::io::pipe().unwrap();
+        let (reading, held) = (readers.clone(), mutex.clone().lock_owned().await);
+        let thread = std::thread::spawn(move || {
+            reading.at_work(|| {});
+            drop(mutex.blocking_lock());
+            device.read(&mut [0]).unwrap()
+        });
+        while readers.requests() == 0 {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        assert!(tokio::time::timeout(POLL_INTERVAL * 4, readers.dispatched(POLL_INTERVAL)).await.is_err());
+        drop(held);
+        readers.dispatched(POLL_INTERVAL).await;
+        drop(kernel);
+        assert_eq!(thread.join().unwrap(), 0);
     }
 
     #[tokio::test]

@@ -53,7 +53,7 @@ impl FuseAdapter {
             let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));
             match uncovered {
                 Ok(uncovered) if !uncovered.is_empty() => {
-                    tokio::spawn(in_flight.begin().during(async move {
+                    cairn_runtime::task::spawn(in_flight.begin().during(async move {
                         for name in uncovered {
                             name.wait_until_safe(ttls.core(), caller).await;
                         }
@@ -101,7 +101,7 @@ impl Uncovered {
         let until = cached.until.into();
         // The lookup runs in its own task, because the lookup may send the operation log, and sending must not be
         // canceled halfway.
-        let found = tokio::spawn(async move { core.lookup(caller, directory, name).await });
+        let found = cairn_runtime::task::spawn(async move { core.lookup(caller, directory, name).await });
         if let Ok(Ok(Ok(found))) = timeout_at(until, found).await
             && cached.stands_for == Some(found.inode)
         {

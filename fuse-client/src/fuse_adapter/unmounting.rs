@@ -80,7 +80,7 @@ impl UnmountGuard {
         let root = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         self.holds.lock().insert(pid, root);
         let guard = self.clone();
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             if exit_of(pid).await.is_err() {
                 while unmounts(pid) {
                     tokio::time::sleep(POLL_INTERVAL).await;

@@ -120,7 +120,7 @@ mod tests {
     use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
 
     use super::*;
-    use crate::tests::STAMP;
+    use crate::namespace::test_kit::builders::STAMP;
 
     fn mutate(mutation: Mutation) -> MetadataRequest {
         MetadataRequest::Mutate { stamp: STAMP, mutation, covered: Vec::new(), taken_for: Vec::new() }

@@ -269,7 +269,7 @@ async fn propose(
     (session, releases): (SessionId, Vec<InodeId>),
 ) -> Result<(MutationFence, Outcome), ServiceError> {
     let (context, leader) = (context.clone(), leader.clone());
-    let proposing = tokio::spawn(async move {
+    let proposing = cairn_runtime::task::spawn(async move {
         let outcome = context.group.propose(request, action).await;
         if let Some(audited) = audited {
             audited.end(&context, &outcome);
@@ -281,7 +281,7 @@ async fn propose(
             Ok(outcome) => Ok((fence, outcome)),
             Err(error @ ServiceError::Invalid { .. }) => Err(error),
             Err(error) => {
-                tokio::spawn(async move { await_outcome(&context, &leader, fence).await });
+                cairn_runtime::task::spawn(async move { await_outcome(&context, &leader, fence).await });
                 Err(error)
             }
         }

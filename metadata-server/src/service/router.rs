@@ -43,7 +43,7 @@ impl MetadataService {
         let leader = Arc::new(CurrentLeader::new(group.clone()));
         let context = Arc::new(Context::new(group, transport, clock, options));
         let (followed, led) = (context.clone(), leader.clone());
-        let leading = tokio::spawn(async move {
+        let leading = cairn_runtime::task::spawn(async move {
             tokio::select! {
                 () = background::follow_leadership(followed.clone(), led.clone()) => {}
                 () = access_lists::follow_state(&followed, &led) => {}

@@ -63,7 +63,7 @@ async fn purged_group(timings: GroupTimings) -> Cluster {
 async fn join(cluster: &mut Cluster) -> JoinHandle<()> {
     let new = cluster.add_node(2).await;
     let group = cluster.group(0).clone();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         let added = async {
             while let Err(error) = group.add_member(new.clone()).await {
                 assert!(matches!(error, ServiceError::Unavailable { .. }), "{error}");

@@ -53,7 +53,7 @@ async fn three_servers_agree_through_a_change_of_leader() {
     let before = group.status().last_log_index;
     let proposals = (0..400).map(|number| {
         let group = group.clone();
-        tokio::spawn(async move { propose(&group, &format!("first-{number}")).await.unwrap() })
+        cairn_runtime::task::spawn(async move { propose(&group, &format!("first-{number}")).await.unwrap() })
     });
     let mut numbers = Vec::new();
     for proposal in proposals.collect::<Vec<_>>() {
@@ -244,7 +244,7 @@ async fn a_lease_ends_before_another_leader_changes_anything() {
         reader.linearize().await.unwrap();
         let cut = Instant::now();
         cluster.isolate(old, true);
-        let reads = tokio::spawn(async move {
+        let reads = cairn_runtime::task::spawn(async move {
             // When the last read that was allowed had begun.
             let mut last = cut;
             loop {
@@ -286,7 +286,7 @@ async fn reads_share_rounds_and_see_what_was_acknowledged() {
     let tasks: Vec<_> = (0..8)
         .map(|task| {
             let group: Arc<_> = group.clone();
-            tokio::spawn(async move {
+            cairn_runtime::task::spawn(async move {
                 for number in 0..50 {
                     let name = format!("{task}-{number}");
                     propose(&group, &name).await.unwrap();

@@ -99,7 +99,7 @@ async fn unknown_keys_share_fetches_and_are_not_stored() {
 async fn requests_do_not_wait_while_the_copy_is_kept_current() {
     let (leader, catalog) = start();
     catalog.check().await.unwrap();
-    tokio::spawn(catalog.clone().keep_current());
+    cairn_runtime::task::spawn(catalog.clone().keep_current());
     for (pause, reloads) in [(RELOAD_INTERVAL - REFRESH_INTERVAL, 1), (2 * REFRESH_INTERVAL, 2)] {
         sleep(pause).await;
         let asked = Instant::now();

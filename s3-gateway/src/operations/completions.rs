@@ -50,7 +50,7 @@ impl Running {
         let running = RUNNING.lock().entry(identity).or_insert_with(|| Self(receiver.clone())).clone();
         if running.0.same_channel(&receiver) {
             let registration = Registration(identity);
-            tokio::spawn(async move {
+            cairn_runtime::task::spawn(async move {
                 match work.await {
                     Ok((label, removal)) => {
                         sender.send_replace(Some(Ok(label)));

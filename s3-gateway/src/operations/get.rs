@@ -103,7 +103,9 @@ fn stream_from(reader: Reader, first: Bytes, mut range: Range<u64>) -> Streaming
     let pieces = std::iter::from_fn(move || (!range.is_empty()).then(|| take_piece(&mut range)));
     let rest = stream::iter(pieces).map(move |piece| {
         let reader = reader.clone();
-        tokio::spawn(async move { reader.read(piece).await.map_err(|failure| io::Error::other(failure.to_string())) })
+        cairn_runtime::task::spawn(async move {
+            reader.read(piece).await.map_err(|failure| io::Error::other(failure.to_string()))
+        })
     });
     let rest = rest.buffered(PIECES_AT_ONCE).map(|read| read?).inspect_err(|error| {
         tracing::info!(%error, "a download is aborted, because its file has changed or cannot be read");

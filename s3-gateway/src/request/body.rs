@@ -92,7 +92,7 @@ impl WatchedBody {
         }
         let mut source = std::mem::take(&mut state.source);
         let fits = hyper::body::Body::size_hint(&source).upper().is_some_and(|rest| rest <= DISCARDED_BYTES as u64);
-        tokio::spawn(tokio::time::timeout(DISCARD_TIME, async move {
+        cairn_runtime::task::spawn(tokio::time::timeout(DISCARD_TIME, async move {
             let mut discarded = 0;
             while discarded <= DISCARDED_BYTES
                 && let Some(Ok(piece)) = source.next().await

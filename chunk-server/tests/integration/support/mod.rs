@@ -95,7 +95,7 @@ pub(crate) fn is_found(outcome: &ReadOutcome) -> bool {
 
 /// Returns `count` seeds times the scale. Each is printed, so that a failed test shows its seed.
 pub(crate) fn crash_seeds(count: u64) -> impl Iterator<Item = u64> {
-    let count = count * cairn_test_size::scale() as u64;
+    let count = count * cairn_testing::scale() as u64;
     (0..count).inspect(|seed| eprintln!("seed {seed}"))
 }
 

@@ -288,7 +288,7 @@ impl MetadataCache {
             // dropped its record of those lists, so no later recall would invalidate them. The client therefore
             // invalidates the lists here.
             let kernel = self.shared.kernel();
-            self.shared.runtime.spawn(async move { kernel.invalidate_acls(inode) });
+            cairn_runtime::task::spawn_on(&self.shared.runtime, async move { kernel.invalidate_acls(inode) });
         }
         self.pages.forgot_pages(inode);
     }

@@ -347,7 +347,7 @@ impl PageCache {
         self.recalled.lock().remove(&inode);
         let Some(newest) = self.newest_unleased(inode) else { return };
         let pages = self.clone();
-        self.shared.runtime.spawn(async move {
+        cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
             if !pages.shared.kernel().knows(inode).await {
                 pages.dropped_unleased(inode, newest);
             }
@@ -391,7 +391,7 @@ impl PageCache {
     /// continues after the deadline, and the modified pages that it finds then arrive as ordinary writes.
     async fn invalidate_until(&self, inode: InodeId, deadline: Instant) -> bool {
         let (kernel, in_progress) = (self.shared.kernel(), self.invalidations.begin(inode));
-        let invalidation = self.shared.runtime.spawn(async move {
+        let invalidation = cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
             let _in_progress = in_progress;
             kernel.invalidate_pages_unless_late(inode, deadline).await
         });

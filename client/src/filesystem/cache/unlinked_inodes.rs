@@ -35,7 +35,7 @@ impl MetadataCache {
             return;
         }
         let (leases, kernel) = (self.shared.leases.clone(), self.shared.kernel());
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             for inode in inodes {
                 if !kernel.knows(inode).await {
                     leases.lock().last_attributes().remove_unused(inode);

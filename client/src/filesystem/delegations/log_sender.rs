@@ -218,7 +218,7 @@ impl Delegations {
         self.shared.files.record_loss(inodes, &error);
         let (shared, losses) =
             (self.shared.clone(), Loss::Operations(refused.into_iter().map(|lost| lost.0).collect()));
-        self.shared.runtime.spawn(async move {
+        cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
             loss_reports::report(&*shared.backend, &shared.settings, &error.to_string(), vec![losses]).await;
         });
     }

@@ -97,7 +97,7 @@ async fn settle(core: &Arc<Filesystem>, snapshots: &SnapshotTree) -> Result<Reco
 
 /// Runs a step in its own task, because a step must finish even if the suspension times out.
 async fn detached(step: impl Future<Output = Result<(), ClientError>> + Send + 'static) -> Result<(), HandoverError> {
-    let reason = match tokio::spawn(step).await {
+    let reason = match cairn_runtime::task::spawn(step).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error)) => error.to_string(),
         Err(panic) => panic.to_string(),

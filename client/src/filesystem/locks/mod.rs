@@ -117,7 +117,7 @@ impl Locks {
     /// Ends a wait in the leader's queue. A lock that the cluster grants does that too.
     fn leave_queue(&self, request: RequestId, ticket: u64) {
         let (backend, leaving) = (self.shared.backend.clone(), self.leaving.subscribe());
-        self.shared.runtime.spawn(async move {
+        cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
             let _leaving = leaving;
             if let Err(error) = backend.metadata().leave_lock_queue(request, ticket).await {
                 tracing::debug!(%request, %error, "cannot cancel a wait for a lock; the wait will expire automatically");
@@ -436,7 +436,9 @@ impl Locks {
     fn unlock_in_background(self: &Arc<Self>, inode: InodeId, owners: Vec<LockOwner>) {
         for owner in owners {
             let locks = self.clone();
-            self.shared.runtime.spawn(async move { locks.unlock_closed(RequestId::random(), inode, owner).await });
+            cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
+                locks.unlock_closed(RequestId::random(), inode, owner).await
+            });
         }
     }
 

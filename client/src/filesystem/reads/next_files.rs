@@ -79,7 +79,7 @@ impl NextFiles {
         let fitting = bytes / size.clamp(1, tunables().read_ahead_after_bytes);
         let most = tunables().read_ahead_files.min(fitting as usize);
         if let Some((files, pages)) = self.in_run(file, |mut run| run.advance(most)) {
-            self.shared.runtime.spawn(self.clone().prefetch(files, pages, bytes));
+            cairn_runtime::task::spawn_on(&self.shared.runtime, self.clone().prefetch(files, pages, bytes));
         }
     }
 

@@ -37,9 +37,9 @@ pub(crate) async fn run(
         let Some(recalls) = recalls.upgrade() else { return };
         match event {
             ClientEvent::FromLeader(SessionEvent::Recall { inode, ticket, .. }) if ticket & RELEASE_CHECK != 0 => {
-                tokio::spawn(recalls.locks.clone().handle_release_check(inode, ticket));
+                cairn_runtime::task::spawn(recalls.locks.clone().handle_release_check(inode, ticket));
             }
-            ClientEvent::FromLeader(event) => drop(tokio::spawn(async move {
+            ClientEvent::FromLeader(event) => drop(cairn_runtime::task::spawn(async move {
                 let SessionEvent::Recall { inode, exclusive, .. } = event;
                 as_release(recalls.clone().handle_recall(event)).await;
                 if !exclusive {
@@ -49,7 +49,7 @@ pub(crate) async fn run(
             ClientEvent::NewGeneration(generation) => {
                 recalls.newest_epoch.send_replace(generation);
                 // The task is restarted after a panic, because the client gets no leases until the task completes.
-                tokio::spawn(persistent::run("reclaiming leases in a new lease epoch", move || {
+                cairn_runtime::task::spawn(persistent::run("reclaiming leases in a new lease epoch", move || {
                     let recalls = recalls.clone();
                     as_release(async move { recalls.switch_epoch(generation).await })
                 }));
@@ -74,7 +74,7 @@ impl Recalls {
     pub(crate) fn begin_after_handover(self: &Arc<Self>) {
         let generation = *self.newest_epoch.borrow();
         self.shared.paused.send_replace(false);
-        tokio::spawn(self.clone().take_over_orphaned_registrations(generation));
+        cairn_runtime::task::spawn(self.clone().take_over_orphaned_registrations(generation));
     }
 
     /// Fetches new attributes after the leader has sent a shared recall for a file whose exclusive lease this client
@@ -139,7 +139,7 @@ impl Recalls {
         self.cache.pages().recall_pages_of(&changed).await;
         self.shared.backend.metadata().check_in(generation);
         if !is_first || self.shared.backend.metadata().is_resumed() {
-            tokio::spawn(self.clone().take_over_orphaned_registrations(generation));
+            cairn_runtime::task::spawn(self.clone().take_over_orphaned_registrations(generation));
         }
         // The duration is logged because every mutation in the cluster waits until this client has confirmed the new
         // lease epoch.

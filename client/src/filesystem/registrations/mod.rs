@@ -188,7 +188,7 @@ impl Registrations {
             if inner.exclusive_lease.answered(opened.exclusive, recalled, now) == LeaseOutcome::GiveUp {
                 inner.exclusive_lease.leave();
                 let (registrations, file) = (self.clone(), file.clone());
-                tokio::spawn(async move {
+                cairn_runtime::task::spawn(async move {
                     registrations.send_lease_release(RequestId::random(), &file).await;
                 });
             }

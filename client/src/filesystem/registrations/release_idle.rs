@@ -195,7 +195,7 @@ fn return_surplus(registrations: &Arc<Registrations>) {
         return;
     }
     let registrations = registrations.clone();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         match registrations
             .shared
             .backend

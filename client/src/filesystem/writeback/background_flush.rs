@@ -92,7 +92,7 @@ impl Writeback {
         }
         let writeback = self.clone();
         let flushing = Flushing(file);
-        self.shared.runtime.spawn(async move {
+        cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
             let (file, request) = (&flushing.0, RequestId::random());
             let result = {
                 let permits = match scope {
@@ -134,7 +134,7 @@ impl Writeback {
         upload: Arc<Upload>,
     ) {
         let writeback = self.clone();
-        self.shared.runtime.spawn(async move {
+        cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
             if let Err(error) = writeback.store(request, &file, &upload).await {
                 // The next flush of the file retries the upload and reports any error.
                 tracing::debug!(%request, inode = %file.inode, %error, "early upload failed");

@@ -117,7 +117,7 @@ impl Writeback {
         let (logged_to, logged) = oneshot::channel();
         let (writeback, file) = (self.clone(), file.clone());
         let flush = async move { writeback.sync_file(request, &file, SyncScope::Everything).await };
-        let flushing = tokio::spawn(signal_when_logged(logged_to, flush));
+        let flushing = cairn_runtime::task::spawn(signal_when_logged(logged_to, flush));
         match logged.await {
             Ok(()) => Ok(()),
             // The flush failed or had nothing to add to the operation log.

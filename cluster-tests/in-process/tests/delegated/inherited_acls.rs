@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, caller, mount_with, name, own_directory, read_write, write};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, mount_with, name, own_directory, read_write, write};
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::FsError;

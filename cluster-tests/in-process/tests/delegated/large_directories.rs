@@ -7,14 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, caller, impatient, list_all, look_up, mount_as, name, own_directory};
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::lease::CacheLimits;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, impatient, list_all, look_up, mount_as, name, own_directory,
-};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{NewNode, RenameMode};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, create_synced, impatient, mount_as, read, until};
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{MemoryCluster, create_synced, impatient, mount_as, read, until};
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::AccessRule;
 

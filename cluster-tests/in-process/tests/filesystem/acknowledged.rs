@@ -9,6 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, Mount, caller, impatient, mount_as, name, read, read_write, sync, until, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
@@ -16,9 +19,6 @@ use cairn_client::filesystem::locks::Locked;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_cluster_tests::harness::Seed;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, caller, impatient, mount_as, name, read, read_write, sync, until, write,
-};
 use cairn_proto::ids::InodeId;
 use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::FsError;

@@ -5,11 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, caller, create, mount_with, name, read_write, sync, until, write};
 use bytes::Bytes;
 use cairn_client::filesystem::Filesystem;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, mount_with, name, read_write, sync, until, write,
-};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode, TimeChange, XattrMode};

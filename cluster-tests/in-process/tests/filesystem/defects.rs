@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use cairn_in_process::memory_cluster::{Kernel, MemoryCluster, mount};
+use crate::memory_cluster::{Kernel, MemoryCluster, mount};
 
 const ROOT: u64 = 1;
 const GETATTR: u32 = 3;

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, Mount, caller, create, create_synced, impatient, mount_as, one_mount, read_only, store_file, sync,
+    truncate, write,
+};
 use cairn_client::cluster::ClientError;
 use cairn_client::disk_cache::{CacheError, CachedShare, DiskState, MemoryDisk, WARM_BYTES, Warmed};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::kernel_caches::NoKernel;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::{SnapshotFile, SnapshotTree};
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, caller, create, create_synced, impatient, mount_as, one_mount, read_only, store_file, sync,
-    truncate, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use rand::rngs::StdRng;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::memory_cluster::{MemoryCluster, caller, create, mount, read_only, read_write, sync, write};
 use cairn_client::filesystem::Filesystem;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, create, mount, read_only, read_write, sync, write};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::AllocateMode;
 use cairn_proto::tunables::{Tunables, tunables};

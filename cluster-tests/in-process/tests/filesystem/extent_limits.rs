@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, caller, create, create_written, impatient, mount, mount_as, read, read_only, read_write, sync,
+    truncate, until, write,
+};
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, create_written, impatient, mount, mount_as, read, read_only, read_write, sync,
-    truncate, until, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges};
@@ -193,7 +193,7 @@ async fn a_read_beside_a_truncation_returns_no_zeros() {
     // The extents that came with the open are out of date after this.
     write(&writer, written, 0, &[2; 3000]).await;
     let (answers, queries) = (cluster.answers.lock().await, cluster.queries());
-    let reading = tokio::spawn(async move { read(&reader, handle).await });
+    let reading = cairn_runtime::task::spawn(async move { read(&reader, handle).await });
     until("the reader asks for the length", || cluster.queries() > queries).await;
     truncate(&writer, inode, 10).await;
     drop(answers);

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::memory_cluster::{
+    MemoryCluster, Mount, append, caller, create, mount, name, read, read_write, sync, until, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::HandoverError;
 use cairn_client::kernel_caches::NoKernel;
 use cairn_client::snapshots::SnapshotTree;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, append, caller, create, mount, name, read, read_write, sync, until, write,
-};
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
@@ -272,7 +272,7 @@ async fn only_pages_of_the_current_version_are_kept() {
     let record = suspend(&old).await;
     // The change needs a recall, which the successor handles.
     let writer = other.clone();
-    let changing = tokio::spawn(async move { stored(&writer, "changed meanwhile", b"new").await });
+    let changing = cairn_runtime::task::spawn(async move { stored(&writer, "changed meanwhile", b"new").await });
     sleep(SECOND / 20).await;
 
     let kernel = Arc::new(RecordingKernel::default());
@@ -325,7 +325,7 @@ async fn a_suspension_does_not_wait_for_a_recall_that_waits_for_the_kernel() {
     let (inode, handle) = stored(&old.filesystem, "file", b"old").await;
     write(&old.filesystem, handle, 0, b"new").await;
     let _locked = kernel.locked_page.lock().await;
-    let reading = tokio::spawn(async move { read(&other, open(&other, inode).await).await });
+    let reading = cairn_runtime::task::spawn(async move { read(&other, open(&other, inode).await).await });
     until("the recall waits for the kernel", || kernel.pages.lock().contains(&inode)).await;
     let record = old.filesystem.suspend(&SnapshotTree::default(), SECOND / 10).await.expect("a suspension");
     let _new = resume(&old, &record).await;

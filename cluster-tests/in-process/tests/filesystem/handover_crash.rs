@@ -5,6 +5,9 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::memory_cluster::{
+    MemoryCluster, Mount, append, caller, create, mount, name, read, read_write, sync, until, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::session_recovery::KernelLeftovers;
@@ -12,9 +15,6 @@ use cairn_client::filesystem::writeback::SyncScope;
 use cairn_client::handover::HandoverError;
 use cairn_client::kernel_caches::NoKernel;
 use cairn_client::snapshots::SnapshotTree;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, append, caller, create, mount, name, read, read_write, sync, until, write,
-};
 use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::Tunables;
 use tokio::time::Instant;

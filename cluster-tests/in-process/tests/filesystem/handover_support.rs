@@ -4,6 +4,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, Mount, caller, create, impatient, mount_as, name, read_only, sync, write};
 use async_trait::async_trait;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
@@ -13,9 +14,6 @@ use cairn_client::handover::Journal;
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::{Access, SnapshotTree};
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, caller, create, impatient, mount_as, name, read_only, sync, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;

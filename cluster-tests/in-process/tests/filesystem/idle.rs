@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, Mount, caller, chmod, create_in, look_up, mount, mount_as, mount_with, name, own_directory, read,
+    read_only, read_write, store_file, sync, until, write,
+};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::open_files::KernelPages;
 use cairn_client::serving::Serving;
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, caller, chmod, create_in, look_up, mount, mount_as, mount_with, name, own_directory, read,
-    read_only, read_write, store_file, sync, until, write,
-};
 use cairn_proto::ids::InodeId;
 use cairn_proto::limits::{IDLE_AFTER, SESSION_TIMEOUT};
 use cairn_proto::protocol::metadata::MetadataRequest;

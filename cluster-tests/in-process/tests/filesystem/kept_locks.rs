@@ -1,9 +1,9 @@
 //! A mount grants locks locally while it holds the file's exclusive lease. Applications on two mounts must not notice
 //! any difference.
 
+use crate::memory_cluster::{MemoryCluster, Mount, caller, mount, name, read_write, write};
 use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::harness::Seed;
-use cairn_in_process::memory_cluster::{MemoryCluster, Mount, caller, mount, name, read_write, write};
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use crate::memory_cluster::{
+    MemoryCluster, caller, chmod, mount, mount_with, name, read, read_only, read_write, store_file, truncate, write,
+};
 use bytes::Bytes;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::open_files::KernelPages;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, chmod, mount, mount_with, name, read, read_only, read_write, store_file, truncate, write,
-};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{RenameMode, XattrMode};
 use tokio::time::sleep;

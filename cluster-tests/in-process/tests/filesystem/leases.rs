@@ -6,6 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, append, caller, chmod, create, create_synced, create_written, mount, name, one_mount, read,
+    read_only, read_write, sync, truncate, two_mounts, until, write,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
@@ -15,10 +19,6 @@ use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::open_files::KernelPages;
 use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, append, caller, chmod, create, create_synced, create_written, mount, name, one_mount, read,
-    read_only, read_write, sync, truncate, two_mounts, until, write,
-};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
@@ -233,7 +233,7 @@ async fn an_own_change_without_an_answer_is_not_hidden_by_the_exclusive_lease() 
         let late = cluster.removals.lock().await;
         let removing = {
             let a = a.clone();
-            tokio::spawn(async move { a.unlink(caller(), InodeId::ROOT, name("two")).await })
+            cairn_runtime::task::spawn(async move { a.unlink(caller(), InodeId::ROOT, name("two")).await })
         };
         until("the name goes", || cluster.attributes(inode).links == 1).await;
         let links = a.attributes(RequestId::random(), inode).await.unwrap().links;
@@ -512,7 +512,7 @@ async fn no_look_is_older_than_what_was_done_before_it() {
     let (done, begun) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let looks = Arc::new(AtomicU64::new(0));
     let (done_by_a, begun_by_a, looks_of_b) = (done.clone(), begun.clone(), looks.clone());
-    let writer = tokio::spawn(async move {
+    let writer = cairn_runtime::task::spawn(async move {
         for length in (1..).take_while(|length| *length <= 300 || looks_of_b.load(Ordering::SeqCst) <= 100) {
             begun_by_a.store(length, Ordering::SeqCst);
             if length % 3 == 0 {
@@ -522,7 +522,7 @@ async fn no_look_is_older_than_what_was_done_before_it() {
             }
             assert_eq!(size(&a, inode).await, length);
             done_by_a.store(length, Ordering::SeqCst);
-            tokio::time::sleep(Duration::from_micros(rand::random::<u64>() % 3000)).await;
+            tokio::time::sleep(crate::memory_cluster::random_delay(3)).await;
         }
     });
     while !writer.is_finished() {
@@ -547,7 +547,7 @@ async fn a_write_is_seen_nowhere_before_its_commit() {
     let (inode, handle) = create(&a, "file").await;
     let late = cluster.commits.lock().await;
     let (writing, puts) = (a.clone(), cluster.puts.load(Ordering::SeqCst));
-    let writer = tokio::spawn(async move { write(&writing, handle, 0, &[7; 100_000]).await });
+    let writer = cairn_runtime::task::spawn(async move { write(&writing, handle, 0, &[7; 100_000]).await });
     until("the bytes are taken in", || cluster.puts.load(Ordering::SeqCst) > puts).await;
     for mount in [&a, &b] {
         assert_eq!(size(mount, inode).await, 0);
@@ -699,13 +699,13 @@ async fn an_answer_that_a_removal_overtakes_shows_what_was_written() {
     let (inode, handle) = create_written(&a, "file", b"bytes").await;
     a.release(handle);
     let (to_come, late) = (cluster.removals_to_come.lock().await, cluster.answers.lock().await);
-    let removing = tokio::spawn({
+    let removing = cairn_runtime::task::spawn({
         let a = a.clone();
         async move { a.unlink(caller(), InodeId::ROOT, name("file")).await }
     });
     until("the removal is in flight", || a.try_lookup(InodeId::ROOT, &name("file")).is_none()).await;
     let asked = cluster.queries();
-    let asking = tokio::spawn({
+    let asking = cairn_runtime::task::spawn({
         let a = a.clone();
         async move { a.lookup(caller(), InodeId::ROOT, name("file")).await }
     });

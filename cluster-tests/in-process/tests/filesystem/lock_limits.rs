@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until, write};
 use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until, write};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};

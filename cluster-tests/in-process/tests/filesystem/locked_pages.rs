@@ -5,15 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, caller, create, mount, name, read_write, sync, two_mounts, write};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, mount, name, read_write, sync, two_mounts, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use futures::future::join_all;

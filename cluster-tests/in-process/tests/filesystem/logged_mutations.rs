@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, Mount, caller, chmod, create_in, impatient, mount_as, mount_with, name, own_directory, read_only,
+    read_write, sync, until, write,
+};
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, caller, chmod, create_in, impatient, mount_as, mount_with, name, own_directory, read_only,
-    read_write, sync, until, write,
-};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
@@ -211,7 +211,7 @@ async fn names_that_a_file_gets_while_it_is_flushed_count() {
     let root = own_directory(&mount.filesystem, "work", 0o755).await;
     let filesystem = mount.filesystem;
     let (made, handle) = filesystem.create(caller(), root, name("file"), 0o644, read_write()).await.expect("create");
-    let written = tokio::spawn({
+    let written = cairn_runtime::task::spawn({
         let filesystem = filesystem.clone();
         async move {
             for number in 0..1000 {
@@ -344,7 +344,7 @@ async fn a_lease_that_is_going_back_is_not_used_by_an_open() {
     assert!(cluster.exclusive_holder(file).is_some(), "what comes next is held");
 
     let delay = cluster.giving_up.lock().await;
-    let looking = tokio::spawn(async move { theirs.lookup(caller(), folder, name("first")).await });
+    let looking = cairn_runtime::task::spawn(async move { theirs.lookup(caller(), folder, name("first")).await });
     until("the recall has stored the log", || filesystem.unsent_operations() == 0).await;
     let handle = filesystem.open(caller(), file, read_write()).await.expect("open");
     drop(delay);

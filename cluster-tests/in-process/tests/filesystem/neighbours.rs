@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::memory_cluster::{MemoryCluster, caller, mount, name};
 use cairn_client::filesystem::Filesystem;
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, mount, name};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NewNode;
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, caller, impatient, mount_as, name, own_directory, read, read_only, read_write, sync, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, impatient, mount_as, name, own_directory, read, read_only, read_write, sync, write,
-};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NewNode};

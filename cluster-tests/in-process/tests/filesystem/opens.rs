@@ -4,16 +4,16 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, caller, create, create_in, create_synced, create_written, impatient, list_all, look_up, mount,
+    mount_as, mount_with, name, own_directory, read, read_only, read_write, store_file, sync, truncate, two_mounts,
+    until, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::detached_call::run_detached;
 use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, create_in, create_synced, create_written, impatient, list_all, look_up, mount,
-    mount_as, mount_with, name, own_directory, read, read_only, read_write, store_file, sync, truncate, two_mounts,
-    until, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{NewNode, RenameMode, XattrMode};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::memory_cluster::{caller, create_synced, read, read_only, two_mounts, write};
 use cairn_client::filesystem::Filesystem;
-use cairn_in_process::memory_cluster::{caller, create_synced, read, read_only, two_mounts, write};
 use cairn_proto::ids::InodeId;
 use tokio::time::sleep;
 

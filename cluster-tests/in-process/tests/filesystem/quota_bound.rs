@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, caller, impatient, list_all, make_directory, mount_as, name, own_directory, read_write, sync,
+};
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, impatient, list_all, make_directory, mount_as, name, own_directory, read_write, sync,
-};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, NewNode, NodeKind, RenameMode, XattrMode};

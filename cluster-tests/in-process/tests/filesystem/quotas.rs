@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, caller, create_in, impatient, make_directory, mount_under, mount_with, name, own_directory, read,
+    read_write, sync, try_write, until, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_cluster_tests::harness::Seed;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create_in, impatient, make_directory, mount_under, mount_with, name, own_directory, read,
-    read_write, sync, try_write, until, write,
-};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};

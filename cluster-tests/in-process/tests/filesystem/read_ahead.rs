@@ -5,11 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, caller, create, impatient, mount_as, one_mount, read_only, sync, write};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, impatient, mount_as, one_mount, read_only, sync, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use tokio::time::sleep;
 

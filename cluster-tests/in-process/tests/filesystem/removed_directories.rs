@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::memory_cluster::{MemoryCluster, Mount, caller, impatient, mount, mount_as, name, until};
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{MemoryCluster, Mount, caller, impatient, mount, mount_as, name, until};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{NewNode, NodeKind};
 

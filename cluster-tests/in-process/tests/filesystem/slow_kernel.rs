@@ -5,16 +5,16 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, caller, chmod, create, create_written, make_directory, mount, one_mount, read_only, read_write,
+    sync, truncate, two_mounts, until, write,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::release_task::as_release;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, chmod, create, create_written, make_directory, mount, one_mount, read_only, read_write,
-    sync, truncate, two_mounts, until, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use futures::future::join_all;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_in_process::memory_cluster::{caller, create_synced, read, read_only, sync, two_mounts, write};
+use crate::memory_cluster::{caller, create_synced, read, read_only, sync, two_mounts, write};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// This is too much data for an inline commit.

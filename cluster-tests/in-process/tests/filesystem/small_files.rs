@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_client::filesystem::Filesystem;
-use cairn_in_process::memory_cluster::{
+use crate::memory_cluster::{
     MemoryCluster, caller, create_in, list_all, make_directory, mount, one_mount, read_only, read_write, store_file,
     write,
 };
+use cairn_client::filesystem::Filesystem;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{Query, QueryResult};
 use cairn_proto::tunables::{Tunables, tunables};

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, caller, create, mount, one_mount, read_write, sync, truncate, write};
 use cairn_client::filesystem::Filesystem;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, mount, one_mount, read_write, sync, truncate, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::tunables::Tunables;

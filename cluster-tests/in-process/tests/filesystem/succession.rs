@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, Mount, append, caller, create, mount, name, read, read_only, sync, until, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::directories::ListedEntry;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::serving::Serving;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, append, caller, create, mount, name, read, read_only, sync, until, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
@@ -138,7 +138,7 @@ async fn calls_wait_for_the_new_session() {
     let serving = Arc::new(Serving::new(lost.filesystem.clone()));
     end_session(&cluster, &lost).await;
     let calling = serving.clone();
-    let call = tokio::spawn(async move {
+    let call = cairn_runtime::task::spawn(async move {
         let core = calling.ready().await.expect("a session");
         core.make_node(caller(), InodeId::ROOT, name("made"), NewNode::Directory, 0o755).await
     });

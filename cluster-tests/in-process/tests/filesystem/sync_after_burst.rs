@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_client::filesystem::Filesystem;
-use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{
+use crate::memory_cluster::{
     MemoryCluster, caller, create_in, impatient, mount_as, name, own_directory, sync, until, write,
 };
+use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::MountSettings;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::tunables::{Tunables, tunables};

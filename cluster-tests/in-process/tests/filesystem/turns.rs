@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, Mount, append, caller, create, impatient, mount, mount_as, read, read_write, sync, until, write,
+};
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::locks::Locked;
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, append, caller, create, impatient, mount, mount_as, read, read_write, sync, until, write,
-};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::limits::{EXCLUSIVE_LEASE, LONG_TURN};
 use cairn_proto::protocol::FsError;

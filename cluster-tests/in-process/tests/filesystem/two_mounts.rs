@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cairn_client::filesystem::Filesystem;
-use cairn_cluster_tests::harness::size;
-use cairn_in_process::memory_cluster::{
+use crate::memory_cluster::{
     MemoryCluster, append, caller, chmod, list_all, look_up, mount, name, read, read_only, read_write, truncate, write,
 };
+use cairn_client::filesystem::Filesystem;
+use cairn_cluster_tests::harness::size;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::RenameMode;
 use cairn_proto::tunables::Tunables;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cairn_in_process::memory_cluster::{Kernel, caller, create, read_write, two_mounts, write};
+use crate::memory_cluster::{Kernel, caller, create, read_write, two_mounts, write};
 use cairn_proto::ids::InodeId;
 
 const GETATTR: u32 = 3;

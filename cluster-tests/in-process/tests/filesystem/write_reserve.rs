@@ -4,11 +4,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_client::cluster::ClientError;
-use cairn_in_process::memory_cluster::{
+use crate::memory_cluster::{
     MemoryCluster, append, caller, create, create_written, mount, one_mount, sync, sync_too_slow, try_write, until,
     write,
 };
+use cairn_client::cluster::ClientError;
 use cairn_proto::ids::RequestId;
 
 fn is_full(result: &Result<u32, ClientError>) -> bool {

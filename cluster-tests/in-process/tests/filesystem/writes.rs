@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{
+    MemoryCluster, append, caller, create, create_written, impatient, mount, mount_as, one_mount, read_write, sync,
+    sync_too_slow, until, write,
+};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::size;
-use cairn_in_process::memory_cluster::{
-    MemoryCluster, append, caller, create, create_written, impatient, mount, mount_as, one_mount, read_write, sync,
-    sync_too_slow, until, write,
-};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges, TimeChange};
@@ -237,7 +237,7 @@ async fn appends_of_two_mounts_never_overwrite_each_other() {
     let (inode, _) = create(&first, "log").await;
     let mut tasks = Vec::new();
     for (filesystem, byte) in [(first, b'a'), (second, b'b')] {
-        tasks.push(tokio::spawn(async move {
+        tasks.push(cairn_runtime::task::spawn(async move {
             let handle = filesystem.open(caller(), inode, append()).await.unwrap();
             for length in [1, 100, 5000, 3] {
                 write(&filesystem, handle, 0, &vec![byte; length]).await;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_in_process::memory_cluster::{MemoryCluster, name};
+use crate::memory_cluster::{MemoryCluster, name};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
 use cairn_proto::protocol::metadata::{

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::Filesystem;
-use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{
+use crate::memory_cluster::{
     MemoryCluster, Mount, caller, impatient, make_directory, mount_as, mount_under, name, own_directory, read,
     read_only, read_write, store_file, sync, until, write,
 };
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::MountSettings;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;

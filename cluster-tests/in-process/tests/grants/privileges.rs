@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_in_process::memory_cluster::{MemoryCluster, name};
+use crate::memory_cluster::{MemoryCluster, name};
 use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
 use cairn_proto::protocol::metadata::{
     Covered, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,

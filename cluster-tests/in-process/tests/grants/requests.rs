@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::memory_cluster::name;
 use bytes::Bytes;
-use cairn_in_process::memory_cluster::name;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionEpoch, SessionId, SnapshotId, TableEpoch};

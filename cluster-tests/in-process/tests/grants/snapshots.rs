@@ -1,9 +1,9 @@
 //! What a client that is confined to a directory can read in snapshots, even if it guesses IDs and inode numbers.
 
-use cairn_client::snapshots::SnapshotFile;
-use cairn_in_process::memory_cluster::{
+use crate::memory_cluster::{
     MemoryCluster, caller, impatient, make_directory, mount_as, mount_under, name, read_write, store_file,
 };
+use cairn_client::snapshots::SnapshotFile;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, NewNode, RenameMode};

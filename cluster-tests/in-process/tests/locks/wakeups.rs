@@ -4,8 +4,8 @@
 use std::future::pending;
 use std::time::Duration;
 
+use crate::memory_cluster::{MemoryCluster, Mount, create, mount};
 use cairn_client::filesystem::locks::Locked;
-use cairn_in_process::memory_cluster::{MemoryCluster, Mount, create, mount};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use tokio::task::JoinHandle;
@@ -26,7 +26,7 @@ fn waiter(
     interrupted: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<Locked> {
     let filesystem = mount.filesystem.clone();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         let locked = filesystem.lock_waiting(RequestId::random(), 0, lock, interrupted).await.expect("lock");
         filesystem.unlock(RequestId::random(), lock.inode, lock.owner, lock.range).await.expect("unlock");
         locked

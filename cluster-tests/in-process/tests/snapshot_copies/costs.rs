@@ -1,6 +1,6 @@
 //! The work that an operation takes depends on the changes, and not on the size or the depth of the tree.
 
-use cairn_in_process::memory_cluster::{caller, name};
+use crate::memory_cluster::{caller, name};
 use cairn_proto::protocol::metadata::{RenameMode, XattrMode};
 use cairn_transfer::Progress;
 

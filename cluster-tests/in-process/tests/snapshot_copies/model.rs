@@ -112,7 +112,7 @@ async fn run(seed: u64) {
 }
 
 async fn run_seeds(first: u64) {
-    let count = 2 * cairn_test_size::scale() as u64;
+    let count = 2 * cairn_testing::scale() as u64;
     for index in 0..count {
         run(first + 2 * index).await;
     }

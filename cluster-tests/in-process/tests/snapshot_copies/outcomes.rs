@@ -5,8 +5,8 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::memory_cluster::{caller, impatient, look_up, mount, mount_under, name};
 use cairn_client::api::Client;
-use cairn_in_process::memory_cluster::{caller, impatient, look_up, mount, mount_under, name};
 use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode, TimeChange};
 use cairn_proto::tunables::Tunables;

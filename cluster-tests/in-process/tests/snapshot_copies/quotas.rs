@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::name;
 use cairn_client::api::Client;
-use cairn_in_process::memory_cluster::name;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
@@ -429,7 +429,7 @@ async fn run(seed: u64) -> usize {
 #[tokio::test(start_paused = true)]
 async fn random_changes_under_random_quotas_are_refused_or_done_as_predicted() {
     let mut refusals = 0;
-    for seed in 0..9 * cairn_test_size::scale() as u64 {
+    for seed in 0..9 * cairn_testing::scale() as u64 {
         refusals += run(seed).await;
     }
     assert!(refusals > 0);

@@ -1,9 +1,9 @@
 //! Makes random changes of every kind in some directories. Few names are used, so that they are often reused.
 
+use crate::memory_cluster::{caller, read_write};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
-use cairn_in_process::memory_cluster::{caller, read_write};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::memory_cluster::{caller, impatient, mount_under, name};
 use async_trait::async_trait;
 use cairn_client::api::Client;
-use cairn_in_process::memory_cluster::{caller, impatient, mount_under, name};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode, TimeChange, XattrMode};

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::memory_cluster::{caller, name, read_write};
 use async_trait::async_trait;
-use cairn_in_process::memory_cluster::{caller, name, read_write};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::limits::VERIFY_GROUP_BYTES;
 use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges, TimeChange};

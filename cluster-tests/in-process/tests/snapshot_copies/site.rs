@@ -4,11 +4,11 @@ use std::io::Cursor;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::memory_cluster::{MemoryCluster, caller, mount, name, read_write};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::api::Client;
 use cairn_client::filesystem::{CallerGroups, Filesystem};
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, mount, name, read_write};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};

@@ -163,13 +163,20 @@ fn a_path_without_a_cache_is_explained() {
     let cluster = cluster();
     write_synced(cluster.outside().join("local"), "kept");
     sync(cluster.mount(1));
-    let old = OwnMount::of_release(&cluster, "0.3.0");
     for verb in ["warm", "status"] {
         assert_fails(&mut command(verb, cluster.mount(1)), "its mount has no disk cache");
-        assert_fails(&mut command(verb, old.point()), "too old to have a disk cache");
         assert_fails(&mut command(verb, cluster.outside()), "not on a Cairn mount");
         assert_fails(&mut command(verb, cluster.mount(1).join("missing")), "No such file");
     }
     assert_fails(&mut command("clear", cluster.outside()), "cache clear");
     assert!(cluster.outside().join("local").exists());
+}
+
+#[test]
+fn a_client_of_0_3_0_is_too_old_for_a_cache() {
+    let cluster = cluster();
+    let old = OwnMount::of_release(&cluster, "0.3.0");
+    for verb in ["warm", "status"] {
+        assert_fails(&mut command(verb, old.point()), "too old to have a disk cache");
+    }
 }

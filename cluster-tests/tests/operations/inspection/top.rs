@@ -37,9 +37,19 @@ fn a_terminal_names_a_busy_writer_among_five_quiet_clients_in_time() {
 
 #[test]
 fn a_client_sees_only_its_own_load_and_an_administrator_sees_all() {
+    check_views(None);
+}
+
+#[test]
+fn only_an_administrator_learns_of_a_client_of_0_3_0() {
+    check_views(Some("0.3.0"));
+}
+
+fn check_views(older_release: Option<&str>) {
     let cluster = DevCluster::with_shape(Shape::of(1));
     run(&mut shell(&cluster.mount(1), "mkdir -m 777 guest; sync ."));
-    let ((config, guest), _old) = (guest(&cluster), OwnMount::of_release(&cluster, "0.3.0"));
+    let ((config, guest), old) =
+        (guest(&cluster), older_release.map(|release| OwnMount::of_release(&cluster, release)));
     let writers =
         [writer(guest.point(), "own"), writer(&cluster.mount(1), "shared"), writer(&cluster.add_mount(), "shared")];
     wait_until("all three writers", BOUND, || {
@@ -49,7 +59,7 @@ fn a_client_sees_only_its_own_load_and_an_administrator_sees_all() {
             && column(&all["paths"], "path").contains(&"/guest/own".into())
             && column(&all["contended"], "path") == ["/shared"]
             && column(&all["users"], "user")[0] == 0
-            && all["older_clients"] == 1
+            && all["older_clients"] == u32::from(old.is_some())
     });
     // The other clients keep reporting for this administrator.
     let _watcher = Running::start(cluster.command(&["top", "--count", "1000"]).stdout(Stdio::null()));

@@ -25,7 +25,7 @@ fn a_punched_range_can_be_written_again() {
     rewrite_a_punched_range();
 }
 
-/// The tests in `metadata-server/src/storage` count the steps instead of measuring the time.
+/// The tests in `metadata-server/namespace/src/storage` count the steps instead of measuring the time.
 #[test]
 fn writes_into_a_punched_range_are_applied_in_time() {
     let [first, again] = rewrite_a_punched_range();
@@ -57,7 +57,7 @@ fn a_directory_is_listed_correctly_after_many_files_have_passed_through_it() {
     list_a_used_and_a_new_directory(2_000);
 }
 
-/// The tests in `metadata-server/src/storage` count the steps instead of measuring the time.
+/// The tests in `metadata-server/namespace/src/storage` count the steps instead of measuring the time.
 #[test]
 fn a_directory_that_many_files_have_passed_through_is_listed_in_time() {
     let [used, new] = list_a_used_and_a_new_directory(size(40_000, 40_000, 400_000));

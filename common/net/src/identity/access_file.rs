@@ -26,34 +26,26 @@ struct Stored {
     digest: u64,
 }
 
-impl AccessList {
-    /// Writes the list durably.
-    pub fn write(&self, cluster: ClusterId, file: &Path) -> Result<(), IdentityError> {
-        let (version, policy, entries) = (self.version(), self.policy(), self.entries().to_vec());
-        let stored = Stored {
-            cluster,
-            lineage: version.lineage,
-            changes: version.changes,
-            policy,
-            entries,
-            digest: version.digest,
-        };
-        let json = serde_json::to_vec(&stored).map_err(|error| unusable(file, error.to_string()))?;
-        durable_file::write_with(file, &json, Access::Owner).map_err(|error| unusable(file, error.to_string()))
-    }
+/// Writes the list durably.
+pub fn write_access_list(list: &AccessList, cluster: ClusterId, file: &Path) -> Result<(), IdentityError> {
+    let (version, policy, entries) = (list.version(), list.policy(), list.entries().to_vec());
+    let stored =
+        Stored { cluster, lineage: version.lineage, changes: version.changes, policy, entries, digest: version.digest };
+    let json = serde_json::to_vec(&stored).map_err(|error| unusable(file, error.to_string()))?;
+    durable_file::write_with(file, &json, Access::Owner).map_err(|error| unusable(file, error.to_string()))
+}
 
-    /// Reads a list from a file, and checks that it is intact and belongs to `cluster`.
-    pub fn read(cluster: ClusterId, file: &Path) -> Result<Self, IdentityError> {
-        let json = durable_file::read(file).map_err(|error| unusable(file, error.to_string()))?;
-        let stored: Stored = serde_json::from_slice(&json).map_err(|error| unusable(file, error.to_string()))?;
-        if stored.cluster != cluster {
-            return Err(unusable(file, format!("it belongs to cluster {}, not to {cluster}", stored.cluster)));
-        }
-        let list = Self::new(stored.changes, stored.policy, stored.entries).with_lineage(stored.lineage);
-        match list.version().digest == stored.digest {
-            true => Ok(list),
-            false => Err(unusable(file, "its checksum is wrong".to_owned())),
-        }
+/// Reads a list from a file, and checks that it is intact and belongs to `cluster`.
+pub fn read_access_list(cluster: ClusterId, file: &Path) -> Result<AccessList, IdentityError> {
+    let json = durable_file::read(file).map_err(|error| unusable(file, error.to_string()))?;
+    let stored: Stored = serde_json::from_slice(&json).map_err(|error| unusable(file, error.to_string()))?;
+    if stored.cluster != cluster {
+        return Err(unusable(file, format!("it belongs to cluster {}, not to {cluster}", stored.cluster)));
+    }
+    let list = AccessList::new(stored.changes, stored.policy, stored.entries).with_lineage(stored.lineage);
+    match list.version().digest == stored.digest {
+        true => Ok(list),
+        false => Err(unusable(file, "its checksum is wrong".to_owned())),
     }
 }
 
@@ -78,11 +70,11 @@ mod tests {
         let record = KeyRecord { key, is_revoked: true, since: Timestamp::default() };
         let entries = vec![AccessEntry::Key(record), AccessEntry::Grant("laptop".into(), Some(Grant::ALL))];
         let list = AccessList::new(3, RecordPolicy::Required, entries).with_lineage(2);
-        list.write(cluster, &file).unwrap();
-        let read = AccessList::read(cluster, &file).unwrap();
+        write_access_list(&list, cluster, &file).unwrap();
+        let read = read_access_list(cluster, &file).unwrap();
         assert_eq!((read.version(), read.entries()), (list.version(), list.entries()));
 
-        let error = |cluster| AccessList::read(cluster, &file).unwrap_err().to_string();
+        let error = |cluster| read_access_list(cluster, &file).unwrap_err().to_string();
         assert!(error(ClusterId::random()).contains("belongs to cluster"));
         let json = std::fs::read_to_string(&file).unwrap();
         std::fs::write(&file, json.replace("true", "false")).unwrap();

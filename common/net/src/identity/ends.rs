@@ -185,7 +185,7 @@ mod tests {
         let peer = PeerIdentity { cluster: ClusterId::random(), role: Role::Chunk, name: "chunk7".into() };
         let own = Some(Period { from_s: 0, until_s: 3650 * DAY_S });
         let ends = CertificateEnds { peer, file: "/etc/cairn/chunk7.pem".into(), own, authority: None };
-        tokio::spawn(watch(move || ends.clone(), Arc::new(Sleeping(tokio::time::Instant::now()))));
+        cairn_runtime::task::spawn(watch(move || ends.clone(), Arc::new(Sleeping(tokio::time::Instant::now()))));
         tokio::time::sleep(Duration::from_secs(200 * DAY_S as u64 + 60)).await;
         let text = String::from_utf8(lines.0.lock().clone()).unwrap();
         let days = |level: &str| text.lines().filter(|line| line.contains(level)).count();

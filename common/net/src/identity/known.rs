@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::credentials::Current;
 use super::ends::{renewal, warning};
-use super::{Gate, PeerCertificates, ShownCertificate};
+use super::{Gate, PeerCertificates, ShownCertificate, parse_certificate};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::certificates::CertificateStatus;
 
@@ -32,7 +32,7 @@ impl KnownCertificates {
 
     /// Returns the certificate that this server presents.
     pub fn own(&self) -> Option<ShownCertificate> {
-        ShownCertificate::of(&self.current.get().chain[0]).ok()
+        parse_certificate(&self.current.get().chain[0]).ok()
     }
 
     /// Reports the certificates of the CA, of this server and of the servers in `servers`. Clients and administrators

@@ -3,9 +3,7 @@
 //! This module opens no connections and knows nothing about services. `protocol::Service::admits` defines what each
 //! role may do.
 
-mod access_changes;
 mod access_file;
-mod access_list;
 mod authority;
 mod certificate_name;
 mod credentials;
@@ -21,9 +19,9 @@ mod renewable;
 mod shown;
 mod tls;
 
-pub use access_file::ACCESS_FILE;
-pub use access_list::{AccessList, NotAdmitted};
+pub use access_file::{ACCESS_FILE, read_access_list, write_access_list};
 pub use authority::{Authority as ClusterAuthority, IssuedCertificate, Validity};
+pub use cairn_proto::access_list::{AccessList, NotAdmitted, ShownCertificate};
 pub use certificate_name::{peer_of_certificate, server_name};
 pub use ends::{CertificateEnds, CertificateWarning};
 pub use gate::{Closed, Gate};
@@ -33,7 +31,8 @@ pub use peer_certificates::PeerCertificates;
 pub use period::Period;
 pub use process::Identity;
 pub use renewable::Renewable;
-pub use shown::{ShownCertificate, key_id};
+pub(crate) use shown::parse_certificate;
+pub use shown::{key_id, read_certificate};
 pub use tls::{client_config, client_config_without_certificate, guest_config, server_config};
 
 use std::path::PathBuf;

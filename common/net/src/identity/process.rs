@@ -67,8 +67,8 @@ impl Identity {
     /// once, inside its tokio runtime.
     pub fn watch(&self, clock: Arc<dyn Clock>) {
         let current = self.current.clone();
-        tokio::spawn(ends::watch(move || current.get().ends.clone(), clock));
-        tokio::spawn(self.clone().follow(POLL_INTERVAL));
+        cairn_runtime::task::spawn(ends::watch(move || current.get().ends.clone(), clock));
+        cairn_runtime::task::spawn(self.clone().follow(POLL_INTERVAL));
     }
 
     /// Calls [`Self::refresh`] at this interval.

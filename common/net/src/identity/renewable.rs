@@ -52,7 +52,7 @@ impl Renewable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::{ClusterAuthority, MemberKey, ShownCertificate};
+    use crate::identity::{ClusterAuthority, MemberKey, parse_certificate};
     use cairn_proto::ids::ClusterId;
     use cairn_proto::protocol::Role;
 
@@ -79,7 +79,7 @@ mod tests {
         let term_s = Validity::MEMBER.until_s;
         let old = Validity { from_s: -2 * term_s, until_s: 300 };
         let old = der(&authority.issue_for(Role::Chunk, "c", old).unwrap().certificate_pem);
-        let (shown, old) = (ShownCertificate::of(&old).unwrap(), Renewable::of(&old).unwrap());
+        let (shown, old) = (parse_certificate(&old).unwrap(), Renewable::of(&old).unwrap());
         let new = Renewable::of(&der(&authority.renew(&shown, old.public_key()).unwrap())).unwrap();
         assert!(new.period.from_s <= old.period.from_s);
         assert_eq!(new.period.until_s - new.due_s(), term_s / 2);

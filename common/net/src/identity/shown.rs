@@ -6,50 +6,34 @@ use std::path::Path;
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::IdentityError;
 use super::authority::joining_name;
 use super::certificate_name::peer_of_certificate;
 use super::credentials::certificates;
-use cairn_proto::ids::{ClusterId, KeyId};
+use super::{IdentityError, ShownCertificate};
+use cairn_proto::ids::KeyId;
 use cairn_proto::protocol::access_list::NamedKey;
 
-/// A certificate that a peer has presented.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShownCertificate {
-    /// The cluster that the certificate belongs to.
-    pub cluster: ClusterId,
-    /// The key, role and name in the certificate.
-    pub key: NamedKey,
-    /// The start of the certificate's validity, in seconds since 1970.
-    pub valid_from_s: i64,
-    /// Whether the certificate was signed by the joining CA, whose key is on the metadata servers.
-    pub is_delegated: bool,
+/// Reads a certificate. It fails if the certificate does not name a member of a cluster.
+pub(crate) fn parse_certificate(certificate: &CertificateDer<'_>) -> Result<ShownCertificate, IdentityError> {
+    let peer = peer_of_certificate(certificate)?;
+    let (_, parsed) =
+        X509Certificate::from_der(certificate).map_err(|error| IdentityError::Name { reason: error.to_string() })?;
+    // The issuer's name cannot be forged. TLS checks that the issuer's name equals the subject of the CA that
+    // signed the certificate. The joining CA cannot sign under another name either, because it is not allowed to
+    // create further CAs.
+    let joining = joining_name(peer.cluster);
+    let is_delegated = parsed.issuer().iter_common_name().any(|name| name.as_str().is_ok_and(|name| name == joining));
+    Ok(ShownCertificate {
+        cluster: peer.cluster,
+        key: NamedKey { role: peer.role, name: peer.name, key: key_id(parsed.public_key().raw) },
+        valid_from_s: parsed.validity().not_before.timestamp(),
+        is_delegated,
+    })
 }
 
-impl ShownCertificate {
-    /// Reads a certificate. It fails if the certificate does not name a member of a cluster.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
-        let peer = peer_of_certificate(certificate)?;
-        let (_, parsed) = X509Certificate::from_der(certificate)
-            .map_err(|error| IdentityError::Name { reason: error.to_string() })?;
-        // The issuer's name cannot be forged. TLS checks that the issuer's name equals the subject of the CA that
-        // signed the certificate. The joining CA cannot sign under another name either, because it is not allowed to
-        // create further CAs.
-        let joining = joining_name(peer.cluster);
-        let is_delegated =
-            parsed.issuer().iter_common_name().any(|name| name.as_str().is_ok_and(|name| name == joining));
-        Ok(Self {
-            cluster: peer.cluster,
-            key: NamedKey { role: peer.role, name: peer.name, key: key_id(parsed.public_key().raw) },
-            valid_from_s: parsed.validity().not_before.timestamp(),
-            is_delegated,
-        })
-    }
-
-    /// Reads the first certificate of a PEM file, without verifying it.
-    pub fn read(file: &Path) -> Result<Self, IdentityError> {
-        Self::of(&certificates(file, "certificate")?[0])
-    }
+/// Reads the first certificate of a PEM file, without verifying it.
+pub fn read_certificate(file: &Path) -> Result<ShownCertificate, IdentityError> {
+    parse_certificate(&certificates(file, "certificate")?[0])
 }
 
 /// Returns the identifier of a public key, which is given as a DER-encoded `SubjectPublicKeyInfo`.
@@ -65,6 +49,7 @@ mod tests {
 
     use super::*;
     use crate::identity::{ClusterAuthority, MemberKey};
+    use cairn_proto::ids::ClusterId;
     use cairn_proto::protocol::Role;
 
     #[test]
@@ -73,7 +58,7 @@ mod tests {
         let key = MemberKey::generate().unwrap().public();
         for (authority, is_delegated) in [(&root.delegate().unwrap(), true), (&root, false)] {
             let pem = authority.issue_to(Role::Mount, "laptop", &key).unwrap();
-            let shown = ShownCertificate::of(&CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();
+            let shown = parse_certificate(&CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();
             assert_eq!(shown.key, NamedKey { role: Role::Mount, name: "laptop".into(), key: key_id(&key) });
             assert_eq!(shown.is_delegated, is_delegated);
         }

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::leader::Round;
 use super::leader_search::LeaderSearch;
 use crate::compat;
-use crate::identity::{AccessList, Gate, Identity};
+use crate::identity::{AccessList, Gate, Identity, read_access_list, write_access_list};
 use crate::transport::{Transport, TransportError, ask};
 use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::Role;
@@ -44,7 +44,7 @@ pub fn follow_access_list(
 ) -> JoinHandle<()> {
     let (gate, cluster, role) = (identity.gate().clone(), identity.peer().cluster, identity.peer().role);
     if let Some(file) = file.as_ref().filter(|file| file.exists()) {
-        match AccessList::read(cluster, file) {
+        match read_access_list(cluster, file) {
             Ok(list) => gate.install(Arc::new(list)),
             Err(error) => tracing::warn!("{error}; fetching the list from the metadata leader"),
         }
@@ -52,7 +52,7 @@ pub fn follow_access_list(
     gate.set_awaits_leader(role != Role::Metadata);
     let mut follower = Follower { gate: gate.clone(), transport, role, search, leader: None };
     let stored = gate.list().version();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         let following = async move {
             loop {
                 let servers = servers();
@@ -69,7 +69,7 @@ async fn keep_in_file(gate: Arc<Gate>, cluster: ClusterId, file: Option<PathBuf>
         gate.until(|list| list.version() != written).await;
         let (list, file) = (gate.list(), file.clone());
         written = list.version();
-        if let Ok(Err(error)) = cairn_runtime::blocking::run(move || list.write(cluster, &file)).await {
+        if let Ok(Err(error)) = cairn_runtime::blocking::run(move || write_access_list(&list, cluster, &file)).await {
             tracing::warn!(%error, "cannot store the access list");
         }
     }

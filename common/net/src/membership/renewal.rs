@@ -39,7 +39,7 @@ pub fn keep_renewed(
 ) -> Option<JoinHandle<()>> {
     let identity = identity.clone();
     identity.renewable()?;
-    Some(tokio::spawn(async move {
+    Some(cairn_runtime::task::spawn(async move {
         let mut backoff = Backoff::new(FIRST_DELAY, MAX_DELAY);
         loop {
             if let Some(own) = identity.renewable().filter(|own| clock.wall().seconds >= own.due_s()) {

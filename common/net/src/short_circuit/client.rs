@@ -72,7 +72,7 @@ impl LocalBlocks {
     pub fn start(network: Arc<dyn Transport>) -> Arc<Self> {
         let blocks = Arc::new(Self::new(Connector::new(network)));
         let watched = Arc::downgrade(&blocks);
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             while let Some(blocks) = watched.upgrade() {
                 blocks.close_old();
                 drop(blocks);

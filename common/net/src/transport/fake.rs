@@ -239,7 +239,7 @@ async fn deliver(
 ) -> Outcome {
     let (handler, timeout) = (handler.ok_or_else(|| unreachable(address))?, incoming.timeout);
     // A server finishes a request even if the caller stops waiting.
-    let handling = tokio::spawn(async move { handler.handle(peer, incoming).await });
+    let handling = cairn_runtime::task::spawn(async move { handler.handle(peer, incoming).await });
     let answer = tokio::time::timeout(timeout, handling).await.map_err(|_| no_answer(address))?;
     answer.expect("the handler does not panic").map_err(|error| TransportError::Refused { address, error })
 }

@@ -19,7 +19,7 @@ const DELAY: Duration = Duration::from_millis(200);
 async fn relay(server: SocketAddr, is_slow: Arc<AtomicBool>) -> SocketAddr {
     let socket = Arc::new(UdpSocket::bind(local(0)).await.unwrap());
     let address = socket.local_addr().unwrap();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         let (mut buffer, mut client) = (vec![0; 1 << 16], address);
         loop {
             let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
@@ -28,7 +28,7 @@ async fn relay(server: SocketAddr, is_slow: Arc<AtomicBool>) -> SocketAddr {
                 socket.send_to(&buffer[..length], server).await.unwrap();
             } else if is_slow.load(Ordering::SeqCst) {
                 let (socket, datagram) = (socket.clone(), buffer[..length].to_vec());
-                tokio::spawn(async move {
+                cairn_runtime::task::spawn(async move {
                     tokio::time::sleep(DELAY).await;
                     socket.send_to(&datagram, client).await
                 });

@@ -126,7 +126,9 @@ async fn a_silent_address_fails_within_the_connect_timeout_and_then_at_once() {
     let calls: Vec<_> = (0..10)
         .map(|_| {
             let transport = transport.clone();
-            tokio::spawn(async move { transport.call(address, call(Service::Metadata, "", vec![])).await })
+            cairn_runtime::task::spawn(
+                async move { transport.call(address, call(Service::Metadata, "", vec![])).await },
+            )
         })
         .collect();
     for call in calls {
@@ -238,7 +240,7 @@ async fn relay(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let socket = tokio::net::UdpSocket::bind(local(0)).await.unwrap();
     let (address, packets) = (socket.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
     let counted = packets.clone();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         let (mut packet, mut client) = (vec![0; 1 << 16], server);
         while let Ok((length, from)) = socket.recv_from(&mut packet).await {
             client = if from == server { client } else { from };

@@ -376,8 +376,8 @@ async fn authorities_change_while_programs_run() {
     let server_files = cluster.authority.issue_into(&at_server, Role::Metadata, "server").unwrap();
     let client_files = cluster.authority.issue_into(&at_client, Role::Mount, "client").unwrap();
     let (server, client) = (Identity::load(&server_files).unwrap(), Identity::load(&client_files).unwrap());
-    tokio::spawn(server.clone().follow(LOOK));
-    tokio::spawn(client.clone().follow(LOOK));
+    cairn_runtime::task::spawn(server.clone().follow(LOOK));
+    cairn_runtime::task::spawn(client.clone().follow(LOOK));
     let serving = QuicServer::serve_with(local(0), &server, Arc::new(Echo::default()), tuning()).unwrap();
     // A new transport performs a new handshake, which uses the current identity.
     let works = async || {

@@ -48,7 +48,7 @@ async fn a_thousand_requests_at_once() {
     let tasks: Vec<_> = (0..1000)
         .map(|i| {
             let (transport, address) = (transport.clone(), server.local_address());
-            tokio::spawn(async move {
+            cairn_runtime::task::spawn(async move {
                 let word = format!("hold {i}");
                 let answer = transport.call(address, call(Service::Metadata, &word, vec![])).await.unwrap();
                 assert_eq!(&answer.header[..], word.as_bytes());
@@ -70,7 +70,9 @@ async fn a_request_beyond_the_limit_of_a_connection_waits_for_the_others() {
     let transport = Arc::new(cluster.transport(Role::Admin));
     let send = |word: &'static str| {
         let (transport, address) = (transport.clone(), server.local_address());
-        tokio::spawn(async move { transport.call(address, call(Service::Admin, word, vec![])).await.unwrap() })
+        cairn_runtime::task::spawn(
+            async move { transport.call(address, call(Service::Admin, word, vec![])).await.unwrap() },
+        )
     };
     let held: Vec<_> = (0..MOST).map(|_| send("hold")).collect();
     eventually("all run at the same time", || echo.started.load(Ordering::SeqCst) == MOST).await;
@@ -149,7 +151,9 @@ async fn shutdown_lets_requests_end_and_refuses_new_ones_untouched() {
     let address = server.local_address();
     let slow = {
         let transport = transport.clone();
-        tokio::spawn(async move { transport.call(address, call(Service::Metadata, "hold", vec![])).await })
+        cairn_runtime::task::spawn(
+            async move { transport.call(address, call(Service::Metadata, "hold", vec![])).await },
+        )
     };
     eventually("the request runs", || echo.started.load(Ordering::SeqCst) == 1).await;
     let mut ending = pin!(server.shutdown(LIMIT));

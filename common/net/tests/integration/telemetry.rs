@@ -9,6 +9,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_are_counted_and_served() {
+    if cairn_testing::passed_in_own_process() {
+        return;
+    }
     telemetry::init("cairn-test", "test1");
     telemetry::init("cairn-test", "again, which changes nothing");
     let (cluster, _, server) = echoing(Role::Chunk);

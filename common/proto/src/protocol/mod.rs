@@ -101,7 +101,7 @@ pub enum Service {
     ChunkControl,
     /// Requests from administrators to metadata servers: [`admin`].
     Admin,
-    /// Requests between metadata servers. The messages are defined in `metadata-server/src/raft`.
+    /// Requests between metadata servers. The messages are defined in `metadata-server/raft/src`.
     Raft,
     /// Requests from clients, chunk servers and the metadata leader to chunk servers: [`chunk`].
     Chunk,

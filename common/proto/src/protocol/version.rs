@@ -17,7 +17,7 @@ pub enum WireVersion {
     V2,
     /// `cairn/3`, which must not change because it was released with version 0.3.0.
     V3,
-    /// `cairn/4`: not released yet. New messages belong here.
+    /// `cairn/4`, which must not change because it was released with version 0.4.0. New messages belong in `cairn/5`.
     V4,
 }
 

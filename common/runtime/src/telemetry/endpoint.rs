@@ -82,7 +82,7 @@ impl MetricsServer {
         let listener = TcpListener::bind(address).await?;
         let (local_address, routes) = (listener.local_addr()?, Arc::<Routes>::default());
         let served = routes.clone();
-        let task = tokio::spawn(http_server::serve(listener, move |request| respond(served.clone(), request)));
+        let task = crate::task::spawn(http_server::serve(listener, move |request| respond(served.clone(), request)));
         Ok(Self { local_address, routes, task })
     }
 

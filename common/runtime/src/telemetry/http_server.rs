@@ -66,7 +66,7 @@ where
         // The timeout below covers the whole connection.
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(stream), service);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         if let Ok(Err(error)) = tokio::time::timeout(REQUEST_TIMEOUT, connection).await {
             tracing::debug!(%error, "an HTTP connection failed");
         }
@@ -96,7 +96,7 @@ pub(super) mod tests {
     async fn start() -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, |_| async { Response::new(Full::from("body")) }));
+        crate::task::spawn(serve(listener, |_| async { Response::new(Full::from("body")) }));
         address
     }
 

@@ -65,6 +65,14 @@ const SPLIT_CRATES: [(&str, &[&str]); 2] = [
     ("cairn_mount", &["cairn_client"]),
 ];
 
+/// Modules of older versions whose paths may still appear in a log filter, and their current paths.
+const MOVED_MODULES: [(&str, &str); 4] = [
+    ("cairn_meta::raft", "cairn_meta_raft"),
+    ("cairn_meta::stalls", "cairn_meta_raft::stalls"),
+    ("cairn_meta::storage::rocksdb_engine", "cairn_meta_raft::rocksdb_engine"),
+    ("cairn_meta::storage", "cairn_meta_raft::rocksdb_engine"),
+];
+
 /// Extends a log filter. If a directive names a crate in [`SPLIT_CRATES`], the function repeats the directive for each
 /// crate that was split off from the named crate. The added directives come first, so the original directives override
 /// them.
@@ -76,7 +84,7 @@ fn with_split_crates(filter: &str) -> String {
             extended.extend(successors.iter().map(|successor| format!("{successor}{level},")));
         }
     }
-    extended + filter
+    MOVED_MODULES.iter().fold(extended + filter, |filter, (former, current)| filter.replace(former, current))
 }
 
 /// Writes an event to stderr as one line without control characters, whatever its fields contain. The subscriber passes
@@ -131,5 +139,11 @@ mod tests {
         assert_eq!(debugs("cairn_mount=debug,info"), (true, false));
         assert_eq!(debugs("info,cairn_common"), (false, true));
         assert_eq!(debugs("cairn_client=info,cairn_mount=debug"), (false, false));
+        for (filter, expected) in [("cairn_meta", true), ("cairn_meta::raft::log", true), ("cairn_meta::stalls", false)]
+        {
+            let subscriber = tracing_subscriber::registry().with(EnvFilter::new(with_split_crates(filter)));
+            let is_enabled = || tracing::enabled!(target: "cairn_meta_raft::log::writer", Level::DEBUG);
+            assert_eq!(tracing::subscriber::with_default(subscriber, is_enabled), expected, "{filter}");
+        }
     }
 }

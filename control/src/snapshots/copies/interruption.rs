@@ -35,7 +35,7 @@ fn register(client: &Client) {
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
         let Ok(mut signals) = signal(kind) else { continue };
         // The command's own thread may be blocked on a pipe.
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             if signals.recv().await.is_none() {
                 return;
             }

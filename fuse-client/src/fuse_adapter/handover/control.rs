@@ -87,7 +87,7 @@ impl Control {
             ending: watch::Sender::new(None),
         });
         let socket = SocketFile::at(path)?;
-        let accepting = tokio::spawn(connections.clone().accept());
+        let accepting = cairn_runtime::task::spawn(connections.clone().accept());
         if let Some(mut channel) = predecessor {
             // The mount belongs to this client even if the predecessor has died in the meantime.
             let _ = confirm(&mut channel).await;
@@ -99,7 +99,7 @@ impl Control {
     pub fn reload(&self) {
         let (connections, mut ending) = (self.connections.clone(), self.connections.ending.subscribe());
         // The outcome is logged.
-        tokio::spawn(async move { drop(connections.reload(&mut ending).await) });
+        cairn_runtime::task::spawn(async move { drop(connections.reload(&mut ending).await) });
     }
 
     /// Waits for the next order. This call can be canceled.
@@ -161,7 +161,7 @@ impl Connections {
             match self.listener.accept().await {
                 Ok((stream, _)) => {
                     let serving = self.clone().serve(stream, self.ending.subscribe());
-                    tokio::spawn(async move {
+                    cairn_runtime::task::spawn(async move {
                         if let Err(error) = serving.await {
                             tracing::debug!(%error, "a connection to the handover socket has failed");
                         }

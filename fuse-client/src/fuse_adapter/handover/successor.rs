@@ -225,7 +225,7 @@ impl Offered {
         }
         let Description { agreement, device, .. } = self.description.clone();
         let mounted = adopt(adapter, path, self.device.as_fd(), agreement, device)?;
-        tokio::spawn(async move { core.drop_leftovers(leftovers).await });
+        cairn_runtime::task::spawn(async move { core.drop_leftovers(leftovers).await });
         waiting_locks.into_iter().for_each(|waiting| lock_queue.begin_again(waiting));
         Ok(mounted)
     }

@@ -37,7 +37,7 @@ impl SeenRequests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::STAMP;
+    use crate::namespace::test_kit::builders::STAMP;
 
     #[test]
     fn the_oldest_session_is_forgotten_when_the_table_is_full() {

@@ -24,7 +24,7 @@ impl DataDirectory {
     /// Updates the gauges until the runtime shuts down, whether or not this server is the leader.
     pub fn watch(&self) -> JoinHandle<()> {
         let directory = self.clone();
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             loop {
                 if let Some(DataRoom { capacity_bytes, free_bytes }) = directory.disk_space().await {
                     metrics::gauge!(names::METADATA_DISK_CAPACITY_BYTES).set(capacity_bytes as f64);

@@ -352,7 +352,7 @@ mod tests {
     use cairn_proto::ids::{InodeId, TableEpoch};
     use cairn_proto::protocol::metadata::{Mutation, NewNode};
 
-    use crate::namespace::tests::machine::Machine;
+    use crate::namespace::test_kit::machine::Machine;
     use crate::tests::{block, row, table_of};
 
     /// Creates a state in which a file references these blocks.

@@ -98,7 +98,7 @@ mod tests {
 
     use super::*;
     use crate::namespace::command::Action;
-    use crate::namespace::tests::machine::Machine;
+    use crate::namespace::test_kit::machine::Machine;
     use crate::tests::{block, row, table_of};
 
     /// Creates four servers with one disk each, numbered like the server. The second of the two partitions is moving

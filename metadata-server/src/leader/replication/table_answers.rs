@@ -107,7 +107,7 @@ impl TableAnswers {
         }
         let turn = tokio::time::timeout(TURN_TIMEOUT, self.turns.clone().acquire_owned()).await.ok()?;
         let (is_running, ended) = oneshot::channel();
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             let _ = tokio::time::timeout(SLOW_TRANSFER, ended).await;
             drop(turn);
         });

@@ -230,7 +230,7 @@ impl MutationFence {
         let (fence, clock) = (Self::waiting(&self.leader, self.sender, self.id), context.clock.clone());
         self.leader.leases.with(|table| table.keep_place(self.id));
         let repeated = self.leader.parked.insert(key, self.id, place.clone());
-        tokio::spawn(async move {
+        cairn_runtime::task::spawn(async move {
             let Leader { parked, leases, .. } = &*fence.leader;
             let watch = async {
                 if let Some(place) = &place {

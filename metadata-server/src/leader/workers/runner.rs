@@ -2,13 +2,16 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::ops::Range;
 use std::task::Poll;
+use std::time::Duration;
 
 use cairn_proto::clock::Clock;
 use cairn_runtime::telemetry::metric_names as names;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
-use super::status::WorkerStatuses;
+use super::status::{Record, WorkerStatuses};
 use super::worker::{Failure, Next, Worker};
 use crate::stalls::{self, Activity};
 
@@ -38,20 +41,9 @@ impl<'t, T: Sync> Runner<'t, T> {
                 let begun = clock.monotonic();
                 status.lock().begin();
                 let result = worker.run(term).await;
-                let now = clock.monotonic();
-                let took = now.saturating_sub(begun);
-                let failure = result.as_ref().err().map(|failure| (failure.message.as_str(), failure.is_expected));
-                status.lock().end(now, took, failure);
-                metrics::counter!(names::WORKER_RUNS).increment(1);
-                let delay = match result {
-                    Ok(Next::Idle) => W::INTERVAL,
-                    Ok(Next::After(delay)) => delay,
-                    Ok(Next::Throttled { factor, min }) => (took * factor).min(W::INTERVAL).max(min),
-                    Ok(Next::Finished) => break,
-                    Err(failure) => {
-                        log(W::NAME, W::TASK, &failure);
-                        W::INTERVAL
-                    }
+                let Some(delay) = end_run((W::NAME, W::TASK, W::INTERVAL), &status, begun..clock.monotonic(), result)
+                else {
+                    break;
                 };
                 worker.wait(term, delay).await;
             }
@@ -76,6 +68,29 @@ impl<'t, T: Sync> Runner<'t, T> {
             Poll::Pending
         })
         .await
+    }
+}
+
+/// Records a run, and returns the delay before the next one. This is not generic, so that all workers share its code.
+fn end_run(
+    (name, task, interval): (&str, &str, Duration),
+    status: &Mutex<Record>,
+    run: Range<Duration>,
+    result: Result<Next, Failure>,
+) -> Option<Duration> {
+    let took = run.end.saturating_sub(run.start);
+    let failure = result.as_ref().err().map(|failure| (failure.message.as_str(), failure.is_expected));
+    status.lock().end(run.end, took, failure);
+    metrics::counter!(names::WORKER_RUNS).increment(1);
+    match result {
+        Ok(Next::Idle) => Some(interval),
+        Ok(Next::After(delay)) => Some(delay),
+        Ok(Next::Throttled { factor, min }) => Some((took * factor).min(interval).max(min)),
+        Ok(Next::Finished) => None,
+        Err(failure) => {
+            log(name, task, &failure);
+            Some(interval)
+        }
     }
 }
 

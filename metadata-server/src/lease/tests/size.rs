@@ -15,6 +15,9 @@ fn resident_bytes() -> u64 {
 /// Stated bounds: 384 bytes a session, 64 bytes a lease.
 #[test]
 fn a_hundred_thousand_sessions_and_a_million_leases_fit() {
+    if cairn_testing::passed_in_own_process() {
+        return;
+    }
     let start = resident_bytes();
     let mut table = LeaseTable::new(LeaseRules::default(), TERM, ms(0), []);
     (0..SESSIONS).for_each(|session| table.open_session(SessionId(session), ms(0)));

@@ -43,6 +43,9 @@ async fn the_leader_knows_when_certificates_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inodes_changes_and_clocks_are_counted() {
+    if cairn_testing::passed_in_own_process() {
+        return;
+    }
     telemetry::init("cairn-meta", "all");
     let metrics = telemetry::serve_metrics(([127, 0, 0, 1], 0).into()).await.unwrap();
     let mut cluster = Cluster::start(3, quick()).await;
@@ -68,6 +71,9 @@ async fn inodes_changes_and_clocks_are_counted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_ends_for_silence_is_counted() {
+    if cairn_testing::passed_in_own_process() {
+        return;
+    }
     telemetry::init("cairn-meta", "all");
     let metrics = telemetry::serve_metrics(([127, 0, 0, 1], 0).into()).await.unwrap();
     let timings = ServiceTimings { session_timeout: Duration::from_millis(1500), ..quick() };

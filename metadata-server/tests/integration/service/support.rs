@@ -401,7 +401,7 @@ pub(crate) struct Background(tokio::task::JoinHandle<()>);
 impl Background {
     /// Runs until this is dropped.
     pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(tokio::spawn(work))
+        Self(cairn_runtime::task::spawn(work))
     }
 }
 
@@ -538,7 +538,7 @@ impl Mount {
     /// Keeps the session and its leases alive until the answer is dropped.
     pub(crate) fn beat(self: &Arc<Self>) -> Background {
         let mount = self.clone();
-        Background(tokio::spawn(async move {
+        Background(cairn_runtime::task::spawn(async move {
             while mount.keep_alive().await.is_ok() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -548,7 +548,7 @@ impl Mount {
     /// Does at once what every recall asks for, and says that files are open or not.
     pub(crate) fn obey(self: &Arc<Self>, open: bool) -> Background {
         let mount = self.clone();
-        Background(tokio::spawn(async move {
+        Background(cairn_runtime::task::spawn(async move {
             loop {
                 for (inode, ticket, exclusive, _) in mount.recalls().await {
                     if exclusive {

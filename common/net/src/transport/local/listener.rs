@@ -89,7 +89,7 @@ impl LocalServer {
                 }
             }
         };
-        Ok(Self { accepting: tokio::spawn(accept_all(listener, limit, connection)) })
+        Ok(Self { accepting: cairn_runtime::task::spawn(accept_all(listener, limit, connection)) })
     }
 }
 

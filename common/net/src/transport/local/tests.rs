@@ -51,7 +51,7 @@ async fn much_data_stays_on_this_machine() {
     let transport = Arc::new(patient(network.clone()));
     let many = (0..20).map(|_| {
         let transport = transport.clone();
-        tokio::spawn(async move { transport.call(server, call(Service::Chunk, b"put", LARGE)).await })
+        cairn_runtime::task::spawn(async move { transport.call(server, call(Service::Chunk, b"put", LARGE)).await })
     });
     for answer in futures::future::join_all(many).await {
         let answer = answer.unwrap().unwrap();
@@ -95,7 +95,7 @@ async fn who_is_not_served_takes_the_network() {
     let listener = UnixListener::bind(Socket::Requests.name(server)).unwrap();
     let refused = Arc::new(AtomicUsize::new(0));
     let count = refused.clone();
-    tokio::spawn(async move {
+    cairn_runtime::task::spawn(async move {
         while listener.accept().await.is_ok() {
             count.fetch_add(1, Ordering::Relaxed);
         }

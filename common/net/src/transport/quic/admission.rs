@@ -6,7 +6,9 @@ use quinn::Connection;
 use rustls::pki_types::CertificateDer;
 
 use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_REVOKED};
-use crate::identity::{Closed, Gate, Identity, IdentityError, NotAdmitted, PeerCertificates, ShownCertificate};
+use crate::identity::{
+    Closed, Gate, Identity, IdentityError, NotAdmitted, PeerCertificates, ShownCertificate, parse_certificate,
+};
 use crate::transport::AdmittedServer;
 
 /// Decides whether this process accepts the peer at the other end of a connection. The default admits every peer that
@@ -59,7 +61,7 @@ fn close(connection: &Connection, shown: &ShownCertificate, why: Closed) {
 
 /// Returns the certificate that the peer has presented, if any.
 pub(super) fn shown_by(connection: &Connection) -> Result<Option<ShownCertificate>, IdentityError> {
-    leaf(connection).as_ref().map(ShownCertificate::of).transpose()
+    leaf(connection).as_ref().map(parse_certificate).transpose()
 }
 
 fn leaf(connection: &Connection) -> Option<CertificateDer<'static>> {

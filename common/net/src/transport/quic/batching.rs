@@ -139,7 +139,7 @@ pub(super) struct BatchingRuntime;
 impl Runtime for BatchingRuntime {
     fn spawn(&self, mut task: Task) {
         let mut outbox = Outbox::default();
-        tokio::spawn(std::future::poll_fn(move |cx| outbox.poll_task(&mut task, cx)));
+        cairn_runtime::task::spawn(std::future::poll_fn(move |cx| outbox.poll_task(&mut task, cx)));
     }
 
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {

@@ -62,7 +62,7 @@ async fn half_sent_requests_take_a_peers_share_and_no_more() {
     for _ in 0..REQUESTS {
         let (mut stream, answer) = greedy.open_bi().await.unwrap();
         let (sent, fixed) = (sent.clone(), frame.encode().unwrap());
-        senders.push(tokio::spawn(async move {
+        senders.push(cairn_runtime::task::spawn(async move {
             stream.write_all(&fixed).await.unwrap();
             let piece = vec![7; 1 << 20];
             for _ in 0..15 {

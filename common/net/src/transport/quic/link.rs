@@ -171,7 +171,7 @@ impl LinkMaker {
         let path = Path { endpoint, tuning, closed_port, from, observed };
         // The connection is counted before any request can use it. `watch` subtracts it again.
         metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);
-        tokio::spawn(link.clone().watch(path, (side, lane), self.admission.clone(), server));
+        cairn_runtime::task::spawn(link.clone().watch(path, (side, lane), self.admission.clone(), server));
         Ok(link)
     }
 

@@ -67,7 +67,7 @@ impl Pool {
                 _ => {
                     let attempt = self.clone().attempt(key).boxed().shared();
                     states.insert(key, State::Connecting(attempt.clone()));
-                    tokio::spawn(attempt.clone());
+                    cairn_runtime::task::spawn(attempt.clone());
                     attempt
                 }
             }
@@ -114,7 +114,7 @@ impl Pool {
         });
         states.insert(key, state);
         if let Ok(link) = &result {
-            tokio::spawn(Self::remove_when_closed(Arc::downgrade(&self), key, link.clone()));
+            cairn_runtime::task::spawn(Self::remove_when_closed(Arc::downgrade(&self), key, link.clone()));
         }
         result
     }

@@ -128,7 +128,7 @@ impl QuicServer {
         .map_err(opened)?;
         let local_address = endpoint.local_addr().map_err(opened)?;
         let (draining, drain) = watch::channel(false);
-        tokio::spawn(accept(endpoint.clone(), shared.clone(), drain));
+        cairn_runtime::task::spawn(accept(endpoint.clone(), shared.clone(), drain));
         tracing::info!(address = %local_address, "serving");
         Ok(QuicServerHandle { endpoint, local_address, draining, shared })
     }
@@ -172,7 +172,7 @@ async fn accept(endpoint: Endpoint, shared: Arc<Shared>, drain: watch::Receiver<
             incoming.refuse();
             continue;
         }
-        tokio::spawn(serve_connection(incoming, shared.clone(), drain.clone()));
+        cairn_runtime::task::spawn(serve_connection(incoming, shared.clone(), drain.clone()));
     }
 }
 
@@ -245,7 +245,7 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
         }
         let (from, certificate) = (connection.remote_address(), certificate.clone());
         let caller = Caller { peer: peer.clone(), certificate, from, version, member: member.clone() };
-        tokio::spawn(serve_stream(shared.clone(), caller, send, recv, drain.clone()));
+        cairn_runtime::task::spawn(serve_stream(shared.clone(), caller, send, recv, drain.clone()));
     };
     gauge.decrement(1.0);
     let path = connection.stats().path;

@@ -12,8 +12,8 @@ use super::super::tally::{DiskView, Tally};
 use super::full_table;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
-use crate::namespace::tests::generated::Generated;
-use crate::namespace::tests::machine::Machine;
+use crate::namespace::test_kit::generated::Generated;
+use crate::namespace::test_kit::machine::Machine;
 
 fn tally(table: PartitionTable, present: BTreeSet<DiskId>) -> Tally {
     Tally::new(DiskView { table: Arc::new(table), replicas: 3, present, queued: BTreeSet::new() })

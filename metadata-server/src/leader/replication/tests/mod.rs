@@ -26,7 +26,7 @@ use super::tally::{DiskView, Tally};
 use crate::leader::options::ServiceTimings;
 use crate::namespace::cluster::{self, ChunkServerRecord};
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::tests::machine::Machine as StateMachine;
+use crate::namespace::test_kit::machine::Machine as StateMachine;
 
 mod drained;
 mod early_repair;
@@ -460,7 +460,7 @@ impl World {
 
 /// Returns the number of seeds.
 fn seeds() -> u64 {
-    6 * cairn_test_size::scale() as u64
+    6 * cairn_testing::scale() as u64
 }
 
 /// No data is lost if a disk is removed only when the status shows that every block has all its replicas.

@@ -21,7 +21,7 @@ use super::super::tally::{DiskView, Tally};
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
-use crate::namespace::tests::machine::Machine;
+use crate::namespace::test_kit::machine::Machine;
 use crate::placement::{FLOOR, PlacementDisk};
 use crate::tests::disk_on;
 

@@ -1,0 +1,276 @@
+//! The way from a mount to the metadata server. Messages overtake each other, wait and are lost as the test says,
+//! and what must hold for every one of them is checked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use cairn_net::transport::fake::{self, FakeTransport, Outcome};
+use cairn_net::transport::{Call, TransportError};
+use cairn_proto::codec;
+use cairn_proto::extent::{ExtentContent, NewExtent};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::limits::INLINE_MAX_BYTES;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::WireVersion;
+use cairn_proto::protocol::metadata::{
+    MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult, SessionEvent,
+};
+use cairn_proto::protocol::write_reserve::ReserveShare;
+use parking_lot::Mutex;
+
+use super::MemoryCluster;
+
+/// Space that programs are shown.
+const DISK_BYTES: u64 = 1 << 40;
+
+/// What has passed, and who is cut off.
+#[derive(Default)]
+pub(super) struct Traffic {
+    silent: Mutex<BTreeSet<SessionId>>,
+    /// Files whose exclusive leases are recalled, by session and ticket.
+    exclusive_recalls: Mutex<BTreeMap<(SessionId, u64), InodeId>>,
+    pub(super) requests: AtomicU64,
+    pub(super) queries: AtomicU64,
+    pub(super) extents: AtomicU64,
+    pub(super) opens: AtomicU64,
+    pub(super) lock_changes: AtomicU64,
+}
+
+impl Traffic {
+    pub(super) fn cut_off(&self, session: SessionId, silent: bool) {
+        let mut all = self.silent.lock();
+        if silent {
+            all.insert(session);
+        } else {
+            all.remove(&session);
+        }
+    }
+
+    fn loses(&self, session: Option<SessionId>) -> bool {
+        session.is_some_and(|session| self.silent.lock().contains(&session))
+    }
+}
+
+/// The network of one mount.
+pub(super) struct Network {
+    pub(super) cluster: Arc<MemoryCluster>,
+    /// The name in the certificate of the mount.
+    pub(super) certificate: &'static str,
+    /// Whether the client has died, so that none of its messages arrives any more.
+    pub(super) is_dead: AtomicBool,
+}
+
+impl Network {
+    pub(super) fn new(cluster: &Arc<MemoryCluster>, certificate: &'static str) -> Arc<Self> {
+        Arc::new(Self { cluster: cluster.clone(), certificate, is_dead: AtomicBool::new(false) })
+    }
+
+    pub(super) fn transport(self: &Arc<Self>) -> Arc<FakeTransport> {
+        let network = self.clone();
+        FakeTransport::unrecorded(move |address, call| network.clone().call(address, call))
+    }
+
+    async fn call(self: Arc<Self>, address: SocketAddr, call: Call) -> Outcome {
+        let message: MetadataRequest = fake::message(&call);
+        let (cluster, certificate) = (self.cluster.clone(), self.certificate);
+        let (speaks, needs) = (WireVersion::V2, call.version);
+        if needs > speaks && cluster.speaks_only_v2.load(Ordering::SeqCst) {
+            return Err(TransportError::TooOld { address, speaks, needs });
+        }
+        if matches!(message, MetadataRequest::Restore { .. }) && cluster.lacks_restores.load(Ordering::SeqCst) {
+            return Err(TransportError::TooOld { address, speaks: WireVersion::V3, needs });
+        }
+        let session = message.session();
+        cluster.delay().await;
+        if cluster.traffic.loses(session) || self.is_dead.load(Ordering::SeqCst) {
+            tokio::time::sleep(call.timeout).await;
+            return Err(fake::no_answer(address));
+        }
+        // A server finishes a request even if the client has stopped waiting.
+        let served = cairn_runtime::task::spawn(async move {
+            let reply = cluster.serve(certificate, address, &call, message).await;
+            cluster.delay().await;
+            reply
+        });
+        fake::outcome(address, Ok(served.await.expect("the test cluster")?))
+    }
+}
+
+impl MemoryCluster {
+    async fn delay(&self) {
+        let most = self.jitter_ms.load(Ordering::SeqCst);
+        if most > 0 {
+            tokio::time::sleep(super::random_delay(most)).await;
+        }
+    }
+
+    /// Has the server answer one message, early or late.
+    async fn serve(
+        &self,
+        certificate: &str,
+        address: SocketAddr,
+        call: &Call,
+        message: MetadataRequest,
+    ) -> Result<MetadataReply, TransportError> {
+        self.check(&message);
+        if !matches!(message, MetadataRequest::KeepAlive { .. } | MetadataRequest::Distances { .. }) {
+            self.traffic.requests.fetch_add(1, Ordering::SeqCst);
+        }
+        match &message {
+            MetadataRequest::Mutate { mutation: Mutation::Commit { .. } | Mutation::CommitStored { .. }, .. } => {
+                drop(self.commits.lock().await);
+            }
+            MetadataRequest::Mutate { mutation: Mutation::Batch { .. }, .. } => drop(self.batches.lock().await),
+            MetadataRequest::Mutate { mutation: Mutation::Unlink { .. }, .. } => {
+                drop(self.removals_to_come.lock().await);
+            }
+            MetadataRequest::Mutate { mutation: Mutation::GiveUpExclusive { .. }, .. } => {
+                drop(self.giving_up.lock().await);
+            }
+            MetadataRequest::Query { .. } => drop(self.traffic.queries.fetch_add(1, Ordering::SeqCst)),
+            _ => {}
+        }
+        let has_leases = !self.no_leases.load(Ordering::SeqCst);
+        let header = codec::encode(&sent(message.clone(), has_leases, self.listed_at_once.load(Ordering::SeqCst)))
+            .expect("a message")
+            .into();
+        let incoming = fake::incoming(Call { header, ..call.clone() }, None, WireVersion::ALL[0]);
+        let answer = self.server.handle(certificate, incoming).await;
+        // There is no answer while the server restarts.
+        let answer = answer.ok_or_else(|| fake::unreachable(address))?;
+        let answer = answer.map_err(|error| TransportError::Refused { address, error })?;
+        let mut reply: MetadataReply = codec::decode(&answer.header).expect("an answer");
+        self.note(&message, &reply);
+        self.change(&message, &mut reply, has_leases);
+        match &message {
+            MetadataRequest::Mutate { mutation: Mutation::Unlink { .. }, .. }
+                if matches!(reply, MetadataReply::Mutated { .. }) =>
+            {
+                drop(self.removals.lock().await);
+            }
+            MetadataRequest::Query { .. } => drop(self.answers.lock().await),
+            _ => {}
+        }
+        Ok(reply)
+    }
+
+    /// What a mount must keep to.
+    fn check(&self, message: &MetadataRequest) {
+        match message {
+            MetadataRequest::Mutate {
+                mutation: Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. },
+                ..
+            } => self.check_extents(extents),
+            MetadataRequest::RecallDone { session, ticket, .. } => self.check_recall(*session, *ticket),
+            MetadataRequest::RecallsDone { session, recalls } => {
+                recalls.iter().for_each(|(ticket, _)| self.check_recall(*session, *ticket));
+            }
+            _ => {}
+        }
+    }
+
+    fn check_recall(&self, session: SessionId, ticket: u64) {
+        let recalled = self.traffic.exclusive_recalls.lock().remove(&(session, ticket));
+        let held = recalled.is_some_and(|inode| self.exclusive_holder(inode) == Some(session));
+        assert!(!held, "an exclusive recall was answered, and the lease is not given up");
+    }
+
+    fn check_extents(&self, extents: &[NewExtent]) {
+        let mut last = 0;
+        for new in extents {
+            assert!(new.extent.offset >= last, "extents of a commit ascend");
+            last = new.extent.end();
+            match &new.extent.content {
+                ExtentContent::Block(reference) => {
+                    let is_durable = self.blocks.lock().contains_key(&reference.block);
+                    assert!(is_durable, "a commit names a block that is not durable");
+                }
+                ExtentContent::Inline(bytes) => {
+                    assert!(bytes.len() <= INLINE_MAX_BYTES && bytes.len() as u64 == new.extent.length);
+                }
+                ExtentContent::Unwritten => {}
+            }
+        }
+    }
+
+    fn note(&self, message: &MetadataRequest, reply: &MetadataReply) {
+        match (message, reply) {
+            (MetadataRequest::Mutate { mutation, .. }, MetadataReply::Mutated { .. }) => match mutation {
+                Mutation::Open { .. } => drop(self.traffic.opens.fetch_add(1, Ordering::SeqCst)),
+                Mutation::SetLock { .. } | Mutation::Unlock { .. } => {
+                    self.traffic.lock_changes.fetch_add(1, Ordering::SeqCst);
+                }
+                _ => {}
+            },
+            (_, MetadataReply::Answered { answer: Ok(QueryResult::Extents { extents, .. }), .. }) => {
+                self.traffic.extents.fetch_add(extents.len() as u64, Ordering::SeqCst);
+            }
+            (MetadataRequest::PollEvents { session, .. }, MetadataReply::Events(events)) => {
+                for event in events {
+                    let SessionEvent::Recall { inode, ticket, exclusive, .. } = event;
+                    if *exclusive {
+                        self.traffic.exclusive_recalls.lock().insert((*session, *ticket), *inode);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes out of an answer what the test keeps from mounts.
+    fn change(&self, message: &MetadataRequest, reply: &mut MetadataReply, has_leases: bool) {
+        let page = self.extents_at_once.load(Ordering::SeqCst) as usize;
+        match reply {
+            MetadataReply::KeptAlive { reserve, .. } => {
+                let MetadataRequest::KeepAlive { reserve: report, .. } = message else { return };
+                let full = self.disks_are_full.load(Ordering::SeqCst);
+                let most = if full { 0 } else { self.granted.load(Ordering::SeqCst) };
+                *reserve = Some(ReserveShare { granted: report.wanted.min(most), full });
+            }
+            MetadataReply::Answered { answer: Ok(QueryResult::Extents { extents, complete_to, .. }), .. }
+                if extents.len() > page =>
+            {
+                extents.truncate(page);
+                *complete_to = extents[page - 1].end();
+            }
+            // No chunk server reports a disk.
+            MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } => {
+                (statfs.total_bytes, statfs.free_bytes) =
+                    (DISK_BYTES, DISK_BYTES - self.used_disk_bytes.load(Ordering::SeqCst));
+            }
+            MetadataReply::Reclaimed { held, .. } if !has_leases => held.clear(),
+            MetadataReply::Mutated { result, effects } if !has_leases => {
+                effects.held.clear();
+                if let MetadataRequest::Mutate { mutation: Mutation::AcquireExclusive { inode }, .. } = message {
+                    let opened = |attributes| MutationResult::Opened { attributes, exclusive: false, extents: None };
+                    *result = self.find(*inode).map(opened).ok_or(FsError::Stale);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The message as it reaches the server: for a small page, and without a wish for leases if there are none.
+fn sent(mut message: MetadataRequest, has_leases: bool, listed_at_once: u32) -> MetadataRequest {
+    match &mut message {
+        MetadataRequest::Query { query, lease, .. } => {
+            *lease &= has_leases;
+            if let Query::ReadDirectory { limit, .. } = query {
+                *limit = (*limit).min(listed_at_once);
+            }
+        }
+        MetadataRequest::Mutate { mutation, .. } if !has_leases => match mutation {
+            Mutation::Create { exclusive_lease, .. }
+            | Mutation::CreateUnnamed { exclusive_lease, .. }
+            | Mutation::Open { exclusive_lease, .. } => *exclusive_lease = false,
+            // It changes nothing and has an answer, as a refusal.
+            Mutation::AcquireExclusive { .. } => *mutation = Mutation::GiveUpExclusive { inodes: Vec::new() },
+            _ => {}
+        },
+        _ => {}
+    }
+    message
+}

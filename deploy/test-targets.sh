@@ -1,0 +1,54 @@
+# Finds out what must be built for some tests. deploy/test sources this file.
+# shellcheck shell=bash disable=SC2034
+
+# The package `cairn` has no tests, and its programs have the same names as those of the other packages.
+WORKSPACE=(--workspace --exclude cairn)
+# With these packages, any selection resolves the features of the whole workspace, so that no dependency is compiled
+# again. They have no library, and so add nothing to build.
+SAME_FEATURES=(--package=cairn-{in-process,linked,models})
+
+# name_in_filter FILTER prints NAME for test(NAME), test(=NAME) and test(/^NAME/), and nothing for other filters.
+name_in_filter() { sed -znE 's#^test\([=~/^]*([[:alnum:]_:]+)[$/]*\)$#\1#p' < <(printf %s "$1"); }
+
+# may_contain DIRECTORY NAME succeeds if the sources have tests, and define every module and function of NAME.
+may_contain() {
+    local word
+    grep -rqE '#\[(tokio::)?test' "$1" || return 1
+    for word in ${2//:/ }; do
+        case $2 in
+        *"$word:"*) grep -rqE "mod \w*$word\b" "$1" || return 1 ;;
+        *) grep -rqE "(mod|fn) \w*$word" "$1" || return 1 ;;
+        esac
+    done
+}
+
+# targets_for PACKAGE NAME… prints Cargo's options for the test executables that may have a test with one of the names.
+# An empty package or name matches all.
+targets_for() {
+    local manifest package root name target names=("${@:2}")
+    for manifest in */Cargo.toml */*/Cargo.toml; do
+        package=$(sed -n '0,/^name = /s/^name = "\(.*\)"/\1/p' "$manifest")
+        [[ -z $1 || $1 == "$package" ]] || continue
+        for root in "${manifest%/*}"/{src/lib.rs,tests/main.rs,tests/*/main.rs}; do
+            [ -e "$root" ] || continue
+            case $root in
+            */lib.rs) target=--lib ;;
+            */tests/main.rs) target=--test=$(sed -n '/^\[\[test\]\]/,$s/^name = "\(.*\)"/\1/p' "$manifest") ;;
+            *) target=--test=$(basename "${root%/*}") ;;
+            esac
+            for name in "${names[@]:-}"; do
+                if may_contain "${root%/*}" "$name"; then printf '%s\n' "--package=$package" "$target"; fi
+            done
+        done
+    done | sort -u
+}
+
+# programs_for NAMES prints the programs that mounted tests start. NAMES has a line for each test.
+programs_for() {
+    printf '%s\n' cairn-meta cairn-chunk cairn-mount cairnctl
+    if grep -qE '^(s3|released|kubernetes|program_version|disk_cache::sharing)::' <<<"$1"; then echo cairn-s3; fi
+    if grep -qE '^(csi|released|kubernetes|program_version)::' <<<"$1"; then echo cairn-csi; fi
+}
+
+# releases_for NAMES prints the earlier releases whose programs these tests start.
+releases_for() { sed -nE '/^released::/d; s/.*_0_([0-9]+)_0.*/0.\1.0/p' <<<"$1" | sort -u; }

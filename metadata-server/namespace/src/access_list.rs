@@ -1,0 +1,53 @@
+//! Reads the access list from the state: recorded keys, revocations, grants and registered chunk servers.
+
+use std::ops::ControlFlow;
+
+use cairn_proto::access_list::AccessList;
+use cairn_proto::protocol::access_list::{AccessEntry, KeyRecord, RecordPolicy};
+
+use super::feature_level::{Feature, Features};
+use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
+use super::read::{self, Direction};
+use super::records::{self, RecordedKey};
+use super::{access, cluster};
+use crate::storage::{ReadView, StorageError};
+
+/// Reads the whole access list. The cost grows with the number of machines, so do not call this function for every
+/// request.
+pub fn list(view: &dyn ReadView) -> Result<AccessList, StorageError> {
+    let revocations = access::revocations(view)?.into_iter().map(|(revocation, _)| AccessEntry::Revocation(revocation));
+    let keys = key_records(view, keys::table_range(Table::Key, CLUSTER_WIDE))?.into_iter().map(AccessEntry::Key);
+    let grants = access::grants(view)?.into_iter().map(|(name, grant, _)| AccessEntry::Grant(name, grant));
+    let servers = cluster::chunk_server_names(view)?;
+    let entries = revocations.chain(keys).chain(grants).chain(servers.into_iter().map(AccessEntry::ChunkServer));
+    Ok(AccessList::new(access::revocation_count(view)?, policy(view)?, entries.collect()))
+}
+
+/// Returns three counters. Whenever the access list changes, at least one of the counters changes. Returns `None`
+/// without [`Feature::KeyRecords`], because no counter then tracks changes to grants.
+pub fn change_counters(view: &dyn ReadView) -> Result<Option<[u64; 3]>, StorageError> {
+    if !Features::read(view)?.has(Feature::KeyRecords) {
+        return Ok(None);
+    }
+    let counter = |counter| read::counter(view, counter, 0);
+    Ok(Some([counter(Counter::Revocations)?, counter(Counter::LastChunkNode)?, counter(Counter::TableEpoch)?]))
+}
+
+fn policy(view: &dyn ReadView) -> Result<RecordPolicy, StorageError> {
+    Ok(match (Features::read(view)?.has(Feature::KeyRecords), read::counter(view, Counter::AdmitsFirstUse, 0)?) {
+        (false, _) => RecordPolicy::NotRecorded,
+        (_, 0) => RecordPolicy::Required,
+        _ => RecordPolicy::FirstUse,
+    })
+}
+
+/// Reads the records in a range of [`Table::Key`].
+pub(super) fn key_records(view: &dyn ReadView, range: (Vec<u8>, Vec<u8>)) -> Result<Vec<KeyRecord>, StorageError> {
+    let mut all = Vec::new();
+    read::scan(view, range, Direction::Forward, &mut |key, value| {
+        let RecordedKey { is_revoked, since } = records::decode(value)?;
+        all.push(KeyRecord { key: KeyFields::of(key).named_key()?, is_revoked, since });
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(all)
+}

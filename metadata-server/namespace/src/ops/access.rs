@@ -1,0 +1,71 @@
+//! Revokes certificates and sets their grants.
+
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::revocation::Revocation;
+
+use super::key_records::{require_records, revoke_keys};
+use crate::command::Outcome;
+use crate::feature_level::Feature;
+use crate::keys::{self, Counter};
+use crate::read;
+use crate::records::{Granted, RevokedCertificates};
+use crate::state::State;
+use crate::storage::StorageError;
+
+/// Revokes certificates. If the same name was revoked before, the certificates that were already revoked stay revoked.
+pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
+    if state.features()?.has(Feature::KeyRecords) {
+        revoke_keys(state, revocation.role, &revocation.name)?;
+        // A revoked metadata server still has the key of the joining CA, and could issue certificates with it. From now
+        // on, a signature by that CA is therefore not enough to admit a new key.
+        if revocation.role == Role::Metadata {
+            require_records(state)?;
+        }
+    }
+    revoke_by_date(state, revocation)
+}
+
+/// Revokes the certificates that have no key record and were issued up to the date of the revocation.
+pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
+    if !state.features()?.has(Feature::AccessControl) {
+        return Ok(());
+    }
+    let key = keys::revoked(revocation.role, &revocation.name);
+    let before = read::plain::<RevokedCertificates>(state.view(), &key)?.map_or(i64::MIN, |before| before.valid_from_s);
+    let valid_from_s = revocation.valid_from_s.max(before);
+    state.put(key, &RevokedCertificates { valid_from_s, at: state.time });
+    state.next(Counter::Revocations, 0).map(drop)
+}
+
+/// Sets what a certificate authorizes. `None` authorizes nothing.
+pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<Grant>) -> Result<(), StorageError> {
+    if state.features()?.has(Feature::AccessControl) {
+        state.put(keys::granted(certificate), &Granted { grant, at: state.time, is_manager: false, is_gateway: false });
+    }
+    if state.features()?.has(Feature::KeyRecords) {
+        state.next(Counter::Revocations, 0)?;
+    }
+    Ok(())
+}
+
+/// Makes a certificate the manager of its granted directory, until its grant changes.
+pub(crate) fn appoint_manager(state: &mut State<'_, '_>, certificate: &str) -> Result<Outcome, StorageError> {
+    let key = keys::granted(certificate);
+    let may_manage = |granted: &Granted| granted.grant.is_some_and(|grant| grant.has_root() && !grant.read_only);
+    match read::plain::<Granted>(state.view(), &key)?.filter(may_manage) {
+        Some(granted) if state.features()?.has(Feature::Quotas) => {
+            state.put(key, &Granted { is_manager: true, ..granted });
+            Ok(Outcome::Done)
+        }
+        _ => Ok(Outcome::Fenced),
+    }
+}
+
+/// Makes a certificate a gateway, until its grant changes. Returns false if the certificate has no recorded grant that
+/// authorizes any access.
+pub(super) fn appoint_gateway(state: &mut State<'_, '_>, certificate: &str) -> Result<bool, StorageError> {
+    let key = keys::granted(certificate);
+    let granted = read::plain::<Granted>(state.view(), &key)?.filter(|granted| granted.grant.is_some());
+    Ok(granted.map(|granted| state.put(key, &Granted { is_gateway: true, ..granted })).is_some())
+}

@@ -1,0 +1,161 @@
+//! Commits data to a file by adding extents whose blocks are durable on a write quorum.
+
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{Generation, InodeId, PoolId};
+use cairn_proto::limits::{FILE_MAX_BYTES, MAX_BLOCK_BYTES};
+use cairn_proto::name_rules::TICK;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::tunables::tunables;
+
+use super::repair::Owners;
+use super::set_attributes::stamped;
+use super::{conversion, privileges};
+use crate::block_gc::Verdict;
+use crate::condemned;
+use crate::defrag::queue;
+use crate::fault::Fault;
+use crate::feature_level::{Feature, Features};
+use crate::file_map;
+use crate::read;
+use crate::state::State;
+use crate::waiting_blocks::Age;
+
+/// The fields of `Mutation::Commit`.
+pub(super) struct Commit<'m> {
+    pub(super) inode: InodeId,
+    pub(super) extents: &'m [NewExtent],
+    pub(super) append: bool,
+    pub(super) minimum_size: u64,
+    pub(super) mtime: Option<Timestamp>,
+    pub(super) clear_suid_sgid: bool,
+    /// For each extent, the generation of the oldest replica that the client relies on. `None` if the client does not
+    /// send generations.
+    pub(super) generations: Option<&'m [Generation]>,
+}
+
+pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<MutationResult, Fault> {
+    let id = commit.inode;
+    let mut inode = read::file(state.view(), id)?;
+    let base = if commit.append { inode.size } else { 0 };
+    let extents = placed(commit.extents, base, state.features()?)?;
+    let mut size = inode.size.max(extents.last().map_or(0, Extent::end));
+    if !commit.append {
+        size = size.max(commit.minimum_size);
+    }
+    if size > FILE_MAX_BYTES {
+        return Err(FsError::FileTooBig.into());
+    }
+    check_generations(state, commit)?;
+    let written = commit.mtime.map(|stamp| stamped(state, stamp)).transpose()?;
+    for extent in &extents {
+        file_map::replace(state, id, &mut inode, extent)?;
+    }
+    conversion::written(state, id, &extents, Age::New)?;
+    queue::written(state, id, inode.allocated, &extents)?;
+    let mut owners = Owners::default();
+    for new in commit.extents {
+        if let ExtentContent::Block(reference) = &new.extent.content
+            && !owners.have_block(state, &reference.block, new.table)?
+        {
+            return Err(FsError::PutAgain.into());
+        }
+        if let ExtentContent::Block(reference) = &new.extent.content {
+            // Shards have no write quorum.
+            if reference.block.pool.code().is_some() && !new.missed.is_empty() {
+                return Err(FsError::PutAgain.into());
+            }
+            for disk in &new.missed {
+                owners.note_missing(state, &reference.block, *disk)?;
+            }
+            owners.note_moving(state, &reference.block)?;
+        }
+    }
+    if conversion::have_too_few_replicas(state, id, &extents)? {
+        return Err(FsError::TooFewReplicas.into());
+    }
+    let mut last_change = inode.ctime.plus(TICK);
+    if !extents.is_empty() || size != inode.size {
+        inode.data_version.0 += 1;
+        privileges::clear(state, id, &mut inode, commit.clear_suid_sgid)?;
+        // The ctime does not have to advance here, so several commits of one write may share a ctime. Clients can still
+        // tell which response is newer, because they also compare the data version, which has just increased.
+        last_change = inode.ctime;
+    }
+    inode.size = size;
+    inode.mtime = written.unwrap_or(inode.mtime);
+    // The ctime is derived from the time of the write, not from the time of this commit. Applications have already seen
+    // the write's time as the ctime, and a later ctime would look like another change of the file.
+    inode.ctime = written.map_or(last_change, |written| written.min(state.time).max(last_change));
+    state.put_inode(id, &inode)?;
+    Ok(MutationResult::Committed {
+        attributes: inode.attributes(id),
+        appended_at: if commit.append { base } else { 0 },
+    })
+}
+
+/// Rejects blocks whose replicas may have been deleted or may be about to be deleted. The check depends on whether a
+/// file already references each block. It therefore runs before any extent is replaced, because a replaced extent may
+/// be the only reference to a block.
+fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(), Fault> {
+    if commit.generations.is_some_and(|generations| generations.len() != commit.extents.len()) {
+        return Err(FsError::Invalid.into());
+    }
+    if !state.features()?.has(Feature::BlockGc) {
+        return Ok(());
+    }
+    let watermark = condemned::watermark(state.view())?;
+    for (number, new) in commit.extents.iter().enumerate() {
+        let ExtentContent::Block(reference) = &new.extent.content else { continue };
+        let put = commit.generations.map_or(Generation(0), |generations| generations[number]);
+        if let Verdict::PutAgain { generation } =
+            condemned::check_reference(state.view(), &watermark, &reference.block, put)?
+        {
+            return Err(match commit.generations {
+                Some(_) => FsError::PutNewer(generation).into(),
+                None => FsError::PutAgain.into(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Validates the extents and returns them with their final offsets in the file.
+fn placed(new: &[NewExtent], base: u64, features: Features) -> Result<Vec<Extent>, FsError> {
+    if new.len() > tunables().extents_per_message {
+        return Err(FsError::Invalid);
+    }
+    let mut previous_end = base;
+    new.iter()
+        .map(|NewExtent { extent, .. }| {
+            let offset = extent.offset.checked_add(base).ok_or(FsError::FileTooBig)?;
+            let end = offset.checked_add(extent.length).ok_or(FsError::FileTooBig)?;
+            if end > FILE_MAX_BYTES {
+                return Err(FsError::FileTooBig);
+            }
+            if extent.length == 0 || offset < previous_end || !is_valid(extent, features) {
+                return Err(FsError::Invalid);
+            }
+            previous_end = end;
+            Ok(Extent { offset, ..extent.clone() })
+        })
+        .collect()
+}
+
+/// Returns whether the extent's content is valid and matches the extent's length.
+fn is_valid(extent: &Extent, features: Features) -> bool {
+    match &extent.content {
+        ExtentContent::Inline(bytes) => bytes.len() as u64 == extent.length && bytes.len() <= tunables().inline_bytes,
+        ExtentContent::Block(reference) => {
+            let pool = reference.block.pool;
+            let needed = if pool.needs_classes() { Feature::StorageClasses } else { Feature::DirectoryPools };
+            (pool == PoolId::DEFAULT || pool.is_directory_pool() && features.has(needed))
+                && reference.block_length as usize <= MAX_BLOCK_BYTES
+                && u64::from(reference.block_offset)
+                    .checked_add(extent.length)
+                    .is_some_and(|end| end <= u64::from(reference.block_length))
+        }
+        ExtentContent::Unwritten => true,
+    }
+}

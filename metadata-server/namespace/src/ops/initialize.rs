@@ -1,0 +1,104 @@
+//! Initializes a cluster, allocates metadata node IDs, and raises the feature level.
+
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{ClusterId, DataVersion, InodeId, MetadataNodeId};
+use cairn_proto::name_rules;
+use cairn_proto::protocol::metadata::NodeKind;
+
+use super::{defrag, names, recount, usage};
+use crate::feature_level::{self, FIRST_FEATURE_LEVEL, Feature, Features};
+use crate::keys::Counter;
+use crate::records::{Cluster, FIRST_COOKIE, Inode};
+use crate::state::State;
+use crate::storage::StorageError;
+
+/// Node IDs up to this value are reserved for the founding members, whose IDs are assigned in advance.
+const LAST_FOUNDING_NODE: u64 = 100;
+
+/// Creates the cluster record and the root directory, unless the cluster already exists.
+pub(crate) fn initialize(
+    state: &mut State<'_, '_>,
+    cluster: ClusterId,
+    partitions: u32,
+    replicas: u8,
+) -> Result<(), StorageError> {
+    if state.cluster()?.is_some() {
+        return Ok(());
+    }
+    state.put_cluster(Cluster { cluster, partitions, replicas, feature_level: FIRST_FEATURE_LEVEL });
+    state.next(Counter::LastInode, InodeId::ROOT.0 - 1)?;
+    state.next(Counter::Inodes, 0)?;
+    let root = new_inode(NodeKind::Directory, 0o755, 0, 0, state.time);
+    state.put_inode(InodeId::ROOT, &Inode { parent: InodeId::ROOT, ..root })?;
+    Ok(())
+}
+
+/// Returns a new inode without a directory entry or content.
+pub(super) fn new_inode(kind: NodeKind, mode: u32, uid: u32, gid: u32, time: Timestamp) -> Inode {
+    Inode {
+        kind,
+        mode: mode & 0o7777,
+        links: name_rules::first_links(kind),
+        uid,
+        gid,
+        size: 0,
+        atime: time,
+        mtime: time,
+        ctime: time,
+        btime: time,
+        data_version: DataVersion(0),
+        xattr_list_bytes: 0,
+        access_acl: false,
+        default_acl: false,
+        device: 0,
+        allocated: 0,
+        trim: None,
+        parent: InodeId(0),
+        next_cookie: if kind == NodeKind::Directory { FIRST_COOKIE } else { 0 },
+        charged_to: None,
+        xattr_bytes: 0,
+    }
+}
+
+/// Allocates a node ID above the range of the founding members.
+pub(crate) fn allocate_metadata_node(state: &mut State<'_, '_>) -> Result<MetadataNodeId, StorageError> {
+    state.next(Counter::LastMetadataNode, LAST_FOUNDING_NODE).map(MetadataNodeId)
+}
+
+/// Raises the feature level. A server that does not support the new level stops here. If it continued, it could apply
+/// later Raft entries differently from the other members. The function does nothing before the cluster is initialized.
+pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Result<(), StorageError> {
+    feature_level::check(level)?;
+    if let Some(cluster) = state.cluster()?
+        && cluster.feature_level < level
+    {
+        let (before, after) = (Features::of(Some(cluster)), Features { level });
+        let enables = |feature| after.has(feature) && !before.has(feature);
+        if enables(Feature::AccessControl) {
+            names::begin_index(state)?;
+        }
+        if enables(Feature::Defragmentation) {
+            defrag::begin_scan(state)?;
+        }
+        if enables(Feature::Quotas) {
+            usage::begin_count(state)?;
+        }
+        if enables(Feature::StrictQuotas) {
+            recount::begin(state)?;
+        }
+        // The partition table tells clients and chunk servers that they may compress, so they must fetch it again.
+        if enables(Feature::StorageClasses) && crate::cluster::table_epoch(state.view())?.0 > 0 {
+            state.next(Counter::TableEpoch, 0)?;
+        }
+        if enables(Feature::KeyRecords) {
+            state.next(Counter::Revocations, 0)?;
+            // The old feature level did not record the keys of machines that joined with a token. The cluster must
+            // still admit those keys, so it records each key when the key is first used.
+            if before.has(Feature::Tokens) {
+                state.set_counter(Counter::AdmitsFirstUse, 1);
+            }
+        }
+        state.put_cluster(Cluster { feature_level: level, ..cluster });
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! Allocates inode numbers. A client that creates files locally first reserves a range of numbers. A number is never
+//! used twice, regardless of what the client sends.
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::tunables::tunables;
+
+use crate::fault::Fault;
+use crate::feature_level::Feature;
+use crate::keys::{self, Counter};
+use crate::read;
+use crate::records::ReservedInodes;
+use crate::state::State;
+
+/// The largest inode number. Clients use bits 48 to 63 of an inode number for snapshot tags.
+const LAST_INODE: u64 = (1 << 48) - 1;
+/// The maximum number of ranges per session. A client requests the next range before it has used up the current one.
+const RANGES_MAX: usize = 4;
+
+/// Allocates the next number for a new inode.
+pub(super) fn next(state: &mut State<'_, '_>) -> Result<InodeId, Fault> {
+    let id = InodeId(state.next(Counter::LastInode, InodeId::ROOT.0)?);
+    if id.0 > LAST_INODE {
+        return Err(FsError::NoSpace.into());
+    }
+    record_created(state, id)
+}
+
+/// Uses one of the session's reserved numbers for a new inode. A session must use its numbers in ascending order.
+/// Skipped numbers cannot be used later.
+pub(super) fn take(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<InodeId, Fault> {
+    let key = keys::reserved_inodes(session);
+    let mut reserved = read::plain::<ReservedInodes>(state.view(), &key)?.unwrap_or_default();
+    let Some(range) = reserved.0.iter().position(|(next, end)| (*next..*end).contains(&id.0)) else {
+        return Err(FsError::Invalid.into());
+    };
+    reserved.0.drain(..range);
+    reserved.0[0].0 = id.0 + 1;
+    state.put(key, &reserved);
+    record_created(state, id)
+}
+
+fn record_created(state: &mut State<'_, '_>, id: InodeId) -> Result<InodeId, Fault> {
+    state.next(Counter::Inodes, 0)?;
+    state.affected.created.insert(id);
+    Ok(id)
+}
+
+/// Reserves a range of numbers for a session. If the session then has too many ranges, the oldest range is dropped.
+pub(super) fn reserve(state: &mut State<'_, '_>, session: SessionId, count: u32) -> Result<MutationResult, Fault> {
+    if !state.features()?.has(Feature::OperationLog) {
+        return Err(FsError::NotSupported.into());
+    }
+    if !(1..=tunables().inodes_reserved).contains(&count) {
+        return Err(FsError::Invalid.into());
+    }
+    let last = read::counter(state.view(), Counter::LastInode, InodeId::ROOT.0)?;
+    let new_last = last.checked_add(count.into()).filter(|new| *new <= LAST_INODE).ok_or(FsError::NoSpace)?;
+    state.set_counter(Counter::LastInode, new_last);
+    let key = keys::reserved_inodes(session);
+    let mut reserved = read::plain::<ReservedInodes>(state.view(), &key)?.unwrap_or_default();
+    reserved.0.retain(|(next, end)| next < end);
+    reserved.0.push((last + 1, new_last + 1));
+    let surplus = reserved.0.len().saturating_sub(RANGES_MAX);
+    reserved.0.drain(..surplus);
+    state.put(key, &reserved);
+    Ok(MutationResult::InodeNumbers { first: InodeId(last + 1), count })
+}

@@ -1,0 +1,155 @@
+//! Sets and releases file locks. A new lock replaces the owner's existing locks in the same range. A conflict is
+//! reported as a result and not as an error, because an error would roll back all changes. A rejected request may have
+//! a change to keep: a rejected `flock` request releases the owner's old lock.
+
+use std::collections::BTreeMap;
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::lock_spans::{self, LockSpan};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::tunables::tunables;
+
+use super::claims;
+use crate::fault::{Fault, corrupt};
+use crate::feature_level::Feature;
+use crate::keys::{self, KeyFields};
+use crate::locks;
+use crate::read;
+use crate::records::{Lock, Number};
+use crate::state::State;
+use crate::storage::StorageError;
+
+pub(super) fn set(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    lock: &LockRequest,
+    behind: bool,
+) -> Result<MutationResult, Fault> {
+    if !lock.range.is_valid() {
+        return Err(FsError::Invalid.into());
+    }
+    read::file(state.view(), lock.inode)?;
+    let holder = read::exclusive_holder(state.view(), lock.inode)?;
+    if holder.is_some_and(|holder| holder != session) && state.features()?.has(Feature::OperationLog) {
+        // The client that holds the exclusive lease may have granted locks locally that the server does not know about.
+        // The lease must therefore be recalled first.
+        return Err(Fault::OutsideFence(vec![lock.inode]));
+    }
+    let held = locks::in_effect(state.view(), lock.inode, Some(session))?;
+    let own = spans_of(&held, session, lock.owner);
+    let wanted = lock_spans::replace(&own, lock.range, Some((lock.write, lock.pid)));
+    if wanted == own {
+        return Ok(MutationResult::Done);
+    }
+    if behind || held.iter().any(|other| other.blocks(session, lock)) {
+        if lock.owner.kind == LockKind::Flock {
+            // A refused `flock` request releases the owner's old lock. Otherwise two owners that both upgrade a shared
+            // lock would deadlock.
+            write_spans(state, session, lock.inode, lock.owner, &own, &[])?;
+        }
+        return Ok(MutationResult::LockRefused);
+    }
+    let more = wanted.len().saturating_sub(own.len());
+    if more > 0 {
+        let count = read::plain::<Number>(state.view(), &keys::lock_count(session))?.map_or(0, |count| count.0);
+        if count + more as u64 > tunables().locks_per_session || held.len() + more > tunables().locks_per_file {
+            return Err(FsError::NoLocks.into());
+        }
+    }
+    write_spans(state, session, lock.inode, lock.owner, &own, &wanted)?;
+    claims::note_lock(state, session, lock.inode)?;
+    Ok(MutationResult::Done)
+}
+
+pub(super) fn unlock(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    inode: InodeId,
+    owners: &[LockOwner],
+    range: LockRange,
+) -> Result<MutationResult, Fault> {
+    if !range.is_valid() {
+        return Err(FsError::Invalid.into());
+    }
+    // Read the locks once for all owners, so that the remaining work grows only with the number of released locks.
+    let mut held: BTreeMap<LockOwner, Vec<LockSpan>> = BTreeMap::new();
+    for lock in locks::held_by(state.view(), inode, session)? {
+        held.entry(lock.owner).or_default().push(span_of(&lock));
+    }
+    for owner in owners {
+        // An owner that is listed twice is processed only once.
+        let Some(own) = held.remove(owner) else { continue };
+        let left = lock_spans::replace(&own, range, None);
+        write_spans(state, session, inode, *owner, &own, &left)?;
+    }
+    Ok(MutationResult::Done)
+}
+
+/// Removes all locks of a session that ends.
+pub(super) fn drop_all(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
+    for key in read::keys_of(state.view(), keys::session_locks(session))? {
+        let mut fields = KeyFields::of(&key);
+        fields.u64()?;
+        let inode = InodeId(fields.u64()?);
+        fields.end()?;
+        for lock in read::keys_of(state.view(), keys::locks_of_session(inode, session))? {
+            state.delete(lock);
+        }
+        state.delete(key);
+    }
+    state.delete(keys::lock_count(session));
+    Ok(())
+}
+
+/// Returns the locks of one owner in ascending order.
+fn spans_of(held: &[HeldLock], session: SessionId, owner: LockOwner) -> Vec<LockSpan> {
+    let own = held.iter().filter(|lock| (lock.session, lock.owner) == (session, owner));
+    own.map(span_of).collect()
+}
+
+fn span_of(lock: &HeldLock) -> LockSpan {
+    LockSpan { range: lock.range, write: lock.write, pid: lock.pid }
+}
+
+/// Returns whether `span` is in `spans`, which must be in ascending order.
+fn has(spans: &[LockSpan], span: &LockSpan) -> bool {
+    spans.binary_search_by_key(&span.range.start, |other| other.range.start).is_ok_and(|at| spans[at] == *span)
+}
+
+/// Writes the difference between `before` and `after`, and updates the lock counts.
+fn write_spans(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    inode: InodeId,
+    owner: LockOwner,
+    before: &[LockSpan],
+    after: &[LockSpan],
+) -> Result<(), StorageError> {
+    for span in before.iter().filter(|span| !has(after, span)) {
+        state.delete(keys::lock(inode, session, owner, span.range.start));
+    }
+    for span in after.iter().filter(|span| !has(before, span)) {
+        let record = Lock { end: span.range.end, write: span.write, pid: span.pid };
+        state.put(keys::lock(inode, session, owner, span.range.start), &record);
+    }
+    count(state, keys::session_lock(session, inode), before.len(), after.len())?;
+    count(state, keys::lock_count(session), before.len(), after.len())
+}
+
+fn count(state: &mut State<'_, '_>, key: Vec<u8>, fewer: usize, more: usize) -> Result<(), StorageError> {
+    if fewer == more {
+        return Ok(());
+    }
+    let before = read::plain::<Number>(state.view(), &key)?.map_or(0, |count| count.0);
+    let after = (before + more as u64)
+        .checked_sub(fewer as u64)
+        .ok_or_else(|| corrupt(format!("the lock counter at {key:02x?} would become negative")))?;
+    if after == 0 {
+        state.delete(key);
+    } else {
+        state.put(key, &Number(after));
+    }
+    Ok(())
+}

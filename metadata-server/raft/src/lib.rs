@@ -1,0 +1,62 @@
+//! The Raft group: openraft with Cairn's log, state machine, network and snapshots. Writes flow service → leader → raft
+//! → namespace → storage. This crate knows nothing about client requests. It orders commands, makes them durable on a
+//! majority, and applies them.
+
+mod acquaintances;
+mod admission;
+mod ballot;
+pub mod callers;
+mod clock_watch;
+mod command_counts;
+mod commit_notices;
+mod compat;
+pub mod errors;
+pub mod group;
+mod handle;
+mod handover;
+mod last_stamp;
+mod leader_lease;
+pub mod lineage;
+mod link;
+pub mod log;
+pub mod logic;
+mod maintenance;
+mod membership;
+#[cfg(any(test, feature = "in-memory"))]
+pub mod memory_log;
+mod metrics;
+mod network;
+mod new_address;
+pub mod node_identity;
+pub mod options;
+mod proposer;
+mod quorum;
+mod read_barrier;
+mod readiness;
+pub mod records;
+pub mod recovery;
+pub mod restore;
+mod retention;
+pub mod rocksdb_engine;
+mod runtime;
+pub mod service;
+mod slowest_commands;
+pub mod snapshot_directory;
+mod snapshot_inbox;
+mod snapshot_sender;
+pub mod stalls;
+pub mod state_machine;
+pub mod state_store;
+pub mod status;
+#[cfg(test)]
+mod suite_tests;
+pub mod types;
+mod watcher;
+pub mod wire;
+
+pub use group::MetadataGroup;
+pub use logic::StateMachineLogic;
+pub use node_identity::NodeIdentity;
+pub use options::{GroupError, GroupOptions, GroupTimings};
+pub use service::RaftService;
+pub use status::{GroupStatus, MemberRole, MemberStatus};

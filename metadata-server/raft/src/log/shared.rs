@@ -1,0 +1,27 @@
+//! The state shared by the log, its readers and the writer thread.
+
+use std::path::PathBuf;
+
+use cairn_runtime::service_notify::DiskWait;
+use parking_lot::{Mutex, RwLock};
+use rocksdb::DB;
+
+use super::tail::Tail;
+use crate::types::{LogId, Vote};
+
+/// The database and the in-memory state of the log.
+pub(super) struct Shared {
+    pub(super) db: DB,
+    pub(super) directory: PathBuf,
+    pub(super) tail: RwLock<Tail>,
+    pub(super) positions: Mutex<Positions>,
+    pub(super) disk: DiskWait,
+}
+
+#[derive(Default)]
+pub(super) struct Positions {
+    pub(super) vote: Option<Vote>,
+    pub(super) committed: Option<LogId>,
+    pub(super) purged: Option<LogId>,
+    pub(super) last: Option<LogId>,
+}

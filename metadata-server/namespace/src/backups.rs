@@ -12,6 +12,9 @@ use super::read::{self, Direction};
 use super::records::{self, Backup, KeptBlock};
 use crate::storage::{ReadView, StorageError};
 
+/// A key and its value.
+type Record = (Bytes, Bytes);
+
 /// The placeholder for the last commit of a backup that is still being taken.
 pub(super) const INCOMPLETE: CommitSequence = CommitSequence(u64::MAX);
 
@@ -80,11 +83,7 @@ pub fn released(
 
 /// Returns one page of the state's records, starting at the key `from`. The page ends once its size exceeds about
 /// `bytes` bytes. Also returns the next key, or `None` after the last page.
-pub fn page(
-    view: &dyn ReadView,
-    from: &[u8],
-    bytes: usize,
-) -> Result<(Vec<(Bytes, Bytes)>, Option<Vec<u8>>), StorageError> {
+pub fn page(view: &dyn ReadView, from: &[u8], bytes: usize) -> Result<(Vec<Record>, Option<Vec<u8>>), StorageError> {
     // Keys below the first table belong to the storage engine, and are skipped.
     let from = from.max(&[Table::Cluster as u8]).to_vec();
     let (mut page, mut taken, mut next) = (Vec::new(), 0, None);

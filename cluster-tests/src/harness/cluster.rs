@@ -45,6 +45,8 @@ pub struct Shape {
     pub address: Option<Ipv4Addr>,
     /// The value of `CAIRN_TEST_TIMEOUTS` for every start of a metadata server.
     pub timeouts: Option<&'static str>,
+    /// Whether the partition table has its real size below the release tier too.
+    pub full_table: bool,
 }
 
 impl Shape {
@@ -61,6 +63,7 @@ impl Shape {
             disk_mib: None,
             address: None,
             timeouts: None,
+            full_table: false,
         }
     }
 
@@ -68,6 +71,11 @@ impl Shape {
     /// reclaimed.
     pub const fn on_small_disks(self, mib: u32) -> Self {
         Self { disk_mib: Some(mib), ..self }
+    }
+
+    /// The same with all partitions, for a test whose result depends on the size of the table.
+    pub const fn with_full_table(self) -> Self {
+        Self { full_table: true, ..self }
     }
 
     /// The same with other timeouts on the metadata servers, such as `session_ms=4000,exclusive_lease_ms=3000`.
@@ -296,6 +304,9 @@ impl DevCluster {
             .args(&arguments[1..])
             .args(more)
             .envs(self.server_environment());
+        if !self.shape.full_table && cairn_testing::scale() < cairn_testing::FULL {
+            command.env("CAIRN_TEST_PARTITIONS", "2048");
+        }
         command
     }
 

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn idle_clients_send_little_and_servers_receive_only_changes() {
     allow_many_open_files();
-    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD.with_full_table() });
     let local = LocalCluster::open(cluster.data(), &program("cairnctl")).expect("the cluster");
     let fleet = Fleet::new(local).expect("a fleet");
     timeout(TIMEOUT, run(&fleet)).await.expect("the run ends").expect("the run succeeds");

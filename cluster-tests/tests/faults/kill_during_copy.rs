@@ -5,7 +5,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Pauses, Seed, size};
+use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Pauses, Seed, Shape, size};
 use cairn_cluster_tests::oracle::slots::{SLOT_BYTES, Slot};
 use cairn_cluster_tests::oracle::tree;
 use rand::Rng;
@@ -18,7 +18,7 @@ const WRITES_AFTER_KILL: u64 = 200;
 fn copies_survive(what: &str, usage: u64, victim: impl Fn(&DevCluster, usize) -> String) {
     let seed = Seed::new(what);
     let mut rng = seed.rng(usage);
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::STANDARD.with_full_table());
     let mount = cluster.mount(1);
     let source = cluster.outside().join("source");
     tree::generate(&source, size(120, 250, 250), &mut rng).expect("source tree");

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, size};
+use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, size};
 use rand::Rng;
 
 /// Mounts with a program each.
@@ -14,7 +14,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 #[test]
 fn three_mounts_wait_little_when_the_leader_dies() {
     let mut rng = Seed::new("leader_kills").rng(0);
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::STANDARD.with_full_table());
     (1..MOUNTS).for_each(|_| drop(cluster.add_mount()));
     let mut pauses = Vec::new();
     let mut operations = 0;

@@ -25,7 +25,7 @@ fn write(path: &Path, bytes: &[u8], sync: bool) {
 fn both_ways(link: Link, seed: Seed) {
     own_network();
     let machine = FarMachine::behind(link, seed);
-    let cluster = DevCluster::with_shape(Shape { meta: 1, address: Some(NEAR), ..Shape::STANDARD });
+    let cluster = DevCluster::with_shape(Shape { meta: 1, address: Some(NEAR), ..Shape::STANDARD.with_full_table() });
     let near = cluster.mount(1);
     let far = OwnMount::of_cluster(&cluster, &machine, "far", &["--call-timeout-s", CALL_TIMEOUT_S]);
     let mut bytes = random_bytes(&mut seed.rng(0), size(6, 6, 32) << 20);

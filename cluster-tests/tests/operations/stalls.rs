@@ -9,7 +9,7 @@ const BOUND: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_suspended_leader_reports_the_cause_and_a_starting_client_waits_for_it() {
-    let cluster = DevCluster::with_shape(Shape::of(1));
+    let cluster = DevCluster::with_shape(Shape::of(1).with_full_table());
     let suspensions = || cluster.counter("meta1", "cairn_leader_stalls_total", "cause=\"suspended\"");
     let (before, logged) = (suspensions(), cluster.log("meta1").len());
     let stopped = cluster.freeze("meta1");

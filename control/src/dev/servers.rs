@@ -18,6 +18,9 @@ use crate::error::ControlError;
 use crate::files::identity_files::identity_config;
 use crate::files::members;
 
+/// The variable with which tests give a new cluster fewer partitions, so that it starts faster.
+const TEST_PARTITIONS: &str = "CAIRN_TEST_PARTITIONS";
+
 /// Name of the administrator's identity in a local cluster.
 pub(crate) const ADMIN: &str = "admin";
 
@@ -41,7 +44,13 @@ pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Contro
         if !(identity.certificate.exists() && identity.key.exists()) {
             authority.issue(role, name)?.write(&identity.certificate, &identity.key)?;
         }
-        Ok(NodeConfig { metrics, identity, ..identity_config(name, &settings.metadata_addresses()) })
+        let mut config = NodeConfig { metrics, identity, ..identity_config(name, &settings.metadata_addresses()) };
+        if let Ok(text) = std::env::var(TEST_PARTITIONS) {
+            let count = text.parse().ok().filter(|count: &u32| count.is_power_of_two());
+            config.partitions =
+                count.ok_or_else(|| ControlError::unusable(TEST_PARTITIONS, "it must be a power of two"))?;
+        }
+        Ok(config)
     };
     let mut written = vec![configure(Role::Admin, ADMIN, None)?];
     let metadata =

@@ -16,7 +16,7 @@ use super::writer::Writer;
 fn bad_release(driver: &Driver, script: &str) -> PathBuf {
     let release = driver.home.join("release");
     fs::create_dir(&release).expect("mkdir");
-    run(Command::new("cp").arg(program("cairn-csi")).arg(&release));
+    run(Command::new("cp").args(["cairn-csi", "cairnctl"].map(program)).arg(&release));
     fs::write(release.join("cairn-mount"), format!("#!/bin/sh\n{script}\n")).expect("write");
     fs::set_permissions(release.join("cairn-mount"), Permissions::from_mode(0o755)).expect("chmod");
     release

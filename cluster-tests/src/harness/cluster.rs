@@ -16,7 +16,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use super::files::{read_log, show_log};
 use super::own_mount::OwnMount;
 use super::power_loss_host::PowerLossHost;
-use super::process::{Stopped, is_alive, kill, mounts_under, read_pid, wait_dead};
+use super::process::{Stopped, belongs_to_another_test, is_alive, kill, mounts_under, read_pid, wait_dead};
 use super::programs::{program, spawn};
 use super::shared::Share;
 use super::small_disks::SmallDisks;
@@ -442,10 +442,18 @@ impl DevCluster {
         let folder = self.data.parent().expect("made inside of a folder").to_owned();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
+            // Another test names our mount points while it detaches their copies in a mount namespace of its own. The
+            // environment is empty for a moment when a process starts and when it ends, so it is read twice.
+            let was_foreign = belongs_to_another_test(pid);
             let command = fs::read(entry.path().join("cmdline")).unwrap_or_default();
             let command = String::from_utf8_lossy(&command).replace('\0', " ");
             let ours = command.contains(&format!("{}/", folder.display())) && !command.contains("cairn-power-loss");
-            if ours && is_alive(pid) && pid != std::process::id() as i32 {
+            if ours
+                && !was_foreign
+                && !belongs_to_another_test(pid)
+                && is_alive(pid)
+                && pid != std::process::id() as i32
+            {
                 left.push(command);
                 kill(pid);
                 wait_dead(pid);

@@ -52,6 +52,13 @@ pub(super) fn read_pid(file: &Path, folder: &Path) -> Option<i32> {
     (ours && is_alive(pid)).then_some(pid)
 }
 
+/// Returns whether a process has inherited the name of another test from nextest.
+pub(super) fn belongs_to_another_test(pid: i32) -> bool {
+    let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    let name = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(b"NEXTEST_TEST_NAME="));
+    name.is_some_and(|name| name != std::env::var("NEXTEST_TEST_NAME").unwrap_or_default().as_bytes())
+}
+
 /// Sends SIGKILL; a process that is gone already is fine.
 pub(super) fn kill(pid: i32) {
     signal(pid, Signal::KILL);

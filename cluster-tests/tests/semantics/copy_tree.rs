@@ -1,7 +1,10 @@
 //! A copied tree is the same tree: at once, after the kernel forgot it, after the cluster was stopped and
 //! started, and from a second mount.
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, drop_caches, size};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::{Command, Stdio};
+
+use cairn_cluster_tests::harness::{DevCluster, Running, Seed, Shape, drop_caches, is_alive, size};
 use cairn_cluster_tests::oracle::tree;
 
 #[test]
@@ -45,4 +48,15 @@ fn clusters_side_by_side_do_not_meet() {
     assert_eq!(std::fs::read(two.mount(1).join("file")).expect("read"), b"two");
     one.up();
     assert_eq!(std::fs::read(one.mount(1).join("file")).expect("read"), b"one");
+}
+
+#[test]
+fn the_end_of_a_cluster_reports_its_own_leftovers_and_spares_those_of_other_tests() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let [own, other] = [None, Some(("NEXTEST_TEST_NAME", "another"))].map(|name| {
+        let mut command = Command::new("sh");
+        Running::start(command.args(["-c", "read -r line"]).arg(cluster.mount(1)).envs(name).stdin(Stdio::piped()))
+    });
+    assert!(catch_unwind(AssertUnwindSafe(|| drop(cluster))).is_err());
+    assert_eq!([own.pid(), other.pid()].map(is_alive), [false, true]);
 }

@@ -103,6 +103,7 @@ pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send +
     poll_or_spawn(what, Box::pin(task))
 }
 
+/// This is not generic, so that all calls share its code.
 fn poll_or_spawn(what: &'static str, mut task: BoxFuture<'static, ()>) -> bool {
     // Polling with a no-op waker is safe. If the task is pending, it is spawned on the runtime, which polls the task
     // again with a real waker.

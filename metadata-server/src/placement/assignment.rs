@@ -16,6 +16,16 @@ use super::topology::{Candidate, PlacementDisk, Topology};
 /// can end up with even fewer owners, because some disks may be barred from receiving new partitions. The function is
 /// pure, and takes seconds for 65,536 partitions on 1,000 nodes.
 pub fn assign(disks: &[PlacementDisk], partitions: u32, replicas: u8, old: &[Vec<DiskId>]) -> Vec<Vec<DiskId>> {
+    assign_and_count(disks, partitions, replicas, old).0
+}
+
+/// Works like [`assign`], and also returns how many failure domains and rows it has examined.
+pub fn assign_and_count(
+    disks: &[PlacementDisk],
+    partitions: u32,
+    replicas: u8,
+    old: &[Vec<DiskId>],
+) -> (Vec<Vec<DiskId>>, usize) {
     debug_assert!(partitions.is_power_of_two());
     let mut assignment = Assignment::new(Topology::new(disks, partitions, replicas), partitions);
     assignment.keep(old);
@@ -23,7 +33,8 @@ pub fn assign(disks: &[PlacementDisk], partitions: u32, replicas: u8, old: &[Vec
         assignment.fill(row);
     }
     assignment.balance();
-    assignment.into_rows()
+    let examined = assignment.examined;
+    (assignment.into_rows(), examined)
 }
 
 /// The rows during the computation, with the load of every disk, node and domain.
@@ -38,6 +49,7 @@ pub(super) struct Assignment {
     /// `numbers_of`.
     numbers: Vec<f64>,
     numbers_of: Option<u32>,
+    pub(super) examined: usize,
 }
 
 /// The load limit that a candidate must meet in order to be chosen. If no candidate meets the limit of one tier, the
@@ -57,7 +69,7 @@ impl Assignment {
         let rows = vec![vec![None; tree.owners]; partitions as usize];
         let (disk_load, node_load) = (vec![0; tree.disks.len()], vec![0; tree.nodes.len()]);
         let domain_load = vec![0; tree.domains.len()];
-        Self { tree, rows, disk_load, node_load, domain_load, numbers: Vec::new(), numbers_of: None }
+        Self { tree, rows, disk_load, node_load, domain_load, numbers: Vec::new(), numbers_of: None, examined: 0 }
     }
 
     /// Keeps each previous owner of a partition in the same position in the list of owners. The disk must still exist,
@@ -110,6 +122,7 @@ impl Assignment {
         let mut rejected: Vec<usize> = Vec::new();
         loop {
             let domains = &self.tree.domains;
+            self.examined += domains.len();
             let domain = best((0..domains.len()).filter(|d| !rejected.contains(d)).filter_map(|d| {
                 weight(&domains[d], self.domain_load[d], tier).map(|weight| (d, weight / self.numbers[d]))
             }))?;

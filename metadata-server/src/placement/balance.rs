@@ -51,6 +51,7 @@ impl Assignment {
     fn shed(&mut self, disk: usize) -> usize {
         let mut moved = 0;
         for row in self.scan_order(disk) {
+            self.examined += 1;
             if self.disk_load[disk] <= self.tree.leaves[disk].cap {
                 break;
             }
@@ -70,6 +71,7 @@ impl Assignment {
         let mut moved = 0;
         for beyond_share in [true, false] {
             for row in self.scan_order(disk) {
+                self.examined += 1;
                 if self.disk_load[disk] >= self.tree.leaves[disk].floor {
                     return moved;
                 }

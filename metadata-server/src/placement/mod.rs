@@ -21,7 +21,7 @@ mod shards;
 mod size_limit;
 mod topology;
 
-pub use assignment::assign;
+pub use assignment::{assign, assign_and_count};
 pub use eligibility::{may_drain, weighted_for};
 pub use plan::plan;
 pub use shards::plan_shards;

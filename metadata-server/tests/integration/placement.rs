@@ -1,13 +1,11 @@
 //! Properties of the placement, over random clusters: balance, least movement, spread, determinism.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use cairn_proto::ids::{ChunkNodeId, DiskId};
 use proptest::prelude::*;
-use rustix::time::{ClockId, clock_gettime};
 
-use cairn_meta::placement::{PlacementDisk, assign, may_drain, plan};
+use cairn_meta::placement::{PlacementDisk, assign, assign_and_count, may_drain, plan};
 use cairn_proto::partition_table::PartitionRow;
 
 type Rows = Vec<Vec<DiskId>>;
@@ -201,22 +199,14 @@ fn no_disk_gives_no_owner() {
     assert_eq!(assign(&[], 4, 3, &[]), vec![Vec::<DiskId>::new(); 4]);
 }
 
-/// What this thread has used: a busy machine makes no difference.
-fn processor_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-}
-
 #[test]
-fn a_thousand_nodes_take_seconds() {
+fn a_thousand_nodes_are_examined_about_twice_for_each_replica() {
     let nodes: Vec<_> = (0..1000u32).map(|node| (node, 100 + u64::from(node % 7) * 50, node, 2)).collect();
     let disks = cluster(&nodes);
-    let begun = processor_time();
-    let rows = assign(&disks, 65_536, 3, &[]);
+    let (rows, examined) = assign_and_count(&disks, 65_536, 3, &[]);
     let grown: Vec<_> = nodes.iter().copied().chain([(1000, 300, 1000, 2)]).collect();
-    let after = assign(&cluster(&grown), 65_536, 3, &rows);
-    let spent = processor_time() - begun;
+    let (after, examined_again) = assign_and_count(&cluster(&grown), 65_536, 3, &rows);
     assert!(extremes(&disks, &rows).0 <= 1.1);
     assert!(moved(&rows, &after).0 <= 300);
-    assert!(spent.as_secs() < 9, "took {spent:?}");
+    assert!(examined < 65_536 * 3 * 2200 && examined_again < 65_536, "{examined} and {examined_again}");
 }

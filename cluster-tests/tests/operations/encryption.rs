@@ -118,6 +118,8 @@ impl Server {
     }
 
     fn stop(mut self) {
+        // The server blocks once ten notifications are unread.
+        drop(self.manager);
         assert!(signal(self.process.pid(), Signal::TERM));
         assert!(self.process.exit(BOUND).success());
     }

@@ -32,12 +32,18 @@ pub enum Source {
 #[derive(Clone, Debug)]
 pub struct CsiClient {
     socket: PathBuf,
+    timeout: Duration,
 }
 
 impl CsiClient {
     /// Creates a client. The socket does not have to exist yet.
     pub fn new(socket: &Path) -> Self {
-        Self { socket: socket.to_owned() }
+        Self { socket: socket.to_owned(), timeout: TIMEOUT }
+    }
+
+    /// Returns a client that stops waiting for each call after this time.
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
     }
 
     /// Returns the capability of a file system with an access mode.
@@ -75,7 +81,7 @@ impl CsiClient {
         let unavailable = |error: tonic::transport::Error| Status::unavailable(error.to_string());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
-            let mut grpc = Grpc::new(endpoint.timeout(TIMEOUT).connect().await.map_err(unavailable)?);
+            let mut grpc = Grpc::new(endpoint.timeout(self.timeout).connect().await.map_err(unavailable)?);
             grpc.ready().await.map_err(unavailable)?;
             Ok(grpc.unary(Request::new(request), path, ProstCodec::<Q, R>::default()).await?.into_inner())
         })

@@ -8,7 +8,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, NodeKind};
 use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_transfer::{Directory, Progress, Tree};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::capacity::{Capacity, set_quota};
 use super::mark::Mark;
@@ -17,6 +17,7 @@ use super::snapshots::{self, Found};
 use super::state::{CREATING, Controller};
 use crate::access::{Access, IDMAP};
 use crate::cluster::{Files, status_of};
+use crate::grpc::caller_has_left;
 use crate::handles::{VolumeHandle, file_name};
 use crate::messages::{CreateVolumeRequest, CreateVolumeResponse, Volume, VolumeContentSource};
 
@@ -98,6 +99,11 @@ pub(super) async fn create_volume(
 ) -> Result<CreateVolumeResponse, Status> {
     let wanted = Wanted::of(&request)?;
     let _operation = controller.pending.begin(format!("the volume name {}", wanted.name))?;
+    // A copy can take longer than any caller waits. The caller would repeat it forever without learning why it fails.
+    if let Some((_, failure)) = controller.unheard_failures.lock().remove(&wanted.name).filter(|(of, _)| *of == request)
+    {
+        return Err(failure);
+    }
     let files = controller.session.files().await?;
     let parent = wanted.parent(&files).await?;
     let (inode, bytes) = match files.lookup(parent, &entry_name(&wanted.name)?).await? {
@@ -109,6 +115,12 @@ pub(super) async fn create_volume(
             drop(building);
             if built.is_err() || parent != InodeId::ROOT || matches!(wanted.source, Some(Source::Volume(_))) {
                 controller.has_trash.notify_one();
+            }
+            if let Err(failure) = &built
+                && failure.code() != Code::Unavailable
+                && caller_has_left()
+            {
+                controller.unheard_failures.lock().insert(wanted.name.clone(), (request.clone(), failure.clone()));
             }
             (built?, wanted.capacity.bytes())
         }

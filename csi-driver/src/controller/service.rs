@@ -8,7 +8,6 @@ use cairn_proto::ids::SnapshotId;
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::typed;
-use tokio::sync::Notify;
 use tonic::Status;
 
 use super::capacity::{self, Capacity};
@@ -26,11 +25,11 @@ use crate::messages::{
     BoolValue, Capabilities, Confirmed, ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, Empty,
     ProbeResponse, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse,
 };
-use crate::pending::Pending;
 
 /// Starts the background work of the controller, and adds its methods.
 pub(crate) fn start(router: Router, session: Arc<Session>) -> Router {
-    let controller = &Arc::new(Controller { session, pending: Pending::default(), has_trash: Notify::new() });
+    let (pending, has_trash, unheard_failures) = Default::default();
+    let controller = &Arc::new(Controller { session, pending, has_trash, unheard_failures });
     cairn_runtime::task::spawn(trash::keep_empty(controller.clone()));
     let capabilities = Capabilities::of(&[
         CREATE_DELETE_VOLUME,
@@ -54,11 +53,13 @@ pub(crate) fn start(router: Router, session: Arc<Session>) -> Router {
 
 /// The controller is ready once it has a session. It is unhealthy if its certificate is not a manager's.
 async fn probe(controller: Arc<Controller>, _: Empty) -> Result<ProbeResponse, Status> {
-    let value = controller.session.is_open();
+    let mut value = controller.session.is_open();
     if value {
         let harmless = typed!(ManageRequest::Snapshots { after: SnapshotId(u64::MAX - 1) });
         match controller.session.files().await?.manage(harmless).await {
             Ok(_) | Err(ClientError::Fs(_)) => {}
+            // A sidecar that is starting exits after an error.
+            Err(ClientError::TimedOut { .. } | ClientError::SessionFenced { .. }) => value = false,
             Err(error) => return Err(Status::failed_precondition(status_of(error).message())),
         }
     }

@@ -3,4 +3,4 @@
 mod authority;
 mod router;
 
-pub(crate) use router::Router;
+pub(crate) use router::{Router, caller_has_left};

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use bytes::{Buf, BufMut, Bytes};
@@ -92,6 +92,16 @@ struct Unary {
     handler: Handler,
 }
 
+tokio::task_local! {
+    /// Refers to a value that exists for as long as the caller of a method waits.
+    static CALLER: Weak<()>;
+}
+
+/// Returns whether the result of the current method can no longer reach its caller.
+pub(crate) fn caller_has_left() -> bool {
+    CALLER.try_with(|caller| caller.strong_count() == 0).unwrap_or(false)
+}
+
 impl UnaryService<Bytes> for Unary {
     type Response = Vec<u8>;
     type Future = BoxFuture<'static, Result<Response<Vec<u8>>, Status>>;
@@ -99,8 +109,11 @@ impl UnaryService<Bytes> for Unary {
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         let (method, call) = (self.path, (self.handler)(request.into_inner()));
         let log = move |status: &Status| tracing::warn!(method, code = ?status.code(), "{:?}", status.message());
-        let task = call.map(|call| cairn_runtime::task::spawn(call.inspect_err(log)));
+        let waiting = Arc::new(());
+        let task = call.map(|call| CALLER.scope(Arc::downgrade(&waiting), call.inspect_err(log)));
+        let task = task.map(cairn_runtime::task::spawn);
         Box::pin(async move {
+            let _waiting = waiting;
             let task = task.map_err(|error| Status::internal(error.to_string()))?;
             task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
         })

@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
+use std::time::Duration;
 
 use cairn_cluster_tests::csi_messages::{
     CreateSnapshotRequest, CreateVolumeRequest, ListSnapshotsRequest, ListSnapshotsResponse,
@@ -171,6 +172,24 @@ fn a_volume_that_exceeds_its_quota_is_copied_at_its_own_size() {
 fn wait_for_no_snapshots(driver: &Driver) {
     let has_none = || !driver.cluster.administer(&["snapshot", "list"]).contains(".creating-");
     wait_until("the removal of the temporary snapshots", BOUND, has_none);
+}
+
+#[test]
+fn a_failure_that_its_caller_has_missed_goes_to_the_next_call() {
+    let driver = Driver::start();
+    let (client, file) = (&driver.controller, driver.volumes().join("source/file"));
+    let source = Some(Source::Volume(client.create_volume("source", 0, None).expect("a volume").volume_id));
+    fs::write(&file, vec![7; 2 * MIB as usize]).expect("write");
+    let clone = |client: &CsiClient| client.create_volume("clone", MIB, source.clone());
+    let stopped = Vec::from_iter(driver.cluster.metadata_servers().iter().map(|name| driver.cluster.freeze(name)));
+    clone(&client.with_timeout(Duration::from_secs(2))).expect_err("no response in time");
+    // A further call shows that the first has begun, and gives the driver time to notice its end.
+    assert_eq!(code(clone(client)), Code::Aborted);
+    drop(stopped);
+    wait_until("the copy to fail", BOUND, || driver.log("controller").contains("OutOfRange"));
+    fs::remove_file(file).expect("unlink");
+    assert_eq!(code(clone(client)), Code::OutOfRange);
+    clone(client).expect("a new attempt");
 }
 
 #[test]

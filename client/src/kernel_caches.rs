@@ -49,6 +49,9 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Waits until the client has received the release of every listed handle that was closed before this call. Waiting
     /// is necessary only with a real kernel, which can report a release after `close` has returned.
     async fn await_releases(&self, _handles: &[u64]) {}
+    /// Waits until the client has handled the writebacks of all mappings that were removed before this call. Waiting is
+    /// necessary only with a kernel that ends a writeback before the client has received it.
+    async fn await_writebacks(&self) {}
 }
 
 /// The implementation for a client without a kernel, which has nothing to invalidate.

@@ -16,6 +16,7 @@ pub mod extent_page;
 pub mod filesystem;
 pub mod handover;
 pub mod kernel_caches;
+pub mod kernel_timeouts;
 pub mod lease;
 pub mod lease_manager;
 pub mod lock_table;

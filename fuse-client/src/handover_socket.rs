@@ -9,7 +9,7 @@ use crate::lifetime;
 
 /// Returns the socket that the client of a user's mount has unless `--handover-socket` is given.
 pub fn default_path(user: u32, device: &str) -> PathBuf {
-    lifetime::folder(user).join(format!("mount-{device}.socket"))
+    lifetime::path(user, device).with_extension("socket")
 }
 
 /// Returns `given`, or else the default socket of the mount at `mount_point`. Sends no request to the mount.

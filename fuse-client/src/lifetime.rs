@@ -23,17 +23,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// serves another mount point, such as a bind mount or a mount in another namespace.
 const SEEN: Duration = Duration::from_secs(2);
 
-/// Returns the directory of a user's status files. User 0 is root.
-pub(crate) fn folder(user: u32) -> PathBuf {
-    match user {
-        0 => PathBuf::from("/run/cairn"),
-        user => PathBuf::from(format!("/run/user/{user}/cairn")),
-    }
+/// Returns the usual directory of a user's status files and sockets, and the one for a user without a login session.
+fn directories(user: u32) -> [PathBuf; 2] {
+    let usual = if user == 0 { "/run/cairn".to_owned() } else { format!("/run/user/{user}/cairn") };
+    [usual.into(), format!("/tmp/cairn-{user}").into()]
 }
 
-/// Returns the path of the status file for the mount with this device number.
-fn path(user: u32, device: &str) -> PathBuf {
-    folder(user).join(format!("mount-{device}"))
+/// Returns the path of the status file for the mount with this device number. Every user can create the second
+/// directory, so it counts only if it is private.
+pub(crate) fn path(user: u32, device: &str) -> PathBuf {
+    let ([usual, second], name) = (directories(user), format!("mount-{device}"));
+    let is_private = |found: Metadata| found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0;
+    let is_second = symlink_metadata(&second).is_ok_and(is_private)
+        && !usual.join(&name).exists()
+        && (second.join(&name).exists() || !usual.is_dir());
+    if is_second { second } else { usual }.join(name)
 }
 
 /// The client's handle for its status file.
@@ -47,9 +51,10 @@ impl Lifetime {
     /// Creates and locks the status file. Must be called once the file system is mounted.
     pub fn begin(device: &str) -> io::Result<Self> {
         let user = geteuid().as_raw();
-        match DirBuilder::new().mode(0o755).create(folder(user)) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
+        let [usual, second] = directories(user);
+        if DirBuilder::new().mode(0o755).create(&usual).is_err() && !usual.is_dir() {
+            // If this fails too, the status file cannot be created.
+            let _ = DirBuilder::new().mode(0o700).create(second);
         }
         let path = path(user, device);
         // The kernel can reuse a device number immediately after an unmount, so the status file of an earlier mount may

@@ -379,7 +379,9 @@ async fn listen(
         return Ok(None);
     };
     let control = Control::start(mounted, transferable, &socket, command).await;
-    control.map(Some).with_context(|| format!("cannot create the handover socket {}", socket.display()))
+    control.map(Some).with_context(|| {
+        format!("cannot create the handover socket {}; choose another path with --handover-socket", socket.display())
+    })
 }
 
 /// Starts the metrics endpoint once the previous client has released its address. The mount is served in any case.

@@ -91,7 +91,7 @@ impl Supervisor {
                 Ending::Died | Ending::Suspended => self.start_successor(held).await?,
                 Ending::Broken => {
                     tracing::error!("the client has died, and a successor needs Linux 6.9 or later; mount again");
-                    self.save_changes(held).await;
+                    self.give_up(held).await;
                     return Ok(1);
                 }
             };
@@ -166,15 +166,15 @@ impl Supervisor {
         watchdog.iter().for_each(tokio::task::JoinHandle::abort);
         let Started::Failed(status) = started else { return Ok(started) };
         tracing::error!("no successor has taken the mount over; all calls fail until it is mounted again");
-        if held.is_connected() {
-            abort_connection(&self.mount_point);
-        }
-        self.save_changes(held).await;
+        self.give_up(held).await;
         Ok(Started::Failed(status.max(1)))
     }
 
-    /// Gives a mount up, and has its buffered changes saved in the recovery directory.
-    async fn save_changes(&self, held: HeldMount) {
+    /// Makes all calls on a mount fail, and has its buffered changes saved in the recovery directory.
+    async fn give_up(&self, held: HeldMount) {
+        if held.is_connected() {
+            abort_connection(&self.mount_point);
+        }
         let saving = async {
             descriptor_store::clear()?;
             supervision::save_changes(self.command.command(&[SAVE_CHANGES], &[SUPERVISE]), held).await

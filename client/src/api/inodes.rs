@@ -132,7 +132,7 @@ impl Client {
     pub fn set_xattr(&self, inode: InodeId, name: &[u8], value: Option<Bytes>) -> Call<()> {
         let name = Bytes::copy_from_slice(name);
         self.run("setxattr", move |core, caller| async move {
-            let groups = ready(CallerGroups { keeps_setgid: caller.keeps_suid_sgid, ..CallerGroups::default() });
+            let groups = ready(CallerGroups::new(&[], caller.keeps_suid_sgid));
             let result = match (AclKind::of_xattr(&name), value) {
                 (Some(kind), value) => core.set_acl(caller, inode, kind, value, groups).await,
                 (None, Some(value)) => core.set_xattr(caller, inode, name, value, XattrMode::Any).await,

@@ -1,6 +1,9 @@
 //! The identity and the credentials of the application that makes a call.
 
+use std::ops::Range;
+
 use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::metadata::Attributes;
 
 /// The identity of a caller, and the ID that traces its call through every server.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +27,22 @@ pub struct Caller {
 pub struct CallerGroups {
     /// The caller's supplementary groups, possibly together with its primary group.
     pub supplementary: Vec<u32>,
-    /// Whether the caller has CAP_FSETID, which preserves the setgid bit regardless of groups.
-    pub keeps_setgid: bool,
+    /// If the caller has CAP_FSETID, the user IDs and the group IDs that its user namespace maps. The capability
+    /// preserves the setgid bit of the files that have such an owner and such a group.
+    pub capable_of: (Vec<Range<u64>>, Vec<Range<u64>>),
+}
+
+impl CallerGroups {
+    /// Returns the credentials of a caller in the initial user namespace, which maps all IDs.
+    pub fn new(supplementary: &[u32], has_fsetid: bool) -> Self {
+        let all = Vec::from_iter(has_fsetid.then_some(0..u64::MAX));
+        Self { supplementary: supplementary.into(), capable_of: (all.clone(), all) }
+    }
+
+    /// Returns whether the caller keeps a file's setgid bit (`in_group_or_capable` in Linux).
+    pub(super) fn keep_setgid(&self, file: &Attributes) -> bool {
+        let maps = |ranges: &[Range<u64>], id: u32| ranges.iter().any(|range| range.contains(&id.into()));
+        let (users, groups) = &self.capable_of;
+        self.supplementary.contains(&file.gid) || (maps(users, file.uid) && maps(groups, file.gid))
+    }
 }

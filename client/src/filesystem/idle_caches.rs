@@ -40,6 +40,9 @@ impl IdleCaches for Resting {
             return false;
         }
         if !self.delegations.holds_any() {
+            // The kernel's ACLs have no TTL, and an open directory returns them without a request.
+            let with_acls = self.shared.leases.lock().take_kernel_acls();
+            with_acls.into_iter().for_each(|inode| self.shared.kernel().invalidate_acls(inode));
             return true;
         }
         cairn_runtime::task::spawn(as_release(async move {

@@ -1,20 +1,24 @@
 //! Handles the kernel's WRITE requests, which also change the kernel's cached pages of a file.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
+use tokio::sync::RwLockReadGuard;
 
 use super::Caller;
 use super::cache::MetadataCache;
 use super::handles::Handles;
+use super::mapped_pages::{MappedPages, note_writeback};
 use super::shared::Shared;
 use super::writeback::Writeback;
-use super::writes::{Place, Writer};
+use super::writes::{Place, Requires, Writer};
 use crate::cluster::ClientError;
 use crate::loss_reports::{self, Loss};
-use crate::open_files::{FileHandle, is_loss};
+use crate::open_files::page_origins::WHOLE_FILE;
+use crate::open_files::{FileHandle, FileState, is_loss};
 
 /// A WRITE, as the kernel describes it.
 #[derive(Clone, Copy, Debug)]
@@ -52,10 +56,38 @@ impl KernelWrite {
         self.append && !self.past_pages
     }
 
-    /// Returns the offset and length of the changed range. A length of 0 means that the range extends to the end of the
-    /// file. For an append, the range is the whole file, because the kernel may not know where the file ended.
-    fn range(&self, bytes: usize) -> (u64, u64) {
-        if self.append { (0, 0) } else { (self.offset, bytes as u64) }
+    /// Returns the range that the kernel has written. An append may be stored elsewhere.
+    fn range(&self, bytes: usize) -> Range<u64> {
+        self.offset..self.offset.saturating_add(bytes as u64)
+    }
+}
+
+/// Marks a range as being written past the kernel's pages.
+struct Overwrite<'f>(&'f FileState, Range<u64>);
+
+impl Drop for Overwrite<'_> {
+    fn drop(&mut self) {
+        self.0.lock().pages.end_overwrite(&self.1);
+    }
+}
+
+/// Marks a file as growing past the kernel's pages.
+struct Growth<'f> {
+    file: &'f FileState,
+    _shared: RwLockReadGuard<'f, ()>,
+}
+
+impl<'f> Growth<'f> {
+    async fn begin(file: &'f FileState) -> Self {
+        let _shared = file.growing.read().await;
+        file.lock().growing_writes += 1;
+        Self { file, _shared }
+    }
+}
+
+impl Drop for Growth<'_> {
+    fn drop(&mut self) {
+        self.file.lock().growing_writes -= 1;
     }
 }
 
@@ -67,13 +99,14 @@ component! {
         writeback: Arc<Writeback>,
         handles: Arc<Handles>,
         writer: Arc<Writer>,
+        mapped_pages: Arc<MappedPages>,
     }
 }
 
 impl KernelWrites {
     /// Buffers a WRITE without waiting. Returns `None` if the write has to wait.
     pub fn try_write_for_kernel(
-        self: &Arc<Self>,
+        &self,
         caller: Caller,
         write: &KernelWrite,
         data: &[u8],
@@ -84,32 +117,34 @@ impl KernelWrites {
         if !write.past_pages {
             self.cache.pages().fills_pages(write.inode);
         }
-        if write.must_sync() || (write.past_pages && self.cache.pages().was_read_recently(write.inode)) {
+        if write.must_sync() {
             return None;
         }
+        let (handle, range) = (self.handle_for(write).ok()?, write.range(data.len()));
+        let (file, pages) = (handle.file(), self.cache.pages());
+        let mark = (!write.past_pages && !write.stores_mapping).then(|| file.lock().pages.begin_fill(&range));
         let is_at_end = || self.cache.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
         if write.appends_through_pages() && !is_at_end() {
             // The kernel may have copied the bytes to the wrong offset, so its pages must be dropped. Dropping pages
             // requires waiting, which this function must not do.
             return None;
         }
-        let handle = self.handle_for(write).ok()?;
+        let requires = match write {
+            KernelWrite { past_pages: true, .. } => Requires::NoPages,
+            KernelWrite { stores_mapping: true, .. } => Requires::CurrentPages,
+            _ => Requires::Nothing,
+        };
         // A rejected write is left to `write_for_kernel`. The pages of such a write must be dropped, which requires
         // waiting.
-        let written = self
-            .writer
-            .try_write_to(caller, handle.file(), Place::new(write.offset, write.append), data)
-            .filter(Result::is_ok);
-        if written.is_some() && write.past_pages && self.cache.pages().was_read_recently(write.inode) {
-            // A concurrent READ may have filled pages with the data from before this write, so the pages must be
-            // dropped.
-            self.cache.pages().fills_unleased(write.inode);
-            let (this, inode) = (self.clone(), write.inode);
-            cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
-                this.cache.pages().drop_pages_after_write(inode).await
-            });
+        let target = (Place::new(write.offset, write.append), requires);
+        let written = self.writer.try_write_to(caller, file, target, data)?.ok()?;
+        if let Some(mark) = mark {
+            pages.filled_with(file, range, mark, data);
         }
-        written
+        if write.stores_mapping {
+            note_writeback(file);
+        }
+        Some(Ok(written))
     }
 
     /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
@@ -149,20 +184,25 @@ impl KernelWrites {
         let Some(handle) = self.handles.handle(write.handle).ok().filter(|_| write.stores_mapping) else {
             return Err(error);
         };
-        let (file, length) = (handle.file(), data.len());
+        let length = data.len() as u32;
+        self.report_mapping(handle.file(), vec![(write.offset, data)], &error).await;
+        // After the end of the session, the successor may already have taken over the handles without this failure.
+        if self.shared.backend.is_fenced() { Err(error) } else { Ok(length) }
+    }
+
+    /// Records that modified pages of a mapping are not stored, and saves them if another client may be the reason.
+    async fn report_mapping(&self, file: &FileState, data: Vec<(u64, Bytes)>, error: &ClientError) {
         tracing::warn!(inode = %file.inode, %error, "cannot store the changes that were made through a memory mapping");
         // A refusal by a quota or a flag does not stop writes, so it must not replace a pending failure that does.
-        let earlier = (!is_loss(&error)).then(|| self.pending_failure_of(file.inode)).flatten();
+        let earlier = (!is_loss(error)).then(|| self.pending_failure_of(file.inode)).flatten();
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
         if matches!(error, ClientError::Fs(FsError::Conflict) | ClientError::SessionFenced { .. }) {
             let owner = file.lock().known.map(|known| known.uid);
-            let lost = vec![Loss::File { inode: file.inode, owner, data: vec![(write.offset, data)] }];
-            let reason = "another client may have changed the file while this client was away";
+            let lost = vec![Loss::File { inode: file.inode, owner, data }];
+            let reason = "another client may have changed the bytes that were stored through a memory mapping";
             loss_reports::report(&*self.shared.backend, &self.shared.settings, reason, lost).await;
         }
-        // After the end of the session, the successor may already have taken over the handles without this failure.
-        if self.shared.backend.is_fenced() { Err(error) } else { Ok(length as u32) }
     }
 
     /// Returns a failure that some handle of the file has not reported yet.
@@ -173,16 +213,56 @@ impl KernelWrites {
 
     async fn write_and_sync(&self, caller: Caller, write: &KernelWrite, data: Bytes) -> Result<u32, ClientError> {
         let handle = self.handle_for(write)?;
-        let range = write.range(data.len());
-        let place = Place::new(write.offset, write.append);
-        let written = self.writer.write_to(caller, handle.file(), place, data, write.stores_mapping).await?;
+        let (file, range, length) = (handle.file(), write.range(data.len()), data.len() as u32);
+        let (place, pages) = (Place::new(write.offset, write.append), self.cache.pages());
+        if write.past_pages {
+            self.write_past_pages(caller, file, place, data).await?;
+        } else if write.stores_mapping {
+            let conflicts = self.mapped_pages.store(caller, file, write.offset, data).await?;
+            note_writeback(file);
+            if !conflicts.is_empty() {
+                pages.fills_unleased(file.inode);
+                self.report_mapping(file, conflicts, &FsError::Conflict.into()).await;
+            }
+        } else {
+            let mark = file.lock().pages.begin_fill(&range);
+            self.writer.write_to(caller, file, place, data.clone()).await?;
+            pages.filled_with(file, range, mark, &data);
+        }
+        // A successor must know the data version of the pages.
+        self.shared.files.note_changes(file);
         if write.must_sync() {
             self.writeback.sync(caller.request, &handle).await?;
         }
-        if write.past_pages {
-            self.cache.pages().written_past_pages(write.inode, range).await;
-        }
-        Ok(written)
+        Ok(length)
+    }
+
+    /// Performs a write that bypasses the kernel's pages, and drops the pages that it has outdated.
+    async fn write_past_pages(
+        &self,
+        caller: Caller,
+        file: &Arc<FileState>,
+        place: Place,
+        data: Bytes,
+    ) -> Result<(), ClientError> {
+        let (size, is_size_certain, mark) = {
+            let inner = file.lock();
+            (inner.size(), inner.exclusive_lease.is_held(), inner.pages.mark())
+        };
+        let range = match place {
+            Place::At(offset) => offset..offset.saturating_add(data.len() as u64),
+            Place::End => size..u64::MAX,
+        };
+        let _growing = if range.end > size || !is_size_certain { Some(Growth::begin(file).await) } else { None };
+        let _overwrite = matches!(place, Place::At(_)).then(|| {
+            file.lock().pages.begin_overwrite(range.clone());
+            Overwrite(file, range.clone())
+        });
+        self.writer.write_to(caller, file, place, data).await?;
+        // After another client's change, an append may have gone anywhere.
+        let is_anywhere = matches!(place, Place::End) && file.lock().pages.has_changed(mark);
+        self.cache.pages().written_past_pages(file, if is_anywhere { WHOLE_FILE } else { range }).await;
+        Ok(())
     }
 
     /// Returns the handle of a WRITE. Fails if the handle has not reported a loss yet, with two exceptions. If the

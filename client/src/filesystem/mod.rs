@@ -23,6 +23,7 @@ pub mod kernel_writes;
 pub mod locations;
 pub mod locks;
 pub mod lookups;
+mod mapped_pages;
 pub mod names;
 pub mod objects;
 pub mod reads;
@@ -47,7 +48,7 @@ use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, Attributes, NewNode, RenameMode, Statfs, XattrMode,
 };
@@ -66,8 +67,10 @@ use self::handover::suspension::{self, Suspension};
 use self::idle_caches::Resting;
 use self::kernel_writes::{KernelWrite, KernelWrites};
 use self::locations::{Location, Locations};
+use self::locks::owners::LockOrigin;
 use self::locks::{Locked, LockingHandle, Locks};
 use self::lookups::Lookups;
+use self::mapped_pages::MappedPages;
 use self::names::Names;
 use self::objects::Objects;
 use self::reads::Reader;
@@ -78,7 +81,7 @@ use self::shared::Shared;
 use self::updates::Updates;
 use self::warming::Warming;
 use self::writeback::{SyncScope, Writeback};
-use self::writes::{Place, Writer};
+use self::writes::{Place, Requires, Writer};
 use crate::backend::Backend;
 use crate::blocks::block_reader::{self, BlockReader};
 use crate::cluster::{ClientError, ClientEvent};
@@ -164,7 +167,8 @@ impl Filesystem {
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
         let warming = Warming::new(&shared, &router, &writeback, &reader);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
-        let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer);
+        let mapped_pages = MappedPages::new(&cache, &blocks, &reader, &writer);
+        let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer, &mapped_pages);
         let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);
         let flags = Flags::new(&router, &lookups, &recalls);
         let resting = Resting::new(&shared, &cache, &delegations, &router, &recalls);
@@ -312,7 +316,8 @@ impl Filesystem {
         match self.handles.table().get(handle) {
             Ok(handle) => {
                 handle.check_intact().ok()?;
-                self.writer.try_write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data)
+                let target = (Place::new(offset, handle.opened_to_append()), Requires::Nothing);
+                self.writer.try_write_to(caller, handle.file(), target, data)
             }
             Err(error) => Some(Err(error)),
         }
@@ -334,6 +339,11 @@ impl Filesystem {
         self.locks.lock_waiting(request, &self.locking_handle(handle)?, lock, interrupted).await
     }
 
+    /// Returns the owner of a lock request. `observed` is awaited only for a lock that an older client has handed over.
+    pub async fn lock_owner(&self, origin: LockOrigin, observed: impl Future<Output = Option<LockKind>>) -> LockOwner {
+        locks::owners::owner_of(&self.shared.locks, origin, observed).await
+    }
+
     fn locking_handle(&self, number: u64) -> Result<LockingHandle, ClientError> {
         let handle = LockingHandle { number, open: self.handles.table().get(number).ok() };
         handle.check().map(|()| handle)
@@ -342,6 +352,19 @@ impl Filesystem {
     /// Records a READ that fills pages. Must be called before any data is read.
     pub fn reads_into_pages(&self, inode: InodeId) {
         self.cache.pages().reads_into_pages(inode);
+    }
+
+    /// Returns whether the kernel must not learn a file's size yet, because it may still have the old last page.
+    pub fn is_growing(&self, inode: InodeId) -> bool {
+        self.shared.files.get(inode).is_some_and(|file| file.is_growing())
+    }
+
+    /// Waits until the kernel may learn the size that a file has now.
+    #[boxed]
+    pub async fn until_grown(&self, inode: InodeId) {
+        if let Some(file) = self.shared.files.get(inode).filter(|file| file.is_growing()) {
+            drop(file.growing.write().await);
+        }
     }
 
     /// Returns whether the reply to a GETATTR must make the kernel drop pages that no lease covers.
@@ -515,6 +538,8 @@ forward! { objects: Objects {
 
 forward! { reader: Reader {
     fn try_read(handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>>;
+    fn try_read_pages(handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>>;
+    async fn read_pages(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>>;
     async fn seek(request: RequestId, handle: &FileHandle, offset: u64, data: bool) -> Result<u64>;
     async fn read(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>>;
     async fn attributes(request: RequestId, inode: InodeId) -> Result<Attributes>;

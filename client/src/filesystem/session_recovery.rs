@@ -8,9 +8,9 @@
 //!   locked the file without the application's knowledge.
 //! - A directory listing continues from its previous position.
 //!
-//! The kernel's cached pages of the transferred files may be stale, so they are dropped. If another client may have
-//! changed a file without a recall, the client rejects the writeback of pages that were modified through memory
-//! mappings. Such a writeback contains whole pages, so its stale bytes would overwrite the newer writes.
+//! The kernel's cached pages of the transferred files may be stale, so they are dropped. Pages that were modified
+//! through memory mappings are stored only if a claim or their data version shows that no other client has changed the
+//! file. Such a writeback contains whole pages, so its stale bytes would overwrite the newer writes.
 //!
 //! After a planned handover, the successor continues the same session in the same epoch, and nothing is buffered.
 
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
+use cairn_proto::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
 use cairn_proto::limits::SHARED_LEASE;
 use cairn_proto::protocol::FsError;
 use cairn_runtime::boxed;
@@ -60,6 +60,8 @@ struct FormerFile {
     locks: Vec<SavedLocks>,
     /// Whether an application held or was requesting a lock.
     was_locked: bool,
+    /// The oldest data version that a modified page can show, unless a claim protects the pages.
+    pages: Option<DataVersion>,
 }
 
 /// What has become of a [`FormerFile`].
@@ -225,6 +227,9 @@ impl Filesystem {
             }
             file.handles.push((saved.number, handle));
         }
+        for (inode, changes) in &remains.changes {
+            files.entry(*inode).and_modify(|file| file.pages = changes.pages);
+        }
         for inode in &remains.locked {
             files.entry(*inode).and_modify(|file| file.was_locked = true);
         }
@@ -262,7 +267,7 @@ impl Filesystem {
         &self,
         holdings: Option<&Holdings>,
         inode: InodeId,
-        FormerFile { handles, locks, was_locked }: FormerFile,
+        FormerFile { handles, locks, was_locked, pages }: FormerFile,
     ) -> Result<(InodeId, Fate), ClientError> {
         if holdings.is_none() && was_locked {
             return Ok((inode, Fate::LostLocks));
@@ -290,7 +295,11 @@ impl Filesystem {
             return Ok((inode, Fate::Gone));
         }
         let may_be_mapped = handles.iter().any(|(_, handle)| handle.writable);
-        match holdings.is_some_and(|holdings| !may_be_mapped || holdings.covers_mapping(inode)) {
+        let pages = pages.filter(|_| holdings.is_some_and(|holdings| !holdings.is_broken(inode)));
+        if let Some(version) = pages {
+            handles[0].1.file().lock().inherit_pages(version);
+        }
+        match pages.is_some() || holdings.is_some_and(|holdings| !may_be_mapped || holdings.covers_mapping(inode)) {
             true => self.cache.pages().fills_unleased(inode),
             false => self.cache.pages().inherits(inode),
         }
@@ -347,7 +356,9 @@ impl Filesystem {
         stream::iter(leftovers.pages).for_each_concurrent(FILES_AT_ONCE, recall).await;
         let files = stream::iter(self.cache.pages().inherited());
         let dropped = files.for_each_concurrent(FILES_AT_ONCE, |inode| async move {
+            let dropped = self.cache.pages().when_dropped(inode);
             self.shared.kernel().invalidate_pages(inode).await;
+            dropped();
             self.cache.pages().dropped_inherited(inode);
         });
         dropped.await;

@@ -48,6 +48,16 @@ impl Place {
     }
 }
 
+/// What must be true of the kernel's pages in the range of a write at the moment when the write is buffered.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Requires {
+    Nothing,
+    /// The write bypasses the pages, and nothing drops them afterwards.
+    NoPages,
+    /// The data are whole pages of a mapping.
+    CurrentPages,
+}
+
 /// A piece of an unbuffered write: its offset and its data. For an append, the offset counts from the start of the
 /// write. For any other write, it counts from the start of the file.
 type Piece = (u64, Arc<Upload>);
@@ -92,14 +102,14 @@ impl Writer {
         &self,
         caller: Caller,
         file: &Arc<FileState>,
-        place: Place,
+        target: (Place, Requires),
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
         if self.shared.backend.is_fenced() {
             return None;
         }
         let charge = self.reservation.try_charge(DirtyMap::cost(data.len()))?;
-        self.buffer(caller, file, place, data, charge)
+        self.buffer(caller, file, target, data, charge)
     }
 
     /// Buffers a write, waiting for buffer space if necessary, or commits it directly.
@@ -115,11 +125,10 @@ impl Writer {
         data: Bytes,
     ) -> Result<u32, ClientError> {
         handle.check_intact()?;
-        self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data, false).await
+        self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data).await
     }
 
     /// Works like [`Self::write`], but the write request, rather than the handle, determines whether the write appends.
-    /// `stores_mapping` means that the data are pages that applications have modified at some earlier time.
     #[boxed]
     pub(super) async fn write_to(
         &self,
@@ -127,15 +136,77 @@ impl Writer {
         file: &Arc<FileState>,
         place: Place,
         data: Bytes,
-        stores_mapping: bool,
     ) -> Result<u32, ClientError> {
+        let failures = file.lock().failures;
+        let _call = Call::begin(&self.shared, file);
+        if self.buffer_under_lease(caller, file, (place, Requires::Nothing), &data, true).await? {
+            return Ok(data.len() as u32);
+        }
+        loop {
+            match self.write_direct(caller, file, &[(place, data.clone())], failures).await {
+                Err(ClientError::Fs(FsError::Conflict)) => {
+                    check_no_loss(file, failures)?;
+                    self.shared.wait_for_end_of_claim("write").await?;
+                }
+                result => return result.map(|()| data.len() as u32),
+            }
+        }
+    }
+
+    /// Buffers the modified pages of a mapping, and returns whether that was possible. It needs the exclusive lease,
+    /// which is requested only if `may_ask` is set, and pages that are current.
+    pub(super) async fn buffer_pages(
+        &self,
+        caller: Caller,
+        file: &Arc<FileState>,
+        offset: u64,
+        pages: &[u8],
+        may_ask: bool,
+    ) -> Result<bool, ClientError> {
+        let _call = Call::begin(&self.shared, file);
+        self.buffer_under_lease(caller, file, (Place::At(offset), Requires::CurrentPages), pages, may_ask).await
+    }
+
+    /// Writes several ranges without requesting the exclusive lease. Unbuffered ranges share their commits.
+    #[boxed]
+    pub(super) async fn write_parts(
+        &self,
+        caller: Caller,
+        file: &Arc<FileState>,
+        parts: &[(u64, Bytes)],
+    ) -> Result<(), ClientError> {
+        let failures = file.lock().failures;
+        let _call = Call::begin(&self.shared, file);
+        let mut unbuffered = Vec::new();
+        for (offset, data) in parts {
+            match self.try_write_to(caller, file, (Place::At(*offset), Requires::Nothing), data) {
+                Some(result) => drop(result?),
+                None => unbuffered.push((Place::At(*offset), data.clone())),
+            }
+        }
+        // A range that crosses the end of a block has two extents.
+        for writes in unbuffered.chunks(tunables().extents_per_message / 2) {
+            self.write_direct(caller, file, writes, failures).await?;
+        }
+        Ok(())
+    }
+
+    /// Buffers a write, waiting for the exclusive lease and for buffer space. Returns whether the write is buffered.
+    #[boxed]
+    async fn buffer_under_lease(
+        &self,
+        caller: Caller,
+        file: &Arc<FileState>,
+        target: (Place, Requires),
+        data: &[u8],
+        may_ask: bool,
+    ) -> Result<bool, ClientError> {
         let (request, failures) = (caller.request, file.lock().failures);
         if self.shared.backend.is_fenced() {
             // The session has ended, so buffered data could never be stored. The following lookup fails in an ended
             // session, so the write returns that error instead of buffering the data.
             self.lookups.attributes(request, file.inode).await?;
         }
-        let _call = Call::begin(&self.shared, file);
         let wants_next_turn = || file.lock().turn.wants_next();
         // This client's turn with the lease may end while the write is waiting for buffer space. The write then makes a
         // second attempt.
@@ -143,7 +214,7 @@ impl Writer {
             // A client that has just released the lease does not request it again, so that the other client can use the
             // file. The exception is a request for the next turn, which is harmless because the leader serves the other
             // client first.
-            let may_ask = !file.wait_while_ending().await || wants_next_turn();
+            let may_ask = (!file.wait_while_ending().await || wants_next_turn()) && may_ask;
             let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
                 || (may_ask && self.registrations.acquire_exclusive(request, file).await?);
             if !leased {
@@ -153,24 +224,14 @@ impl Writer {
             self.ensure_capacity(request, file, data.len()).await?;
             let Some(charge) = self.charge(data.len()).await? else { break };
             check_no_loss(file, failures)?;
-            if let Some(result) = self.buffer(caller, file, place, &data, charge) {
-                return result;
+            if let Some(result) = self.buffer(caller, file, target, data, charge) {
+                return result.map(|_| true);
             }
             if !wants_next_turn() {
                 break;
             }
         }
-        let written = loop {
-            match self.write_direct(caller, file, place, data.clone(), failures).await {
-                Err(ClientError::Fs(FsError::Conflict)) if !stores_mapping => {
-                    check_no_loss(file, failures)?;
-                    self.shared.wait_for_end_of_claim("write").await?;
-                }
-                result => break result?,
-            }
-        };
-        file.lock().turn.wrote(self.shared.leases.time().now);
-        Ok(written)
+        Ok(false)
     }
 
     /// Prepares a file for buffering a write. Waits for the file's in-flight changes, and then flushes the file if
@@ -204,7 +265,7 @@ impl Writer {
         &self,
         caller: Caller,
         file: &Arc<FileState>,
-        place: Place,
+        (place, requires): (Place, Requires),
         data: &[u8],
         charge: Charge,
     ) -> Option<Result<u32, ClientError>> {
@@ -231,7 +292,12 @@ impl Writer {
             if data.is_empty() {
                 return Some(Ok(0));
             }
-            if !inner.kept.add_write(&self.shared.journal, file.inode, offset, data) {
+            let is_allowed = match requires {
+                Requires::Nothing => true,
+                Requires::NoPages => !inner.pages.may_have(&(offset..end)),
+                Requires::CurrentPages => inner.pages.is_current(&(offset..end)),
+            };
+            if !is_allowed || !inner.kept.add_write(&self.shared.journal, file.inode, offset, data) {
                 return None;
             }
             // The flag is reset if the dirty data that set it no longer exists, for example after a truncation.
@@ -264,25 +330,23 @@ impl Writer {
         Some(Ok(data.len() as u32))
     }
 
-    /// Uploads and commits a write without buffering it, after all earlier writes. `failures` is the number of failures
-    /// that the file had when the write began.
+    /// Uploads and commits writes without buffering them, after all earlier writes. An append must be the only one.
+    /// `failures` is the number of failures that the file had when the writes began.
     async fn write_direct(
         &self,
         caller: Caller,
         file: &Arc<FileState>,
-        place: Place,
-        data: Bytes,
+        writes: &[(Place, Bytes)],
         failures: u64,
-    ) -> Result<u32, ClientError> {
-        let request = caller.request;
-        if let Place::At(offset) = place {
-            end_of(offset, data.len())?;
+    ) -> Result<(), ClientError> {
+        let (request, mut pieces) = (caller.request, Vec::new());
+        for (place, data) in writes {
+            if let Place::At(offset) = *place {
+                end_of(offset, data.len())?;
+            }
+            pieces.extend(split(file, *place, data.clone()));
         }
-        if data.is_empty() {
-            return Ok(0);
-        }
-        let length = data.len() as u32;
-        let pieces = pieces(file, place, data);
+        let Some(&(place, _)) = writes.first().filter(|_| !pieces.is_empty()) else { return Ok(()) };
         // Yield so that CPU-intensive work runs on the runtime.
         tokio::task::yield_now().await;
         self.store_pieces(request, file, &pieces).await?;
@@ -292,7 +356,8 @@ impl Writer {
         check_deadline("write")?;
         check_no_loss(file, failures)?;
         self.commit_direct(caller, file, place, &pieces).await?;
-        Ok(length)
+        file.lock().turn.wrote(self.shared.leases.time().now);
+        Ok(())
     }
 
     async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &[Piece]) -> Result<(), ClientError> {
@@ -362,7 +427,7 @@ fn end_of(offset: u64, bytes: usize) -> Result<u64, ClientError> {
 
 /// Splits an unbuffered write at block boundaries. The write has not been acknowledged to the application, so it is not
 /// charged to the space reservation and cannot use the write reserve.
-fn pieces(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
+fn split(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
     let (mut offset, inline) = match place {
         Place::At(offset) => {
             (offset, file.lock().size().max(offset + data.len() as u64) <= tunables().inline_bytes as u64)

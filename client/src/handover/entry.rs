@@ -96,7 +96,9 @@ impl Entry {
             }
             Self::Directory(number, inode) => (Key::directory(number), [inode.0, 0, 0, 0]),
             Self::Changes(inode, changes) => {
-                (Key::changes(inode), [changes.failures, changes.is_unstored.into(), 0, 0])
+                // Release 0.4.0 writes a zero in place of the version, and ignores it.
+                let pages = changes.pages.map_or(0, |version| version.0 + 1);
+                (Key::changes(inode), [changes.failures, changes.is_unstored.into(), pages, 0])
             }
             Self::Locked(inode) => (Key::locked(inode), [0; 4]),
             Self::Tag(value, snapshot, top) => (Key(TAG, value.into()), [snapshot.0, top.0, 0, 0]),
@@ -123,7 +125,10 @@ impl Entry {
                 reported_failures: fourth,
             }),
             DIRECTORY => Self::Directory(id, InodeId(first)),
-            CHANGES => Self::Changes(InodeId(id), Changes { failures: first, is_unstored: second != 0 }),
+            CHANGES => {
+                let pages = third.checked_sub(1).map(DataVersion);
+                Self::Changes(InodeId(id), Changes { failures: first, is_unstored: second != 0, pages })
+            }
             LOCKED => Self::Locked(InodeId(id)),
             TAG => Self::Tag(id.try_into().ok()?, SnapshotId(first), InodeId(second)),
             SNAPSHOT_FILE => Self::SnapshotFile(SavedSnapshotFile {

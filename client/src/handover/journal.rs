@@ -454,7 +454,7 @@ mod tests {
                 reported_failures: 1,
             }),
             Entry::Directory(8, InodeId::ROOT),
-            Entry::Changes(inode, Changes { is_unstored: true, failures: 2 }),
+            Entry::Changes(inode, Changes { is_unstored: true, failures: 2, pages: None }),
             Entry::Locked(inode),
             Entry::Tag(1, snapshot, InodeId::ROOT),
             Entry::SnapshotFile(SavedSnapshotFile {

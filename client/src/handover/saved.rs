@@ -107,6 +107,8 @@ pub(crate) struct Changes {
     pub(crate) is_unstored: bool,
     /// The number of failures that have lost data.
     pub(crate) failures: u64,
+    /// The oldest data version that a page can show which an application has modified through a mapping.
+    pub(crate) pages: Option<DataVersion>,
 }
 
 /// Returns `fault` as an error unless `holds` is true.

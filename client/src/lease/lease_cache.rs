@@ -689,6 +689,11 @@ impl LeaseCache {
         self.kernel.acls.remove(&inode)
     }
 
+    /// Returns all inodes whose access control lists the kernel may have cached. The caller must invalidate those lists.
+    pub fn take_kernel_acls(&mut self) -> Vec<InodeId> {
+        std::mem::take(&mut self.kernel.acls).into_iter().collect()
+    }
+
     /// Returns the evicted inodes whose access control lists the kernel may have cached. The caller must invalidate
     /// those lists before the next [`Self::take_surplus`]. The kernel caches no new lists for these inodes in the
     /// meantime.

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::lock_spans;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockRange, LockRequest};
 use cairn_proto::tunables::tunables;
 use tokio::sync::futures::Notified;
 
-use super::{FileLocks, LockTable, Using};
+use super::{FileLocks, LockTable, OWN_SESSION, Using};
 
 /// Identifies whether the cluster or this client manages the locks of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -224,13 +224,11 @@ impl Using {
             return deferred;
         }
         let all = file.all(self.inode);
-        // This uses the cluster's conflict rule. All local locks belong to one session, so only their owners differ.
-        let session = SessionId(0);
         let as_held = |other: &LockRequest| {
             let LockRequest { owner, range, write, pid, .. } = *other;
-            HeldLock { session, owner, range, write, pid }
+            HeldLock { session: OWN_SESSION, owner, range, write, pid }
         };
-        if all.iter().any(|other| as_held(other).blocks(session, lock)) {
+        if all.iter().any(|other| as_held(other).blocks(OWN_SESSION, lock)) {
             if waits {
                 return Decision::ReportFirst;
             }

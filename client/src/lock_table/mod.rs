@@ -21,6 +21,9 @@ use self::kept::Keeper;
 pub use self::kept::{Decision, LockReport, ToReport};
 use crate::handover::{Change, Entry, JournalLink, Kept, Key, SavedLocks};
 
+/// Stands for this client's session where the cluster's conflict rule is applied to its own locks.
+pub(crate) const OWN_SESSION: SessionId = SessionId(0);
+
 /// All locks that are held through this client.
 #[derive(Debug, Default)]
 pub struct LockTable {
@@ -62,6 +65,10 @@ struct Held {
 }
 
 impl Held {
+    fn is_closed(&self) -> bool {
+        self.handles.is_empty() && !self.spans.is_empty()
+    }
+
     fn save(&self, inode: InodeId, owner: LockOwner) -> SavedLocks {
         let spans = self.spans.iter().map(|span| (span.range, span.write, span.pid)).collect();
         SavedLocks { inode, owner, spans, handles: self.handles.iter().copied().collect() }
@@ -202,29 +209,37 @@ impl LockTable {
         gone.map(|(owner, _)| *owner).collect()
     }
 
-    /// Returns the open files that own locks on a file. If `wanted` is given, returns only the open files whose locks
-    /// conflict with it.
-    pub fn locking_handles(&self, inode: InodeId, wanted: Option<&LockRequest>) -> Vec<u64> {
+    /// Returns the process that has acquired an owner's first lock, if the owner holds any.
+    pub(crate) fn process_of(&self, inode: InodeId, owner: LockOwner) -> Option<u32> {
         let files = self.files.lock();
-        let Some(file) = files.get(&inode) else { return Vec::new() };
-        let session = SessionId(0);
-        let conflicts = |owner: LockOwner, &LockSpan { range, write, pid }: &LockSpan| {
-            wanted.is_none_or(|wanted| HeldLock { session, owner, range, write, pid }.blocks(session, wanted))
-        };
-        let locking = file.owners.iter().filter(|(owner, locks)| {
-            owner.kind.ends_with_open_file() && locks.held.lock().spans.iter().any(|span| conflicts(**owner, span))
-        });
-        locking.map(|(owner, _)| owner.id).collect()
+        files.get(&inode)?.owners.get(&owner)?.held.lock().spans.first().map(|span| span.pid)
+    }
+
+    /// Returns the handles through which the locks that match `matters` were acquired, except for `own`. Returns `None`
+    /// if all these locks depend on `own` alone.
+    pub(crate) fn locking_handles(
+        &self,
+        inode: InodeId,
+        own: Option<u64>,
+        matters: impl Fn(&HeldLock) -> bool,
+    ) -> Option<Vec<u64>> {
+        let mut found: Option<Vec<u64>> = None;
+        for (&owner, locks) in &self.files.lock().get(&inode)?.owners {
+            let held = locks.held.lock();
+            let as_held = |&LockSpan { range, write, pid }| HeldLock { session: OWN_SESSION, owner, range, write, pid };
+            let is_own = !held.handles.is_empty() && held.handles.iter().all(|handle| Some(*handle) == own);
+            if !is_own && held.spans.iter().any(|span| matters(&as_held(span))) {
+                found.get_or_insert_default().extend(held.handles.iter().filter(|handle| Some(**handle) != own));
+            }
+        }
+        found
     }
 
     /// Returns the owners that still have locks on a file although their open files have been released.
     pub fn closed_owners(&self, inode: InodeId) -> Vec<LockOwner> {
         let files = self.files.lock();
         let Some(file) = files.get(&inode) else { return Vec::new() };
-        let closed = file.owners.iter().filter(|(_, locks)| {
-            let held = locks.held.lock();
-            held.handles.is_empty() && !held.spans.is_empty()
-        });
+        let closed = file.owners.iter().filter(|(_, locks)| locks.held.lock().is_closed());
         closed.map(|(owner, _)| *owner).collect()
     }
 
@@ -258,6 +273,11 @@ impl Using {
     /// Returns whether the owner has locked any byte of a range.
     pub fn holds_any(&self, range: LockRange) -> bool {
         lock_spans::holds_any(&self.locks.held.lock().spans, range)
+    }
+
+    /// Returns whether the owner has locks although all handles through which it acquired them have been released.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.locks.held.lock().is_closed()
     }
 
     /// Returns the parts of a range that the owner has locked.

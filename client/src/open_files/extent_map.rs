@@ -58,6 +58,11 @@ pub fn seek_among<'e>(
 }
 
 impl ExtentMap {
+    /// Returns the data version of the extents.
+    pub(super) fn version(&self) -> DataVersion {
+        self.version
+    }
+
     /// Returns the extents within `[from, to)`, clipped to that range. Returns `None` if part of the range is not known
     /// for `version`.
     pub fn lookup(&self, version: DataVersion, from: u64, to: u64) -> Option<Vec<Extent>> {

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::file_guard::{FileGuard, Interruptible};
 use super::kept_changes::KeptChanges;
+use super::page_origins::{PageOrigins, WHOLE_FILE};
 use crate::handover::{BufferedAttributes, BufferedFile, Changes, Failure, SavedFile};
 use crate::lease::{ExclusiveLease, Turn};
 use crate::open_files::PendingChanges;
@@ -53,6 +54,9 @@ pub struct FileState {
     /// The pool for new blocks, and the time at which the leader reported that pool. The lock is held while the client
     /// asks the leader for the pool.
     pub pool: tokio::sync::Mutex<Option<(PoolId, Instant)>>,
+    /// Shared by the writes that extend the file past the kernel's pages, until the kernel has dropped the last page.
+    /// That page ends in zeros, which a read would return if the kernel learned the new size first.
+    pub(crate) growing: tokio::sync::RwLock<()>,
     inner: Mutex<FileInner>,
 }
 
@@ -99,6 +103,10 @@ pub struct FileInner {
     pub made_in: Option<InodeId>,
     /// The known extents of one data version.
     pub extents: ExtentMap,
+    /// The pages that the kernel may have, and where their contents came from.
+    pub(crate) pages: PageOrigins,
+    /// The number of writes that share [`FileState::growing`].
+    pub(crate) growing_writes: u32,
     /// Whether a background flush of this file is running.
     pub flushing: bool,
     /// Whether an unbuffered write is in flight. Nothing is buffered in the meantime, because a recall would store the
@@ -166,6 +174,7 @@ impl FileState {
             registering: Arc::default(),
             exclusive_ended: Notify::new(),
             pool: tokio::sync::Mutex::default(),
+            growing: tokio::sync::RwLock::default(),
             inner: Mutex::new(FileInner {
                 known: None,
                 newer_bytes: None,
@@ -184,6 +193,8 @@ impl FileState {
                 local_mtime: None,
                 clear_suid_sgid: false,
                 extents: ExtentMap::default(),
+                pages: PageOrigins::default(),
+                growing_writes: 0,
                 flushing: false,
                 is_writing_directly: false,
                 failures: 0,
@@ -229,6 +240,12 @@ impl FileState {
         self.lock().is_open()
     }
 
+    /// Returns whether the kernel must not learn the file's size yet (see [`Self::growing`]).
+    pub(crate) fn is_growing(&self) -> bool {
+        let inner = self.lock();
+        inner.growing_writes > 0 && inner.pages.may_have(&WHOLE_FILE)
+    }
+
     /// Waits while the exclusive lease is being released. Returns whether it had to wait.
     pub async fn wait_while_ending(&self) -> bool {
         self.wait_while(|inner| inner.exclusive_lease.is_ending() || inner.turn.is_releasing()).await
@@ -268,6 +285,30 @@ impl FileInner {
             if let Some(pending) = self.pending.as_mut().filter(|_| !self.is_sending_pending) {
                 pending.follow(fresh.ctime);
             }
+            self.compare_pages();
+        }
+    }
+
+    /// Records that the kernel's pages are outdated if the newest data version is not the result of this client's
+    /// changes under the exclusive lease.
+    fn compare_pages(&mut self) {
+        let Some(version) = self.version() else { return };
+        match self.exclusive_lease.owns_memory() {
+            true => self.pages.follow(version, self.remote_size()),
+            false => self.pages.saw(version, self.remote_size(), &mut self.extents),
+        }
+    }
+
+    /// Records that a change by this client has followed the data version `before`, and has resulted in this length.
+    pub(crate) fn changed_by_kernel(&mut self, before: DataVersion, size: u64) {
+        self.pages.changed_by_kernel(before, size, &mut self.extents);
+    }
+
+    /// Records that the kernel has pages of this data version from a predecessor.
+    pub(crate) fn inherit_pages(&mut self, version: DataVersion) {
+        self.pages.follow(version, 0);
+        if let Some(newest) = self.version() {
+            self.pages.saw(newest, self.remote_size(), &mut self.extents);
         }
     }
 
@@ -317,6 +358,7 @@ impl FileInner {
     pub fn saw_bytes(&mut self, version: DataVersion, size: u64) {
         if self.version().is_some_and(|seen| seen < version) {
             self.newer_bytes = Some((version, size));
+            self.compare_pages();
         }
     }
 
@@ -460,7 +502,11 @@ impl FileInner {
 
     /// Returns what the end of the session would cost the applications that have the file open.
     pub(crate) fn changes(&self) -> Changes {
-        Changes { is_unstored: self.dirty.owed_bytes() > 0 || self.pending.is_some(), failures: self.failures }
+        let is_unstored = self.dirty.owed_bytes() > 0 || self.pending.is_some();
+        // Under the exclusive lease, the claim protects the pages that are current.
+        let pages =
+            self.pages.oldest_version().filter(|_| !self.exclusive_lease.owns_memory() || self.pages.has_outdated());
+        Changes { is_unstored, failures: self.failures, pages }
     }
 
     /// Returns what a successor needs of a file that has no unstored changes and no exclusive lease.
@@ -489,6 +535,7 @@ impl FileInner {
         }
         (self.known, self.discarded, self.failures) = (saved.known, saved.discarded, saved.failures);
         self.noted_failures = saved.failures;
+        self.compare_pages();
         self.last_failure = saved.last_failure.map(|failure| match failure {
             Failure::Fs(error) => ClientError::Fs(error),
             Failure::SessionFenced(session) => ClientError::SessionFenced { session },

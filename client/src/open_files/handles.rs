@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::cluster::ClientError;
 use cairn_proto::protocol::FsError;
@@ -34,6 +34,8 @@ pub struct FileHandle {
     /// The handle's recent reads, which control read-ahead.
     pub streams: Streams,
     reported_failures: AtomicU64,
+    /// Whether an application has closed a descriptor of this open file.
+    has_seen_close: AtomicBool,
     /// The number under which the journal has this handle.
     number: AtomicU64,
 }
@@ -41,7 +43,15 @@ pub struct FileHandle {
 impl FileHandle {
     /// Creates a handle that reports only failures that occur from now on.
     pub fn new(reference: OpenReference, options: OpenOptions, pages: KernelPages) -> Self {
-        let reported_failures = AtomicU64::new(reference.file().lock().failures);
+        Self::with(reference, options, pages, pages == KernelPages::Keep)
+    }
+
+    fn with(reference: OpenReference, options: OpenOptions, pages: KernelPages, keeps_pages: bool) -> Self {
+        let reported_failures = {
+            let mut inner = reference.file().lock();
+            inner.pages.opened(keeps_pages, options.write, options.append);
+            AtomicU64::new(inner.failures)
+        };
         Self {
             reference,
             opened_to_append: options.append,
@@ -51,6 +61,7 @@ impl FileHandle {
             synchronous: options.synchronous,
             streams: Streams::default(),
             reported_failures,
+            has_seen_close: AtomicBool::new(false),
             number: AtomicU64::new(0),
         }
     }
@@ -59,8 +70,11 @@ impl FileHandle {
     pub(crate) fn restore(files: &Arc<OpenFiles>, saved: &SavedHandle) -> Self {
         let SavedHandle { number, inode, write, append, no_atime, synchronous, pages, reported_failures } = *saved;
         let options = OpenOptions { write, append, no_atime, synchronous, ..OpenOptions::default() };
-        let handle = Self::new(files.reference(inode, options.mode()), options, pages);
-        Self { number: number.into(), reported_failures: reported_failures.into(), ..handle }
+        let mut handle = Self::with(files.reference(inode, options.mode()), options, pages, true);
+        (handle.number, handle.reported_failures) = (number.into(), reported_failures.into());
+        // The predecessor may have seen a close.
+        handle.note_close();
+        handle
     }
 
     /// Returns what a successor needs to recreate this handle.
@@ -81,6 +95,16 @@ impl FileHandle {
     pub(crate) fn enter_in_journal(&self, number: u64) {
         self.number.store(number, Ordering::Relaxed);
         self.reference.journal().put(Entry::Handle(self.save(number)));
+    }
+
+    /// Records that an application has closed a descriptor of this open file, which may have been the last one.
+    pub fn note_close(&self) {
+        self.has_seen_close.store(true, Ordering::Release);
+    }
+
+    /// Returns whether the release of this handle may be on its way.
+    pub(crate) fn may_be_closed(&self) -> bool {
+        self.has_seen_close.load(Ordering::Acquire)
     }
 
     /// Returns the reference that keeps the file open.
@@ -138,6 +162,12 @@ impl FileHandle {
     pub fn note_reported_failures(&self) {
         self.reference.journal().update(Entry::Handle(self.save(self.number.load(Ordering::Relaxed))));
         self.reference.losses().note_reported(self.file().inode);
+    }
+}
+
+impl Drop for FileHandle {
+    fn drop(&mut self) {
+        self.file().lock().pages.closed(self.writable, self.opened_to_append);
     }
 }
 

@@ -9,6 +9,8 @@ pub mod file_state;
 pub mod handles;
 mod kept_changes;
 mod open_options;
+pub(crate) mod page_changes;
+pub(crate) mod page_origins;
 pub mod pending_changes;
 pub mod read_ahead;
 mod read_pattern;

@@ -90,6 +90,7 @@ const REQUESTS: &[(&str, u32, &[Field])] = &[
     ("STATX", 52, &[Word, Word, Handle, Word, Word]),
 ];
 
+const INTERRUPT: u32 = 36;
 const LAST: u64 = i64::MAX as u64;
 const LONGS: &[u64] = &[
     0,
@@ -235,6 +236,10 @@ async fn every_request_is_answered_whatever_it_says() {
                 *done.entry(name).or_default() += u32::from(error == 0);
             } else {
                 waiting.push((*name, unique));
+            }
+            if *name == "SETLKW" {
+                // Only an interrupt ends the wait for a lock that is never released.
+                kernel.send(INTERRUPT, 0, &unique.to_ne_bytes());
             }
         }
         for (name, unique) in waiting {

@@ -61,6 +61,7 @@ fn carry_out(files: &mut Files, words: &[&str]) -> io::Result<String> {
             return Ok(told(&asked));
         }
         ["fork"] => return Ok(fork()?.to_string()),
+        ["child", ref words @ ..] => in_child(|| carry_out(files, words).map(drop))?,
         ["catch", "interrupt"] => catch_interrupt()?,
         ["count", how, rounds, path] => {
             let rounds = rounds.parse().map_err(|_| invalid())?;
@@ -131,6 +132,17 @@ fn told(range: &libc::flock) -> String {
         _ => return "free".to_owned(),
     };
     format!("{kind} {} {} {}", range.l_start, range.l_len, range.l_pid)
+}
+
+/// Runs a command in a child that has all open files, and waits until the child has exited.
+fn in_child(command: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let mut status = 0;
+    // SAFETY: this process has only one thread, and the status outlives the call.
+    match check(unsafe { libc::fork() })? {
+        0 => std::process::exit(command().map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO), |()| 0)),
+        child => check(unsafe { libc::waitpid(child, &raw mut status, 0) })?,
+    };
+    if status == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::WEXITSTATUS(status))) }
 }
 
 /// A child that has all open files and does nothing until it is killed.

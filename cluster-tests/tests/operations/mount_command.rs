@@ -9,7 +9,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    BootedMachine, DevCluster, OwnFiles, Shape, is_alive, said, show_log, signal, wait_for, wait_until, write_config,
+    BootedMachine, DevCluster, OwnFiles, Running, Shape, is_alive, read_log, said, show_log, signal, wait_for,
+    wait_until, write_config,
 };
 use cairn_runtime::mount_table;
 use rustix::process::Signal;
@@ -411,6 +412,15 @@ fn an_ordinary_user_mounts_and_is_told_where_that_is_not_allowed() {
     assert_eq!(error_of(fs::read(point.join("file"))), ErrorKind::PermissionDenied, "it is the user's alone");
     must(as_user("umount").arg(&point));
     assert!(fs::read_dir(&point).expect("readdir").next().is_none());
+
+    // The user has no login session, and therefore no directory in /run/user.
+    let (log, mut supervisor) = (home.join("log"), as_user(&machine.files.path("cairn-mount").to_string_lossy()));
+    supervisor.args(["--supervise", "--config", &source]).arg(&point).stderr(File::create(&log).expect("create"));
+    let mut supervisor = Running::start(&mut supervisor);
+    wait_until("the supervisor", BOUND, || read_log(&log).contains("holding the descriptors"));
+    must(as_user("umount").arg(&point));
+    assert!(supervisor.exit(BOUND).success(), "{}", read_log(&log));
+    let _ = fs::remove_dir_all(format!("/tmp/cairn-{USER}"));
 
     let text = refused(32, as_user("/sbin/mount.cairn").arg(&source).arg(&point).args(["-o", "allow_other"]));
     assert!(text.contains("/etc/fuse.conf"), "{text}");

@@ -17,9 +17,9 @@ const MAX_WRITE_BYTES: u32 = 1 << 20;
 pub(super) const MAX_BACKGROUND: u16 = 128;
 /// The environment variable that limits the client to the features of a given Linux version.
 const PRETEND: &str = "CAIRN_MOUNT_AS_LINUX";
-/// The minor version of the FUSE protocol (7.x) for each Linux version.
-const RELEASES: [(&str, u32); 7] =
-    [("4.19", 27), ("5.4", 31), ("5.10", 32), ("5.15", 34), ("6.1", 37), ("6.6", 39), ("6.12", 41)];
+/// The minor version of the FUSE protocol (7.x) for each Linux version. Debian's 6.1 has the features of 6.5.
+const RELEASES: [(&str, u32); 8] =
+    [("4.19", 27), ("5.4", 31), ("5.10", 32), ("5.15", 34), ("6.1", 37), ("6.5", 38), ("6.6", 39), ("6.12", 41)];
 /// The oldest supported Linux version.
 const OLDEST: (&str, u32) = RELEASES[1];
 
@@ -77,6 +77,12 @@ impl Agreement {
     /// Returns whether the kernel can resend the requests that a dead client has left unanswered (Linux 6.9).
     pub(super) fn resends(self) -> bool {
         self.minor >= 40 && self.capabilities & InitFlags::FUSE_HAS_RESEND.bits() != 0
+    }
+
+    /// Returns whether the kernel may end the writeback of a page as soon as it has queued a copy. Linux 6.16 has stopped
+    /// doing so, but only the protocol version of 6.18 shows that.
+    pub(super) fn copies_pages(self) -> bool {
+        self.minor < 45
     }
 
     /// Returns whether the kernel allows ID-mapped mounts. Its requests then do not contain the caller's IDs.

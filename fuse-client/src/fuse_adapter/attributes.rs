@@ -75,6 +75,7 @@ impl FuseAdapter {
         if invalidation.is_none()
             && let Some((attributes, ttl)) = self.core().cached_attributes(inode(ino))
             && !self.kernel.must_see_requests(inode(ino))
+            && !self.core().is_growing(inode(ino))
         {
             meters::count(R::OPERATION, true, begun.elapsed());
             if reads && self.core().answer_drops_pages(inode(ino)) {
@@ -86,7 +87,11 @@ impl FuseAdapter {
         let (serving, caller) = (self.serving.clone(), caller(request));
         let (pid, is_root, ttls) = (request.pid(), ino == INodeNo::ROOT, self.cache_ttls());
         let (kernel, guard) = (self.kernel.clone(), is_root.then(|| self.unmount_guard.clone()));
-        let attributes = self.query(move |core| async move { core.attributes(caller.request, inode(ino)).await });
+        let attributes = self.query(move |core| async move {
+            let attributes = core.attributes(caller.request, inode(ino)).await;
+            core.until_grown(inode(ino)).await;
+            attributes
+        });
         let work = async move {
             if let Some(mut invalidation) = invalidation {
                 let _ = invalidation.changed().await;

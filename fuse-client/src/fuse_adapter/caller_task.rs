@@ -2,19 +2,18 @@
 //! system call the task is in, and whether the task has a pending signal. This is possible because the task sleeps
 //! until the response arrives.
 //!
-//! The inspection takes the place of two parts of the protocol that the adapter does not use: the flag that marks a
-//! request from `flock`, and the INTERRUPT request that the kernel can send when a caller receives a signal.
-//!
-//! The client cannot inspect a caller in an unrelated PID namespace. It also needs permission to read the caller's
-//! /proc files.
+//! No lock depends on this inspection. The client cannot inspect a caller in an unrelated PID namespace, and sees the
+//! system call only if it may trace the caller.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
+use cairn_client::kernel_timeouts::KernelWait;
+use cairn_proto::protocol::locks::LockKind;
 use cairn_runtime::backoff::Backoff;
 use cairn_runtime::blocking;
 use serde::{Deserialize, Serialize};
 
+use super::procfs;
 use super::task_status::TaskStatus;
 
 /// The pauses between checks of a task that is still running on a CPU.
@@ -34,34 +33,6 @@ const FCNTL_32: [i64; 2] = [55, 221];
 /// F_OFD_GETLK, F_OFD_SETLK and F_OFD_SETLKW, from <linux/fcntl.h>.
 const OFD_COMMANDS: std::ops::RangeInclusive<u64> = 36..=38;
 
-/// The kind of system call with which a caller requested a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LockCall {
-    Flock,
-    Posix,
-    Ofd,
-    /// The client cannot determine which system call requested the lock.
-    Unseen,
-}
-
-/// Whether /proc belongs to the client's own PID namespace. The thread IDs in the kernel's requests refer to that
-/// namespace. If /proc belongs to another namespace, it shows different threads under the same IDs.
-static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
-    let own = std::fs::read_link("/proc/self");
-    let is_ours = own.is_ok_and(|own| own.as_os_str() == std::process::id().to_string().as_str());
-    if !is_ours {
-        tracing::warn!(
-            "/proc belongs to another PID namespace, so the client cannot identify the processes that request locks"
-        );
-    }
-    is_ours
-});
-
-/// Returns whether the client can inspect callers.
-pub(super) fn sees_callers() -> bool {
-    *PROC_IS_OURS
-}
-
 /// A thread, identified by its ID in the client's PID namespace. 0 means that the thread is not visible.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct CallerTask(u32);
@@ -69,31 +40,28 @@ pub(super) struct CallerTask(u32);
 impl CallerTask {
     /// Returns the thread that sent a request.
     pub(super) fn of(number: u32) -> Self {
-        Self(if sees_callers() { number } else { 0 })
+        Self(number)
     }
 
-    /// Returns the kind of call with which the thread is requesting a lock.
-    pub(super) async fn lock_call(self) -> LockCall {
-        self.system_call().await.as_deref().and_then(lock_call_of).unwrap_or(LockCall::Unseen)
+    /// Returns the kind of lock that the thread is requesting, if the client can see its system call.
+    pub(super) async fn lock_kind(self) -> Option<LockKind> {
+        lock_kind_of(&self.system_call().await?)
     }
 
     /// Returns the line of /proc/TID/syscall as soon as the thread sleeps, or `None` if the thread is not visible.
     pub(super) async fn system_call(self) -> Option<String> {
-        // The thread is usually asleep already, so the client first reads the thread's `syscall` file in /proc once
-        // without waiting. This fast path matters because a database makes six lock calls per transaction.
-        let mut line = std::fs::read_to_string(format!("/proc/{}/syscall", self.0)).ok()?;
-        let (mut pauses, mut pause, mut waited) = (POLL_INTERVALS, Duration::ZERO, Duration::ZERO);
-        while line.starts_with("running") {
-            if waited >= SLEEP_TIMEOUT {
-                return None;
+        let (mut pauses, mut waited) = (POLL_INTERVALS, Duration::ZERO);
+        while waited < SLEEP_TIMEOUT {
+            match self.read("syscall")? {
+                line if line.starts_with("running") => {}
+                line => return Some(line),
             }
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await;
-            }
-            line = self.read("syscall").await?;
-            (waited, pause) = (waited + pause, pauses.next_delay());
+            let pause = pauses.next_delay();
+            tokio::time::sleep(pause).await;
+            waited += pause;
         }
-        Some(line)
+        KernelWait::Caller.timed_out(None);
+        None
     }
 
     /// Completes when the task has a pending signal that interrupts its call. Never completes if the task is not
@@ -120,24 +88,19 @@ impl CallerTask {
     /// Returns whether the task is in the client's user namespace, in which case the task's capabilities apply. Returns
     /// false if the task is not visible.
     pub(super) async fn shares_user_namespace(self) -> bool {
-        let path = format!("/proc/{}/ns/user", self.0);
-        let looking = blocking::run(move || {
-            Some(std::fs::read_link(path).ok()? == std::fs::read_link("/proc/self/ns/user").ok()?)
-        });
+        let namespace = |thread| std::fs::read_link(procfs::path(thread, "ns/user").ok()?).ok();
+        let looking = blocking::run(move || Some(namespace(self.0)? == namespace(std::process::id())?));
         looking.await.ok().flatten().unwrap_or(false)
     }
 
     /// Returns the identity of the task, if it is visible. Linux produces this file without waiting for the task.
     pub(super) fn status(self) -> Option<TaskStatus> {
-        // The file contains the name of the thread, which need not be UTF-8.
-        let bytes = std::fs::read(format!("/proc/{}/status", self.0)).ok()?;
-        Some(TaskStatus(String::from_utf8_lossy(&bytes).into_owned()))
+        self.read("status").map(TaskStatus)
     }
 
     /// Reads one of the task's files in /proc. Returns None if the task is not visible.
-    async fn read(self, what: &'static str) -> Option<String> {
-        let path = format!("/proc/{}/{what}", self.0);
-        blocking::run(move || std::fs::read_to_string(path).ok()).await.ok().flatten()
+    pub(super) fn read(self, name: &str) -> Option<String> {
+        procfs::read(self.0, name).ok()
     }
 
     /// Returns whether a pending signal interrupts the thread's call. A signal that is directed at the thread
@@ -155,7 +118,7 @@ impl CallerTask {
         if shared == 0 || signals.process == self.0 {
             return shared != 0;
         }
-        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.0)) else { return false };
+        let Ok(threads) = procfs::path(self.0, "task").and_then(std::fs::read_dir) else { return false };
         let others = threads.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
         let left = others
             .filter(|thread| *thread != self.0)
@@ -170,18 +133,18 @@ impl CallerTask {
 }
 
 /// Parses a line of /proc/TID/syscall, which contains the system call number followed by the arguments.
-fn lock_call_of(line: &str) -> Option<LockCall> {
+fn lock_kind_of(line: &str) -> Option<LockKind> {
     let mut words = line.split_ascii_whitespace();
     let number = words.next()?.parse::<i64>().ok()?;
     let command = words.nth(1).and_then(|word| u64::from_str_radix(word.trim_start_matches("0x"), 16).ok());
     if number == libc::SYS_flock || number == FLOCK_32 {
-        return Some(LockCall::Flock);
+        return Some(LockKind::Flock);
     }
     match command {
         Some(command) if number == libc::SYS_fcntl || FCNTL_32.contains(&number) => {
             // Only the lower 32 bits of the command are significant.
             let is_ofd = OFD_COMMANDS.contains(&(command & u64::from(u32::MAX)));
-            Some(if is_ofd { LockCall::Ofd } else { LockCall::Posix })
+            Some(if is_ofd { LockKind::Ofd } else { LockKind::Posix })
         }
         _ => None,
     }
@@ -227,17 +190,17 @@ impl Signals {
 
 #[cfg(test)]
 mod tests {
-    use super::{lock_call_of as call, *};
+    use super::{lock_kind_of as call, *};
 
     #[test]
     fn calls_are_told_apart() {
         let (flock, fcntl) = (libc::SYS_flock, libc::SYS_fcntl);
-        assert_eq!(call(&format!("{flock} 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockCall::Flock));
-        assert_eq!(call(&format!("{fcntl} 0x3 0x6 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockCall::Posix));
-        assert_eq!(call(&format!("{fcntl} 0x3 0x7 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockCall::Posix));
-        assert_eq!(call(&format!("{fcntl} 0x3 0x26 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockCall::Ofd));
-        assert_eq!(call("143 0x3 0x2 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockCall::Flock));
-        assert_eq!(call("221 0x3 0x25 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockCall::Ofd));
+        assert_eq!(call(&format!("{flock} 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockKind::Flock));
+        assert_eq!(call(&format!("{fcntl} 0x3 0x6 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockKind::Posix));
+        assert_eq!(call(&format!("{fcntl} 0x3 0x7 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockKind::Posix));
+        assert_eq!(call(&format!("{fcntl} 0x3 0x26 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockKind::Ofd));
+        assert_eq!(call("143 0x3 0x2 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockKind::Flock));
+        assert_eq!(call("221 0x3 0x25 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockKind::Ofd));
         assert_eq!(["running\n", "-1 0x7ffd 0x7f0e\n", ""].map(call), [None; 3]);
     }
 

@@ -133,3 +133,9 @@ pub(super) fn xattr_mode(flags: i32) -> Result<XattrMode, FsError> {
         _ => Err(FsError::Invalid),
     }
 }
+
+/// Returns whether a read or write bypasses the page cache. Only such a request has a lock owner (`fuse_direct_io`). A
+/// request that fills pages or writes pages back never has a lock owner.
+pub(super) fn goes_past_pages(lock_owner: Option<fuser::LockOwner>) -> bool {
+    lock_owner.is_some()
+}

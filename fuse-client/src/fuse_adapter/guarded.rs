@@ -98,9 +98,9 @@ impl fuser::Filesystem for Guarded {
         self.adapter.destroy();
     }
 
-    /// The client polls for signals instead. fuser's default responds in the same way, but logs a warning.
-    fn interrupt(&self, _request: &Request, _interrupted: fuser::RequestId) -> Result<(), Errno> {
-        Err(Errno::ENOSYS)
+    fn interrupt(&self, _request: &Request, interrupted: fuser::RequestId) -> Result<(), Errno> {
+        self.adapter.lock_queue.interrupt(interrupted.0);
+        Ok(())
     }
 
     guarded! {
@@ -192,6 +192,8 @@ impl fuser::Filesystem for Guarded {
             ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
             sleep: bool, reply: ReplyEmpty
         ) if in_snapshot(ino) => lock_in_snapshot(kind, reply);
+        flock(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, kind: i32, pid: u32, sleep: bool, reply: ReplyEmpty)
+            if in_snapshot(ino) => lock_in_snapshot(kind, reply);
         bmap(ino: INodeNo, blocksize: u32, idx: u64, reply: ReplyBmap);
         ioctl(
             ino: INodeNo, fh: FileHandle, flags: IoctlFlags, command: u32, data: &[u8], out_size: u32,

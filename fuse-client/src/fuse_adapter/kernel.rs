@@ -14,6 +14,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
+use futures::FutureExt;
 use parking_lot::RwLockReadGuard;
 
 use super::abilities::Agreement;
@@ -28,6 +29,7 @@ use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::release_barrier::ReleaseBarrier;
 use cairn_client::kernel_caches::KernelCaches;
+use cairn_client::kernel_timeouts::KernelWait;
 
 /// The maximum TTL of any response. After this time, the kernel's cached entry expires even without a notification.
 pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);
@@ -196,7 +198,7 @@ impl Kernel {
         let deadline = tokio::time::Instant::now() + FOLLOW_WITHIN;
         for directory in self.moved.take_due(thread, parent, Instant::now()) {
             if !is_own_thread(thread) && tokio::time::timeout_at(deadline, self.follow(directory)).await.is_err() {
-                tracing::debug!(%directory, "other calls kept the kernel from following a moved directory");
+                KernelWait::OwnCall.timed_out(Some(directory));
             }
         }
     }
@@ -219,7 +221,8 @@ impl Kernel {
             return false;
         };
         let fetching = notifier.look_up(move || fetch_attributes(&mount_point, inode));
-        matches!(tokio::time::timeout(FOLLOW_WITHIN, fetching).await, Ok(Ok(())))
+        let fetched = tokio::time::timeout(FOLLOW_WITHIN, fetching).await;
+        matches!(fetched.inspect_err(|_| KernelWait::OwnCall.timed_out(Some(inode))), Ok(Ok(())))
     }
 
     /// Makes the kernel look up every cached directory entry again before it uses the entry.
@@ -329,7 +332,18 @@ impl Kernel {
             InvalidateResult::Unknown => self.try_invalidate_attributes(notifier, inode).await,
             InvalidateResult::Known => {
                 self.changes.invalidated(inode, begun);
+                self.writebacks(Some(inode)).await;
                 Ok(())
+            }
+        }
+    }
+
+    /// Returns a wait for the writebacks that the kernel has begun and does not wait for itself.
+    fn writebacks(&self, of: Option<InodeId>) -> impl Future<Output = ()> + use<> {
+        let barrier = self.agreement.get().is_some_and(|agreed| agreed.copies_pages()).then(|| self.releases.clone());
+        async move {
+            if let Some(barrier) = barrier {
+                barrier.pass_writebacks(of).await;
             }
         }
     }
@@ -416,14 +430,18 @@ impl KernelCaches for Kernel {
 
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool {
         let Some(notifier) = self.notifier() else { return true };
-        notifier.invalidate_pages_of(inode, offset.cast_signed(), length.cast_signed()).await.is_ok()
+        let notified = notifier.invalidate_pages_of(inode, offset.cast_signed(), length.cast_signed()).await;
+        self.writebacks(Some(inode)).await;
+        notified.is_ok()
     }
 
     async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>) {
-        match self.notifier() {
-            Some(notifier) => notifier.begin_to_invalidate_pages(inode, gone).await,
-            None => gone(),
+        let Some(notifier) = self.notifier() else { return gone() };
+        if !self.agreement.get().is_some_and(|agreed| agreed.copies_pages()) {
+            return notifier.begin_to_invalidate_pages(inode, gone).await;
         }
+        let (runtime, stored) = (tokio::runtime::Handle::current(), self.writebacks(Some(inode)).map(|()| gone()));
+        notifier.begin_to_invalidate_pages(inode, move || drop(cairn_runtime::task::spawn_on(&runtime, stored))).await;
     }
 
     async fn knows(&self, inode: InodeId) -> bool {
@@ -433,6 +451,10 @@ impl KernelCaches for Kernel {
 
     async fn await_releases(&self, handles: &[u64]) {
         self.releases.pass(handles).await;
+    }
+
+    async fn await_writebacks(&self) {
+        self.writebacks(None).await;
     }
 
     fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId> {

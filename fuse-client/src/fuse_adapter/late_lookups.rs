@@ -7,13 +7,14 @@
 //! An invalidation therefore waits until the thread has finished ([`wait_until_applied`]). A page can stay locked for
 //! as long as an outage lasts, so an entry gets no TTL while a request for the file's pages is pending ([`PageLocks`]).
 
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_client::kernel_timeouts::KernelWait;
 use cairn_proto::ids::InodeId;
 
+use super::procfs;
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
 /// The number of slots of each table. A collision only causes a needless wait, or a response without a TTL.
@@ -75,6 +76,7 @@ pub(super) fn wait_until_applied(thread: u32) {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+    KernelWait::Lookup.timed_out(None);
 }
 
 /// `state` is the letter from proc_pid_stat(5), and `used` is the CPU time since the wait began.
@@ -85,12 +87,10 @@ fn may_be_applying(step: Step, state: char, used: Duration) -> bool {
 /// Returns the state and the CPU time of a thread, or None if it has exited. Without scheduler statistics, the CPU time
 /// stays zero.
 fn observe(thread: u32) -> Option<(char, Duration)> {
-    let statistics = fs::read_to_string(format!("/proc/{thread}/schedstat")).unwrap_or_default();
+    let statistics = procfs::read(thread, "schedstat").unwrap_or_default();
     let nanoseconds = statistics.split(' ').next().and_then(|field| field.parse().ok()).unwrap_or(0);
-    // The state follows the thread's name, which is in parentheses and may contain any byte.
-    let stat = fs::read(format!("/proc/{thread}/stat")).ok()?;
-    let state = *stat.rsplit(|byte| *byte == b')').next()?.get(1)?;
-    Some((char::from(state), Duration::from_nanos(nanoseconds)))
+    let state = procfs::stat_field(&procfs::read(thread, "stat").ok()?, 3)?.chars().next()?;
+    Some((state, Duration::from_nanos(nanoseconds)))
 }
 
 /// Counts the READ and WRITE requests of each file that keep pages locked while they wait for the cluster.

@@ -38,8 +38,8 @@ impl FuseAdapter {
 fn identify(thread: u32) -> LoadSource {
     let Some(status) = CallerTask::of(thread).status() else { return LoadSource::default() };
     let process = status.process().map(|pid| {
-        let name = std::fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
-        let mut name = String::from_utf8_lossy(name.strip_suffix(b"\n").unwrap_or(&name)).into_owned();
+        let name = CallerTask::of(pid).read("comm").unwrap_or_default();
+        let mut name = name.strip_suffix('\n').unwrap_or(&name).to_owned();
         name.truncate(name.floor_char_boundary(MAX_PROCESS_NAME));
         Process { pid, name }
     });

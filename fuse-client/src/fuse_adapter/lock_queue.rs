@@ -2,25 +2,37 @@
 //! time, so a handover cannot wait for it. The handover suspends the wait instead, and the successor begins it again
 //! and responds to the kernel's original request.
 
+use std::collections::HashMap;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::OwnedFd;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::locks::Locked;
 use cairn_client::serving::Serving;
 use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::LockKind;
 use fuser::{Errno, ReplyEmpty};
+use futures::future::join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::caller_task::CallerTask;
 use super::dispatch::finish;
 use super::in_flight::InFlight;
 use super::lock_request::KernelLockRequest;
 use super::replies::reply_empty;
+
+/// A signal ends a wait only after this time, so that a process with frequent signals still gets a free lock.
+const SHORTEST_WAIT: Duration = Duration::from_millis(50);
+/// The pause before a request for an OFD lock that is part of a deadlock joins the queue again.
+const DEADLOCK_PAUSE: Duration = Duration::from_millis(100);
 
 /// A request that waits for a lock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -39,12 +51,25 @@ pub(super) struct LockQueue {
     device: OnceLock<OwnedFd>,
     is_suspended: watch::Sender<bool>,
     suspended: Mutex<Vec<WaitingLock>>,
+    /// Whether each request without a response has been interrupted, by the kernel's number.
+    interrupts: Mutex<HashMap<u64, watch::Sender<bool>>>,
+    /// Whether another process has served the mount before.
+    pub(super) is_adopted: AtomicBool,
+}
+
+/// The reason why a wait ends without the lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Signal,
+    Suspension,
+    Timeout,
 }
 
 impl LockQueue {
     pub(super) fn new(serving: Arc<Serving>, in_flight: InFlight) -> Self {
         let (device, is_suspended, suspended) = (OnceLock::new(), watch::Sender::new(false), Mutex::default());
-        Self { serving, in_flight, device, is_suspended, suspended }
+        let (interrupts, is_adopted) = Default::default();
+        Self { serving, in_flight, device, is_suspended, suspended, interrupts, is_adopted }
     }
 
     /// Sets the descriptor from which the requests are read.
@@ -59,37 +84,28 @@ impl LockQueue {
     /// granted after that timeout. A signal to the calling application ends the wait.
     pub(super) async fn wait(self: Arc<Self>, waiting: WaitingLock, reply: Option<ReplyEmpty>) {
         let (request, begun, asked) = (RequestId::random(), Instant::now(), waiting.asked);
-        let filesystem = self.serving.ready().await;
-        let lock = asked.lock(asked.task.lock_call().await, waiting.write);
-        let (is_visible, bound) = (asked.task.is_visible(), self.serving.core().settings().call_timeout);
-        // If the client cannot see the caller's signals, the wait ends after the usual request timeout. Without a
-        // timeout, not even a fatal signal could end the caller's wait.
-        let given_up =
-            async { if is_visible { asked.task.interrupted().await } else { tokio::time::sleep(bound).await } };
-        let (mut suspension, mut is_suspended) = (self.is_suspended.subscribe(), false);
-        let interrupted = async {
-            tokio::select! {
-                () = given_up => {}
-                _ = suspension.wait_for(|is_suspended| *is_suspended) => is_suspended = true,
+        let mut interrupt = self.interrupts.lock().entry(waiting.unique).or_default().subscribe();
+        let (mut suspension, mut end) = (self.is_suspended.subscribe(), End::Signal);
+        let ended = async {
+            end = tokio::select! {
+                _ = join(async { drop(interrupt.wait_for(|it| *it).await) }, tokio::time::sleep(SHORTEST_WAIT)) => End::Signal,
+                end = self.poll_for_signal(asked.task) => end,
+                _ = suspension.wait_for(|is_suspended| *is_suspended) => End::Suspension,
             }
         };
-        let locking = async {
-            let filesystem = filesystem?;
-            asked.check_handle(&filesystem)?;
-            filesystem.lock_waiting(request, asked.handle, lock, interrupted).await
-        };
-        let result = match locking.await {
-            Ok(Locked::Interrupted) if is_suspended => {
+        let result = match self.lock(request, waiting, ended).await {
+            Ok(Locked::Interrupted) if end == End::Suspension => {
                 // Dropping the reply object would respond with EIO.
                 let _unanswered = ManuallyDrop::new(reply);
                 return self.set_aside(waiting);
             }
-            Ok(Locked::Interrupted) if !is_visible => {
+            Ok(Locked::Interrupted) if end == End::Timeout => {
                 let tried = "the process that requested the lock is not visible to the client".to_owned();
-                Err(ClientError::TimedOut { what: "lock", waited: bound, tried })
+                Err(ClientError::TimedOut { what: "lock", waited: begun.elapsed(), tried })
             }
             result => result,
         };
+        self.interrupts.lock().remove(&waiting.unique);
         let result = finish("setlkw", request, begun, result)
             .and_then(|locked| if locked == Locked::Granted { Ok(()) } else { Err(Errno::EINTR) });
         match reply {
@@ -100,6 +116,47 @@ impl LockQueue {
                 }
             }
         }
+    }
+
+    /// Waits for the lock until `ended` completes.
+    async fn lock(
+        &self,
+        request: RequestId,
+        WaitingLock { asked, write, .. }: WaitingLock,
+        ended: impl Future<Output = ()>,
+    ) -> Result<Locked, ClientError> {
+        let filesystem = self.serving.ready().await?;
+        let (lock, mut ended) = (asked.lock(&filesystem, write).await?, pin!(ended));
+        loop {
+            let result = filesystem.lock_waiting(request, asked.handle, lock, &mut ended).await;
+            // Linux reports no deadlock to an OFD lock, because another thread may still release the open file's locks.
+            if result != Err(FsError::Deadlock.into()) || asked.task.lock_kind().await != Some(LockKind::Ofd) {
+                return result;
+            }
+            if tokio::time::timeout(DEADLOCK_PAUSE, &mut ended).await.is_ok() {
+                return Ok(Locked::Interrupted);
+            }
+        }
+    }
+
+    /// Completes when the caller has a signal for which no interrupt may arrive. That is so only after a handover: the
+    /// predecessor may have received the interrupt, or may have told the kernel to send none.
+    async fn poll_for_signal(&self, task: CallerTask) -> End {
+        if !self.is_adopted.load(Ordering::Relaxed) {
+            return std::future::pending().await;
+        }
+        if task.is_visible() {
+            task.interrupted().await;
+            return End::Signal;
+        }
+        // Without a timeout, not even a fatal signal could end the caller's wait.
+        tokio::time::sleep(self.serving.core().settings().call_timeout).await;
+        End::Timeout
+    }
+
+    /// Ends the wait of a request whose caller has received a signal. Other requests are not interrupted.
+    pub(super) fn interrupt(&self, unique: u64) {
+        self.interrupts.lock().get(&unique).into_iter().for_each(|interrupt| interrupt.send_modify(|it| *it = true));
     }
 
     fn set_aside(self: &Arc<Self>, waiting: WaitingLock) {

@@ -1,16 +1,21 @@
-//! Translates the kernel's lock requests into the cluster's terms, which includes determining the owner of each lock.
+//! Translates the kernel's lock requests into the cluster's terms.
 
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::locks::owners::{LockCall, LockOrigin};
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::locks::{LockOwner, LockRange, LockRequest};
+use fuser::{FileHandle, INodeNo, Request};
 use serde::{Deserialize, Serialize};
 
-use super::caller_task::{CallerTask, LockCall};
+use super::caller_task::CallerTask;
 
 /// A request to acquire, release or test a lock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct KernelLockRequest {
+    /// A handover passes this field on separately, because release 0.4.0 does not know it.
+    #[serde(skip)]
+    pub(super) call: LockCall,
     pub(super) task: CallerTask,
     pub(super) inode: InodeId,
     pub(super) handle: u64,
@@ -23,39 +28,34 @@ pub(super) struct KernelLockRequest {
 }
 
 impl KernelLockRequest {
-    /// Fails with ESTALE if the open file was lost with an earlier session. The application would otherwise believe that
-    /// it has held its lock throughout, and closing the file would not release a new lock.
-    pub(super) fn check_handle(&self, filesystem: &Filesystem) -> Result<(), ClientError> {
-        filesystem.handle(self.handle).map(drop)
+    pub(super) fn fcntl(
+        request: &Request,
+        (ino, fh): (INodeNo, FileHandle),
+        owner: fuser::LockOwner,
+        (start, end): (u64, u64),
+        pid: u32,
+    ) -> Self {
+        let (task, range) = (CallerTask::of(request.pid()), LockRange { start, end });
+        Self { call: LockCall::Fcntl, task, inode: InodeId(ino.0), handle: fh.0, kernel_owner: owner.0, range, pid }
     }
 
-    /// Returns the owner of the lock. An open file is identified by its handle number, which is never reused. The
-    /// kernel's owner ID is unsuitable for open files. After a file is closed, the kernel may reuse its ID for another
-    /// file before the client learns of the close.
-    fn owner(&self, call: LockCall) -> LockOwner {
-        let of_handle = |kind| LockOwner { kind, id: self.handle };
-        match call {
-            LockCall::Flock => of_handle(LockKind::Flock),
-            LockCall::Ofd => of_handle(LockKind::Ofd),
-            // The client could not tell which system call made this request. A `flock` always covers the whole file, so
-            // only a request for the whole file can come from `flock`.
-            LockCall::Unseen if self.range == LockRange::WHOLE => of_handle(LockKind::Unseen),
-            LockCall::Posix | LockCall::Unseen => LockOwner { kind: LockKind::Posix, id: self.kernel_owner },
-        }
+    pub(super) fn flock(request: &Request, file: (INodeNo, FileHandle), owner: fuser::LockOwner, pid: u32) -> Self {
+        Self { call: LockCall::Flock, ..Self::fcntl(request, file, owner, (0, LockRange::LAST), pid) }
     }
 
-    /// Returns the owners whose locks an unlock request releases.
-    pub(super) fn owners(&self, call: LockCall) -> Vec<LockOwner> {
-        match call {
-            LockCall::Unseen => {
-                let calls = [LockCall::Flock, LockCall::Ofd, LockCall::Posix, LockCall::Unseen];
-                calls.into_iter().map(|call| self.owner(call)).collect()
-            }
-            call => vec![self.owner(call)],
-        }
+    /// Returns the owner. Fails with ESTALE if the open file was lost with an earlier session. The application would
+    /// otherwise believe that it has held its lock throughout, and closing the file would not release a new lock.
+    pub(super) async fn owner(&self, filesystem: &Filesystem, unlocks: bool) -> Result<LockOwner, ClientError> {
+        filesystem.handle(self.handle)?;
+        let Self { inode, handle, kernel_owner, pid, .. } = *self;
+        // A `flock` always covers the whole file.
+        let call = if self.range == LockRange::WHOLE { self.call } else { LockCall::Fcntl };
+        let origin = LockOrigin { call, inode, handle, kernel_owner, pid: (!unlocks).then_some(pid) };
+        Ok(filesystem.lock_owner(origin, self.task.lock_kind()).await)
     }
 
-    pub(super) fn lock(&self, call: LockCall, write: bool) -> LockRequest {
-        LockRequest { inode: self.inode, owner: self.owner(call), range: self.range, write, pid: self.pid }
+    pub(super) async fn lock(&self, filesystem: &Filesystem, write: bool) -> Result<LockRequest, ClientError> {
+        let owner = self.owner(filesystem, false).await?;
+        Ok(LockRequest { inode: self.inode, owner, range: self.range, write, pid: self.pid })
     }
 }

@@ -29,9 +29,7 @@ impl FuseAdapter {
         self.begin("setlk", async move {
             let locking = async {
                 let filesystem = serving.ready().await?;
-                let lock = asked.lock(asked.task.lock_call().await, write);
-                asked.check_handle(&filesystem)?;
-                filesystem.lock(request, asked.handle, lock).await
+                filesystem.lock(request, asked.handle, asked.lock(&filesystem, write).await?).await
             };
             reply_empty(reply, finish("setlk", request, begun, locking.await));
         });
@@ -39,17 +37,13 @@ impl FuseAdapter {
 
     fn unlock(&self, asked: KernelLockRequest, reply: ReplyEmpty) {
         let core = self.core();
-        if !core.concerns_locks(asked.inode) && asked.check_handle(&core).is_ok() {
+        if !core.concerns_locks(asked.inode) && core.handle(asked.handle).is_ok() {
             return reply.ok();
         }
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {
             let filesystem = serving.eventually_ready().await;
-            asked.check_handle(&filesystem)?;
-            for owner in asked.owners(asked.task.lock_call().await) {
-                filesystem.unlock(request, asked.inode, owner, asked.range).await?;
-            }
-            Ok(())
+            filesystem.unlock(request, asked.inode, asked.owner(&filesystem, true).await?, asked.range).await
         };
         self.run("setlk", request, work, |result| reply_empty(reply, result));
     }
@@ -60,9 +54,7 @@ impl FuseAdapter {
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {
             let filesystem = serving.ready().await?;
-            asked.check_handle(&filesystem)?;
-            let lock = asked.lock(asked.task.lock_call().await, kind == libc::F_WRLCK);
-            filesystem.lock_in_the_way(request, lock).await
+            filesystem.lock_in_the_way(request, asked.lock(&filesystem, kind == libc::F_WRLCK).await?).await
         };
         self.run_on_runtime("getlk", request, work, move |result| match result {
             Ok(None) => reply.locked(asked.range.start, asked.range.end, libc::F_UNLCK, 0),

@@ -44,6 +44,7 @@ mod overdue_pages;
 mod overlays;
 mod own_lookup;
 mod pause;
+mod procfs;
 mod readers;
 mod recent_replies;
 mod release_barrier;

@@ -68,6 +68,7 @@ pub(super) fn adopt(
     let config = mount_call::config(adapter.core().settings(), true);
     (adapter.maps_ids, adapter.refuses_handles) = (agreement.maps_ids(), false);
     adapter.kernel.adopted();
+    adapter.lock_queue.is_adopted.store(true, Ordering::Relaxed);
     let connect = |adapter| Ok((adoption::adopt(adapter, connection, agreement, config)?, device));
     Ok(Mounted { is_adopted: true, ..serve(adapter, path, connect)? })
 }
@@ -233,10 +234,9 @@ impl Mounted {
         }
         let plain = rustix::mount::unmount(&self.path, rustix::mount::UnmountFlags::empty());
         if let Err(error) = plain {
-            tracing::warn!(
-                path = %self.path.display(), %error,
-                "the mount is still in use; detaching it instead of unmounting it"
-            );
+            if error == rustix::io::Errno::BUSY {
+                tracing::warn!(path = %self.path.display(), "the mount is still in use; detaching it instead");
+            }
             let lazy = rustix::mount::unmount(&self.path, rustix::mount::UnmountFlags::DETACH);
             if lazy.is_err() {
                 // The client is not root. Dropping the session makes fuser call fusermount.

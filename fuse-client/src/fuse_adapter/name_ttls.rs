@@ -21,7 +21,7 @@ use cairn_proto::name::Name;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
-use super::caller_task::sees_callers;
+use super::procfs::sees_callers;
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
 /// A GETATTR can time out while it waits for a directory's entries to be invalidated. For this long afterwards, the

@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 
 use parking_lot::Mutex;
 
-use super::caller_task::sees_callers;
+use super::procfs;
 
 /// The name of the attribute.
 pub(super) const NAME: &[u8] = b"user.cairn.noreplace";
@@ -46,7 +46,7 @@ impl NoReplaceThreads {
 
     /// Adds a thread. Returns false if the client cannot identify the thread.
     pub(super) fn add(&self, thread: u32) -> bool {
-        let Some(started) = start_time(thread).ok().filter(|_| sees_callers()) else { return false };
+        let Ok(started) = start_time(thread) else { return false };
         if self.file.as_ref().is_some_and(|file| file.write_all_at(&started.to_le_bytes(), offset(thread)).is_err()) {
             return false;
         }
@@ -84,11 +84,8 @@ fn has_ended(thread: u32, started: u64) -> bool {
 /// Returns the time at which a thread started, in clock ticks since the boot.
 fn start_time(thread: u32) -> io::Result<u64> {
     // Unlike /proc/TID/stat, this file does not add up the times of all threads of the process.
-    let stat = std::fs::read(format!("/proc/{thread}/task/{thread}/stat"))?;
-    // The second field is the thread's name, which may contain any byte. The start time is the 22nd field.
-    let stat = String::from_utf8_lossy(&stat);
-    let field = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(19));
-    field.and_then(|field| field.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    let stat = procfs::read(thread, &format!("task/{thread}/stat"))?;
+    procfs::stat_field(&stat, 22).and_then(|field| field.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 #[cfg(test)]

@@ -172,8 +172,7 @@ impl Notifier {
     /// to serve reads and writes until then.
     ///
     /// # Errors
-    /// Fails if the notification cannot be written, or with EBUSY if applications modified mapped pages in the
-    /// meantime.
+    /// Fails if the notification cannot be written. Linux does not report pages that it could not drop.
     pub async fn invalidate_pages(&self, inode: InodeId) -> io::Result<InvalidateResult> {
         self.invalidate_pages_of(inode, 0, 0).await
     }

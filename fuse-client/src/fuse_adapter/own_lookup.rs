@@ -9,6 +9,8 @@ use cairn_proto::name::Name;
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, openat, statx};
 use rustix::io::{Errno, Result};
 
+use super::procfs;
+
 /// The type of a FUSE file handle that contains no parent (`FILEID_INO64_GEN`).
 const HANDLE_TYPE: i32 = 0x81;
 /// Opens an inode without sending a request of its own.
@@ -50,7 +52,7 @@ pub(super) fn fetch_attributes(mount_point: &Path, inode: InodeId) -> Result<()>
 
 /// Returns whether a request comes from this process.
 pub(super) fn is_own_thread(thread: u32) -> bool {
-    Path::new(&format!("/proc/self/task/{thread}")).exists()
+    procfs::path(std::process::id(), &format!("task/{thread}")).is_ok_and(|path| path.exists())
 }
 
 fn below(directory: &OwnedFd, name: &Name) -> Result<OwnedFd> {

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use super::procfs;
+
 /// The number of threads that read the kernel's queue. They never block, so a few are enough.
 pub(super) const THREADS: usize = 2;
 /// When a mount ends normally, all its threads exit within this time of each other.
@@ -51,7 +53,7 @@ struct Reader {
 
 impl Reader {
     fn of_this_thread() -> Self {
-        let [stat, syscall] = ["stat", "syscall"].map(|name| File::open(format!("/proc/thread-self/{name}")).ok());
+        let [stat, syscall] = ["stat", "syscall"].map(procfs::open_own);
         Self { steps: AtomicU64::new(0), stat, syscall }
     }
 
@@ -73,6 +75,17 @@ impl Reader {
         let mut line = [0; 16];
         let is_known = self.syscall.as_ref().is_some_and(|file| file.read_at(&mut line, 0).is_ok());
         (!is_known || line.starts_with(format!("{} ", libc::SYS_read).as_bytes())) && self.sleeps()
+    }
+}
+
+/// The pauses of a wait for the threads. Most such waits last a few microseconds, and a timer takes a millisecond.
+#[derive(Default)]
+pub(super) struct Polls(u32);
+
+impl Polls {
+    pub(super) async fn pause(&mut self) {
+        self.0 += 1;
+        if self.0 <= 8 { tokio::task::yield_now().await } else { tokio::time::sleep(Duration::from_millis(1)).await }
     }
 }
 
@@ -117,14 +130,18 @@ impl Readers {
     }
 
     /// Waits until the threads have dispatched all requests that they have already read from the kernel's queue.
-    pub(super) async fn dispatched(&self, pause: Duration) {
-        for (thread, then) in self.snapshot() {
+    pub(super) async fn dispatched(&self) {
+        let (mut threads, mut polls) = (self.snapshot(), Polls::default());
+        // If the caller is one of the threads, it has read only the request that it is handling.
+        READING
+            .with_borrow(|own| threads.retain(|(it, _)| own.as_ref().is_none_or(|own| !Arc::ptr_eq(&own.thread, it))));
+        for (thread, then) in threads {
             // A thread that is between two requests may already have read the next request. Such a thread therefore
             // counts as idle only if it waits for the kernel, or if all threads have stopped for a pause.
             let waits = || thread.awaits_a_request() || self.parked() >= THREADS;
             let is_idle = || then % 2 == 0 && waits() && thread.steps() == then;
             while thread.steps() <= (then | 1) && !is_idle() {
-                tokio::time::sleep(pause).await;
+                polls.pause().await;
             }
         }
     }
@@ -231,9 +248,9 @@ mod tests {
         while readers.requests() == 0 {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        assert!(tokio::time::timeout(POLL_INTERVAL * 4, readers.dispatched(POLL_INTERVAL)).await.is_err());
+        assert!(tokio::time::timeout(POLL_INTERVAL * 4, readers.dispatched()).await.is_err());
         drop(held);
-        readers.dispatched(POLL_INTERVAL).await;
+        readers.dispatched().await;
         drop(kernel);
         assert_eq!(thread.join().unwrap(), 0);
     }

@@ -1,23 +1,25 @@
-//! Waits for RELEASE requests that are in flight. `close` does not wait for its RELEASE. When `close` returns, the
-//! RELEASE is in one of three states: a thread has already read it, it is in the kernel's queue, or read-ahead is
-//! delaying it. Read-ahead can delay a RELEASE in two ways. The kernel keeps a file open during read-ahead. It also
-//! holds back background requests, including RELEASE, while too many of them are in flight.
+//! Waits for the requests that Linux sends in the background, after the system call that has caused them has returned.
+//!
+//! `close` does not wait for its RELEASE. When `close` returns, a thread has already read the RELEASE, it is in the
+//! kernel's queue, or other requests are delaying it. The kernel keeps a file open during read-ahead. It also holds
+//! back background requests while too many of them are in flight. Before Linux 6.16, `munmap` does not wait for the
+//! WRITE requests of its modified pages either.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cairn_client::kernel_timeouts::KernelWait;
+use cairn_proto::ids::InodeId;
 use parking_lot::Mutex;
 
 use super::abilities::MAX_BACKGROUND;
-use super::readers::Readers;
+use super::readers::{Polls, Readers};
 
 /// The timeout for waiting for RELEASE requests. If the RELEASE of an open file has not arrived by then, the locks of
 /// that open file count as held.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two checks.
-const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// The assumed maximum length of the kernel's queue. A busy queue may never become empty, so the client also stops
 /// waiting after this many requests. The queue is served in order, so by then every request that was queued at the
 /// start has been read. The queue is assumed to be no longer than this, because each application thread has at most one
@@ -29,26 +31,23 @@ const LONGEST_QUEUE: u64 = 4096;
 pub(super) struct ReleaseBarrier {
     /// The FUSE device and the threads that read it, once the file system is mounted.
     queue: OnceLock<(OwnedFd, Arc<Readers>)>,
-    reads: Mutex<Reads>,
+    /// The requests that have no reply yet by their order of arrival, and the number of the next one.
+    pending: Mutex<(BTreeMap<u64, Background>, u64)>,
 }
 
-/// The READ requests that have no reply yet.
-#[derive(Debug, Default)]
-struct Reads {
-    /// The file handle of each request, in arrival order.
-    handles: BTreeMap<u64, u64>,
-    next: u64,
+/// A request that may be one of the kernel's background requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Background {
+    Read { handle: u64 },
+    Writeback(InodeId),
 }
 
-/// A READ request that is in progress. This value is dropped after the reply has been written.
-pub(super) struct PendingRead {
-    barrier: Arc<ReleaseBarrier>,
-    number: u64,
-}
+/// A request that is in progress until this value is dropped.
+pub(super) struct Pending(Arc<ReleaseBarrier>, u64);
 
-impl Drop for PendingRead {
+impl Drop for Pending {
     fn drop(&mut self) {
-        self.barrier.reads.lock().handles.remove(&self.number);
+        self.0.pending.lock().0.remove(&self.1);
     }
 }
 
@@ -58,13 +57,12 @@ impl ReleaseBarrier {
         self.queue.get_or_init(|| (device, readers));
     }
 
-    /// Records a READ request that another thread will reply to.
-    pub(super) fn begin_read(self: &Arc<Self>, handle: u64) -> PendingRead {
-        let mut reads = self.reads.lock();
-        let number = reads.next;
-        reads.next += 1;
-        reads.handles.insert(number, handle);
-        PendingRead { barrier: self.clone(), number }
+    /// Records a request that another thread will reply to.
+    pub(super) fn begin(self: &Arc<Self>, request: Background) -> Pending {
+        let (requests, next) = &mut *self.pending.lock();
+        *next += 1;
+        requests.insert(*next, request);
+        Pending(self.clone(), *next)
     }
 
     /// Applications may already have closed some of the given handles. Waits until the client has handled the RELEASE
@@ -75,9 +73,10 @@ impl ReleaseBarrier {
             // The first call of `drain` waits until the queued read-ahead requests have been dispatched. The kernel may
             // queue a RELEASE only after the replies to those requests, so a second call waits for that RELEASE.
             drain(device, readers).await;
-            let arrived = self.reads.lock().next;
-            while self.may_hold_back(handles, arrived) {
-                tokio::time::sleep(POLL_INTERVAL).await;
+            self.finish(|request| matches!(request, Background::Read { handle } if handles.contains(&handle))).await;
+            let mut polls = Polls::default();
+            while self.is_full() {
+                polls.pause().await;
             }
             drain(device, readers).await;
         };
@@ -88,27 +87,53 @@ impl ReleaseBarrier {
             }
             // The queue is not read during a pause, so a timeout that overlaps with a pause does not count.
             if readers.pauses() == pauses && !readers.is_paused() {
-                break;
+                return KernelWait::Releases.timed_out(None);
             }
         }
-        tracing::debug!(?handles, "cannot determine whether these files are closed; treating their locks as held");
     }
 
-    /// Returns whether READ requests may prevent the kernel from queuing the RELEASE of one of these open files.
-    fn may_hold_back(&self, handles: &[u64], arrived: u64) -> bool {
-        let reads = self.reads.lock();
-        reads.handles.len() >= usize::from(MAX_BACKGROUND)
-            || reads.handles.range(..arrived).any(|(_, handle)| handles.contains(handle))
+    /// Waits until the client has handled the writebacks that the kernel has begun: those of a file whose pages have been
+    /// invalidated, or all that it has sent before the request that the caller is serving.
+    pub(super) async fn pass_writebacks(&self, of: Option<InodeId>) {
+        let Some((device, readers)) = self.queue.get() else { return };
+        let matters = |request| matches!(request, Background::Writeback(inode) if of.is_none_or(|of| of == inode));
+        match of {
+            Some(_) => drain(device, readers).await,
+            None => readers.dispatched().await,
+        }
+        loop {
+            let was_full = self.is_full();
+            if !self.finish(matters).await || !was_full {
+                return;
+            }
+            // The kernel now sends the writebacks that it has held back.
+            drain(device, readers).await;
+        }
+    }
+
+    /// Returns whether the kernel may be holding background requests back.
+    fn is_full(&self) -> bool {
+        self.pending.lock().0.len() >= usize::from(MAX_BACKGROUND)
+    }
+
+    /// Waits for those pending requests that matter. Returns whether there were any.
+    async fn finish(&self, matters: impl Fn(Background) -> bool) -> bool {
+        let (arrived, mut has_waited, mut polls) = (self.pending.lock().1, false, Polls::default());
+        while self.pending.lock().0.range(..=arrived).any(|(_, request)| matters(*request)) {
+            has_waited = true;
+            polls.pause().await;
+        }
+        has_waited
     }
 }
 
 /// Waits until every request that is in the kernel's queue now has been dispatched.
 async fn drain(device: &OwnedFd, readers: &Readers) {
-    let enough = readers.requests() + LONGEST_QUEUE;
+    let (enough, mut polls) = (readers.requests() + LONGEST_QUEUE, Polls::default());
     while has_requests(device) && readers.requests() < enough {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        polls.pause().await;
     }
-    readers.dispatched(POLL_INTERVAL).await;
+    readers.dispatched().await;
 }
 
 fn has_requests(device: &OwnedFd) -> bool {

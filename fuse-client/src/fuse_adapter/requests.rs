@@ -13,7 +13,6 @@ use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::locks::LockRange;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner,
@@ -27,10 +26,13 @@ use super::abilities::Abilities;
 use super::caller_groups::groups_of;
 use super::caller_ids::process_of;
 use super::caller_task::CallerTask;
-use super::convert::{allocate_mode, bytes, file_type, name, new_node, open_options, time_change, xattr_mode};
+use super::convert::{
+    allocate_mode, bytes, file_type, goes_past_pages, name, new_node, open_options, time_change, xattr_mode,
+};
 use super::copy_up::Privileges;
 use super::dispatch::finish;
 use super::lock_request::KernelLockRequest;
+use super::release_barrier::Background;
 use super::replies::{
     reply_attr, reply_cached, reply_data, reply_empty, reply_lookup, reply_made, reply_offset, reply_written,
     reply_xattr,
@@ -52,23 +54,6 @@ const MAX_COPY_BYTES: u32 = 1 << 31;
 
 pub(super) fn inode(number: INodeNo) -> InodeId {
     InodeId(number.0)
-}
-
-/// Returns whether a read or write bypasses the page cache. Only such a request has a lock owner (`fuse_direct_io`). A
-/// request that fills pages or writes pages back never has a lock owner.
-fn goes_past_pages(lock_owner: Option<LockOwner>) -> bool {
-    lock_owner.is_some()
-}
-
-fn lock_request(
-    req: &Request,
-    (ino, fh): (INodeNo, FileHandle),
-    owner: LockOwner,
-    (start, end): (u64, u64),
-    pid: u32,
-) -> KernelLockRequest {
-    let (task, range) = (CallerTask::of(req.pid()), LockRange { start, end });
-    KernelLockRequest { task, inode: inode(ino), handle: fh.0, kernel_owner: owner.0, range, pid }
 }
 
 /// Unwraps a validated argument, or replies with the error and returns from the handler.
@@ -375,10 +360,13 @@ impl fuser::Filesystem for FuseAdapter {
     ) {
         let (begun, measured) = (self.begun(req), load::take());
         let (core, fills_pages) = (self.core(), !goes_past_pages(lock_owner));
-        if fills_pages {
+        let cached = if fills_pages {
             core.reads_into_pages(inode(ino));
-        }
-        if let Some(data) = core.try_read_of(fh.0, offset, size) {
+            core.handle(fh.0).ok().and_then(|handle| core.try_read_pages(&handle, offset, size))
+        } else {
+            core.try_read_of(fh.0, offset, size)
+        };
+        if let Some(data) = cached {
             meters::count("read", true, begun.elapsed());
             measured.transferred(data.len(), 0);
             return reply.data(&data);
@@ -389,9 +377,15 @@ impl fuser::Filesystem for FuseAdapter {
             if fills_pages && first.as_ptr() != Arc::as_ptr(&filesystem) {
                 filesystem.reads_into_pages(inode(ino));
             }
-            async move { filesystem.read(request, &*filesystem.handle(fh.0)?, offset, size).await }
+            async move {
+                let handle = filesystem.handle(fh.0)?;
+                match fills_pages {
+                    true => filesystem.read_pages(request, &handle, offset, size).await,
+                    false => filesystem.read(request, &handle, offset, size).await,
+                }
+            }
         });
-        let pending = self.kernel.releases.begin_read(fh.0);
+        let pending = self.kernel.releases.begin(Background::Read { handle: fh.0 });
         let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
         self.run("read", request, work, move |result| {
             measured.transferred(result.as_ref().map_or(0, Vec::len), 0);
@@ -443,8 +437,9 @@ impl fuser::Filesystem for FuseAdapter {
         }
         let (data, task) = (Bytes::copy_from_slice(data), CallerTask::of(req.pid()));
         let page_lock = (!write.past_pages).then(|| self.kernel.page_locks.begin(write.inode));
+        let writeback = write.stores_mapping.then(|| self.kernel.releases.begin(Background::Writeback(write.inode)));
         let work = async move {
-            let _pending = (change, page_lock);
+            let _pending = (change, page_lock, writeback);
             let (filesystem, inode, stores_mapping) = (serving.ready().await?, write.inode, write.stores_mapping);
             let written = filesystem.write_for_kernel(caller, write, data).await?;
             if !stores_mapping {
@@ -458,7 +453,8 @@ impl fuser::Filesystem for FuseAdapter {
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) {
         let (begun, ino) = (self.begun(req), inode(ino));
         let has_locks = self.core().closes_locks(ino, lock_owner.0);
-        if !has_locks && self.core().handle(fh.0).is_ok_and(|handle| !handle.writable) {
+        let handle = self.core().handle(fh.0).inspect(|handle| handle.note_close());
+        if !has_locks && handle.is_ok_and(|handle| !handle.writable) {
             meters::count("flush", true, begun.elapsed());
             return reply.ok();
         }
@@ -682,7 +678,7 @@ impl fuser::Filesystem for FuseAdapter {
         pid: u32,
         reply: ReplyLock,
     ) {
-        self.get_lock(lock_request(req, (ino, fh), lock_owner, (start, end), pid), typ, reply);
+        self.get_lock(KernelLockRequest::fcntl(req, (ino, fh), lock_owner, (start, end), pid), typ, reply);
     }
 
     fn setlk(
@@ -698,7 +694,21 @@ impl fuser::Filesystem for FuseAdapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        self.set_lock(req, lock_request(req, (ino, fh), lock_owner, (start, end), pid), typ, sleep, reply);
+        self.set_lock(req, KernelLockRequest::fcntl(req, (ino, fh), lock_owner, (start, end), pid), typ, sleep, reply);
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.set_lock(req, KernelLockRequest::flock(req, (ino, fh), lock_owner, pid), typ, sleep, reply);
     }
 
     fn ioctl(

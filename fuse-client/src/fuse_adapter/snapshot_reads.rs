@@ -13,6 +13,7 @@ use fuser::{
 
 use super::attributes::AttributesReply;
 use super::convert::{bytes, open_options};
+use super::release_barrier::Background;
 use super::replies::{reply_data, reply_offset, reply_xattr};
 use super::{FuseAdapter, caller, load};
 
@@ -81,7 +82,7 @@ impl FuseAdapter {
         let (serving, file, request) = (self.serving.clone(), self.snapshots.file(fh.0), RequestId::random());
         let work = async move { file?.read(serving.ready().await?.snapshots(), request, offset, size).await };
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.
-        let (pending, measured) = (self.kernel.releases.begin_read(fh.0), load::take());
+        let (pending, measured) = (self.kernel.releases.begin(Background::Read { handle: fh.0 }), load::take());
         self.run("read", request, work, move |result| {
             measured.transferred(result.as_ref().map_or(0, Vec::len), 0);
             reply_data(reply, result);

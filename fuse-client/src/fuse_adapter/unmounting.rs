@@ -21,6 +21,7 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use super::procfs;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::shutdown::STORE_TIMEOUT;
 
@@ -119,14 +120,13 @@ pub(super) async fn bounded_for_unmount<T>(
 }
 
 fn unmounts(pid: u32) -> bool {
-    std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| PROGRAMS.contains(&name.trim_end()))
+    procfs::read(pid, "comm").is_ok_and(|name| PROGRAMS.contains(&name.trim_end()))
 }
 
 /// Returns whether the process has a command-line option that makes it unmount even if the file system is busy or
 /// unresponsive.
 fn is_forced(pid: u32) -> bool {
-    let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    String::from_utf8_lossy(&arguments).split('\0').any(is_forcing_option)
+    procfs::read(pid, "cmdline").unwrap_or_default().split('\0').any(is_forcing_option)
 }
 
 fn is_forcing_option(argument: &str) -> bool {

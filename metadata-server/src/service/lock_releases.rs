@@ -58,9 +58,8 @@ pub(super) async fn await_releases(
         recall_exclusive(context, leader, wait_limit, session, lock.inode, holder).await?;
     }
     let held = expire_silent_holders(context, leader, session, lock).await?;
-    let may_be_closed = |held: &&HeldLock| {
-        held.session != session && held.owner.kind.ends_with_open_file() && held.blocks(session, lock)
-    };
+    // Clients cannot tell the OFD locks among the `fcntl` locks, so a lock of any kind may belong to an open file.
+    let may_be_closed = |held: &&HeldLock| held.session != session && held.blocks(session, lock);
     let mut holders: BTreeSet<SessionId> = held.iter().filter(may_be_closed).map(|held| held.session).collect();
     // A client that has stopped sending keep-alives is not asked, because it would not respond.
     let now = context.clock.monotonic();

@@ -210,6 +210,12 @@ impl MetadataCache {
     /// the caller must invalidate the attributes in the kernel.
     pub fn attribute_ttl(&self, inode: InodeId) -> Duration {
         if let Some(file) = self.shared.files.get(inode) {
+            if file.is_growing() {
+                // The kernel would take the size from the reply even without a TTL. It discards a reply that follows an
+                // invalidation.
+                self.shared.kernel().invalidate_acls(inode);
+                return Duration::ZERO;
+            }
             let time = self.shared.leases.time();
             let inner = file.lock();
             // The attributes get no TTL while an unbuffered write is uncommitted, because the bytes of that write must

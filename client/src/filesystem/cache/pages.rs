@@ -3,6 +3,7 @@
 //! not covered by a lease (unleased pages), and makes the kernel drop those pages before an application can read them.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,15 +11,14 @@ use std::time::Duration;
 use cairn_proto::ids::{DataVersion, InodeId};
 use futures::future::join_all;
 use parking_lot::Mutex;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::filesystem::shared::Shared;
+use crate::kernel_timeouts::KernelWait;
+use crate::open_files::page_origins::{PageMark, PageOrigins, WHOLE_FILE};
 use crate::open_files::{FileInner, FileState};
 
-/// The time for which a READ counts as recent, which means that the kernel may have new pages of the file.
-const RECENT_READ: Duration = Duration::from_secs(60);
-/// When `read_at` has this many files, its expired entries are removed.
-const FILES_READ: usize = 1024;
 /// The maximum time that the recall of an exclusive lease, or a write, waits for the kernel to drop pages.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same limit for the end of a shared lease. It is shorter, so that the client responds before its shared leases
@@ -36,8 +36,6 @@ component! {
         /// The files for which the kernel may have pages that no lease covers.
         unleased: Mutex<HashMap<InodeId, Unleased>> = Mutex::default(),
         fills: AtomicU64 = AtomicU64::default(),
-        /// The time of the last READ that filled pages of each file.
-        read_at: Mutex<HashMap<InodeId, Instant>> = Mutex::default(),
         /// The number of WRITEs per file that are waiting for the cluster.
         writes: FileCounts = FileCounts::default(),
         /// The number of invalidations per file that recalls have started and the kernel has not finished.
@@ -223,21 +221,6 @@ impl PageCache {
         }
     }
 
-    fn note_read(&self, inode: InodeId) {
-        let now = Instant::now();
-        let mut read_at = self.read_at.lock();
-        if read_at.len() >= FILES_READ && read_at.len() == read_at.capacity() {
-            read_at.retain(|_, at| now < *at + RECENT_READ);
-            read_at.reserve(FILES_READ);
-        }
-        read_at.insert(inode, now);
-    }
-
-    /// Returns whether a READ has recently filled pages of the file.
-    pub(crate) fn was_read_recently(&self, inode: InodeId) -> bool {
-        self.read_at.lock().get(&inode).is_some_and(|at| at.elapsed() < RECENT_READ)
-    }
-
     /// Records that the kernel has pages of a file from an earlier session.
     pub(crate) fn inherits(&self, inode: InodeId) {
         self.inherited.lock().insert(inode);
@@ -267,7 +250,6 @@ impl PageCache {
     /// Records a READ that fills pages. Must be called before any data is read, because a GETATTR that arrives in the
     /// meantime waits for the READ.
     pub(crate) fn reads_into_pages(&self, inode: InodeId) {
-        self.note_read(inode);
         // The end of the read shows whether its pages can become stale.
         self.record_fill(inode, || None);
     }
@@ -275,6 +257,36 @@ impl PageCache {
     /// Records that a WRITE fills pages of a file.
     pub(crate) fn fills_pages(&self, inode: InodeId) {
         self.record_fill(inode, || Some(Instant::now()));
+    }
+
+    /// Records what a READ or a WRITE has put into the pages.
+    pub(crate) fn filled_with(self: &Arc<Self>, file: &FileState, range: Range<u64>, mark: PageMark, data: &[u8]) {
+        self.record(file, |pages| pages.filled_with(range, mark, data));
+    }
+
+    /// Adds to the record of a file's pages, and drops them if it has become large.
+    pub(crate) fn record(self: &Arc<Self>, file: &FileState, add: impl FnOnce(&mut PageOrigins)) {
+        let (is_large, is_exclusive) = {
+            let mut inner = file.lock();
+            add(&mut inner.pages);
+            (inner.pages.is_large(), inner.exclusive_lease.owns_memory())
+        };
+        if !is_exclusive {
+            // A successor must know the data version of the pages.
+            self.shared.files.note_changes(file);
+        }
+        if is_large && !self.invalidations.has_any(file.inode) {
+            drop(self.begin_invalidation(file.inode, Instant::now() + INVALIDATION_TIMEOUT));
+        }
+    }
+
+    /// Returns what to call when the kernel has dropped all pages that it has of a file now.
+    pub(crate) fn when_dropped(&self, inode: InodeId) -> impl FnOnce() + Send + use<> {
+        let marked = self.shared.files.get(inode).map(|file| {
+            let mark = file.lock().pages.mark();
+            (file, mark)
+        });
+        move || marked.into_iter().for_each(|(file, mark)| file.lock().pages.dropped(&WHOLE_FILE, mark))
     }
 
     fn record_fill(&self, inode: InodeId, stale_since: impl FnOnce() -> Option<Instant>) {
@@ -298,7 +310,7 @@ impl PageCache {
     }
 
     /// Returns whether a recall is waiting for the kernel to drop the pages of a file.
-    fn is_recalling(&self, inode: InodeId) -> bool {
+    pub(crate) fn is_recalling(&self, inode: InodeId) -> bool {
         matches!(self.recalled.lock().get(&inode), Some(PageRecall::Running(_)))
     }
 
@@ -334,8 +346,11 @@ impl PageCache {
         // Only the last WRITE to finish starts the invalidation. An earlier invalidation would block on the pages of
         // the WRITEs that are still waiting for the cluster.
         if !self.writes.has_any(inode) {
-            let pages = self.clone();
-            let gone = Box::new(move || pages.dropped_unleased(inode, newest));
+            let (pages, dropped) = (self.clone(), self.when_dropped(inode));
+            let gone = Box::new(move || {
+                dropped();
+                pages.dropped_unleased(inode, newest);
+            });
             self.shared.kernel().begin_to_invalidate_pages(inode, gone).await;
         }
     }
@@ -388,35 +403,45 @@ impl PageCache {
     }
 
     /// Returns whether the kernel has dropped a file's pages by the deadline. An invalidation that has started
-    /// continues after the deadline, and the modified pages that it finds then arrive as ordinary writes.
+    /// continues after the deadline, and the modified pages that it finds then arrive late.
     async fn invalidate_until(&self, inode: InodeId, deadline: Instant) -> bool {
-        let (kernel, in_progress) = (self.shared.kernel(), self.invalidations.begin(inode));
-        let invalidation = cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
-            let _in_progress = in_progress;
-            kernel.invalidate_pages_unless_late(inode, deadline).await
-        });
+        let invalidation = self.begin_invalidation(inode, deadline);
         let are_dropped = matches!(tokio::time::timeout_at(deadline, invalidation).await, Ok(Ok(true)));
         if !are_dropped {
-            tracing::debug!(%inode, "the kernel has not dropped the pages of a file in time; the lease ends anyway");
+            KernelWait::Pages.timed_out(Some(inode));
         }
         are_dropped
     }
 
-    /// Drops the cached pages in the range of a write that bypassed the page cache. The pages are dropped before the
-    /// write is acknowledged. Linux itself drops those pages before sending the write. Linux drops them again after the
-    /// write only if the application waits for the write. Without this function, pages that were read during an
-    /// asynchronous write would stay cached.
-    pub(crate) async fn written_past_pages(&self, inode: InodeId, (offset, length): (u64, u64)) {
-        // If the file was not read recently, the kernel has no stale pages. Any read that starts from now on returns
-        // the new data.
-        if !self.was_read_recently(inode) {
-            return;
+    fn begin_invalidation(&self, inode: InodeId, latest_start: Instant) -> JoinHandle<bool> {
+        let (kernel, in_progress) = (self.shared.kernel(), self.invalidations.begin(inode));
+        let dropped = self.when_dropped(inode);
+        cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
+            let _in_progress = in_progress;
+            kernel.invalidate_pages_unless_late(inode, latest_start).await.then(dropped).is_some()
+        })
+    }
+
+    /// Drops the pages in the range of a write that has bypassed them, before the write is acknowledged. Not every
+    /// version of Linux does that, and a concurrent read may have filled them again.
+    pub(crate) async fn written_past_pages(&self, file: &FileState, written: Range<u64>) {
+        let (range, mark) = {
+            let pages = &file.lock().pages;
+            if !pages.may_have(&written) {
+                return;
+            }
+            // Later writes then need no invalidation.
+            let drops_all = !pages.are_read() && written.end < u64::MAX;
+            (if drops_all { WHOLE_FILE } else { written.clone() }, pages.mark())
+        };
+        let (kernel, length) = (self.shared.kernel(), if range.end == u64::MAX { 0 } else { range.end - range.start });
+        let invalidation = kernel.invalidate_range(file.inode, range.start, length);
+        if tokio::time::timeout(INVALIDATION_TIMEOUT, invalidation).await == Ok(true) {
+            return file.lock().pages.dropped(&range, mark);
         }
-        let kernel = self.shared.kernel();
-        let dropped = tokio::time::timeout(INVALIDATION_TIMEOUT, kernel.invalidate_range(inode, offset, length)).await;
-        if dropped != Ok(true) {
-            // The pages could not be dropped now, so they are dropped before the kernel serves them to an application.
-            self.fills_unleased(inode);
-        }
+        KernelWait::WrittenPages.timed_out(Some(file.inode));
+        // The pages could not be dropped now, so they are dropped before the kernel serves them to an application.
+        file.lock().pages.lapsed(written);
+        self.fills_unleased(file.inode);
     }
 }

@@ -63,4 +63,5 @@ pub(crate) fn keep_journal(core: &Filesystem, journal: &Arc<Journal>) {
         core.shared.locks.keep_all();
         core.shared.files.losses.keep_names();
     });
+    core.shared.files.all().iter().for_each(|file| core.shared.files.note_changes(file));
 }

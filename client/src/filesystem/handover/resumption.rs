@@ -34,7 +34,6 @@ pub(crate) async fn restore(core: &Filesystem, record: Record) -> Vec<InodeId> {
         let both = [OpenMode::Read, OpenMode::Write].map(|mode| shared.files.reference(saved.inode, mode));
         pages.insert(saved.inode, saved.pages);
         both[0].file().lock().restore(saved);
-        shared.files.note_changes(both[0].file());
         references.push(both);
     }
     for saved in &tables.handles {
@@ -42,7 +41,7 @@ pub(crate) async fn restore(core: &Filesystem, record: Record) -> Vec<InodeId> {
     }
     core.handles.table().continue_at(tables.next_handle);
     core.directories.restore(&tables);
-    drop(references);
+    references.into_iter().for_each(|[reference, _]| shared.files.note_changes(reference.file()));
     shared.locks.restore(locks, lock_tickets);
     core.locks.release_closed();
 

@@ -3,7 +3,9 @@
 //! the locks. A waiting request joins the leader's queue and retries when it is the first.
 
 mod kept_locks;
+pub mod owners;
 
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use self::kept_locks::Attempt;
@@ -26,7 +29,7 @@ use super::turns::Call;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::detached_call::run_detached;
-use crate::lock_table::Using;
+use crate::lock_table::{OWN_SESSION, Using};
 use crate::open_files::{FileHandle, FileState};
 
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
@@ -78,6 +81,8 @@ component! {
     } with {
         /// Each attempt, and each request that ends a wait in the leader's queue, has a receiver of this channel.
         leaving: watch::Sender<()> = watch::Sender::new(()),
+        /// The handles through which applications have requested locks.
+        handles: Mutex<HashMap<u64, Weak<FileHandle>>> = Mutex::default(),
     }
 }
 
@@ -194,14 +199,18 @@ impl Locks {
         attempt: Attempt,
     ) -> Result<bool, ClientError> {
         check(lock.range)?;
+        if let Some(open) = &handle.open {
+            self.handles.lock().entry(handle.number).or_insert_with(|| Arc::downgrade(open));
+        }
         let (locks, returning, handle, number) = (self.clone(), self.clone(), handle.clone(), handle.number);
+        let is_registered = handle.open.is_some();
         let (waiting, leaving) = (Arc::new(()), self.leaving.subscribe());
         let caller = Arc::downgrade(&waiting);
         let call = async move {
             let given = locks.request_lock(request, number, lock, attempt, caller).await?;
             let Some(given) = given else { return Ok(None) };
             if let Err(loss) = handle.check() {
-                locks.undo_lock(request, given, number, &lock).await;
+                locks.undo_lock(request, &given, number, &lock).await;
                 return Err(loss);
             }
             Ok(Some(given))
@@ -211,7 +220,11 @@ impl Locks {
             if let Some(given) = late {
                 let inode = lock.inode;
                 tracing::warn!(%request, %inode, "a lock was acquired after its call had ended; releasing it");
-                returning.undo_lock(request, given, number, &lock).await;
+                returning.undo_lock(request, &given, number, &lock).await;
+                // The grant has recorded the handle again, although the application may have closed it since.
+                if is_registered && !returning.handles.lock().contains_key(&number) {
+                    returning.release_locks(inode, number);
+                }
             } else if attempt != Attempt::Once {
                 returning.leave_queue(request, attempt.ticket());
             }
@@ -234,9 +247,11 @@ impl Locks {
         // The locks of files that were just closed may still be in the process of being released. A non-blocking
         // request must finish those releases first. Otherwise the request would conflict with the locks that are being
         // released. A waiting request can skip this step, because each release wakes the waiting requests.
-        if attempt == Attempt::Once {
-            self.finish_releases(request, lock.inode, Some(&lock)).await;
-        }
+        //
+        // The kernel may also have given the ID of a closed file to this owner, which must not inherit that file's locks.
+        let matters =
+            |held: &HeldLock| held.owner == lock.owner || (attempt == Attempt::Once && held.blocks(OWN_SESSION, &lock));
+        self.finish_releases(request, lock.inode, Some(handle), matters).await;
         let file = self.shared.files.get(lock.inode);
         let owned = self.enter(file.as_deref(), &lock).await;
         let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
@@ -256,6 +271,9 @@ impl Locks {
             return Ok(None);
         }
         let replaced = owned.held_within(lock.range);
+        if !lock.write && replaced.iter().any(|span| span.write) {
+            self.shared.kernel().await_writebacks().await;
+        }
         let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
         Ok(is_given.then_some(GivenLock { owned, replaced, _changing: changing }))
     }
@@ -330,7 +348,7 @@ impl Locks {
     /// Undoes a lock although it was granted, because the application's call fails. Restores the locks that the
     /// application previously held in the range, because the application still relies on them.
     #[boxed]
-    async fn undo_lock(&self, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
+    async fn undo_lock(&self, request: RequestId, given: &GivenLock, handle: u64, lock: &LockRequest) {
         let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
         for &LockSpan { range, write, pid } in &given.replaced {
             added = lock_spans::replace(&added, range, None);
@@ -358,13 +376,26 @@ impl Locks {
         range: LockRange,
     ) -> Result<(), ClientError> {
         check(range)?;
+        self.unlock_if(request, (inode, owner), range, |_| true).await
+    }
+
+    /// Unlocks a range if `is_due` holds once the owner's earlier changes are complete.
+    async fn unlock_if(
+        &self,
+        request: RequestId,
+        (inode, owner): (InodeId, LockOwner),
+        range: LockRange,
+        is_due: fn(&Using) -> bool,
+    ) -> Result<(), ClientError> {
         // An unlock that changes nothing does not wait for an attempt of the owner, which may have been interrupted.
         let owned = self.shared.locks.find(inode, owner).filter(|owned| owned.holds_any(range));
         let Some(owned) = owned else { return Ok(()) };
         let _changing = owned.changing().await;
-        if !owned.holds_any(range) {
+        if !owned.holds_any(range) || !is_due(&owned) {
             return Ok(());
         }
+        // The next holder must see what the application has stored into a mapping that it has since removed.
+        self.shared.kernel().await_writebacks().await;
         let file = self.shared.files.get(inode);
         let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
         self.unlock_owned(request, &owned, inode, owner, range).await
@@ -395,7 +426,7 @@ impl Locks {
         request: RequestId,
         lock: LockRequest,
     ) -> Result<Option<(HeldLock, bool)>, ClientError> {
-        self.finish_releases(request, lock.inode, Some(&lock)).await;
+        self.finish_releases(request, lock.inode, None, |held| held.blocks(OWN_SESSION, &lock)).await;
         self.report_locks(request, lock.inode).await?;
         let session = self.shared.backend.session();
         let held = self.router.ask(request, typed!(Query::LockInTheWay { session, lock })).await?;
@@ -409,20 +440,22 @@ impl Locks {
 
     /// Returns whether a process holds or is requesting locks that closing the file would release.
     pub fn closes_locks(&self, inode: InodeId, process: u64) -> bool {
-        self.shared.locks.has(inode, LockOwner { kind: LockKind::Posix, id: process })
+        owners_of(process).into_iter().any(|owner| self.shared.locks.has(inode, owner))
     }
 
     /// Releases the POSIX locks of a process that has closed a descriptor of the file. This includes locks that the
     /// process acquired through other descriptors.
     pub async fn close_locks(&self, request: RequestId, inode: InodeId, process: u64) {
-        let owner = LockOwner { kind: LockKind::Posix, id: process };
-        if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
-            tracing::warn!(%request, %inode, %error, "cannot release the locks of a process that closed the file");
+        for owner in owners_of(process) {
+            if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
+                tracing::warn!(%request, %inode, %error, "cannot release the locks of a process that closed the file");
+            }
         }
     }
 
     /// Releases the locks of a file handle after the kernel has released the handle.
     pub(super) fn release_locks(self: &Arc<Self>, inode: InodeId, handle: u64) {
+        self.handles.lock().remove(&handle);
         self.unlock_in_background(inode, self.shared.locks.handle_is_gone(inode, handle));
     }
 
@@ -443,19 +476,27 @@ impl Locks {
     }
 
     async fn unlock_closed(&self, request: RequestId, inode: InodeId, owner: LockOwner) {
-        if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
+        // A new open file may have received the same ID from the kernel, and may have acquired locks by now.
+        if let Err(error) = self.unlock_if(request, (inode, owner), LockRange::WHOLE, Using::is_closed).await {
             tracing::warn!(%request, %inode, %error, "cannot release the locks of an open file after its last close");
         }
     }
 
-    /// Waits until the client has released the locks of all handles that applications closed before this call. If
-    /// `wanted` is given, the function may skip the locks that do not conflict with `wanted`.
-    async fn finish_releases(&self, request: RequestId, inode: InodeId, wanted: Option<&LockRequest>) {
-        let handles = self.shared.locks.locking_handles(inode, wanted);
-        if handles.is_empty() {
-            return;
+    /// Waits until the client has released those locks that match `matters`, and whose handles applications have closed
+    /// before this call. `own` is a handle that is known to be open.
+    async fn finish_releases(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        own: Option<u64>,
+        matters: impl Fn(&HeldLock) -> bool,
+    ) {
+        let Some(mut handles) = self.shared.locks.locking_handles(inode, own, matters) else { return };
+        let open = |number: &u64| self.handles.lock().get(number).and_then(Weak::upgrade);
+        handles.retain(|number| open(number).is_none_or(|handle| handle.may_be_closed()));
+        if !handles.is_empty() {
+            self.shared.kernel().await_releases(&handles).await;
         }
-        self.shared.kernel().await_releases(&handles).await;
         // The lock changes of one owner are made in order. If another task is already unlocking for the same owner, one
         // of the two unlocks runs first and the other finds nothing left to do.
         join_all(
@@ -468,11 +509,16 @@ impl Locks {
     /// this client, the leader asks for this step (`RELEASE_CHECK`) before refusing the request.
     pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
         let request = RequestId::random();
-        self.finish_releases(request, inode, None).await;
+        self.finish_releases(request, inode, None, |_| true).await;
         if let Err(error) = self.shared.backend.recall_done(ticket, false).await {
             tracing::debug!(%request, %inode, %error, "the response to a release check was not delivered");
         }
     }
+}
+
+/// Returns the owners that a process can be.
+fn owners_of(process: u64) -> [LockOwner; 2] {
+    [LockKind::Posix, LockKind::Unseen].map(|kind| LockOwner { kind, id: process })
 }
 
 /// Rejects an invalid range. Linux sends only valid ranges, and the lock table relies on that.

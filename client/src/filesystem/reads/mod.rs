@@ -11,6 +11,7 @@ use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 
 use self::extents::LiveExtents;
 use self::next_files::NextFiles;
@@ -22,14 +23,17 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::open_files::data_reader::{self, DataReader, ExtentSource, Read};
+use crate::open_files::page_origins::PageMark;
+use crate::open_files::read_ahead::Streams;
 use crate::open_files::{FileHandle, FileState};
 
 /// A consistent snapshot of the file state that a read needs.
-struct View {
+pub(super) struct View {
     end: u64,
     remote_size: u64,
     version: Option<DataVersion>,
     dirty: Vec<(u64, Bytes)>,
+    pages: PageMark,
 }
 
 impl View {
@@ -90,14 +94,58 @@ impl Reader {
         offset: u64,
         length: u32,
     ) -> Result<Vec<u8>, ClientError> {
+        Ok(self.read_handle(request, handle, offset, length).await?.0)
+    }
+
+    /// Works like [`Self::read`] for a READ that fills the kernel's pages.
+    pub async fn read_pages(
+        &self,
+        request: RequestId,
+        handle: &FileHandle,
+        offset: u64,
+        length: u32,
+    ) -> Result<Vec<u8>, ClientError> {
+        let (file, range) = (handle.file(), offset..offset.saturating_add(length.into()));
+        file.lock().pages.begin_read(&range);
+        loop {
+            let (data, mark) = self.read_handle(request, handle, offset, length).await?;
+            if !file.lock().pages.has_lapsed(mark) {
+                self.cache.pages().filled_with(file, range, mark, &data);
+                return Ok(data);
+            }
+        }
+    }
+
+    async fn read_handle(
+        &self,
+        request: RequestId,
+        handle: &FileHandle,
+        offset: u64,
+        length: u32,
+    ) -> Result<(Vec<u8>, PageMark), ClientError> {
         let file = handle.file();
-        let extents = self.extents(request, file);
         self.access_times.handle_accessed(handle);
         let size = file.lock().remote_size();
         self.next_files.advance(file.inode, offset..offset.saturating_add(length.into()), size);
         if offset == 0 || size <= tunables().read_ahead_after_bytes {
             self.expect_extents(file.inode).await;
         }
+        let (buffer, view) = self.read_file(request, file, offset, length, Some(&handle.streams)).await?;
+        self.cache.pages().finished_read(file, view.version);
+        Ok((buffer, view.pages))
+    }
+
+    /// Reads without counting as an application's access. Also returns the state that the result is based on.
+    #[boxed]
+    pub(super) async fn read_file(
+        &self,
+        request: RequestId,
+        file: &FileState,
+        offset: u64,
+        length: u32,
+        streams: Option<&Streams>,
+    ) -> Result<(Vec<u8>, View), ClientError> {
+        let extents = self.extents(request, file);
         let (view, mut buffer) = loop {
             // Getting the attributes ensures that the known data version is the newest, either through a lease or by a
             // query to the leader.
@@ -110,7 +158,7 @@ impl Reader {
             let remote_end = view.end.min(view.remote_size);
             if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
                 let target = &mut buffer[..(remote_end - offset) as usize];
-                match self.data.read(request, (&extents, view.version), offset, target, Some(&handle.streams)).await {
+                match self.data.read(request, (&extents, view.version), offset, target, streams).await {
                     Ok(Read::Complete) => {}
                     Ok(Read::Restart) => continue,
                     // If the file has changed during the read, the block may have been deleted because the file no
@@ -124,8 +172,7 @@ impl Reader {
             break (view, buffer);
         };
         view.overlay(offset, &mut buffer);
-        self.cache.pages().finished_read(file, view.version);
-        Ok(buffer)
+        Ok((buffer, view))
     }
 
     /// Announces that a file's extents are needed. If an application is working through the file's directory, one query
@@ -166,6 +213,19 @@ impl Reader {
 
     /// Reads from memory. Returns `None` if the read needs the metadata servers or a block that is not in memory.
     pub fn try_read(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
+        Some(self.try_read_handle(handle, offset, length)?.0)
+    }
+
+    /// Works like [`Self::try_read`] for a READ that fills the kernel's pages.
+    pub fn try_read_pages(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
+        let (file, range) = (handle.file(), offset..offset.saturating_add(length.into()));
+        file.lock().pages.begin_read(&range);
+        let (data, mark) = self.try_read_handle(handle, offset, length)?;
+        self.cache.pages().filled_with(file, range, mark, &data);
+        Some(data)
+    }
+
+    fn try_read_handle(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<(Vec<u8>, PageMark)> {
         let file = handle.file();
         self.cache.try_attributes(file.inode).filter(|_| !self.is_in_doubt(file))?;
         let view = view(file, offset, u64::from(length));
@@ -189,7 +249,7 @@ impl Reader {
         self.next_files.advance(file.inode, offset..view.end, view.remote_size);
         self.cache.pages().finished_read(file, view.version);
         self.access_times.handle_accessed(handle);
-        Some(buffer)
+        Some((buffer, view.pages))
     }
 }
 
@@ -197,7 +257,7 @@ fn view(file: &FileState, offset: u64, length: u64) -> View {
     let inner = file.lock();
     let end = inner.shown_size().min(offset.saturating_add(length));
     let dirty = if offset < end { inner.shown_bytes(offset, end) } else { Vec::new() };
-    View { end, remote_size: inner.remote_size(), version: inner.version(), dirty }
+    View { end, remote_size: inner.remote_size(), version: inner.version(), dirty, pages: inner.pages.mark() }
 }
 
 /// Returns whether the dirty bytes cover all of `[from, to)`.

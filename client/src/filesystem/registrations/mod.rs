@@ -205,6 +205,7 @@ impl Registrations {
         }
         drop(lease_release);
         file.lock().exclusive_lease.ended();
+        self.shared.files.note_changes(file);
         file.exclusive_ended.notify_waiters();
     }
 }

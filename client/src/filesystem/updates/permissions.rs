@@ -41,10 +41,7 @@ impl Updates {
             let now = self.lookups.attributes(caller.request, inode).await?;
             // The client does not know how a mount maps the caller's groups. On a directory, the bit gives no rights.
             let is_exempt = self.shared.settings.idmap && now.kind == NodeKind::Directory;
-            now.mode & SETGID != 0 && !is_exempt && now.gid != caller.gid && {
-                let groups = groups.await;
-                !groups.keeps_setgid && !groups.supplementary.contains(&now.gid)
-            }
+            now.mode & SETGID != 0 && !is_exempt && now.gid != caller.gid && !groups.await.keep_setgid(&now)
         };
         let has_none = self.cache.try_attributes(inode).is_some_and(|known| match kind {
             AclKind::Access => !known.xattrs.access_acl,
@@ -118,8 +115,7 @@ impl Updates {
         if !is_at_stake(caller, &file) {
             return Ok(());
         }
-        let groups = groups.await;
-        if groups.keeps_setgid || groups.supplementary.contains(&file.gid) {
+        if groups.await.keep_setgid(&file) {
             return Ok(());
         }
         let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };

@@ -318,6 +318,7 @@ impl Writeback {
         // Data versions are consecutive, so a difference of one shows that no other change came between the known
         // version and the commit.
         if let Some(base) = base.filter(|base| base.0 + 1 == after.0) {
+            inner.changed_by_kernel(base, attributes.size);
             inner.extents.committed(base, after, written);
             let all = inner.extents.all(after, tunables().cached_extents);
             self.shared.leases.lock().wrote(attributes.inode, base, after, all);

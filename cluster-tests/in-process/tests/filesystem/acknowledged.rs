@@ -28,7 +28,9 @@ use rustix::fs::{SeekFrom, seek};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::handover_support::{REQUEST, SECOND, is_stale, journal, list, lock, mapped_write, memory_file, open};
+use super::handover_support::{
+    REQUEST, RecordingKernel, SECOND, is_stale, journal, list, lock, mapped_write, memory_file, open,
+};
 
 /// The ways in which a client can be away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -481,12 +483,17 @@ async fn only_the_lock_that_another_client_has_taken_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() {
-    for (absence, is_changed) in [Absence::Expiry, Absence::Crash].into_iter().flat_map(|at| [(at, false), (at, true)])
-    {
+    let kinds = [(false, true), (true, true), (false, false), (true, false)];
+    let cases = [Absence::Expiry, Absence::Crash].into_iter().flat_map(|at| kinds.map(|kind| (at, kind)));
+    for (absence, (is_changed, is_leased)) in cases {
         let mut scene = Scene::lazy().await;
         let core = scene.client.core();
         let (inode, handle) = scene.put(&core, "mapped", b"old").await;
         core.sync_directory(caller()).await.expect("fsync");
+        if !is_leased {
+            scene.other.attributes(REQUEST, inode).await.expect("stat");
+            core.read_pages(REQUEST, &core.handle(handle).expect("open"), 0, 4096).await.expect("read");
+        }
         scene.client.leave(absence).await;
         if is_changed {
             scene.other.release(scene.put(&scene.other, "mapped", b"theirs").await.1);
@@ -498,14 +505,20 @@ async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() 
         } else {
             core.remains()
         };
-        let now = scene.client.mount.reconnect(&remains).await.filesystem;
+        let (now, kernel) =
+            (scene.client.mount.reconnect(&remains).await.filesystem, Arc::new(RecordingKernel::default()));
+        now.set_kernel(kernel.clone());
+        // An invalidation ends only after the writeback of its pages.
+        let locked = kernel.locked_page.lock().await;
         let leftovers = match absence {
             Absence::Crash => now.recover(&remains, &SnapshotTree::default()).await,
             _ => now.inherit(&core).await,
         };
         let page = now.write_for_kernel(caller(), mapped_write(inode, handle), Bytes::from_static(b"the mapped page"));
-        drop(tokio::join!(page, now.drop_leftovers(leftovers.expect("a session"))));
-        assert_eq!(sync(&now, handle).await.is_err(), is_changed, "{absence:?}");
+        page.await.expect("no application waits for the reply");
+        drop(locked);
+        now.drop_leftovers(leftovers.expect("a session")).await;
+        assert_eq!(sync(&now, handle).await.is_err(), is_changed, "{absence:?}, {is_leased}");
         assert_eq!(scene.client.has_recovered(b"the mapped page"), is_changed, "{absence:?}");
         let expected = if is_changed { "theirs" } else { "the mapped page" };
         assert_eq!(scene.files().await["mapped"], expected.as_bytes(), "{absence:?}");

@@ -37,6 +37,8 @@ pub(super) fn journal(file: &File) -> Arc<Journal> {
 pub(super) struct RecordingKernel {
     pub(super) pages: Mutex<Vec<InodeId>>,
     pub(super) acls: Mutex<Vec<InodeId>>,
+    /// The offset and the length of each range of pages.
+    pub(super) ranges: Mutex<Vec<(u64, u64)>>,
     /// While this is locked, invalidations of pages wait, as they do for a request that the client has not read.
     pub(super) locked_page: tokio::sync::Mutex<()>,
 }
@@ -58,12 +60,16 @@ impl KernelCaches for RecordingKernel {
         drop(self.locked_page.lock().await);
     }
 
-    async fn invalidate_range(&self, _inode: InodeId, _offset: u64, _length: u64) -> bool {
+    async fn invalidate_range(&self, _inode: InodeId, offset: u64, length: u64) -> bool {
+        self.ranges.lock().push((offset, length));
+        drop(self.locked_page.lock().await);
         true
     }
 
     async fn begin_to_invalidate_pages(&self, _inode: InodeId, gone: Box<dyn FnOnce() + Send>) {
-        gone();
+        if self.locked_page.try_lock().is_ok() {
+            gone();
+        }
     }
 
     async fn knows(&self, _inode: InodeId) -> bool {

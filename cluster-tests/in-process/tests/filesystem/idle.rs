@@ -20,7 +20,7 @@ use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use super::handover::hand_over;
-use super::handover_support::{REQUEST, SECOND, lock, open};
+use super::handover_support::{REQUEST, RecordingKernel, SECOND, lock, open};
 
 const ROOT: InodeId = InodeId::ROOT;
 
@@ -55,6 +55,19 @@ async fn overwrite(filesystem: &Arc<Filesystem>, file: InodeId, data: &[u8]) {
 
 async fn mode(filesystem: &Filesystem, file: InodeId) -> u32 {
     filesystem.attributes(REQUEST, file).await.expect("stat").mode
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_kernel_keeps_no_acl_while_the_client_is_idle() {
+    let cluster = MemoryCluster::start().await;
+    let (client, kernel) = (mount(&cluster).await, Arc::new(RecordingKernel::default()));
+    client.filesystem.set_kernel(kernel.clone());
+    sleep(SECOND).await;
+    client.filesystem.attributes(REQUEST, ROOT).await.expect("stat");
+    assert!(client.filesystem.let_kernel_cache_acl(ROOT, b"system.posix_acl_access", None));
+    kernel.acls.lock().clear();
+    rest(&client).await;
+    assert_eq!(*kernel.acls.lock(), [ROOT]);
 }
 
 /// Returns an idle client that has read three files, and another client.

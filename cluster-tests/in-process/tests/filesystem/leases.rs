@@ -675,13 +675,19 @@ async fn setgid_stays_for_members_of_the_group() {
     let changes = AttributeChanges { gid: Some(7), ..AttributeChanges::default() };
     a.set_attributes(caller(), inode, changes).await.unwrap();
     let member = Caller { gid: 7, ..caller() };
-    let groups =
-        |supplementary: &[u32], keeps_setgid| CallerGroups { supplementary: supplementary.into(), keeps_setgid };
+    let groups = CallerGroups::new;
+    let in_namespace = |user: u64, group: u64| CallerGroups {
+        capable_of: (Vec::from_iter(Some(user..user + 1)), Vec::from_iter(Some(group..group + 1))),
+        ..CallerGroups::default()
+    };
     let cases = [
         (caller(), groups(&[], false), 0),
         (caller(), groups(&[6, 7], false), 0o2000),
         (caller(), groups(&[6], true), 0o2000),
         (member, groups(&[], false), 0o2000),
+        (caller(), in_namespace(0, 7), 0o2000),
+        (caller(), in_namespace(1, 7), 0),
+        (caller(), in_namespace(0, 6), 0),
     ];
     for (caller, groups, setgid) in cases {
         chmod(&a, inode, 0o2755).await;

@@ -138,6 +138,20 @@ async fn an_upgrade_that_comes_too_late_leaves_the_read_lock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_upgrade_that_comes_after_the_close_leaves_no_lock() {
+    let (cluster, one, two, inode, handle) = two_mounts().await;
+    let read = |start, end| LockRequest { write: false, ..lock(inode, process(PROCESS), start, end) };
+    take(&two.filesystem, 0, read(50, 59)).await;
+    take(&one.filesystem, handle, read(0, 9)).await;
+    cluster.cut_off(one.session, true);
+    let upgrade = one.filesystem.lock(request(), handle, lock(inode, process(PROCESS), 0, 19));
+    assert!(tokio::time::timeout(Duration::from_millis(100), upgrade).await.is_err(), "the cluster cannot be reached");
+    one.filesystem.release(handle);
+    cluster.cut_off(one.session, false);
+    until("the release", || !one.filesystem.concerns_locks(inode)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_wait_ends_with_the_lock_or_by_an_interruption() {
     let (_, one, two, inode, handle) = two_mounts().await;
     let wanted = lock(inode, process(PROCESS), 0, 9);
@@ -173,4 +187,19 @@ async fn a_mount_that_lost_its_session_fails_every_call_about_locks() {
     fenced(filesystem.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap_err());
     filesystem.close_locks(request(), inode, PROCESS).await;
     assert!(!filesystem.concerns_locks(inode), "what is lost is forgotten");
+}
+
+/// The kernel may give the ID of a closed file to a new one before the locks of the closed file are released.
+#[tokio::test(start_paused = true)]
+async fn an_owner_with_a_reused_id_neither_inherits_nor_loses_a_lock() {
+    use super::handover_support::{SECOND, lock};
+    let (_cluster, one, two) = crate::memory_cluster::two_mounts().await;
+    let (inode, closed) = create(&one, "file").await;
+    let (new, theirs) = (create(&one, "file").await.1, create(&two, "file").await.1);
+    one.lock(request(), closed, lock(inode, 7, 0)).await.expect("a free range");
+    one.release(closed);
+    one.lock(request(), new, lock(inode, 7, 20)).await.expect("a free range");
+    tokio::time::sleep(SECOND).await;
+    assert_eq!(two.lock(request(), theirs, lock(inode, 8, 20)).await, Err(FsError::Locked.into()));
+    two.lock(request(), theirs, lock(inode, 8, 0)).await.expect("the closed file's lock is gone");
 }

@@ -14,6 +14,7 @@ mod handover_support;
 mod idle;
 mod kept_locks;
 mod kept_pages;
+mod late_pages;
 mod leases;
 mod lock_limits;
 mod locked_pages;

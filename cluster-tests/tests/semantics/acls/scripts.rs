@@ -13,6 +13,7 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("bytes and names of the attributes", ATTRIBUTES),
     ("what is refused", REFUSED),
     ("setgid", SETGID),
+    ("setgid in a user namespace", SETGID_IN_NAMESPACE),
     ("directories", DIRECTORIES),
     ("which entry counts", ALGORITHM),
     ("programs", PROGRAMS),
@@ -20,6 +21,16 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("what writes and owners change", WRITES),
     ("long lists", LONG),
 ];
+
+const SETGID_IN_NAMESPACE: &str = r#"
+unshare --user sleep 300 >/dev/null 2>&1 & holder=$!
+while [ "$(readlink /proc/$holder/ns/user)" = "$(readlink /proc/self/ns/user)" ]; do sleep 0.01; done
+for map in uid_map gid_map; do echo 0 100000 65536 >/proc/$holder/$map; done
+mkdir d; touch f unmapped; chown 100000:100042 d f; chown 100000:42 unmapped; chmod 2775 d f unmapped
+nsenter --user --target $holder setfacl -m g:4:rx d f unmapped
+stat -c '%n %a' d f unmapped
+kill $holder
+"#;
 
 const USERS_AND_GROUPS: &str = r#"
 echo text > f; chmod 640 f

@@ -25,6 +25,20 @@ pub(super) fn closes(one: &Path, two: &Path) {
     c.expect("flock f ex try", "ok");
 }
 
+/// Linux gives a new open file the lock owner ID of the one that has just been closed.
+pub(super) fn reopened_files(one: &Path, two: &Path) {
+    let (mut a, mut b) = two_lockers(one, two, "f");
+    for byte in 1..=20 {
+        a.expect("close f", "ok");
+        a.open("f", "w", &one.join("f"));
+        a.expect(&format!("ofd f wr {byte} 1 try"), "ok");
+        b.expect(&format!("getofd f wr 0 {byte}"), "free");
+        b.refused(&format!("ofd f rd {byte} 1 try"), KEPT_OUT);
+    }
+    a.expect("close f", "ok");
+    b.expect("ofd f wr 0 0 try", "ok");
+}
+
 pub(super) fn duplicates_and_children(one: &Path, two: &Path, within: Duration) {
     let (mut a, mut b) = two_lockers(one, two, "f");
     a.expect("dup f g", "ok");

@@ -106,6 +106,30 @@ pub(super) fn open_file_descriptions(one: &Path, two: &Path) {
     b.expect("ofd f wr 0 0 wait", "ok");
 }
 
+/// A child shares the open file, but not the POSIX locks.
+pub(super) fn forked_workers(one: &Path, two: &Path) {
+    let (mut a, mut b) = two_lockers(one, two, "f");
+    a.expect("posix f wr 0 0 try", "ok");
+    a.refused("child posix f wr 0 0 try", KEPT_OUT);
+    a.expect("child posix f un 0 0 try", "ok");
+    b.refused("posix f rd 7 1 try", KEPT_OUT);
+    a.expect("posix f un 0 0 try", "ok");
+    a.expect("child posix f wr 0 0 try", "ok");
+    b.expect("posix f wr 0 0 try", "ok");
+}
+
+pub(super) fn one_descriptor_with_two_kinds(one: &Path, two: &Path) {
+    let (mut a, mut b) = two_lockers(one, two, "f");
+    a.open("g", "w", &one.join("f"));
+    a.expect("flock f ex try", "ok");
+    a.expect("posix f wr 0 0 try", "ok");
+    a.expect("posix g wr 0 0 try", "ok");
+    a.expect("posix f wr 5 1 try", "ok");
+    a.expect("posix f un 0 0 try", "ok");
+    b.refused("flock f sh try", KEPT_OUT);
+    b.expect("posix f wr 0 0 try", "ok");
+}
+
 pub(super) fn threads(one: &Path, two: &Path) {
     let (mut a, mut b) = two_lockers(one, two, "f");
     a.expect("thread posix f wr 0 10 try", "ok");

@@ -49,6 +49,9 @@ const ORDINARY: &[(&str, Case)] = &[
     ("another process namespace", kinds::another_process_namespace),
     ("a file without a name", kinds::a_file_without_a_name),
     ("closes", ends::closes),
+    ("forked workers", kinds::forked_workers),
+    ("one descriptor with two kinds", kinds::one_descriptor_with_two_kinds),
+    ("reopened files", ends::reopened_files),
 ];
 /// Waits that end as on every file system of Linux.
 const WAKING: &[(&str, WakingCase)] = &[
@@ -68,8 +71,13 @@ fn run_waking(cases: &mut Cases, one: &Path, two: &Path, within: Duration) {
 
 /// Waits until the leader has queued the request in which a process is blocked.
 fn wait_until_queued(cluster: &DevCluster, waiter: &Locker) {
-    wait_for("the leader to queue a request for a lock", TIMEOUT, || {
-        cluster.json(&["locks"])["waiting"].as_array()?.iter().any(|lock| lock["pid"] == waiter.pid()).then_some(())
+    wait_until_some_wait(cluster, waiter, |pid| pid == i64::from(waiter.pid()));
+}
+
+fn wait_until_some_wait(cluster: &DevCluster, waiter: &Locker, is_waiter: impl Fn(i64) -> bool) {
+    wait_for(&format!("the leader to queue the request of process {}", waiter.pid()), TIMEOUT, || {
+        let locks = cluster.json(&["locks"]);
+        locks["waiting"].as_array()?.iter().filter_map(|lock| lock["pid"].as_i64()).any(&is_waiter).then_some(())
     });
 }
 
@@ -82,6 +90,7 @@ fn locks_hold_across_mounts_and_end_with_their_owner() {
     run_waking(&mut cases, &one, &two, TIMEOUT);
     let queued = |waiter: &Locker| wait_until_queued(&cluster, waiter);
     cases.run(&[("deadlock", |one: &Path, two: &Path| waits::deadlock(one, two, queued))], &one, &two);
+    cases.run(&[("no deadlock of open files", waits::no_deadlock_of_open_files)], &one, &two);
     // A local file system has no processes of other machines, and Linux does not promise an order of waits.
     cases.run(&[("who is in the way", kinds::who_is_in_the_way)], &one, &two);
     cases.run(&[("the order of waits", |one: &Path, two: &Path| waits::in_order(one, two, queued))], &one, &two);
@@ -129,5 +138,6 @@ fn a_local_file_system_behaves_like_that() {
     run_waking(&mut cases, folder, folder, TIMEOUT);
     // The kernel has queued a request as soon as its process is blocked.
     cases.run(&[("deadlock", |one: &Path, two: &Path| waits::deadlock(one, two, |_| ()))], folder, folder);
+    cases.run(&[("no deadlock of open files", waits::no_deadlock_of_open_files)], folder, folder);
     cases.finish();
 }

@@ -1,64 +1,70 @@
-//! A mount that cannot look at its callers, because it lives in a process namespace of its own and they do
-//! not: it does not know which call a lock of a whole file is for.
+//! Clients that cannot inspect their callers. One runs in a PID namespace of its own, and the other may not trace.
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, OwnMount, Shape, program, wait_until};
-use cairn_proto::limits::CALL_TIMEOUT;
+use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, OwnMount, Shape, program, signal, wait_until};
+use rustix::process::Signal;
 
-use super::{KEPT_OUT, TIMEOUT};
+use super::{ORDINARY, TIMEOUT, run_waking, wait_until_some_wait, waits};
 
+const IN_PID_NAMESPACE: &[&str] = &["unshare", "--pid", "--fork", "--kill-child"];
+const WITHOUT_TRACING: &[&str] = &["setpriv", "--bounding-set", "-sys_ptrace", "--inh-caps", "-sys_ptrace"];
 /// The call timeout of the mount on which a wait must time out.
 const CALL: Duration = Duration::from_secs(3);
 
-/// Starts a client in a process namespace of its own.
-fn mount_inside(cluster: &DevCluster, call_timeout: Duration) -> OwnMount {
-    let seconds = call_timeout.as_secs().to_string();
-    let point = cluster.outside().join(format!("inside-{seconds}"));
-    let mut unshare = Command::new("unshare");
-    unshare.args(["--pid", "--fork", "--kill-child"]).arg(program("cairn-mount"));
-    unshare.args(["--metrics", "127.0.0.1:0", "--call-timeout-s", &seconds]);
-    unshare.arg("--config").arg(cluster.config("mount2")).arg(&point);
+fn mount_under(cluster: &DevCluster, wrapper: &[&str], flags: &[&str]) -> OwnMount {
+    let point = cluster.outside().join(wrapper[0]);
+    let mut command = Command::new(wrapper[0]);
+    command.args(&wrapper[1..]).arg(program("cairn-mount")).args(["--metrics", "127.0.0.1:0"]).args(flags);
+    command.arg("--config").arg(cluster.config("mount1")).arg(&point);
     let log = point.with_extension("log");
-    OwnMount::start(point, log, unshare, |mut command| command.spawn().expect("unshare starts"))
+    OwnMount::start(point, log, command, |mut command| command.spawn().expect("the wrapper starts"))
+}
+
+fn locks_behave_as_usual(wrappers: [&[&str]; 2]) {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let [one, two] = wrappers.map(|wrapper| mount_under(&cluster, wrapper, &[]));
+    let (one, two, mut cases) = (one.point(), two.point(), Cases::from_environment());
+    cases.run(ORDINARY, one, two);
+    run_waking(&mut cases, one, two, TIMEOUT);
+    let queued =
+        |waiter: &Locker| wait_until_some_wait(&cluster, waiter, |pid| [waiter.pid().into(), 0].contains(&pid));
+    cases.run(&[("deadlock", |one: &Path, two: &Path| waits::deadlock(one, two, queued))], one, two);
+    cases.finish();
 }
 
 #[test]
-fn whole_files_of_unseen_callers_exclude_every_kind_of_lock() {
+fn locks_need_no_view_of_the_holder() {
+    locks_behave_as_usual([IN_PID_NAMESPACE, WITHOUT_TRACING]);
+}
+
+#[test]
+fn locks_need_no_view_of_the_waiter() {
+    locks_behave_as_usual([WITHOUT_TRACING, IN_PID_NAMESPACE]);
+}
+
+#[test]
+fn the_wait_of_an_unseen_caller_times_out_only_after_a_handover() {
     let cluster = DevCluster::with_shape(Shape::of(1));
-    cluster.add_mount();
-    let inside = mount_inside(&cluster, CALL_TIMEOUT);
-    let (one, two) = (cluster.mount(1), inside.point());
-    for (seen, unseen) in
-        [("flock f ex", "posix f wr 0 0"), ("posix f wr 0 0", "flock f ex"), ("ofd f rd 7 1", "flock f ex")]
-    {
-        let (mut a, mut b) = super::two_lockers(&one, two, "f");
-        a.expect(&format!("{seen} try"), "ok");
-        b.refused(&format!("{unseen} try"), KEPT_OUT);
-        a.expect("close f", "ok");
-        b.expect(&format!("{unseen} wait"), "ok");
-        let mut c = Locker::with("f", "w", &one.join("f"));
-        c.refused(&format!("{seen} try"), KEPT_OUT);
-        b.expect("close f", "ok");
-        c.expect(&format!("{seen} wait"), "ok");
-    }
-    // Parts of files are POSIX, and go with a close.
-    let (mut a, mut b) = super::two_lockers(&one, two, "g");
-    b.expect("posix f wr 5 5 try", "ok");
-    b.open("h", "r", &two.join("g"));
-    a.expect("flock f ex try", "ok");
-    a.refused("posix f rd 9 1 try", KEPT_OUT);
-    b.expect("close h", "ok");
-    a.expect("posix f rd 9 1 try", "ok");
-    // Such a wait cannot be interrupted, so it times out.
-    drop(b);
-    let short = mount_inside(&cluster, CALL);
-    let (mut b, open) = (Locker::start(), format!("open f w {}", short.point().join("g").display()));
+    let (seconds, socket) = (CALL.as_secs().to_string(), cluster.outside().join("socket"));
+    let flags = ["--call-timeout-s", &seconds, "--supervise", "--handover-socket", socket.to_str().expect("UTF-8")];
+    let inside = mount_under(&cluster, IN_PID_NAMESPACE, &flags);
+    let mut holder = Locker::with("f", "w", &cluster.mount(1).join("f"));
+    holder.expect("posix f wr 0 0 try", "ok");
+    let (mut waiter, open) = (Locker::start(), format!("open f w {}", inside.point().join("f").display()));
     // On a slow machine, the open may time out too.
-    wait_until("the open", TIMEOUT, || b.ask(&open) == "ok");
+    wait_until("the open", TIMEOUT, || waiter.ask(&open) == "ok");
+    waiter.waits("posix f wr 0 0 wait");
+    assert_eq!(waiter.answer(CALL + CALL / 2), None);
+
+    let clients = || inside.log().matches("holding the descriptors").count();
+    wait_until("the supervisor", TIMEOUT, || clients() == 1);
+    let supervisor = fs::read_to_string(format!("/proc/{0}/task/{0}/children", inside.pid())).expect("read");
     let begun = Instant::now();
-    b.refused("posix f wr 9 1 wait", libc::ETIMEDOUT);
-    eprintln!("locks: a wait of an unseen caller ends after {:?}", begun.elapsed());
+    assert!(signal(supervisor.trim().parse().expect("one process"), Signal::HUP));
+    waiter.wakes(&format!("errno {}", libc::ETIMEDOUT));
     assert!(begun.elapsed() >= CALL);
 }

@@ -81,6 +81,18 @@ pub(super) fn deadlock(one: &Path, two: &Path, wait_until_queued: impl Fn(&Locke
     b.wakes("ok");
 }
 
+/// Another process that shares an open file can release its locks, so Linux lets such waits form a circle.
+pub(super) fn no_deadlock_of_open_files(one: &Path, two: &Path) {
+    let (mut a, mut b) = two_lockers(one, two, "f");
+    a.expect("ofd f wr 0 1 try", "ok");
+    b.expect("ofd f wr 1 1 try", "ok");
+    a.waits("ofd f wr 1 1 wait");
+    b.waits("ofd f wr 0 1 wait");
+    assert_eq!([a.answer(Duration::from_millis(1500)), b.answer(Duration::ZERO)], [None, None]);
+    a.kill();
+    b.wakes("ok");
+}
+
 pub(super) fn interrupted(one: &Path, two: &Path, within: Duration) {
     for (lock, wait) in [("flock f ex try", "flock f ex wait"), ("posix f wr 0 9 try", "posix f wr 0 9 wait")] {
         let (mut a, mut b) = two_lockers(one, two, "f");

@@ -8,26 +8,18 @@ use crate::ids::{InodeId, SessionId};
 /// The system call that acquired a lock. flock(2) locks and fcntl(2) locks do not conflict with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum LockKind {
-    /// An fcntl(F_SETLK) lock. It belongs to a process and a file, and is released when the process closes any
-    /// descriptor of that file.
+    /// An fcntl(2) lock, which belongs to a process or to an open file description.
     Posix,
-    /// An fcntl(F_OFD_SETLK) lock. It belongs to an open file description.
+    /// An fcntl(F_OFD_SETLK) lock that a client of release 0.4.0 or older has acquired.
     Ofd,
     /// A flock(2) lock. It belongs to an open file description and covers the whole file.
     Flock,
-    /// A whole-file lock for which the client could not tell which system call requested it. Such a lock could be of
-    /// any of the other three kinds, so it conflicts with locks of all kinds. The lock belongs to an open file
-    /// description.
+    /// A lock for which a client of release 0.4.0 or older could not tell which system call requested it. It conflicts
+    /// with locks of all kinds.
     Unseen,
 }
 
 impl LockKind {
-    /// Returns whether the lock is released together with its open file description. Linux notifies the client of such
-    /// a release only after `close` has returned to the application.
-    pub fn ends_with_open_file(self) -> bool {
-        self != Self::Posix
-    }
-
     /// Returns whether locks of the two kinds can conflict.
     pub fn meets(self, other: Self) -> bool {
         match (self, other) {

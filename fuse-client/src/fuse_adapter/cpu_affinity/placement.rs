@@ -1,8 +1,10 @@
 //! Controls and inspects the CPU affinity and the scheduling policy of threads.
 
-use std::{fs, io};
+use std::io;
 
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
+
+use crate::fuse_adapter::procfs;
 
 /// The CPUs that threads may run on, and whether the threads may yield (use `SCHED_IDLE`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,14 +97,11 @@ pub(super) struct ThreadState {
 impl ThreadState {
     /// Returns the state of any thread, or None if the thread is not visible.
     pub(super) fn of(thread: u32) -> Option<Self> {
-        Self::parse(&fs::read_to_string(format!("/proc/{thread}/stat")).ok()?)
+        Self::parse(&procfs::read(thread, "stat").ok()?)
     }
 
-    /// Parses fields 3 and 39 of proc_pid_stat(5). Field 2 is a name in parentheses, which may contain any byte.
     fn parse(stat: &str) -> Option<Self> {
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        let state = fields.next()?;
-        let processor = fields.nth(39 - 4)?.parse().ok()?;
+        let (state, processor) = (procfs::stat_field(stat, 3)?, procfs::stat_field(stat, 39)?.parse().ok()?);
         Some(Self { processor, waits: matches!(state, "S" | "D"), is_runnable: state == "R" })
     }
 }
@@ -125,7 +124,7 @@ impl Stuck {
         let number = thread.as_raw_nonzero().get();
         // The file contains the CPU time, the run-queue time and the number of time slices. None of these values
         // changes while the thread waits for a CPU.
-        let ran = fs::read_to_string(format!("/proc/{number}/schedstat")).ok();
+        let ran = procfs::read(number.cast_unsigned(), "schedstat").ok();
         ThreadState::of(number.cast_unsigned())?.is_runnable.then_some(Self { thread, ran })
     }
 

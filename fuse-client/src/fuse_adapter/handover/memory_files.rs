@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
+use cairn_client::filesystem::locks::owners::LockCall;
 use cairn_proto::codec;
 use cairn_runtime::held_mount::HeldMount;
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
@@ -107,12 +108,15 @@ impl MemoryFiles {
         bytes.strip_prefix(FORMAT).and_then(|rest| codec::decode(rest).ok()).ok_or_else(unknown_format)
     }
 
-    /// Writes the two parts of a suspension, each after its length.
-    pub(super) fn suspend(&self, suspension: &Suspension) -> io::Result<()> {
-        let locks = codec::encode(&suspension.waiting_locks).map_err(io::Error::other)?;
-        let length = |part: &[u8]| (part.len() as u64).to_le_bytes();
-        let parts: [&[u8]; 4] = [&length(&locks), &locks, &length(&suspension.session), &suspension.session];
-        self.suspension.write_all_at(&parts.concat(), 0)
+    /// Writes the parts of a suspension, each after its length. The third part names the system call of each waiting
+    /// lock, if there are any. Release 0.4.0 neither writes nor reads it.
+    pub(super) fn suspend(&self, Suspension { waiting_locks, session }: &Suspension) -> io::Result<()> {
+        let calls = Vec::from_iter(waiting_locks.iter().map(|waiting| waiting.asked.call));
+        let locks = codec::encode(waiting_locks).map_err(io::Error::other)?;
+        let encoded_calls = codec::encode(&calls).map_err(io::Error::other)?;
+        let parts = [&locks[..], session].into_iter().chain((!calls.is_empty()).then_some(&encoded_calls[..]));
+        let parts = parts.map(|part| [&(part.len() as u64).to_le_bytes(), part].concat());
+        self.suspension.write_all_at(&Vec::from_iter(parts).concat(), 0)
     }
 
     /// Reads the suspension. Returns `None` if there is none, or if the client died while it was writing it.
@@ -120,7 +124,12 @@ impl MemoryFiles {
         let bytes = read_all(&self.suspension)?;
         let parse = || {
             let (locks, rest) = split_part(&bytes)?;
-            Some(Suspension { waiting_locks: codec::decode(locks).ok()?, session: split_part(rest)?.0.to_vec() })
+            let (session, rest) = split_part(rest)?;
+            let mut waiting_locks: Vec<WaitingLock> = codec::decode(locks).ok()?;
+            let calls: Vec<LockCall> =
+                if rest.is_empty() { Vec::new() } else { codec::decode(split_part(rest)?.0).ok()? };
+            waiting_locks.iter_mut().zip(calls).for_each(|(waiting, call)| waiting.asked.call = call);
+            Some(Suspension { waiting_locks, session: session.to_vec() })
         };
         Ok(parse())
     }
@@ -163,6 +172,21 @@ mod tests {
             files.suspension.set_len(length).unwrap();
             assert!(files.suspension().unwrap().is_none(), "{length} bytes");
         }
+    }
+
+    #[test]
+    fn the_calls_of_waiting_locks_follow_the_format_of_0_4_0() {
+        let files = MemoryFiles::create().unwrap();
+        // One request, whose numbers are all 0 except for its own.
+        let former = codec::encode(&vec![(7_u64, (0_u32, [0_u64; 5], 0_u32), true)]).unwrap();
+        let mut waiting_locks: Vec<WaitingLock> = codec::decode(&former).unwrap();
+        waiting_locks[0].asked.call = LockCall::Flock;
+        files.suspend(&Suspension { waiting_locks, session: Vec::new() }).unwrap();
+        assert_eq!(split_part(&read_all(&files.suspension).unwrap()).unwrap().0, former);
+        let call = || files.suspension().unwrap().unwrap().waiting_locks[0].asked.call;
+        assert_eq!(call(), LockCall::Flock);
+        files.suspension.set_len(16 + former.len() as u64).unwrap();
+        assert_eq!(call(), LockCall::Unknown);
     }
 
     #[test]

@@ -1,0 +1,175 @@
+//! The kernel's pages beside changes that have not passed through them: a page of a mapping undoes no such change, and
+//! the kernel learns the size of an append only after it has dropped the last page.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::memory_cluster::{
+    append, caller, create_synced, read, read_write, sync, truncate, two_mounts, until, write,
+};
+use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::kernel_writes::KernelWrite;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use tokio::time::{Instant, sleep};
+
+use super::handover_support::{REQUEST, RecordingKernel, SECOND, mapped_write};
+
+/// A file that one client has mapped without the exclusive lease, and that another client has open.
+struct Mapped {
+    client: Arc<Filesystem>,
+    kernel: Arc<RecordingKernel>,
+    inode: InodeId,
+    handle: u64,
+    other: Arc<Filesystem>,
+    theirs: u64,
+}
+
+impl Mapped {
+    /// The file begins with eight dots. It is stored inline if it is short, and in a block otherwise.
+    async fn new(length: usize) -> Self {
+        let (_cluster, client, other) = two_mounts().await;
+        let kernel = Arc::new(RecordingKernel::default());
+        client.set_kernel(kernel.clone());
+        let (inode, handle) = create_synced(&client, "file", &vec![b'.'; length]).await;
+        other.attributes(REQUEST, inode).await.expect("stat");
+        sleep(5 * SECOND).await;
+        let mut mapped = Self { client, kernel, inode, handle, other, theirs: 0 };
+        mapped.fault().await;
+        mapped.theirs = mapped.other.open(caller(), inode, read_write()).await.expect("open");
+        mapped.kernel.pages.lock().clear();
+        mapped
+    }
+
+    async fn fault(&self) {
+        self.client.reads_into_pages(self.inode);
+        self.client.read_pages(REQUEST, &self.client.handle(self.handle).expect("open"), 0, 4096).await.expect("read");
+    }
+
+    /// Sends a WRITE as the adapter does.
+    async fn write(&self, write: KernelWrite, data: &'static str) {
+        let written = match self.client.try_write_for_kernel(caller(), &write, data.as_bytes()) {
+            Some(written) => written,
+            None => self.client.write_for_kernel(caller(), write, Bytes::from(data)).await,
+        };
+        assert_eq!(written, Ok(data.len() as u32));
+    }
+
+    async fn write_back(&self, page: &'static str) {
+        self.write(mapped_write(self.inode, self.handle), page).await;
+    }
+
+    fn past_pages(&self, offset: u64) -> KernelWrite {
+        KernelWrite { offset, past_pages: true, stores_mapping: false, ..mapped_write(self.inode, self.handle) }
+    }
+
+    async fn other_writes(&self, offset: u64, text: &str) {
+        write(&self.other, self.theirs, offset, text.as_bytes()).await;
+        sync(&self.other, self.theirs).await.expect("fsync");
+    }
+
+    async fn stored(&self) -> String {
+        String::from_utf8_lossy(&read(&self.other, self.theirs).await).chars().take(8).collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recall_stores_a_page_before_the_write_that_has_caused_it() {
+    let mapped = Mapped::new(8).await;
+    let (locked, begun) = (mapped.kernel.locked_page.lock().await, Instant::now());
+    tokio::join!(mapped.other_writes(0, "BB"), async {
+        until("the invalidation", || !mapped.kernel.pages.lock().is_empty()).await;
+        mapped.write_back(".AA.....").await;
+        drop(locked);
+    });
+    assert!(begun.elapsed() < Duration::from_millis(500), "no time limit has ended the recall");
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "BBA....."));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_page_adds_only_its_stores() {
+    for length in [8, 100_000] {
+        let mapped = Mapped::new(length).await;
+        // The kernel never finishes an invalidation.
+        let _locked = mapped.kernel.locked_page.lock().await;
+        mapped.other_writes(4, "B").await;
+        mapped.other_writes(6, "B").await;
+        mapped.write_back("A.A.....").await;
+        assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A.A.B.B."));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_page_does_not_extend_a_truncated_file() {
+    let mapped = Mapped::new(8).await;
+    let _locked = mapped.kernel.locked_page.lock().await;
+    truncate(&mapped.other, mapped.inode, 2).await;
+    mapped.write_back("A.....A.").await;
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A."));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_store_into_a_byte_that_has_changed_is_reported() {
+    let mapped = Mapped::new(8).await;
+    let _locked = mapped.kernel.locked_page.lock().await;
+    mapped.other_writes(0, "B").await;
+    mapped.write_back("AA......").await;
+    assert_eq!(sync(&mapped.client, mapped.handle).await, Err(ClientError::Fs(FsError::Conflict)));
+    assert_eq!(mapped.stored().await, "B.......");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_does_not_undo_a_direct_write_that_is_dropping_it() {
+    let mapped = Mapped::new(8).await;
+    let locked = mapped.kernel.locked_page.lock().await;
+    tokio::join!(mapped.write(mapped.past_pages(4), "DD"), async {
+        until("the invalidation", || !mapped.kernel.ranges.lock().is_empty()).await;
+        mapped.write_back("A.......").await;
+        drop(locked);
+    });
+    assert_eq!(mapped.stored().await, "A...DD..");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_drops_the_last_page_however_old_it_is_and_hides_its_size_until_then() {
+    let mapped = Mapped::new(8).await;
+    let handle = mapped.client.open(caller(), mapped.inode, append()).await.expect("open");
+    let appends = KernelWrite { handle, append: true, ..mapped.past_pages(8) };
+    sleep(200 * SECOND).await;
+    let locked = mapped.kernel.locked_page.lock().await;
+    tokio::join!(mapped.write(appends, "one"), async {
+        until("the invalidation", || !mapped.kernel.ranges.lock().is_empty()).await;
+        assert!(mapped.client.is_growing(mapped.inode));
+        assert!(tokio::time::timeout(SECOND / 10, mapped.client.until_grown(mapped.inode)).await.is_err());
+        drop(locked);
+        mapped.client.until_grown(mapped.inode).await;
+    });
+    mapped.write(appends, "two").await;
+    assert_eq!(*mapped.kernel.ranges.lock(), [(8, 0)], "the second append has found no page");
+    mapped.fault().await;
+    mapped.write(appends, "three").await;
+    assert_eq!(*mapped.kernel.ranges.lock(), [(8, 0), (14, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_direct_write_drops_all_pages_only_if_none_was_read_recently() {
+    for (pause, dropped) in [(59, (4, 2)), (61, (0, 0))] {
+        let mapped = Mapped::new(8).await;
+        sleep(pause * SECOND).await;
+        mapped.write(mapped.past_pages(4), "DD").await;
+        assert_eq!(*mapped.kernel.ranges.lock(), [dropped]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stores_into_one_byte_follow_each_other_without_a_conflict() {
+    let mapped = Mapped::new(8).await;
+    let _locked = mapped.kernel.locked_page.lock().await;
+    mapped.other_writes(7, "B").await;
+    for (page, stored) in [("1.......", "1......B"), ("2.......", "2......B"), ("........", ".......B")] {
+        mapped.write_back(page).await;
+        assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), stored));
+    }
+}

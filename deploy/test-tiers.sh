@@ -59,6 +59,7 @@ MAIN_TESTS="package(=cairn-cluster-tests) & (none()$(printf ' + test(=%s)' "${MA
 # A test that needs the programs of an earlier release has the version in its name.
 UPGRADES='binary(operations) & test(/_0_\d+_0/) - test(/^released::/)'
 TIMING="$MOUNTED_TESTS & test(/_in_time\$/)"
+OLD_KERNELS='test(/::old_kernels::/)'
 KUBERNETES='test(/^kubernetes::/) - test(=kubernetes::chart::the_version_is_that_of_the_programs)'
 LARGE_TOOLS='test(/^(status_page|hadoop|nfs_and_smb|s3::clients::large_tools|monitoring::watched)::/)
     + test(=containers::overlays::packages_are_installed_and_removed_in_a_debian_system)
@@ -78,7 +79,7 @@ LARGE_WORKLOADS='test(=soak::nothing_grows_but_the_data)
 
 # CI runs all but these. `kernel_races` tests Linux, and not Cairn.
 CI_TESTS="all() - ($UPGRADES) - ($TIMING) - ($KUBERNETES) - ($LARGE_TOOLS) - ($LARGE_WORKLOADS)
-    - test(/^(planted_bugs|kernel_races)::/)"
+    - ($OLD_KERNELS) - test(/^(planted_bugs|kernel_races)::/)"
 
 # The parts of the release tier, after `lints`, `cargo-test` and `packages`. A test belongs to the first part that matches it.
 RELEASE_PARTS=(
@@ -90,6 +91,7 @@ RELEASE_PARTS=(
     "upgrade-0.3.0 ($UPGRADES) & test(_0_3_0)"
     "upgrade-older $UPGRADES"
     "timing $TIMING"
+    "old-kernels $OLD_KERNELS"
     "kubernetes $KUBERNETES"
     "large-tools $LARGE_TOOLS"
     "large-workloads $LARGE_WORKLOADS"

@@ -26,6 +26,8 @@ HELM_VERSION=4.2.0
 FILE_SERVER_PACKAGES=(libnfs-utils nfs-ganesha nfs-ganesha-vfs rpcbind samba samba-vfs-modules smbclient)
 SMBPROTOCOL_VERSION=1.17.0
 export CAIRN_FILE_SERVERS=$TOOLS/file-servers
+# The kernels of deploy/guest-kernel.
+export KERNEL_CACHE=$TOOLS/kernels
 # The lower layer in the test of overlayfs.
 export CAIRN_DEBIAN_ROOT=$TOOLS/debian-root
 

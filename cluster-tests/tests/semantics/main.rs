@@ -14,6 +14,7 @@ mod late_lookups;
 mod linearizable;
 mod local_files;
 mod locks;
+mod mixed_access;
 mod moved_directories;
 mod names_kept;
 mod opposing_loops;

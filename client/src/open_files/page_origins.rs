@@ -211,14 +211,16 @@ impl PageOrigins {
         self.current = Some((version, size));
     }
 
-    /// Records that a request of the kernel has changed the data version from `before` to the next one, so that the
+    /// Records that a WRITE has changed the data version from `before` to the next one, so that the
     /// pages show that change. If the client has already seen the new version, this reverses [`Self::saw`].
     pub(super) fn changed_by_kernel(&mut self, before: DataVersion, size: u64, extents: &mut ExtentMap) {
         let (current, after) = (self.mark().version, DataVersion(before.0 + 1));
         if current == before {
             self.follow(after, size);
         }
-        let Some((_, changes)) = self.before_change.take_if(|(from, _)| *from == before && current == after) else {
+        // Once a read has cached extents of the new version, those of the old one cannot be given back.
+        let is_reversible = current == after && extents.version() != after;
+        let Some((_, changes)) = self.before_change.take_if(|(from, _)| *from == before && is_reversible) else {
             return;
         };
         self.changes = changes;
@@ -230,8 +232,15 @@ impl PageOrigins {
             }
             _ => true,
         });
-        if let Some((old, _)) = taken.and_then(Arc::into_inner).filter(|_| extents.version() != after) {
+        if let Some((old, _)) = taken.and_then(Arc::into_inner) {
             *extents = old;
+        }
+    }
+
+    /// Records that the kernel has cut its pages off at this size.
+    pub(crate) fn truncated(&mut self, size: u64) {
+        if let Some(version) = self.within(&(size..u64::MAX)).map(|(_, part)| part.version).min() {
+            self.replace(size..self.filled.end, version, || Origin::Copy(size, Bytes::new()));
         }
     }
 
@@ -420,6 +429,16 @@ mod tests {
         pages.saw(DataVersion(2), 3, &mut extents);
         pages.stored(0, pages.mark(), "two".into());
         assert_eq!(pages.former(&(0..3)), [(0..3, Former::Bytes("two".into()))]);
+    }
+
+    #[test]
+    fn a_truncation_keeps_the_origin_of_the_remaining_bytes() {
+        let (mut pages, mut extents) = filled();
+        pages.saw(DataVersion(2), 1, &mut extents);
+        pages.truncated(1);
+        pages.saw(DataVersion(3), 9, &mut extents);
+        let kept = (0..1, Former::Extents(vec![inline(0, b"o")]));
+        assert_eq!(pages.former(&(0..9)), [kept, (1..9, Former::Bytes(Bytes::new()))]);
     }
 
     #[test]

@@ -127,22 +127,14 @@ impl Updates {
         mutation: Mutation,
     ) -> Result<MutationResult, ClientError> {
         let sets_mtime = sets_mtime(&mutation);
-        let (before, old_size) = {
-            let inner = file.lock();
-            (inner.version(), inner.remote_size())
-        };
-        // Otherwise a new data version is not the result of this change.
-        let changes_data = !matches!(&mutation, Mutation::SetAttributes { changes, .. } if changes.size.is_none_or(|size| size == old_size));
+        let size = if let Mutation::SetAttributes { changes, .. } = &mutation { changes.size } else { None };
         let result = self.router.submit(request, mutation).await?;
-        let changes_data = changes_data && !matches!(result, MutationResult::Ranged { done: 0, .. });
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
         // sees them.
         if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
             let mut inner = file.lock();
-            if let Some(before) = before.filter(|before| changes_data && before.0 + 1 == fresh.data_version.0) {
-                inner.changed_by_kernel(before, fresh.size);
-            }
             inner.merge(*fresh);
+            size.into_iter().for_each(|size| inner.pages.truncated(size));
             // Data that could not be stored for lack of space is committed later. That commit must not overwrite the
             // new mtime.
             inner.local_mtime = inner.local_mtime.filter(|_| !sets_mtime);

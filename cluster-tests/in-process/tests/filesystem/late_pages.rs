@@ -111,6 +111,16 @@ async fn a_late_page_does_not_extend_a_truncated_file() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_late_page_is_stored_after_a_truncation_by_its_own_client() {
+    let mapped = Mapped::new(8).await;
+    let _locked = mapped.kernel.locked_page.lock().await;
+    truncate(&mapped.client, mapped.inode, 4).await;
+    mapped.other_writes(5, "B").await;
+    mapped.write_back("A...\0\0").await;
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A...\0B"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_store_into_a_byte_that_has_changed_is_reported() {
     let mapped = Mapped::new(8).await;
     let _locked = mapped.kernel.locked_page.lock().await;

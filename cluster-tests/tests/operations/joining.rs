@@ -30,15 +30,16 @@ impl Machines {
         let config = self.path(&format!("m{machine}/etc/{name}.toml"));
         self.shorten(Role::Chunk, &name, &config);
         let renewed = self.path(&format!("m{machine}/var/{name}/certificate.pem"));
+        // The status has no certificates while the leader does not answer.
         let ends_soon = |machines: &Self| {
             let status = machines.json(&["status"]);
-            let own = status["certificates"].as_array().expect("a list").iter().find(|one| one["name"] == *name);
-            own.is_some_and(|own| !own["warning"].is_null())
+            let own = status["certificates"].as_array()?.iter().find(|one| one["name"] == *name);
+            Some(own.is_some_and(|own| !own["warning"].is_null()))
         };
         self.restart(&config);
-        wait_until("a new certificate", BOUND, || ends_soon(self) && renewed.exists());
+        wait_until("a new certificate", BOUND, || ends_soon(self) == Some(true) && renewed.exists());
         self.restart(&config);
-        wait_until("its use", BOUND, || !ends_soon(self));
+        wait_until("its use", BOUND, || ends_soon(self) == Some(false));
     }
 
     /// Gives a chunk server another disk, and the cluster has it.

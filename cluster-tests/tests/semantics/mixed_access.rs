@@ -4,16 +4,27 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, release_directory, repository, said, size};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, program, repository, said, size};
 use rand::Rng;
 
-/// Starts a cluster with two mounts in a guest, and runs the tester there with the script's arguments.
+/// Runs the tester `$0` on two mounts in a guest: as root, and as an ordinary user whose client may not trace it.
 const IN_GUEST: &str = r#"
+# The ordinary user may be unable to reach the checkout and the build directory.
+mkdir /tmp/bin; cp "$BIN"/cairn{ctl,-meta,-chunk,-mount} /tmp/bin; cp "$0" /tmp/bin/tester
+echo user:x:1001:1001::/:/bin/sh >>/etc/passwd
+echo 1 >/proc/sys/kernel/yama/ptrace_scope || :
 cd "$(mktemp -d)"
-export HOME=$PWD CAIRN_RECOVERY_DIR=$PWD/recovery
-cairnctl dev up --data data --mount one --meta 1 --chunk 1 --address 127.0.0.1
-cairnctl dev mount --data data --mount two
-tester "$@" one two
+export PATH=/tmp/bin:/usr/bin:/usr/sbin HOME=$PWD CAIRN_RECOVERY_DIR=$PWD/recovery
+trap 'grep -E "WARN|ERROR" data/log/mount*.log | head -20' EXIT
+as() { setpriv --reuid $user --regid $user --clear-groups "$@"; }
+for user in 0 1001; do
+    chown -R $user .
+    as cairnctl dev up --data data --mount one --meta 1 --chunk 1 --address 127.0.0.1 2>&1 | cat
+    as mountpoint -q two || as cairnctl dev mount --data data --mount two 2>&1 | cat
+    [ $user != 0 ] || install -d -m 777 one/0 one/1001
+    as tester "$@" one/$user two/$user
+    as cairnctl dev down --data data
+done
 "#;
 
 fn tester() -> PathBuf {
@@ -57,22 +68,31 @@ fn healthy_kernels_drop_their_pages_in_time() {
 mod old_kernels {
     use super::*;
 
-    /// Runs the tester as root and as an ordinary user, whose client may not trace it.
+    const ALSO_IN_GUEST: [&str; 3] = [
+        "locks::locks_hold_across_mounts_and_end_with_their_owner",
+        "locks::counters::nothing_is_lost_under_a_lock",
+        "two_mounts::each_mount_sees_the_others_last_step",
+    ];
+
     fn run_in_guest(kernel: &str, seconds: usize) {
-        // The ordinary user may be unable to reach the checkout and the build directory.
-        let copy = "mkdir /tmp/bin; cp \"$BIN\"/cairn{ctl,-meta,-chunk,-mount} /tmp/bin; cp \"$0\" /tmp/bin/tester";
-        let users = "for user in 0 1001; do setpriv --reuid $user --regid $user --clear-groups bash -ec \"$@\"; done";
-        let setup = "echo user:x:1001:1001::/:/bin/sh >>/etc/passwd; echo 1 >/proc/sys/kernel/yama/ptrace_scope || :";
         let mut guest = Command::new(repository("deploy/guest-kernel"));
-        guest.env("BIN", release_directory()).args([kernel, "bash", "-ec"]);
-        guest.arg(format!("{copy}; {setup}; PATH=/tmp/bin:/usr/bin:/usr/sbin; {users}")).arg(tester());
-        let (status, text) = said(guest.args([IN_GUEST, "bash"]).args(arguments(seconds)));
+        guest.env("BIN", program("cairnctl").parent().unwrap()).args([kernel, "bash", "-ec", IN_GUEST]);
+        let (status, text) = said(guest.arg(tester()).args(arguments(seconds)));
         assert_eq!(status, 0, "{text}");
     }
 
     #[test]
     fn user_mode_linux_6_1() {
         run_in_guest("6.1-uml", size(10, 60, 300));
+    }
+
+    #[test]
+    fn locks_and_two_mounts_on_user_mode_linux_6_1() {
+        let mut guest = Command::new(repository("deploy/guest-kernel"));
+        guest.env("KEEP", "CARGO_MANIFEST_DIR CAIRN_PROGRAMS CAIRN_SEED").arg("6.1-uml");
+        guest.arg(std::env::current_exe().unwrap()).args(["--test-threads=1", "--exact"]).args(ALSO_IN_GUEST);
+        let (status, text) = said(&mut guest);
+        assert!(status == 0 && text.contains(&format!("{} passed", ALSO_IN_GUEST.len())), "{text}");
     }
 
     #[test]

@@ -139,7 +139,7 @@ impl KernelWrites {
         let target = (Place::new(write.offset, write.append), requires);
         let written = self.writer.try_write_to(caller, file, target, data)?.ok()?;
         if let Some(mark) = mark {
-            pages.filled_with(file, range, mark, data);
+            pages.record(file, |inner| pages.written_into(inner, range, mark, data));
         }
         if write.stores_mapping {
             note_writeback(file);
@@ -225,9 +225,15 @@ impl KernelWrites {
                 self.report_mapping(file, conflicts, &FsError::Conflict.into()).await;
             }
         } else {
-            let mark = file.lock().pages.begin_fill(&range);
-            self.writer.write_to(caller, file, place, data.clone()).await?;
-            pages.filled_with(file, range, mark, &data);
+            let mark = file.lock().pages.begin_waiting_write(&range);
+            let written = self.writer.write_to(caller, file, place, data.clone()).await;
+            pages.record(file, |inner| {
+                for part in inner.pages.end_waiting_write(&range).into_iter().filter(|_| written.is_ok()) {
+                    let [start, end] = [part.start, part.end].map(|at| (at - range.start) as usize);
+                    pages.written_into(inner, part, mark, &data[start..end]);
+                }
+            });
+            written?;
         }
         // A successor must know the data version of the pages.
         self.shared.files.note_changes(file);

@@ -57,7 +57,7 @@ impl MappedPages {
         };
         let writes = Vec::from_iter(writes.into_iter().map(|(at, bytes)| (offset + at as u64, bytes)));
         self.writer.write_parts(caller, file, &writes).await?;
-        self.cache.pages().record(file, |record| record.stored(offset, mark, pages.clone()));
+        self.cache.pages().record(file, |inner| inner.pages.stored(offset, mark, pages.clone()));
         let page =
             |part: Range<usize>| (offset + part.start as u64, pages.slice(part.start..part.end.min(pages.len())));
         Ok(conflicts.into_iter().map(page).collect())

@@ -63,6 +63,7 @@ pub(crate) struct PageMark {
     fills: u64,
     changes: u64,
     lapses: u64,
+    waited_writes: u64,
     version: DataVersion,
 }
 
@@ -80,6 +81,11 @@ pub(crate) struct PageOrigins {
     outdated: BTreeMap<u64, Outdated>,
     /// The ranges of the writes in progress that bypass the pages.
     overwritten: Vec<Range<u64>>,
+    /// The waiting writes through the pages, each with the ranges that READs have filled meanwhile. Linux can drop a page
+    /// after it has copied a write into it, and such a READ then brings the old bytes back.
+    waiting_writes: Vec<(Range<u64>, Vec<Range<u64>>)>,
+    /// The number of such writes that have ended.
+    waited_writes: u64,
     writers: u32,
     appenders: u32,
     fills: u64,
@@ -99,6 +105,16 @@ fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
     Some(one.start.max(other.start)..one.end.min(other.end)).filter(|both| !both.is_empty())
 }
 
+/// Returns what remains of a range without some of its parts, which are ordered by their start.
+fn gaps(range: &Range<u64>, parts: impl Iterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+    let (mut gaps, mut at) = (Vec::new(), range.start);
+    for part in parts.chain(Some(range.end..range.end)) {
+        gaps.extend(Some(at..part.start).filter(|gap| !gap.is_empty()));
+        at = at.max(part.end);
+    }
+    gaps
+}
+
 impl PageOrigins {
     /// Records a new handle. `keeps_pages` means that the kernel keeps the pages that it had before.
     pub(super) fn opened(&mut self, keeps_pages: bool, writes: bool, appends: bool) {
@@ -116,6 +132,10 @@ impl PageOrigins {
         if self.writers == 0 {
             self.outdated.clear();
         }
+    }
+
+    pub(crate) fn has_writer(&self) -> bool {
+        self.writers > 0
     }
 
     /// Returns whether the file is open with O_APPEND.
@@ -155,7 +175,13 @@ impl PageOrigins {
 
     pub(crate) fn mark(&self) -> PageMark {
         let version = self.current.map(|(version, _)| version).unwrap_or_default();
-        PageMark { fills: self.fills, changes: self.changes, lapses: self.lapses, version }
+        PageMark {
+            fills: self.fills,
+            changes: self.changes,
+            lapses: self.lapses,
+            waited_writes: self.waited_writes,
+            version,
+        }
     }
 
     /// Records that a READ begins to fill pages.
@@ -176,14 +202,38 @@ impl PageOrigins {
         self.mark()
     }
 
+    /// Records that a write through the pages has to wait.
+    pub(crate) fn begin_waiting_write(&mut self, range: &Range<u64>) -> PageMark {
+        self.waiting_writes.push((range.clone(), Vec::new()));
+        self.begin_fill(range)
+    }
+
+    /// Reverses [`Self::begin_waiting_write`]. Returns the parts of the range whose pages contain the write.
+    pub(crate) fn end_waiting_write(&mut self, range: &Range<u64>) -> Vec<Range<u64>> {
+        let Some(place) = self.waiting_writes.iter().position(|(other, _)| other == range) else { return Vec::new() };
+        let (_, mut refilled) = self.waiting_writes.swap_remove(place);
+        self.waited_writes += 1;
+        refilled.sort_by_key(|refilled| refilled.start);
+        gaps(range, refilled.into_iter())
+    }
+
+    /// Records that a READ has filled a range. Returns whether it has overlapped with a write through the pages.
+    pub(crate) fn races_with_write(&mut self, range: &Range<u64>, mark: PageMark) -> bool {
+        let mut races = self.waited_writes != mark.waited_writes;
+        for (written, refilled) in &mut self.waiting_writes {
+            refilled.extend(overlap(written, range).inspect(|_| races = true));
+        }
+        races
+    }
+
     /// Records that the pages of a range contain `data`, followed by zeros. The file had these contents at `mark`, or
-    /// has received them since.
-    pub(crate) fn filled_with(&mut self, range: Range<u64>, mark: PageMark, data: &[u8]) {
-        if !self.has_changed(mark) {
-            self.cut(&range);
-        } else {
+    /// has received them since. `needs_copy` means that the file's extents will not reveal them later.
+    pub(crate) fn filled_with(&mut self, range: Range<u64>, mark: PageMark, data: &[u8], needs_copy: bool) {
+        if needs_copy || self.has_changed(mark) {
             let start = range.start;
             self.replace(range, mark.version, || Origin::Copy(start, Bytes::copy_from_slice(data)));
+        } else {
+            self.cut(&range);
         }
     }
 
@@ -261,14 +311,8 @@ impl PageOrigins {
         }
         let origin =
             Origin::Version((extents.version() == before).then(|| Arc::new((std::mem::take(extents), length))));
-        let mut gaps = Vec::new();
-        let mut at = self.filled.start;
-        for (range, _) in self.within(&self.filled) {
-            gaps.push(at..range.start);
-            at = range.end;
-        }
-        gaps.push(at..self.filled.end);
-        gaps.into_iter().for_each(|gap| self.replace(gap, before, || origin.clone()));
+        let current = gaps(&self.filled, self.within(&self.filled).map(|(range, _)| range));
+        current.into_iter().for_each(|range| self.replace(range, before, || origin.clone()));
     }
 
     /// Records that a write which bypasses the pages begins.
@@ -377,7 +421,7 @@ mod tests {
         extents.insert_all(DataVersion(1), &AllExtents::complete(vec![inline(0, b"old")]));
         pages.saw(DataVersion(1), 3, &mut extents);
         let mark = pages.begin_fill(&(0..PAGE));
-        pages.filled_with(0..PAGE, mark, b"old");
+        pages.filled_with(0..PAGE, mark, b"old", false);
         (pages, extents)
     }
 
@@ -400,11 +444,11 @@ mod tests {
         let invalidation = pages.mark();
         let mark = pages.begin_fill(&(PAGE..2 * PAGE));
         pages.saw(DataVersion(2), 9, &mut extents);
-        pages.filled_with(PAGE..2 * PAGE, mark, b"read");
+        pages.filled_with(PAGE..2 * PAGE, mark, b"read", false);
         pages.dropped(&WHOLE_FILE, invalidation);
         assert_eq!(pages.former(&(PAGE + 2..PAGE + 9)), [(PAGE + 2..PAGE + 9, Former::Bytes("ad".into()))]);
         let mark = pages.begin_fill(&(PAGE..2 * PAGE));
-        pages.filled_with(PAGE..2 * PAGE, mark, b"again");
+        pages.filled_with(PAGE..2 * PAGE, mark, b"again", false);
         assert!(pages.is_current(&(PAGE..2 * PAGE)) && !pages.is_current(&(0..PAGE + 1)));
     }
 
@@ -439,6 +483,15 @@ mod tests {
         pages.saw(DataVersion(3), 9, &mut extents);
         let kept = (0..1, Former::Extents(vec![inline(0, b"o")]));
         assert_eq!(pages.former(&(0..9)), [kept, (1..9, Former::Bytes(Bytes::new()))]);
+    }
+
+    #[test]
+    fn a_read_during_a_write_shows_that_the_page_has_lost_the_write() {
+        let (mut pages, _) = filled();
+        let mark = pages.begin_waiting_write(&(1..2 * PAGE));
+        assert!(!pages.races_with_write(&(2 * PAGE..3 * PAGE), mark) && pages.races_with_write(&(0..PAGE), mark));
+        assert_eq!(pages.end_waiting_write(&(1..2 * PAGE)), Vec::from_iter(Some(PAGE..2 * PAGE)));
+        assert!(pages.races_with_write(&(0..PAGE), mark) && !pages.races_with_write(&(0..PAGE), pages.mark()));
     }
 
     #[test]

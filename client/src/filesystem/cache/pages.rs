@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::filesystem::shared::Shared;
 use crate::kernel_timeouts::KernelWait;
-use crate::open_files::page_origins::{PageMark, PageOrigins, WHOLE_FILE};
+use crate::open_files::page_origins::{PageMark, WHOLE_FILE};
 use crate::open_files::{FileInner, FileState};
 
 /// The maximum time that the recall of an exclusive lease, or a write, waits for the kernel to drop pages.
@@ -259,16 +259,34 @@ impl PageCache {
         self.record_fill(inode, || Some(Instant::now()));
     }
 
-    /// Records what a READ or a WRITE has put into the pages.
-    pub(crate) fn filled_with(self: &Arc<Self>, file: &FileState, range: Range<u64>, mark: PageMark, data: &[u8]) {
-        self.record(file, |pages| pages.filled_with(range, mark, data));
+    /// Records what a READ has put into the pages.
+    pub(crate) fn read_into(self: &Arc<Self>, file: &FileState, range: Range<u64>, mark: PageMark, data: &[u8]) {
+        self.record(file, |inner| {
+            let needs_copy = inner.pages.races_with_write(&range, mark) || self.needs_copy(inner, &range);
+            inner.pages.filled_with(range, mark, data, needs_copy);
+        });
+    }
+
+    /// Records that the pages contain a WRITE.
+    pub(crate) fn written_into(&self, inner: &mut FileInner, range: Range<u64>, mark: PageMark, data: &[u8]) {
+        let needs_copy = self.needs_copy(inner, &range);
+        inner.pages.filled_with(range, mark, data, needs_copy);
+    }
+
+    /// Returns whether another client can change the file without a recall, while the extents of a range are unknown.
+    fn needs_copy(&self, inner: &FileInner, range: &Range<u64>) -> bool {
+        let end = range.end.min(inner.remote_size());
+        let is_known = |version| range.start >= end || inner.extents.lookup(version, range.start, end).is_some();
+        inner.pages.has_writer()
+            && !inner.exclusive_lease.covers_pages(&self.shared.leases.time())
+            && !inner.version().is_some_and(is_known)
     }
 
     /// Adds to the record of a file's pages, and drops them if it has become large.
-    pub(crate) fn record(self: &Arc<Self>, file: &FileState, add: impl FnOnce(&mut PageOrigins)) {
+    pub(crate) fn record(self: &Arc<Self>, file: &FileState, add: impl FnOnce(&mut FileInner)) {
         let (is_large, is_exclusive) = {
             let mut inner = file.lock();
-            add(&mut inner.pages);
+            add(&mut inner);
             (inner.pages.is_large(), inner.exclusive_lease.owns_memory())
         };
         if !is_exclusive {

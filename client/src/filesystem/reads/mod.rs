@@ -110,7 +110,7 @@ impl Reader {
         loop {
             let (data, mark) = self.read_handle(request, handle, offset, length).await?;
             if !file.lock().pages.has_lapsed(mark) {
-                self.cache.pages().filled_with(file, range, mark, &data);
+                self.cache.pages().read_into(file, range, mark, &data);
                 return Ok(data);
             }
         }
@@ -221,7 +221,7 @@ impl Reader {
         let (file, range) = (handle.file(), offset..offset.saturating_add(length.into()));
         file.lock().pages.begin_read(&range);
         let (data, mark) = self.try_read_handle(handle, offset, length)?;
-        self.cache.pages().filled_with(file, range, mark, &data);
+        self.cache.pages().read_into(file, range, mark, &data);
         Some(data)
     }
 

@@ -121,6 +121,16 @@ async fn a_late_page_is_stored_after_a_truncation_by_its_own_client() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_page_that_was_filled_again_during_a_cached_write_does_not_undo_it() {
+    let mapped = Mapped::new(8).await;
+    let _locked = mapped.kernel.locked_page.lock().await;
+    let cached = KernelWrite { past_pages: false, ..mapped.past_pages(4) };
+    tokio::join!(biased; mapped.write(cached, "CC"), mapped.fault());
+    mapped.write_back("A.......").await;
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A...CC.."));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_store_into_a_byte_that_has_changed_is_reported() {
     let mapped = Mapped::new(8).await;
     let _locked = mapped.kernel.locked_page.lock().await;

@@ -218,7 +218,8 @@ fn refused_writeback(cluster: &DevCluster, views: &Views) {
     wait_for("the quota to refuse writes", Duration::from_secs(30), is_full);
     sleep(SETTLING);
     let mut mapped = Mapped::open(path, MIB);
-    mapped.mapping.bytes_mut()[MIB / 2] = 1;
+    // Only the stored bytes are written, and a single one would fit into the file's rounded usage.
+    mapped.mapping.bytes_mut()[MIB / 2..][..4096].fill(1);
     fs::set_permissions(views[1].join("file"), Permissions::from_mode(0o600)).expect("chmod");
     assert_eq!(errno(mapped.file.write_all_at(b"y", 0)), None, "an overwrite needs no space");
     assert_eq!(errno(mapped.mapping.sync()), Some(libc::EDQUOT));

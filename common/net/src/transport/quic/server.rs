@@ -112,7 +112,9 @@ impl QuicServer {
             handler,
             loopback: config(std::net::Ipv4Addr::LOCALHOST.into()),
             network: config(std::net::Ipv4Addr::UNSPECIFIED.into()),
-            connect_timeout: tuning.connect_timeout,
+            // A client finishes its handshake first. If the server gave up after that, the client could not tell whether
+            // its request has been carried out.
+            connect_timeout: 5 * tuning.connect_timeout,
             admission: Admission::of(identity),
             budgets: Budgets::new(),
             active: watch::Sender::new(0),

@@ -68,7 +68,7 @@ pub struct Tuning {
     pub segmentation_offload: bool,
     /// Whether the kernel may deliver packets in batches (UDP GRO).
     pub receive_offload: bool,
-    /// The timeout of a handshake, on both the client and the server.
+    /// The timeout of a handshake on the client. A server waits five times as long.
     pub connect_timeout: Duration,
     /// After a failed connection attempt, calls to the same server fail immediately for this long.
     pub back_off: Duration,

@@ -9,10 +9,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    BootedMachine, DevCluster, OwnFiles, Running, Shape, is_alive, read_log, said, show_log, signal, wait_for,
+    BootedMachine, DevCluster, OwnFiles, Running, Shape, is_alive, program, read_log, said, show_log, signal, wait_for,
     wait_until, write_config,
 };
 use cairn_runtime::mount_table;
+use rustix::mount::mount_bind;
 use rustix::process::Signal;
 
 const BOUND: Duration = Duration::from_secs(30);
@@ -361,6 +362,23 @@ fn suid_devices_and_programs_count_unless_they_are_not_to() {
         assert!(fs::read(point.join("id")).is_ok(), "it can be read");
     });
     fs::write(machine.files.path("x/local"), b"x").expect("a directory that is not in fstab stays writable");
+}
+
+#[test]
+fn an_ordinary_user_can_write_to_a_local_cluster_of_their_own() {
+    let files = OwnFiles::with_helpers();
+    files.open_fuse_to_users();
+    let (home, programs) = (tempfile::tempdir().expect("a directory"), files.mount_point("programs"));
+    mount_bind(program("cairnctl").parent().expect("a directory"), &programs).expect("a bind mount");
+    let line = format!("tester:x:{USER}:{USER}::/:/bin/sh\n");
+    File::options().append(true).open("/etc/passwd").and_then(|mut it| it.write_all(line.as_bytes())).expect("passwd");
+    chown(&home, Some(USER), Some(USER)).expect("chown");
+    let script = r#"trap '"$0" dev down --data data' EXIT
+        "$0" dev up --data data --mount x --meta 1 --chunk 1; cp -a /etc/passwd x; cmp /etc/passwd x/passwd"#;
+    let (mut command, user) = (Command::new("setpriv"), USER.to_string());
+    command.args(["--reuid", &user, "--regid", &user, "--clear-groups", "sh", "-ec", script]);
+    command.arg(programs.join("cairnctl")).current_dir(&home).env("HOME", home.path());
+    must(command.env("CAIRN_RECOVERY_DIR", home.path().join("recovery")).env("CAIRN_TEST_PARTITIONS", "2048"));
 }
 
 #[test]

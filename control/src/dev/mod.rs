@@ -9,6 +9,7 @@ mod ports;
 mod process;
 mod ready;
 mod replace;
+mod root_owner;
 mod servers;
 mod settings;
 mod status;

@@ -14,7 +14,7 @@ use super::mount_point::{self, is_mounted};
 use super::process::{self, raise_file_limit, running};
 use super::servers::{self, DirectoryState, admin_client};
 use super::settings::{MountEntry, RequestedSettings, Settings};
-use super::{gateway, ready};
+use super::{gateway, ready, root_owner};
 use crate::admin::STATUS_TIMEOUT;
 use crate::error::{ControlError, Failure};
 use crate::output;
@@ -67,6 +67,10 @@ pub(crate) async fn up(
     progress.step("waiting for a leader and the chunk servers");
     let client = admin_client(&layout, &settings)?;
     let mut failures = ready::cluster(&layout, &settings, &client, lost).await?;
+    let mut clients = settings.mount.iter().map(|it| &it.name).chain(settings.gateway.iter().map(|it| &it.name));
+    if let Some(name) = clients.next().filter(|_| failures.is_empty()) {
+        failures.extend(root_owner::give_to_user(&layout, name).await.err());
+    }
     for entry in &settings.mount {
         progress.step(format!("mounting {}", entry.path.display()));
         if let Err(failure) = mount_one(&layout, entry).await {
@@ -100,6 +104,9 @@ pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> 
     raise_file_limit();
     let mut progress = Progress::new();
     progress.step(format!("mounting {}", path.display()));
+    if settings.mount.len() == 1 {
+        root_owner::give_to_user(&layout, &name).await.map_err(|failure| ControlError::NotReady(vec![failure]))?;
+    }
     if let Some(entry) = settings.mount.iter().find(|entry| entry.name == name) {
         mount_one(&layout, entry).await.map_err(|failure| ControlError::NotReady(vec![failure]))?;
     }

@@ -11,7 +11,7 @@ use tokio::sync::RwLockReadGuard;
 use super::Caller;
 use super::cache::MetadataCache;
 use super::handles::Handles;
-use super::mapped_pages::{MappedPages, note_writeback};
+use super::mapped_pages::MappedPages;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use super::writes::{Place, Requires, Writer};
@@ -142,7 +142,7 @@ impl KernelWrites {
             pages.record(file, |inner| pages.written_into(inner, range, mark, data));
         }
         if write.stores_mapping {
-            note_writeback(file);
+            self.mapped_pages.note_writeback(file);
         }
         Some(Ok(written))
     }
@@ -219,7 +219,7 @@ impl KernelWrites {
             self.write_past_pages(caller, file, place, data).await?;
         } else if write.stores_mapping {
             let conflicts = self.mapped_pages.store(caller, file, write.offset, data).await?;
-            note_writeback(file);
+            self.mapped_pages.note_writeback(file);
             if !conflicts.is_empty() {
                 pages.fills_unleased(file.inode);
                 self.report_mapping(file, conflicts, &FsError::Conflict.into()).await;

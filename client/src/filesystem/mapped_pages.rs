@@ -11,9 +11,11 @@ use cairn_proto::ids::RequestId;
 use super::Caller;
 use super::cache::MetadataCache;
 use super::reads::Reader;
+use super::shared::Shared;
 use super::writes::Writer;
 use crate::blocks::block_reader::BlockReader;
 use crate::cluster::ClientError;
+use crate::loss_reports;
 use crate::open_files::FileState;
 use crate::open_files::page_changes::{Compared, PageChanges};
 use crate::open_files::page_origins::Former;
@@ -24,6 +26,7 @@ const WARN_AT_TURN: u32 = 3;
 component! {
     /// Performs the writebacks of mappings.
     pub(super) struct MappedPages {
+        shared: Arc<Shared>,
         cache: Arc<MetadataCache>,
         blocks: Arc<BlockReader>,
         reader: Arc<Reader>,
@@ -61,6 +64,16 @@ impl MappedPages {
         let page =
             |part: Range<usize>| (offset + part.start as u64, pages.slice(part.start..part.end.min(pages.len())));
         Ok(conflicts.into_iter().map(page).collect())
+    }
+
+    /// Records a writeback, and warns once if the mapping is used like memory that is shared with another client.
+    pub(super) fn note_writeback(&self, file: &FileState) {
+        if file.lock().pages.written_back() == Some(WARN_AT_TURN) {
+            let (backend, inode) = (self.shared.backend.clone(), file.inode);
+            cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
+                loss_reports::warn_of_shared_mapping(&*backend, inode).await;
+            });
+        }
     }
 
     async fn compare(
@@ -103,17 +116,5 @@ impl MappedPages {
             }
         }
         Ok(changes.compare())
-    }
-}
-
-/// Records a writeback, and warns once if the mapping is used like memory that is shared with another client.
-pub(super) fn note_writeback(file: &FileState) {
-    if file.lock().pages.written_back() == Some(WARN_AT_TURN) {
-        tracing::warn!(
-            inode = %file.inode,
-            "this client writes a file through a shared mapping while another client changes it too. A mapping is \
-             not shared memory between clients, so programs such as SQLite in WAL mode lose data; run them on one \
-             mount. `find MOUNT_POINT -inum INODE` finds the file"
-        );
     }
 }

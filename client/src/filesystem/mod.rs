@@ -167,7 +167,7 @@ impl Filesystem {
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
         let warming = Warming::new(&shared, &router, &writeback, &reader);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
-        let mapped_pages = MappedPages::new(&cache, &blocks, &reader, &writer);
+        let mapped_pages = MappedPages::new(&shared, &cache, &blocks, &reader, &writer);
         let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer, &mapped_pages);
         let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);
         let flags = Flags::new(&router, &lookups, &recalls);

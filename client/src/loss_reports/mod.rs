@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::clock::{Clock, SystemClock};
-use cairn_proto::ids::{RequestId, SessionId};
+use cairn_proto::ids::{InodeId, RequestId, SessionId};
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::losses::LossKind;
+use cairn_proto::protocol::losses::{LossKind, Place};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_proto::typed;
 use cairn_runtime::blocking;
 use cairn_runtime::boxed;
 use cairn_runtime::telemetry::metric_names::MOUNT_LOSSES;
@@ -51,6 +52,20 @@ pub(crate) async fn report_without_session(
 ) {
     let ask = |_| std::future::ready(Err(ClientError::SessionFenced { session }));
     report_through(ask, session, settings, reason, losses).await;
+}
+
+/// Tells the log and the leader that this client writes a file through a mapping, in turn with another client.
+pub(crate) async fn warn_of_shared_mapping(backend: &dyn Backend, inode: InodeId) {
+    let report = typed!(MetadataRequest::ReportSharedMapping { session: backend.session(), inode, top: InodeId::ROOT });
+    // An older leader does not know the request. The log then has only the inode number.
+    let receipt = backend.metadata().request(RequestId::random(), "report a shared mapping", report).await;
+    let known = KnownPaths::from_iter(receipt.ok().and_then(|mut receipt| Some((inode, receipt.paths.pop()??))));
+    tracing::warn!(
+        path = %manifest::path(&Place { inode, below: Vec::new() }, &known),
+        %inode,
+        "this client writes a file through a shared mapping while another client changes it too. A mapping is not shared \
+         memory between clients, so programs such as SQLite in WAL mode lose data; run them on one mount"
+    );
 }
 
 async fn report_through<F: Future<Output = Result<MetadataReply, ClientError>>>(

@@ -268,7 +268,7 @@ impl PageOrigins {
         if current == before {
             self.follow(after, size);
         }
-        // Once a read has cached extents of the new version, those of the old one cannot be given back.
+        // Once a read has cached extents of the new version, those of the old one cannot be restored.
         let is_reversible = current == after && extents.version() != after;
         let Some((_, changes)) = self.before_change.take_if(|(from, _)| *from == before && is_reversible) else {
             return;

@@ -42,16 +42,18 @@ class Objects(BucketTest):
         self.assertEqual(counts()[2], before[2] + 1)
 
     def test_a_first_get_of_4_kib_takes_two_queries_and_the_next_one_none(self):
+        def requests():
+            return sum(counter("META", "cairn_client_requests_total", kind) for kind in ('"query"', '"mutation"'))
+
         objects = {f"k{number}": os.urandom(4096) for number in range(100)}
         for key, data in objects.items():
             self.put(key, data, Metadata={"key": key}, Tagging="c=d")
         for most in (2, 0):
-            before = counter("META", "cairn_requests_total", '"metadata"')
+            before = requests()
             for key, data in objects.items():
                 got = SECOND.get_object(**self.at(key))
                 self.assertEqual((got["Body"].read(), got["Metadata"], got["TagCount"]), (data, {"key": key}, 1))
-            requests = counter("META", "cairn_requests_total", '"metadata"') - before
-            self.assertLess(requests / len(objects), most + 0.9, "only keep-alives add requests")
+            self.assertLess((requests() - before) / len(objects), most + 0.9)
 
     def test_ranges(self):
         data = os.urandom(2 * MIB + 10)

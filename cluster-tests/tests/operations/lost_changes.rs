@@ -5,7 +5,9 @@ use std::os::unix::fs::{FileExt, MetadataExt, fchown};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, Stopped, wait_for, wait_until};
+use cairn_cluster_tests::harness::{
+    DevCluster, Shape, SharedMapping, Stopped, open, wait_for, wait_until, write_synced,
+};
 use rustix::mount::{UnmountFlags, unmount};
 use serde_json::Value;
 
@@ -74,4 +76,24 @@ fn data_that_conflicts_with_another_client_is_saved_and_named_everywhere() {
     }
     assert!(file.sync_all().is_err(), "the application learns of the loss");
     assert_eq!(fs::read(other.join("dir/result")).expect("read"), b"theirs");
+}
+
+#[test]
+fn a_mapping_that_two_clients_change_in_turn_is_named_in_the_log_and_the_status() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let paths = [cluster.mount(1), cluster.add_mount()].map(|mount| mount.join("db-shm"));
+    write_synced(&paths[0], [0; 4096]);
+    let mut mappings = paths.map(|path| SharedMapping::of(&open(&path), 4096).expect("mmap"));
+    let mut store = |mount: usize, round: u8| {
+        mappings[mount].bytes_mut()[mount] = round;
+        mappings[mount].sync().expect("msync");
+    };
+    (1..=10).for_each(|round| store(0, round));
+    assert_eq!(cluster.json(&["status"])["shared_mappings"], Value::Array(Vec::new()));
+    (11..=20).for_each(|round| [0, 1].into_iter().for_each(|mount| store(mount, round)));
+    let warns = |line: &str| line.contains("not shared memory") && line.contains("path=/db-shm");
+    wait_until("the warning", BOUND, || cluster.log("mount1").lines().any(warns));
+    assert_eq!(cluster.json(&["status"])["shared_mappings"][0]["path"], "/db-shm");
+    let status = cluster.administer(&["status"]);
+    assert!(status.contains("wrote /db-shm through a shared mapping"), "{status}");
 }

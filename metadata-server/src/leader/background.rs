@@ -44,7 +44,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Starts and stops the workers whenever this server gains or loses the leadership. Runs until the server stops.
 pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<CurrentLeader>) {
-    names::begin_at_zero(&[names::LEASE_REVOCATIONS, names::LEASE_FORBIDDEN_WAITS, names::SESSIONS_RESUMED]);
+    names::begin_at_zero(&[
+        names::LEASE_REVOCATIONS,
+        names::LEASE_FORBIDDEN_WAITS,
+        names::SESSIONS_RESUMED,
+        names::LOSS_REPORTS,
+    ]);
     let mut leadership = context.group.leadership();
     loop {
         let term = *leadership.borrow_and_update();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cairn_proto::ids::Incarnation;
 use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, Notify, watch};
 
@@ -16,7 +17,7 @@ use super::cluster::second_group::SecondGroup;
 use super::context::{Context, broken};
 use super::defrag::progress::DefragProgress;
 use super::gc::collection::Collection;
-use super::recent_losses::RecentLosses;
+use super::recent_reports::RecentReports;
 use super::replication::chunk_server_registry::ChunkServerRegistry;
 use super::replication::conversion_progress::ConversionProgress;
 use super::replication::redundancy::ReplicaCounter;
@@ -107,7 +108,9 @@ pub(crate) struct Leader {
     /// Detects that the chunk servers' data belongs to another group, in which case this group must not serve requests.
     pub(crate) second_group: SecondGroup,
     /// The changes that clients could not store.
-    pub(crate) losses: RecentLosses,
+    pub(crate) losses: RecentReports<RecordedLoss>,
+    /// The files that clients write through mappings, in turn with other clients.
+    pub(crate) shared_mappings: RecentReports<SharedMapping>,
     /// The runs and errors of the background workers.
     pub(crate) workers: WorkerStatuses,
     closed: watch::Sender<bool>,
@@ -144,7 +147,8 @@ impl Leader {
             table_changes: Mutex::new(()),
             disks_changed: Notify::new(),
             second_group: SecondGroup::default(),
-            losses: RecentLosses::default(),
+            losses: RecentReports::default(),
+            shared_mappings: RecentReports::default(),
             workers: WorkerStatuses::default(),
             closed: watch::channel(false).0,
         }

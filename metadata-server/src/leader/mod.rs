@@ -13,7 +13,7 @@ pub(crate) mod gc;
 pub(crate) mod leadership;
 pub(crate) mod options;
 pub(crate) mod quotas;
-pub(crate) mod recent_losses;
+pub(crate) mod recent_reports;
 pub(crate) mod replication;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;

@@ -145,6 +145,9 @@ pub(super) async fn handle(
             Ok(AdminReply::RepairStarted(servers))
         }
         AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
+        AdminRequest::SharedMappings => {
+            Ok(AdminReply::SharedMappings(leader.shared_mappings.list(context.clock.monotonic())))
+        }
         AdminRequest::Workers => Ok(AdminReply::Workers(leader.workers.list(context.clock.monotonic()))),
         AdminRequest::FailingWorkers => {
             Ok(AdminReply::FailingWorkers(leader.workers.failing(context.clock.monotonic())))
@@ -313,6 +316,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::AccessStatus
         | AdminRequest::RepairOutlook
         | AdminRequest::Losses
+        | AdminRequest::SharedMappings
         | AdminRequest::SnapshotHealth
         | AdminRequest::FailingWorkers
         | AdminRequest::Snapshot(SnapshotRequest::Summary)

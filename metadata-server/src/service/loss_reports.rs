@@ -1,6 +1,6 @@
 //! Receives a client's report of changes that it could not store. The leader finds the paths, which the client does not
 //! know, and keeps the report for `cairnctl status`. A session that has ended may report too, because that is when most
-//! losses happen.
+//! losses happen. Reports of shared mappings, which can cause losses that no client notices, take the same way.
 
 use std::sync::Arc;
 
@@ -12,13 +12,14 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::losses::{
     LossReceipt, LossReport, MAX_LOSS_TEXT_BYTES, MAX_NAMED_LOSSES, MAX_PATHS_PER_RECEIPT, Place, RecordedLoss,
+    SharedMapping,
 };
 use cairn_proto::protocol::metadata::MetadataReply;
 use cairn_runtime::telemetry::metric_names::LOSS_REPORTS;
 
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
-use crate::leader::recent_losses::Added;
+use crate::leader::recent_reports::Added;
 use crate::namespace::{access, ancestry, cluster};
 use crate::storage::{ReadView, StorageError};
 
@@ -40,7 +41,6 @@ pub(super) async fn record(
         for (kind, place) in report.named.iter().take(MAX_NAMED_LOSSES) {
             named.push((*kind, shortened(&shown_path(&*view, grant, place)?)));
         }
-        let text = |text: &str| String::from_utf8_lossy(&shortened(text.as_bytes())).into_owned();
         let loss = RecordedLoss {
             time,
             session,
@@ -55,12 +55,31 @@ pub(super) async fn record(
         Ok((loss, receipt(&*view, (session, grant), report.top, &report.wanted)?))
     })
     .await?;
-    if let Added::New { may_log } = leader.losses.add(id, loss.clone(), context.clock.monotonic()) {
+    if let Added::New { may_log } = leader.losses.add(&peer.name, id, loss.clone(), context.clock.monotonic()) {
         metrics::counter!(LOSS_REPORTS).increment(1);
         if may_log {
             log(&loss);
         }
     }
+    Ok(MetadataReply::Losses(receipt))
+}
+
+/// Records a report of a shared mapping, once for each certificate and file, and responds with the path of the file.
+pub(super) async fn record_mapping(
+    context: &Arc<Context>,
+    leader: &Leader,
+    (peer, grant): (&PeerIdentity, Grant),
+    session: SessionId,
+    (top, inode): (InodeId, InodeId),
+) -> Result<MetadataReply, ServiceError> {
+    let (view, time, certificate) = (context.fresh_view().await?, context.clock.wall(), peer.name.clone());
+    let (mapping, receipt) = read_state(move || {
+        let client = cluster::session(&*view, session)?.map_or(certificate, |record| text(&record.client));
+        let path = shortened(&shown_path(&*view, grant, &Place { inode, below: Vec::new() })?);
+        Ok((SharedMapping { time, client, path }, receipt(&*view, (session, grant), top, &[inode])?))
+    })
+    .await?;
+    leader.shared_mappings.add(&peer.name, inode.0, mapping, context.clock.monotonic());
     Ok(MetadataReply::Losses(receipt))
 }
 
@@ -114,6 +133,10 @@ fn receipt(
 /// Returns the part of a path below a directory, or `None` if the path lies elsewhere.
 fn strip<'p>(path: &'p [u8], directory: &[u8]) -> Option<&'p [u8]> {
     path.strip_prefix(directory).filter(|below| below.first().is_none_or(|byte| *byte == b'/'))
+}
+
+fn text(text: &str) -> String {
+    String::from_utf8_lossy(&shortened(text.as_bytes())).into_owned()
 }
 
 /// Limits a text to [`MAX_LOSS_TEXT_BYTES`], and marks the cut.

@@ -12,6 +12,7 @@ use cairn_proto::protocol::metadata::{
 use cairn_proto::protocol::{FsError, ServiceError, WireVersion};
 use cairn_proto::rooted_ids::with_root;
 use cairn_proto::tunables::tunables;
+use cairn_runtime::telemetry::metric_names::{CLIENT_REQUESTS, LOAD_REPORTS};
 use tokio::time::Instant;
 
 use super::audit::Author;
@@ -108,6 +109,12 @@ async fn serve(
 ) -> Result<MetadataReply, ServiceError> {
     let (mut message, user) = message.without_turn().without_user();
     let session = message.session();
+    let kind = match message {
+        MetadataRequest::Query { .. } | MetadataRequest::QueryAt { .. } => "query",
+        MetadataRequest::Mutate { .. } => "mutation",
+        _ => "other",
+    };
+    metrics::counter!(CLIENT_REQUESTS, "kind" => kind).increment(1);
     checks::check(&message)?;
     let admission = scope::admit(context, leader, wait_limit, (&peer.name, grant), &mut message).await?;
     moved_directories::flush_holders(context, leader, wait_limit, &message).await?;
@@ -230,7 +237,7 @@ async fn answer(
         }
         MetadataRequest::ReportLoad { session, entries } => {
             require_session(&*context.group.view(), session)?;
-            metrics::counter!(cairn_runtime::telemetry::metric_names::LOAD_REPORTS).increment(1);
+            metrics::counter!(LOAD_REPORTS).increment(1);
             if leader.load.covers(&peer.name, received) {
                 leader.load.report(session, Some(entries.into()), received);
             }
@@ -328,6 +335,9 @@ async fn answer(
         MetadataRequest::Holdings { session, after } => resumption::holdings(context, session, after).await,
         MetadataRequest::ReportLosses { session, report } => {
             loss_reports::record(context, leader, (peer, grant), session, report).await
+        }
+        MetadataRequest::ReportSharedMapping { session, inode, top } => {
+            loss_reports::record_mapping(context, leader, (peer, grant), session, (top, inode)).await
         }
         MetadataRequest::MutateFor { .. }
         | MetadataRequest::MutateInTurn { .. }

@@ -182,6 +182,7 @@ impl Model {
             | MetadataRequest::Inspect { .. }
             | MetadataRequest::ReportLoad { .. }
             | MetadataRequest::ReportLosses { .. }
+            | MetadataRequest::ReportSharedMapping { .. }
             | MetadataRequest::Reclaim { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }

@@ -257,6 +257,7 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::Restore { session, request: RestoreRequest::Begin { directory, growth: Usage::default() } },
         MetadataRequest::Inspect { session, request: InspectRequest::Blocks { inode: file, from: 0 } },
         MetadataRequest::ReportLoad { session, entries: Vec::new() },
+        MetadataRequest::ReportSharedMapping { session, inode: file, top: directory },
         MetadataRequest::ResumeSession { session, epoch },
         MetadataRequest::CloseSession { session, epoch: SessionEpoch(epoch.0 + 1) },
     ]

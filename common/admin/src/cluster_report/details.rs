@@ -11,7 +11,7 @@ use cairn_proto::protocol::block_report::SpaceReport;
 use cairn_proto::protocol::catalog::{CatalogRequest, CatalogSummary};
 use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::classes::Compression;
-use cairn_proto::protocol::losses::RecordedLoss;
+use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
 use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::quotas::{QuotaRequest, QuotaSummary};
 use cairn_proto::protocol::redundancy::Redundancy;
@@ -64,6 +64,8 @@ pub struct Details {
     pub catalog: Option<CatalogSummary>,
     /// The changes that clients could not store.
     pub losses: Option<Vec<RecordedLoss>>,
+    /// The files that clients write through mappings, in turn with other clients.
+    pub shared_mappings: Option<Vec<SharedMapping>>,
     /// The overdue schedules, and the directories that receive snapshots.
     pub snapshot_health: Option<SnapshotHealth>,
     /// The leader's workers that keep failing.
@@ -99,6 +101,7 @@ impl Details {
             fetch(&ask, typed!(QuotaRequest::Summary), &mut all.quotas),
             fetch(&ask, typed!(CatalogRequest::Summary), &mut all.catalog),
             fetch(&ask, typed!(AdminRequest::Losses), &mut all.losses),
+            fetch(&ask, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),
             fetch(&ask, typed!(AdminRequest::SnapshotHealth), &mut all.snapshot_health),
             fetch(&ask, typed!(AdminRequest::FailingWorkers), &mut all.failing_workers)
         );

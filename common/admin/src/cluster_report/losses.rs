@@ -5,7 +5,7 @@ use std::fmt;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::losses::RecordedLoss;
+use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
 use serde::Serialize;
 
 use crate::cluster_report::text::{bytes, counted};
@@ -60,6 +60,24 @@ impl LossView {
     /// Returns the best known name of the client.
     pub(super) fn sender(&self) -> &str {
         self.client.as_ref().unwrap_or(&self.certificate)
+    }
+}
+
+/// A file that a client writes through a shared mapping, in turn with another client's changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct MappingView {
+    /// The time of the report, in seconds since 1970.
+    pub time_s: i64,
+    /// The client's host and mount point.
+    pub client: String,
+    /// The path from the root of the file system.
+    pub path: String,
+}
+
+impl MappingView {
+    /// Converts the leader's record.
+    pub fn of(SharedMapping { time, client, path }: &SharedMapping) -> Self {
+        Self { time_s: time.seconds, client: client.clone(), path: String::from_utf8_lossy(path).into_owned() }
     }
 }
 

@@ -20,7 +20,7 @@ use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::gateways::GatewaysView;
-use crate::cluster_report::losses::{self, LossView};
+use crate::cluster_report::losses::{self, LossView, MappingView};
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::quotas::QuotasView;
 use crate::cluster_report::repair::RepairView;
@@ -81,6 +81,8 @@ pub struct Report {
     pub slow_disks: Option<Vec<SlowDiskView>>,
     /// The changes that clients could not store, newest first, or null if the leader is too old to report them.
     pub losses: Option<Vec<LossView>>,
+    /// The files that clients write through mappings in turn, or null if the leader is too old to report them.
+    pub shared_mappings: Option<Vec<MappingView>>,
     /// All servers.
     pub nodes: Vec<NodeReport>,
     /// Mounts of a local cluster.
@@ -286,6 +288,7 @@ impl Report {
             s3: details.catalog.as_ref().map(GatewaysView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
             losses: details.losses.as_ref().map(|losses| losses.iter().map(LossView::of).collect()),
+            shared_mappings: details.shared_mappings.as_ref().map(|all| all.iter().map(MappingView::of).collect()),
             nodes,
             mounts: None,
             gateway: None,

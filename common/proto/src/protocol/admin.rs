@@ -30,7 +30,7 @@ use crate::protocol::inspection::{InspectReply, InspectRequest};
 use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
 pub use crate::protocol::locks::LockReport;
-use crate::protocol::losses::RecordedLoss;
+use crate::protocol::losses::{RecordedLoss, SharedMapping};
 use crate::protocol::programs::{DataRoom, Member, Program};
 use crate::protocol::quotas::{DirectoryUsage, QuotaReply, QuotaRequest, QuotaSummary};
 use crate::protocol::redundancy::Redundancy;
@@ -338,6 +338,9 @@ pub enum AdminRequest {
     },
     /// Shows the load, or describes a file.
     Inspect(InspectRequest),
+    // The following variants were added in cairn/5.
+    /// Lists the files that clients have recently reported to this leader as mapped and shared (leader only).
+    SharedMappings,
 }
 
 crate::requests! {
@@ -394,6 +397,7 @@ crate::requests! {
     V4 Classes -> ClassReport: { Classes(report) => report }
     V4 Compression -> Compression: { Compression(compression) => compression }
     V4 CheckParity -> CheckedPage: { Checked(page) => *page }
+    V5 SharedMappings -> Vec<SharedMapping>: { SharedMappings(files) => files }
 }
 
 crate::requests! {
@@ -778,4 +782,7 @@ pub enum AdminReply {
     Compression(Compression),
     /// The load, or the description of a file.
     Inspect(InspectReply),
+    // The following variants were added in cairn/5.
+    /// The mapped and shared files, newest first.
+    SharedMappings(Vec<SharedMapping>),
 }

@@ -99,3 +99,15 @@ pub struct RecordedLoss {
     /// begins with an inode number, as in `<inode 7>/name`.
     pub named: Vec<(LossKind, Vec<u8>)>,
 }
+
+/// A file that a client writes through a shared mapping, in turn with another client's changes. The texts come from
+/// that client, and must be escaped for display.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedMapping {
+    /// The time at which the leader received the report.
+    pub time: Timestamp,
+    /// The client's host and mount point, or else the name in its certificate.
+    pub client: String,
+    /// The path, as in [`RecordedLoss::named`].
+    pub path: Vec<u8>,
+}

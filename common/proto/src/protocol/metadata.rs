@@ -411,6 +411,17 @@ pub enum MetadataRequest {
         /// The loads per second, at most `MAX_ENTRIES`.
         entries: Vec<(LoadSource, Load)>,
     },
+    // The following variants were added in cairn/5.
+    /// Reports that the client writes a file through a shared mapping, in turn with another client's changes. The
+    /// receipt has the path of the file.
+    ReportSharedMapping {
+        /// The session.
+        session: SessionId,
+        /// The file.
+        inode: InodeId,
+        /// As in [`LossReport`].
+        top: InodeId,
+    },
 }
 
 crate::requests! {
@@ -473,6 +484,7 @@ crate::requests! {
         TableWithCompression(table) => TableUpdate::Whole(table.with_compression()),
         Table(None) => TableUpdate::Unchanged,
     }
+    V5 ReportSharedMapping -> LossReceipt: { Losses(receipt) => receipt }
 }
 
 /// The outcome of one attempt to send a mutation. The variants are explained in [`MetadataReply`].
@@ -691,6 +703,7 @@ impl MetadataRequest {
             | Self::Idle { session, .. }
             | Self::Inspect { session, .. }
             | Self::ReportLoad { session, .. }
+            | Self::ReportSharedMapping { session, .. }
             | Self::Wake { session, .. }
             | Self::StillSending { session } => Some(*session),
             Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {

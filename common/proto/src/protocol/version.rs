@@ -17,13 +17,15 @@ pub enum WireVersion {
     V2,
     /// `cairn/3`, which must not change because it was released with version 0.3.0.
     V3,
-    /// `cairn/4`, which must not change because it was released with version 0.4.0. New messages belong in `cairn/5`.
+    /// `cairn/4`, which must not change because it was released with version 0.4.0.
     V4,
+    /// `cairn/5`, to which new messages belong.
+    V5,
 }
 
 impl WireVersion {
     /// All versions, newest first, which is the order in which they are offered.
-    pub const ALL: [Self; 4] = [Self::V4, Self::V3, Self::V2, Self::V1];
+    pub const ALL: [Self; 5] = [Self::V5, Self::V4, Self::V3, Self::V2, Self::V1];
 
     /// Returns the protocol name used in the TLS handshake.
     pub fn alpn(self) -> &'static [u8] {
@@ -32,6 +34,7 @@ impl WireVersion {
             Self::V2 => b"cairn/2",
             Self::V3 => b"cairn/3",
             Self::V4 => b"cairn/4",
+            Self::V5 => b"cairn/5",
         }
     }
 
@@ -65,7 +68,7 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_the_newest_is_offered_first() {
-        assert_eq!(WireVersion::offered(), [b"cairn/4", b"cairn/3", b"cairn/2", b"cairn/1"]);
+        assert_eq!(WireVersion::offered(), [b"cairn/5", b"cairn/4", b"cairn/3", b"cairn/2", b"cairn/1"]);
         for version in WireVersion::ALL {
             assert_eq!(WireVersion::from_alpn(version.alpn()), Some(version));
         }

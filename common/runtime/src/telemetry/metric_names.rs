@@ -69,6 +69,7 @@ metrics! {
     SNAPSHOT_TRANSFER_AGE_SECONDS = "cairn_snapshot_transfer_age_seconds", Gauge, Seconds, "Time since the last successful transfer into the most urgent receiving directory.";
     WORKERS_FAILING = "cairn_workers_failing", Gauge, Count, "Background workers of the leader that keep failing.";
     WORKER_RUNS = "cairn_worker_runs_total", Counter, Count, "Completed runs of the leader's background workers.";
+    CLIENT_REQUESTS = "cairn_client_requests_total", Counter, Count, "Requests of clients to the leader, by kind (query, mutation, other).";
     SESSIONS = "cairn_sessions", Gauge, Count, "Open client sessions.";
     SESSIONS_IDLE = "cairn_sessions_idle", Gauge, Count, "Sessions whose clients are idle and do not renew their leases.";
     SESSIONS_EXPIRED = "cairn_sessions_expired_total", Counter, Count, "Sessions that expired because the client was unresponsive.";

@@ -95,6 +95,7 @@ impl Check<'_> {
             | MetadataRequest::Holdings { .. }
             | MetadataRequest::ReportLoad { .. }
             | MetadataRequest::ReportLosses { .. }
+            | MetadataRequest::ReportSharedMapping { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }
             | MetadataRequest::RecallDone { .. }

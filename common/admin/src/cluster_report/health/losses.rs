@@ -1,5 +1,5 @@
-//! The health check of changes that clients could not store. The finding is a notice, because it describes the past:
-//! the cluster works, and nothing that an administrator does would make the finding disappear.
+//! The health check of changes that clients could not store, or can lose unnoticed. The findings are notices, because
+//! they describe the past: the cluster works, and nothing that an administrator does would make them disappear.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,18 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
     let action = "tell the owners of the files that are listed under losses; the recovery directory on the client's \
                   machine has their data and a manifest";
     findings.push(Finding::new("changes-lost", Severity::Notice, clients, text, action));
+}
+
+/// Reports the files that clients use like shared memory as one finding.
+pub(super) fn add_mappings(report: &Report, findings: &mut Vec<Finding>) {
+    let Some(mappings) = report.shared_mappings.as_ref().filter(|mappings| !mappings.is_empty()) else { return };
+    let paths = Vec::from_iter(BTreeSet::from_iter(mappings.iter().map(|mapping| mapping.path.clone())));
+    let clients = Vec::from_iter(BTreeSet::from_iter(mappings.iter().map(|mapping| mapping.client.clone())));
+    let (files, clients) = (some_of(&paths), some_of(&clients));
+    let text = format!("{clients} wrote {files} through a shared mapping, in turn with another client.");
+    let action = "a mapping is not shared memory between clients, so programs such as SQLite in WAL mode lose data; run \
+                  them on one mount";
+    findings.push(Finding::new("mapping-shared", Severity::Notice, paths, text, action));
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ pub fn assess(report: &Report) -> Health {
     stopped_work::add_workers(report, &mut findings);
     stopped_work::add_unanswered(report, &mut findings);
     losses::add(report, &mut findings);
+    losses::add_mappings(report, &mut findings);
     quotas::add_full(report, &mut findings);
     data::add_notices(report, &mut findings);
     Health::of(findings)

@@ -187,3 +187,14 @@ fn the_controller_joins_once_and_needs_only_the_right_to_manage_its_directory() 
     });
     assert_eq!(refusal.code(), Code::FailedPrecondition);
 }
+
+/// A sidecar that is starting exits after any error of the probe.
+#[test]
+fn the_controller_is_not_ready_while_the_cluster_is_unreachable() {
+    let driver = Driver::start();
+    let stopped = driver.cluster.freeze("meta1");
+    let probed = driver.controller.with_timeout(10 * BOUND).call::<_, ProbeResponse>("/csi.v1.Identity/Probe", ());
+    assert_eq!(probed.expect("no error").ready, Some(BoolValue { value: false }));
+    drop(stopped);
+    wait_until("the controller", BOUND, || driver.controller.is_ready());
+}

@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Locker, Raise, Stopped, any_file_contains, errno, open, said, size, wait_until};
+use cairn_cluster_tests::harness::{
+    Locker, Raise, Stopped, any_file_contains, errno, open, read_log, said, size, wait_until, write_synced,
+};
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
 use cairn_runtime::mount_control::Ending;
-use rustix::fs::statfs;
+use rustix::fs::{Advice, fadvise, statfs};
 use rustix::process::Signal;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
@@ -222,6 +224,31 @@ fn calls_fail_after_a_crash_if_the_kernel_cannot_resend_requests() {
     assert!(client.log().contains("Linux 6.9"));
     assert_eq!(successor.output().expect("the client starts").status.code(), Some(78));
     drop((held, successor));
+    assert!(is_dead(&client.point));
+}
+
+/// The thread that invalidates the pages outlives the kill, and keeps the connection open unless it is aborted.
+#[test]
+fn calls_fail_after_such_a_crash_during_an_invalidation() {
+    let cluster = small_cluster();
+    let mut client = Client::as_linux(&cluster, Some("6.6"), &["--supervise"]);
+    client.wait_until_supervised();
+    write_synced(cluster.mount(1).join("file"), vec![1; 1 << 20]);
+    let (file, pid) = (File::open(client.point.join("file")).expect("open"), client.pid());
+    // The pages stay locked while their READ waits for the chunk server.
+    let _stopped = cluster.freeze("chunk1");
+    fadvise(&file, 0, None, Advice::WillNeed).expect("fadvise");
+    open(&cluster.mount(1).join("file")).set_len(2 << 20).expect("truncate");
+    wait_until("a blocked invalidation", BOUND, || {
+        let mut threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the client's threads").flatten();
+        threads
+            .any(|it| read_log(&it.path().join("stat")).split_once("(notify-").is_some_and(|it| it.1.contains(") D")))
+    });
+    signal(pid, Signal::KILL);
+    assert_eq!(client.exit_status(), Some(1));
+    wait_until("the end of all threads", BOUND, || {
+        fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count) <= 1
+    });
     assert!(is_dead(&client.point));
 }
 

@@ -59,7 +59,7 @@ MAIN_TESTS="package(=cairn-cluster-tests) & (none()$(printf ' + test(=%s)' "${MA
 # A test that needs the programs of an earlier release has the version in its name.
 UPGRADES='binary(operations) & test(/_0_\d+_0/) - test(/^released::/)'
 TIMING="$MOUNTED_TESTS & test(/_in_time\$/)"
-OLD_KERNELS='test(/::old_kernels::/)'
+OLD_KERNELS='test(/(^|::)old_kernels::/)'
 KUBERNETES='test(/^kubernetes::/) - test(=kubernetes::chart::the_version_is_that_of_the_programs)'
 LARGE_TOOLS='test(/^(status_page|hadoop|nfs_and_smb|s3::clients::large_tools|monitoring::watched)::/)
     + test(=containers::overlays::packages_are_installed_and_removed_in_a_debian_system)

@@ -36,6 +36,16 @@ impl DevCluster {
         sum(self.metrics_address(program), metric, label)
     }
 
+    /// Checks that no time limit has ended a wait of the first two clients for their kernel. A busy machine can cause
+    /// that too, so only tests that run alone may check it.
+    pub fn assert_no_kernel_timeouts(&self) {
+        for mount in ["mount1", "mount2"] {
+            let metrics = self.metrics(mount);
+            let mut series = metrics.lines().filter(|line| line.starts_with("cairn_mount_kernel_timeouts_total"));
+            assert_eq!(series.find(|line| !line.ends_with(" 0")), None, "{mount}");
+        }
+    }
+
     /// Returns the number of bytes that a chunk server has written with direct I/O since it started.
     pub fn direct_bytes(&self, server: &str) -> u64 {
         self.counter(server, "cairn_chunk_direct_written_bytes_total", "") as u64

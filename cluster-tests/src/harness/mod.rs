@@ -15,6 +15,7 @@ mod far_machine;
 mod files;
 mod flip;
 mod gateway;
+mod guest;
 mod locker;
 mod loop_disk;
 mod mapping;
@@ -49,6 +50,7 @@ pub use files::{
 };
 pub use flip::Flipper;
 pub use gateway::{OwnGateway, S3Access, TlsFiles};
+pub use guest::pass_in_guest;
 pub use locker::Locker;
 pub use loop_disk::{FileSystem, LoopDisk};
 pub use mapping::SharedMapping;

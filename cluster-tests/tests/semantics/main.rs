@@ -17,6 +17,7 @@ mod locks;
 mod mixed_access;
 mod moved_directories;
 mod names_kept;
+mod old_kernels;
 mod opposing_loops;
 mod pages_and_changes;
 mod posix;

@@ -29,6 +29,13 @@ fn each_mount_sees_the_others_last_step() {
     take_turns([cluster.mount(1), cluster.mount(2)], size(300, 1_500, 10_000), &mut seed.rng(0));
 }
 
+#[test]
+fn kernels_follow_each_step_in_time() {
+    let cluster = DevCluster::shared();
+    take_turns([cluster.mount(1), cluster.add_mount()], 1_000, &mut Seed::new("two_mounts").rng(0));
+    cluster.assert_no_kernel_timeouts();
+}
+
 /// Mounts that ask their kernel for no more than older ones offer: they are slower and do the same.
 #[test]
 fn each_mount_sees_the_others_last_step_on_older_kernels() {

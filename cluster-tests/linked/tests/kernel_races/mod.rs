@@ -9,12 +9,14 @@ mod mount;
 use std::fmt::Debug;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::sync::mpsc;
 use std::time::Duration;
 
+use cairn_cluster_tests::harness::{SharedMapping, pass_in_guest};
 use fuser::{FopenFlags, INodeNo};
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, fallocate, statx};
 
-use crate::support_kernel::HOUR;
+use crate::support_kernel::{HOUR, SOON};
 use mount::{BYTE, Mount, NAME};
 
 /// The release on which the anomalies were observed.
@@ -188,4 +190,30 @@ fn name_stays_visible_until_its_unlink_returns() {
     notification.join().unwrap().unwrap();
     assert_anomaly((notified, visible), (false, true), &[(true, false), (false, false)]);
     assert!(!mount.path().try_exists().unwrap());
+}
+
+/// FUSE has no request for `mmap`, for a store or for `munmap`. A server therefore learns of a store only from its WRITE,
+/// and cannot publish it if `munmap` returns first.
+#[test]
+fn munmap_waits_for_its_pages_only_from_linux_6_16() {
+    let mount = Mount::new(OLD, HOUR, CACHED);
+    let (returned, has_returned) = mpsc::channel();
+    let unmapping = mount.start("write", move |file| {
+        SharedMapping::of(file, 1).unwrap().bytes_mut()[0] = 1;
+        returned.send(()).unwrap();
+    });
+    let has_waited = has_returned.recv_timeout(SOON / 6).is_err();
+    unmapping.finish();
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    let version = Vec::from_iter(release.split(['.', '-']).take(2).map(|part| part.parse::<u32>().unwrap()));
+    assert_eq!(has_waited, version >= vec![6, 16], "Linux {release}");
+}
+
+mod old_kernels {
+    #[test]
+    fn munmap_does_not_wait() {
+        for kernel in ["5.10", "6.1-uml", "6.12"] {
+            super::pass_in_guest(kernel, 0, &["kernel_races::munmap_waits_for_its_pages_only_from_linux_6_16"]);
+        }
+    }
 }

@@ -146,6 +146,7 @@ pub(super) fn threads(one: &Path, two: &Path) {
 pub(super) fn another_process_namespace(one: &Path, two: &Path) {
     let (here, there) = file(one, two, "f");
     let mut inside = Command::new("unshare");
+    inside.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
     inside.args(["--pid", "--fork", "--kill-child"]).arg(program("cairn-locker"));
     let mut a = Locker::start_by(inside);
     a.open("f", "w", &here);

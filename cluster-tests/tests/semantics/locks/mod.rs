@@ -107,6 +107,7 @@ fn waits_end_in_time() {
     run_waking(&mut cases, &local, &local, WOKEN);
     run_waking(&mut cases, &one, &two, WOKEN);
     cases.finish();
+    cluster.assert_no_kernel_timeouts();
 }
 
 /// `cairnctl locks` shows who has a lock and who waits for it.

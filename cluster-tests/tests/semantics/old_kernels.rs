@@ -1,0 +1,40 @@
+//! The tests of mixed access, of locks and of two mounts on Debian's kernels, as root and as an ordinary user.
+
+use cairn_cluster_tests::harness::pass_in_guest;
+
+const TESTS: [&str; 4] = [
+    "locks::locks_hold_across_mounts_and_end_with_their_owner",
+    "locks::counters::nothing_is_lost_under_a_lock",
+    "mixed_access::no_byte_is_invented_or_lost_on_two_mounts",
+    "two_mounts::each_mount_sees_the_others_last_step",
+];
+
+#[test]
+fn linux_5_10_as_root() {
+    pass_in_guest("5.10", 0, &TESTS);
+}
+
+#[test]
+fn linux_5_10_as_a_user() {
+    pass_in_guest("5.10", 1001, &TESTS);
+}
+
+#[test]
+fn linux_6_1_as_root() {
+    pass_in_guest("6.1-uml", 0, &TESTS);
+}
+
+#[test]
+fn linux_6_1_as_a_user() {
+    pass_in_guest("6.1-uml", 1001, &TESTS);
+}
+
+#[test]
+fn linux_6_12_as_root() {
+    pass_in_guest("6.12", 0, &TESTS);
+}
+
+#[test]
+fn linux_6_12_as_a_user() {
+    pass_in_guest("6.12", 1001, &TESTS);
+}

@@ -11,9 +11,8 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, Request, StatxAttr};
 
-use super::convert::file_attr;
+use super::convert::{file_attr, inode};
 use super::replies::lookup_ttl;
-use super::requests::inode;
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, meters};
 

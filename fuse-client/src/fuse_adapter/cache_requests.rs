@@ -25,9 +25,9 @@ use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use super::FuseAdapter;
 use super::locations::parse_offset;
 use super::replies::reply_xattr;
-use super::{FuseAdapter, fuse_errno};
 
 /// How long a request waits for its job. It is shorter than the shortest call timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(750);
@@ -92,7 +92,7 @@ impl FuseAdapter {
     /// upper bound, because the value could differ in the request that follows.
     pub(super) fn cache_attribute(&self, inode: InodeId, name: &[u8], size: u32, reply: ReplyXattr) {
         let Some(status) = self.core().disk_cache_status() else {
-            return reply.error(fuse_errno(cache_attributes::NO_CACHE.raw_os_error()));
+            return reply.error(Errno::from_i32(cache_attributes::NO_CACHE.raw_os_error()));
         };
         if name == cache_attributes::STATE.as_bytes() {
             return match size {
@@ -112,7 +112,11 @@ impl FuseAdapter {
         let jobs = self.cache_jobs.clone();
         let attending = async move { Ok(jobs.attend(job, work).await) };
         self.run_on_runtime("getxattr", request, attending, move |result: Result<Outcome, Errno>| {
-            reply_xattr(reply, size, result.and_then(|outcome| outcome.map_err(fuse_errno)).map(|part| json(&part)));
+            reply_xattr(
+                reply,
+                size,
+                result.and_then(|outcome| outcome.map_err(Errno::from_i32)).map(|part| json(&part)),
+            );
         });
     }
 }

@@ -6,11 +6,12 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, Attributes, NewNode, NodeKind, TimeChange, XattrMode};
-use fuser::{FileAttr, FileType, INodeNo, OpenAccMode, OpenFlags, TimeOrNow};
+use fuser::{Errno, FileAttr, FileType, INodeNo, OpenAccMode, OpenFlags, TimeOrNow};
 
+use cairn_client::errno::fs_errno;
 use cairn_client::open_files::OpenOptions;
 
 /// The preferred I/O size that stat(2) reports, in bytes. stdio writes in pieces of this size.
@@ -70,8 +71,12 @@ pub(super) fn file_type(kind: NodeKind) -> FileType {
     }
 }
 
-pub(super) fn name(name: &OsStr) -> Result<Name, FsError> {
-    Name::new(Bytes::copy_from_slice(name.as_bytes()))
+pub(super) fn inode(number: INodeNo) -> InodeId {
+    InodeId(number.0)
+}
+
+pub(super) fn name(name: &OsStr) -> Result<Name, Errno> {
+    Name::new(bytes(name)).map_err(|error| Errno::from_i32(fs_errno(error)))
 }
 
 pub(super) fn bytes(text: &OsStr) -> Bytes {
@@ -79,14 +84,14 @@ pub(super) fn bytes(text: &OsStr) -> Bytes {
 }
 
 /// Returns the kind of node that mknod(2) should create.
-pub(super) fn new_node(mode: u32, device: u32) -> Result<NewNode, FsError> {
+pub(super) fn new_node(mode: u32, device: u32) -> Result<NewNode, Errno> {
     match mode & libc::S_IFMT {
         libc::S_IFREG | 0 => Ok(NewNode::File),
         libc::S_IFIFO => Ok(NewNode::Fifo),
         libc::S_IFSOCK => Ok(NewNode::Socket),
         libc::S_IFCHR => Ok(NewNode::CharDevice(device.into())),
         libc::S_IFBLK => Ok(NewNode::BlockDevice(device.into())),
-        _ => Err(FsError::Invalid),
+        _ => Err(Errno::EINVAL),
     }
 }
 
@@ -123,14 +128,14 @@ pub(super) fn allocate_mode(flags: i32) -> Option<(AllocateMode, bool)> {
     Some((mode, keep_size))
 }
 
-pub(super) fn xattr_mode(flags: i32) -> Result<XattrMode, FsError> {
+pub(super) fn xattr_mode(flags: i32) -> Result<XattrMode, Errno> {
     const BOTH: i32 = libc::XATTR_CREATE | libc::XATTR_REPLACE;
     match flags {
         0 => Ok(XattrMode::Any),
         libc::XATTR_CREATE => Ok(XattrMode::Create),
         libc::XATTR_REPLACE => Ok(XattrMode::Replace),
         BOTH => Ok(XattrMode::CreateAndReplace),
-        _ => Err(FsError::Invalid),
+        _ => Err(Errno::EINVAL),
     }
 }
 

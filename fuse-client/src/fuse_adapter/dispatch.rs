@@ -10,7 +10,7 @@ use cairn_proto::ids::RequestId;
 use fuser::Errno;
 use futures::FutureExt;
 
-use super::{FuseAdapter, fuse_errno, load, meters};
+use super::{FuseAdapter, load, meters};
 use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
 use cairn_client::errno::errno;
 use cairn_client::filesystem::Filesystem;
@@ -127,5 +127,5 @@ fn failure(operation: &str, request: RequestId, error: ClientError) -> Errno {
         ClientError::ReadOnly => tracing::debug!(operation, %request, %error, "responded with an error"),
         error => tracing::warn!(operation, %request, %error, "request failed"),
     }
-    fuse_errno(errno(&error))
+    Errno::from_i32(errno(&error))
 }

@@ -10,8 +10,8 @@ use cairn_client::snapshots::SnapshotEntry;
 use cairn_proto::ids::RequestId;
 use fuser::{Errno, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 
+use super::FuseAdapter;
 use super::convert::{file_attr, file_type, no_attr};
-use super::{FuseAdapter, fuse_errno};
 
 /// The reply to READDIR or READDIRPLUS.
 pub(super) trait ListingReply: Send + 'static {
@@ -97,7 +97,7 @@ impl FuseAdapter {
                 if !matches!(error, ClientError::Fs(_)) {
                     tracing::warn!(operation = R::OPERATION, %request, %error, "request failed");
                 }
-                fuse_errno(errno(&error))
+                Errno::from_i32(errno(&error))
             }));
         });
     }

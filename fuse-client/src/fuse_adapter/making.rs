@@ -10,11 +10,9 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode};
 use fuser::{FileHandle, Generation, INodeNo, ReplyCreate, ReplyEntry};
 
-use super::convert::{file_attr, name};
-use super::replies::reply_made;
-use super::requests::inode;
-use super::{FuseAdapter, fuse_errno};
-use cairn_client::errno::fs_errno;
+use super::FuseAdapter;
+use super::convert::{file_attr, inode, name};
+use super::replies::{checked, reply_made};
 use cairn_client::filesystem::Caller;
 
 impl FuseAdapter {
@@ -30,11 +28,7 @@ impl FuseAdapter {
         reply: ReplyEntry,
     ) {
         let serving = self.serving.clone();
-        let child = match name(child) {
-            Ok(child) => child,
-            Err(error) => return reply.error(fuse_errno(fs_errno(error))),
-        };
-        let parent = inode(parent);
+        let (parent, child) = (inode(parent), checked!(name(child), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
         let work = async move { serving.ready().await?.make_node(caller, parent, made, node, mode).await };
         self.run(operation, caller.request, work, move |result| {

@@ -64,7 +64,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use fuser::{Errno, Request};
+use fuser::Request;
 
 use self::abilities::Abilities;
 use self::cache_requests::CacheJobs;
@@ -154,8 +154,4 @@ impl FuseAdapter {
         self.cpu_affinity.count_request(request.pid());
         Instant::now()
     }
-}
-
-fn fuse_errno(errno: i32) -> Errno {
-    Errno::from_i32(errno)
 }

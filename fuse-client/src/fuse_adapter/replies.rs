@@ -16,6 +16,17 @@ use super::kernel::Kernel;
 use super::name_ttls::Moment;
 use cairn_client::filesystem::cache::CachedName;
 
+/// Unwraps a validated argument, or replies with the error and returns from the handler.
+macro_rules! checked {
+    ($value:expr, $reply:ident) => {
+        match $value {
+            Ok(value) => value,
+            Err(errno) => return $reply.error(errno),
+        }
+    };
+}
+pub(super) use checked;
+
 /// Replies to a LOOKUP. The kernel may also cache that the name does not exist.
 pub(super) fn reply_lookup(
     reply: ReplyEntry,

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
-use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
@@ -27,21 +26,20 @@ use super::caller_groups::groups_of;
 use super::caller_ids::process_of;
 use super::caller_task::CallerTask;
 use super::convert::{
-    allocate_mode, bytes, file_type, goes_past_pages, name, new_node, open_options, time_change, xattr_mode,
+    allocate_mode, bytes, file_type, goes_past_pages, inode, name, new_node, open_options, time_change, xattr_mode,
 };
 use super::copy_up::Privileges;
 use super::dispatch::finish;
 use super::lock_request::KernelLockRequest;
 use super::release_barrier::Background;
 use super::replies::{
-    reply_attr, reply_cached, reply_data, reply_empty, reply_lookup, reply_made, reply_offset, reply_written,
+    checked, reply_attr, reply_cached, reply_data, reply_empty, reply_lookup, reply_made, reply_offset, reply_written,
     reply_xattr,
 };
 use super::snapshot_names::check_is_live;
 use super::space::{reply_space, reported_inode};
 use super::unmounting::bounded_for_unmount;
-use super::{FuseAdapter, caller, fuse_errno, load, meters};
-use cairn_client::errno::fs_errno;
+use super::{FuseAdapter, caller, load, meters};
 use cairn_client::filesystem::Caller;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::filesystem::writeback::SyncScope;
@@ -51,20 +49,6 @@ use cairn_client::snapshots::is_tagged;
 /// The maximum number of bytes that one copy_file_range request copies. The value is below 4 GiB, and is a multiple of
 /// every block size.
 const MAX_COPY_BYTES: u32 = 1 << 31;
-
-pub(super) fn inode(number: INodeNo) -> InodeId {
-    InodeId(number.0)
-}
-
-/// Unwraps a validated argument, or replies with the error and returns from the handler.
-macro_rules! checked {
-    ($value:expr, $reply:ident) => {
-        match $value {
-            Ok(value) => value,
-            Err(error) => return $reply.error(fuse_errno(fs_errno(error))),
-        }
-    };
-}
 
 impl fuser::Filesystem for FuseAdapter {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {

@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 
 use cairn_client::cluster::ClientError;
-use cairn_client::errno::{errno, fs_errno};
+use cairn_client::errno::errno;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::snapshots::{Node, SnapshotTree, TTL, is_tagged, owner_of_snapshots};
 use cairn_proto::ids::{InodeId, RequestId};
@@ -17,7 +17,7 @@ use fuser::{Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyEntry, Repl
 use super::convert::{file_attr, name};
 use super::listing_reply::ListingReply;
 use super::replies::reply_lookup;
-use super::{FuseAdapter, caller, fuse_errno};
+use super::{FuseAdapter, caller};
 
 /// What the name `.snapshots` refers to in a live directory.
 enum Found {
@@ -74,7 +74,7 @@ impl FuseAdapter {
         let child = match (child != "." && !goes_up).then(|| name(child)).transpose() {
             Ok(Some(child)) if !is_tagged(parent) => return self.look_up_snapshots(request, parent, child, reply),
             Ok(child) => child,
-            Err(error) => return reply.error(fuse_errno(fs_errno(error))),
+            Err(errno) => return reply.error(errno),
         };
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
         let work = async move {
@@ -120,7 +120,7 @@ impl FuseAdapter {
     pub(super) fn open_snapshot_directory(&self, ino: INodeNo, reply: ReplyOpen) {
         match self.snapshots.open_directory(InodeId(ino.0)) {
             Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
-            Err(error) => reply.error(fuse_errno(errno(&error))),
+            Err(error) => reply.error(Errno::from_i32(errno(&error))),
         }
     }
 

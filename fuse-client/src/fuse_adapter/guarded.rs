@@ -14,6 +14,7 @@ use std::time::SystemTime;
 
 use cairn_client::snapshots::is_tagged;
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, INodeNo, IoctlFlags, KernelConfig, LockOwner,
@@ -24,8 +25,11 @@ use fuser::{
 
 use super::FuseAdapter;
 use super::adoption::{may_be_done_already, may_be_written_already};
+use super::convert::{bytes, new_node};
 use super::late_lookups::request_arrived;
+use super::lock_request::KernelLockRequest;
 use super::readers::Readers;
+use super::replies::checked;
 use super::snapshot_reads::lock_in_snapshot;
 use super::virtual_xattrs::is_virtual;
 
@@ -69,17 +73,22 @@ impl Guarded {
 /// separately.
 ///
 /// A request that meets a condition after `if` is handled by the expression after the first such condition instead.
+/// Other requests are handled by the expression after `else`, or without one by the adapter's method of the same name.
 macro_rules! guarded {
+    (@first $first:expr $(, $second:expr)?) => { $first };
     (
         |$adapter:ident, $request:ident|
-        $($name:ident($ino:ident: INodeNo, $($argument:ident: $kind:ty),*) $(if $condition:expr => $diverted:expr),*;)*
+        $(
+            $name:ident($ino:ident: INodeNo, $($argument:ident: $kind:ty),*)
+            $(if $condition:expr => $diverted:expr),* $(, else $handler:expr)?;
+        )*
     ) => {
         $(fn $name(&self, $request: &Request, $ino: INodeNo, $($argument: $kind),*) {
             self.begin(stringify!($name), $request, $ino, |$adapter| {
                 $(if $condition {
                     return $diverted;
                 })*
-                $adapter.$name($request, $ino, $($argument),*)
+                guarded!(@first $($handler,)? $adapter.$name($request, $ino, $($argument),*))
             });
         })*
     };
@@ -110,9 +119,13 @@ impl fuser::Filesystem for Guarded {
             => adapter.look_up_in_snapshots(request, parent, name, reply);
         forget(ino: INodeNo, lookups: u64) if in_snapshot(ino) => adapter.snapshots.forget(InodeId(ino.0), lookups);
         getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr)
-            if in_snapshot(ino) => adapter.snapshot_attributes(request, ino, reply);
-        statx(ino: INodeNo, fh: Option<FileHandle>, flags: u32, mask: StatxMask, reply: ReplyStatx)
-            if in_snapshot(ino) && adapter.abilities.requests_birth => adapter.snapshot_attributes(request, ino, reply);
+            if in_snapshot(ino) => adapter.snapshot_attributes(request, ino, reply),
+            // The kernel passes a file handle for reads, but not for fstat(2).
+            else adapter.reply_attributes(request, ino, fh.is_some(), reply);
+        statx(ino: INodeNo, _fh: Option<FileHandle>, _flags: u32, _mask: StatxMask, reply: ReplyStatx)
+            if !adapter.abilities.requests_birth => reply.error(Errno::ENOSYS),
+            if in_snapshot(ino) => adapter.snapshot_attributes(request, ino, reply),
+            else adapter.reply_attributes(request, ino, false, reply);
         setattr(
             ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>, size: Option<u64>,
             atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, ctime: Option<SystemTime>, fh: Option<FileHandle>,
@@ -121,13 +134,22 @@ impl fuser::Filesystem for Guarded {
         ) if in_snapshot(ino) => reply.error(Errno::EROFS);
         readlink(ino: INodeNo, reply: ReplyData) if in_snapshot(ino) => adapter.read_snapshot_link(ino, reply);
         mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner, reply: ReplyEntry)
-            if in_snapshot(parent) => reply.error(Errno::EROFS);
+            if in_snapshot(parent) => reply.error(Errno::EROFS),
+            else {
+                let node = checked!(new_node(mode, rdev), reply);
+                adapter.make("mknod", adapter.creator(owner, umask), (parent, name), node, mode, reply)
+            };
         mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry)
-            if in_snapshot(parent) => reply.error(Errno::EROFS);
+            if in_snapshot(parent) => reply.error(Errno::EROFS),
+            else adapter.make("mkdir", adapter.creator(owner, umask), (parent, name), NewNode::Directory, mode, reply);
         unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) if in_snapshot(parent) => reply.error(Errno::EROFS);
         rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) if in_snapshot(parent) => reply.error(Errno::EROFS);
         symlink(parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry)
-            if in_snapshot(parent) => reply.error(Errno::EROFS);
+            if in_snapshot(parent) => reply.error(Errno::EROFS),
+            else {
+                let node = NewNode::Symlink(bytes(target.as_os_str()));
+                adapter.make("symlink", adapter.creator(owner, 0), (parent, name), node, 0o777, reply)
+            };
         rename(
             parent: INodeNo, name: &OsStr, newparent: INodeNo, newname: &OsStr, flags: RenameFlags,
             owner: Option<Owner>, reply: ReplyEmpty
@@ -154,9 +176,14 @@ impl fuser::Filesystem for Guarded {
             };
         flush(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
         release(
-            ino: INodeNo, fh: FileHandle, flags: OpenFlags, lock_owner: Option<LockOwner>, flush: bool,
+            ino: INodeNo, fh: FileHandle, _flags: OpenFlags, _lock_owner: Option<LockOwner>, _flush: bool,
             reply: ReplyEmpty
-        ) if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply);
+        )
+            if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply),
+            else {
+                adapter.serving.release(fh.0);
+                reply.ok()
+            };
         fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
         opendir(ino: INodeNo, flags: OpenFlags, reply: ReplyOpen)
             if in_snapshot(ino) => adapter.open_snapshot_directory(ino, reply);
@@ -181,19 +208,31 @@ impl fuser::Filesystem for Guarded {
             if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);
         access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);
         create(
-            parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner,
+            parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, _kill_suid_gid: bool, owner: Owner,
             reply: ReplyCreate
-        ) if in_snapshot(parent) => reply.error(Errno::EROFS);
+        )
+            if in_snapshot(parent) => reply.error(Errno::EROFS),
+            else adapter.make_file(adapter.creator(owner, umask), (parent, name), mode, flags, reply);
         getlk(
-            ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
-            reply: ReplyLock
-        ) if in_snapshot(ino) => reply.locked(start, end, libc::F_UNLCK, 0);
+            ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, reply: ReplyLock
+        )
+            if in_snapshot(ino) => reply.locked(start, end, libc::F_UNLCK, 0),
+            else adapter.get_lock(KernelLockRequest::fcntl(request, (ino, fh), owner, (start, end), pid), kind, reply);
         setlk(
-            ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
-            sleep: bool, reply: ReplyEmpty
-        ) if in_snapshot(ino) => lock_in_snapshot(kind, reply);
-        flock(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, kind: i32, pid: u32, sleep: bool, reply: ReplyEmpty)
-            if in_snapshot(ino) => lock_in_snapshot(kind, reply);
+            ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, sleep: bool,
+            reply: ReplyEmpty
+        )
+            if in_snapshot(ino) => lock_in_snapshot(kind, reply),
+            else {
+                let asked = KernelLockRequest::fcntl(request, (ino, fh), owner, (start, end), pid);
+                adapter.set_lock(request, asked, kind, sleep, reply)
+            };
+        flock(ino: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32, sleep: bool, reply: ReplyEmpty)
+            if in_snapshot(ino) => lock_in_snapshot(kind, reply),
+            else {
+                let asked = KernelLockRequest::flock(request, (ino, fh), owner, pid);
+                adapter.set_lock(request, asked, kind, sleep, reply)
+            };
         bmap(ino: INodeNo, blocksize: u32, idx: u64, reply: ReplyBmap);
         ioctl(
             ino: INodeNo, fh: FileHandle, flags: IoctlFlags, command: u32, data: &[u8], out_size: u32,
@@ -212,8 +251,11 @@ impl fuser::Filesystem for Guarded {
             offset_out: u64, length: u64, flags: CopyFileRangeFlags, reply: ReplyWrite
         ) if in_snapshot(ino_out) => reply.error(Errno::EROFS);
         tmpfile(
-            parent: INodeNo, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner, reply: ReplyCreate
-        ) if in_snapshot(parent) => reply.error(Errno::EROFS);
+            parent: INodeNo, mode: u32, umask: u32, flags: i32, _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate
+        )
+            if in_snapshot(parent) => reply.error(Errno::EROFS),
+            if !adapter.abilities.makes_unnamed => reply.error(Errno::ENOSYS),
+            else adapter.make_unnamed(adapter.creator(owner, umask), parent, mode, flags, reply);
         syncfs(ino: INodeNo, reply: ReplyEmpty);
     }
 }

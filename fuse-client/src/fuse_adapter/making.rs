@@ -11,18 +11,20 @@ use cairn_proto::protocol::metadata::{Attributes, NewNode};
 use fuser::{FileHandle, Generation, INodeNo, ReplyCreate, ReplyEntry};
 
 use super::FuseAdapter;
-use super::convert::{file_attr, inode, name};
+use super::convert::{file_attr, inode, name, open_options};
 use super::replies::{checked, reply_made};
 use cairn_client::filesystem::Caller;
 
+/// A directory and a name in it, as the kernel sends them.
+type Place<'a> = (INodeNo, &'a OsStr);
+
 impl FuseAdapter {
-    #[expect(clippy::too_many_arguments, reason = "the kernel's request, taken apart")]
+    /// Handles MKNOD, MKDIR and SYMLINK.
     pub(super) fn make(
         &self,
         operation: &'static str,
         caller: Caller,
-        parent: INodeNo,
-        child: &OsStr,
+        (parent, child): Place<'_>,
         node: NewNode,
         mode: u32,
         reply: ReplyEntry,
@@ -31,13 +33,27 @@ impl FuseAdapter {
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
         let work = async move { serving.ready().await?.make_node(caller, parent, made, node, mode).await };
-        self.run(operation, caller.request, work, move |result| {
-            reply_made(reply, &ttls, parent, &child, result);
-        });
+        self.run(operation, caller.request, work, move |result| reply_made(reply, &ttls, parent, &child, result));
     }
 
-    /// Handles CREATE and TMPFILE. `work` returns the attributes of the file and the number of its handle.
-    pub(super) fn make_and_open(
+    /// Handles CREATE.
+    pub(super) fn make_file(&self, caller: Caller, place: Place<'_>, mode: u32, flags: i32, reply: ReplyCreate) {
+        let (serving, options) = (self.serving.clone(), open_options(flags));
+        let (parent, child) = (inode(place.0), checked!(name(place.1), reply));
+        let place = Some((parent, child.clone()));
+        let work = async move { serving.ready().await?.create(caller, parent, child, mode, options).await };
+        self.make_and_open("create", caller, place, work, reply);
+    }
+
+    /// Handles TMPFILE.
+    pub(super) fn make_unnamed(&self, caller: Caller, parent: INodeNo, mode: u32, flags: i32, reply: ReplyCreate) {
+        let (serving, options) = (self.serving.clone(), open_options(flags));
+        let work = async move { serving.ready().await?.create_unnamed(caller, inode(parent), mode, options).await };
+        self.make_and_open("tmpfile", caller, None, work, reply);
+    }
+
+    /// `work` returns the attributes of the file and the number of its handle.
+    fn make_and_open(
         &self,
         operation: &'static str,
         caller: Caller,

@@ -1,9 +1,9 @@
-//! The handlers for the kernel's requests about live files, with one method for each kind of request.
+//! The handlers for the kernel's requests about live files. The table in [`super::guarded`] passes some kinds of
+//! requests directly to other modules.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
@@ -12,12 +12,11 @@ use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
+use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
-    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
-    StatxMask, TimeOrNow, WriteFlags,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use futures::FutureExt;
 
@@ -26,11 +25,10 @@ use super::caller_groups::groups_of;
 use super::caller_ids::process_of;
 use super::caller_task::CallerTask;
 use super::convert::{
-    allocate_mode, bytes, file_type, goes_past_pages, inode, name, new_node, open_options, time_change, xattr_mode,
+    allocate_mode, bytes, file_type, goes_past_pages, inode, name, open_options, time_change, xattr_mode,
 };
 use super::copy_up::Privileges;
 use super::dispatch::finish;
-use super::lock_request::KernelLockRequest;
 use super::release_barrier::Background;
 use super::replies::{
     checked, reply_attr, reply_cached, reply_data, reply_empty, reply_lookup, reply_made, reply_offset, reply_written,
@@ -92,26 +90,6 @@ impl fuser::Filesystem for FuseAdapter {
         self.run("lookup", caller.request, work, move |result| {
             reply_lookup(reply, &ttls, (parent, &child), thread, result);
         });
-    }
-
-    fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        // The kernel passes a file handle for reads, but not for fstat(2).
-        self.reply_attributes(req, ino, fh.is_some(), reply);
-    }
-
-    fn statx(
-        &self,
-        req: &Request,
-        ino: INodeNo,
-        _fh: Option<FileHandle>,
-        _flags: u32,
-        _mask: StatxMask,
-        reply: ReplyStatx,
-    ) {
-        if !self.abilities.requests_birth {
-            return reply.error(Errno::ENOSYS);
-        }
-        self.reply_attributes(req, ino, false, reply);
     }
 
     fn setattr(
@@ -176,39 +154,6 @@ impl fuser::Filesystem for FuseAdapter {
         self.run("readlink", caller.request, work, |result| reply_data(reply, result));
     }
 
-    fn mknod(
-        &self,
-        _req: &Request,
-        parent: INodeNo,
-        child: &OsStr,
-        mode: u32,
-        umask: u32,
-        rdev: u32,
-        owner: Owner,
-        reply: ReplyEntry,
-    ) {
-        let node = checked!(new_node(mode, rdev), reply);
-        self.make("mknod", self.creator(owner, umask), parent, child, node, mode, reply);
-    }
-
-    fn mkdir(
-        &self,
-        _req: &Request,
-        parent: INodeNo,
-        child: &OsStr,
-        mode: u32,
-        umask: u32,
-        owner: Owner,
-        reply: ReplyEntry,
-    ) {
-        self.make("mkdir", self.creator(owner, umask), parent, child, NewNode::Directory, mode, reply);
-    }
-
-    fn symlink(&self, _req: &Request, parent: INodeNo, child: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
-        let node = NewNode::Symlink(bytes(target.as_os_str()));
-        self.make("symlink", self.creator(owner, 0), parent, child, node, 0o777, reply);
-    }
-
     fn unlink(&self, req: &Request, parent: INodeNo, child: &OsStr, reply: ReplyEmpty) {
         let (serving, caller) = (self.serving.clone(), self.identify(req));
         let (parent, child) = (inode(parent), checked!(name(child), reply));
@@ -266,9 +211,7 @@ impl fuser::Filesystem for FuseAdapter {
         let (parent, child) = (inode(newparent), checked!(name(newname), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
         let work = async move { serving.ready().await?.link(caller, inode(ino), parent, made).await };
-        self.run("link", caller.request, work, move |result| {
-            reply_made(reply, &ttls, parent, &child, result);
-        });
+        self.run("link", caller.request, work, move |result| reply_made(reply, &ttls, parent, &child, result));
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
@@ -289,46 +232,6 @@ impl fuser::Filesystem for FuseAdapter {
         };
         let close = move |(number, _)| async move { closing.release(number) };
         self.run_or_undo("open", caller.request, work, reply, close);
-    }
-
-    fn create(
-        &self,
-        _req: &Request,
-        parent: INodeNo,
-        child: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
-        _kill_suid_gid: bool,
-        owner: Owner,
-        reply: ReplyCreate,
-    ) {
-        let (serving, options) = (self.serving.clone(), open_options(flags));
-        let caller = self.creator(owner, umask);
-        let (parent, child) = (inode(parent), checked!(name(child), reply));
-        let place = Some((parent, child.clone()));
-        let work = async move { serving.ready().await?.create(caller, parent, child, mode, options).await };
-        self.make_and_open("create", caller, place, work, reply);
-    }
-
-    fn tmpfile(
-        &self,
-        _req: &Request,
-        parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
-        _kill_suid_gid: bool,
-        owner: Owner,
-        reply: ReplyCreate,
-    ) {
-        if !self.abilities.makes_unnamed {
-            return reply.error(Errno::ENOSYS);
-        }
-        let (serving, options) = (self.serving.clone(), open_options(flags));
-        let caller = self.creator(owner, umask);
-        let work = async move { serving.ready().await?.create_unnamed(caller, inode(parent), mode, options).await };
-        self.make_and_open("tmpfile", caller, None, work, reply);
     }
 
     fn read(
@@ -473,20 +376,6 @@ impl fuser::Filesystem for FuseAdapter {
                 handle.note_reported_failures();
             }
         });
-    }
-
-    fn release(
-        &self,
-        _req: &Request,
-        _ino: INodeNo,
-        fh: FileHandle,
-        _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
-        _flush: bool,
-        reply: ReplyEmpty,
-    ) {
-        self.serving.release(fh.0);
-        reply.ok();
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -648,51 +537,6 @@ impl fuser::Filesystem for FuseAdapter {
             filesystem.seek(request, &handle, offset, data).await
         });
         self.run("lseek", request, work, |result| reply_offset(reply, result));
-    }
-
-    fn getlk(
-        &self,
-        req: &Request,
-        ino: INodeNo,
-        fh: FileHandle,
-        lock_owner: LockOwner,
-        start: u64,
-        end: u64,
-        typ: i32,
-        pid: u32,
-        reply: ReplyLock,
-    ) {
-        self.get_lock(KernelLockRequest::fcntl(req, (ino, fh), lock_owner, (start, end), pid), typ, reply);
-    }
-
-    fn setlk(
-        &self,
-        req: &Request,
-        ino: INodeNo,
-        fh: FileHandle,
-        lock_owner: LockOwner,
-        start: u64,
-        end: u64,
-        typ: i32,
-        pid: u32,
-        sleep: bool,
-        reply: ReplyEmpty,
-    ) {
-        self.set_lock(req, KernelLockRequest::fcntl(req, (ino, fh), lock_owner, (start, end), pid), typ, sleep, reply);
-    }
-
-    fn flock(
-        &self,
-        req: &Request,
-        ino: INodeNo,
-        fh: FileHandle,
-        lock_owner: LockOwner,
-        typ: i32,
-        pid: u32,
-        sleep: bool,
-        reply: ReplyEmpty,
-    ) {
-        self.set_lock(req, KernelLockRequest::flock(req, (ino, fh), lock_owner, pid), typ, sleep, reply);
     }
 
     fn ioctl(

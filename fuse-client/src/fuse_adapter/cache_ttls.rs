@@ -18,7 +18,7 @@ use cairn_proto::protocol::metadata::Attributes;
 
 use super::FuseAdapter;
 use super::kernel::Kernel;
-use super::name_ttls::{Moment, Reader};
+use super::name_ttls::Reader;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::serving::Serving;
@@ -43,10 +43,6 @@ impl CacheTtls {
         self.serving.core()
     }
 
-    pub(super) fn serving(&self) -> &Serving {
-        &self.serving
-    }
-
     pub(super) fn kernel(&self) -> &Kernel {
         &self.kernel
     }
@@ -65,19 +61,6 @@ impl CacheTtls {
         if !self.core().let_kernel_cache_acl(inode, name, value) {
             self.kernel.invalidate_acls(inode);
         }
-    }
-
-    /// Returns the TTL for an entry of a listing. `ttl` is the longest TTL that the leases allow. The caller must have
-    /// computed `ttl` no earlier than `since`.
-    pub(super) fn entry(
-        &self,
-        place: (InodeId, &Name),
-        inode: InodeId,
-        ttl: Duration,
-        (since, moment): (Instant, Moment),
-    ) -> Duration {
-        let ttl = self.kernel.attribute_ttl(inode, ttl, since);
-        self.kernel.name_ttl(moment, place, Some(inode), Reader::HoldsDirectory, ttl)
     }
 
     /// Records that the kernel is about to be told that the name refers to an inode with these attributes.

@@ -5,7 +5,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
-use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
@@ -13,72 +12,56 @@ use fuser::{FileAttr, Generation, INodeNo, ReplyDirectoryPlus};
 use parking_lot::Mutex;
 
 use super::FuseAdapter;
-use super::cache_ttls::CacheTtls;
 use super::convert::{file_attr, no_attr};
-use super::listing_reply::Unsent;
-use super::name_ttls::Moment;
+use super::kernel::Kernel;
+use super::name_ttls::{Moment, Reader};
 use cairn_client::filesystem::Caller;
 use cairn_client::filesystem::directories::ListedEntry;
-
-/// An open directory that is being listed.
-pub(super) struct Listing {
-    ttls: CacheTtls,
-    directory: InodeId,
-    handle: u64,
-}
 
 /// The point at which the client checked the leases to compute the TTLs. It consists of the clock time and the number
 /// of lease recalls up to that time.
 type LeasesRead = (Instant, Moment);
 
 impl FuseAdapter {
-    pub(super) fn listing(&self, directory: InodeId, handle: u64) -> Listing {
-        Listing { ttls: self.cache_ttls(), directory, handle }
+    /// Responds with the entries after the cookie `after`.
+    pub(super) fn list(&self, caller: Caller, directory: InodeId, handle: u64, after: u64, reply: ReplyDirectoryPlus) {
+        let kernel = self.kernel.clone();
+        self.run_listing(caller.request, reply, move |filesystem, mut reply| async move {
+            let now = || (Instant::now(), kernel.moment());
+            let leases_read = Mutex::new(now());
+            // This closure is called before the client checks the leases for the next entries.
+            let counting = |begins: bool| {
+                if begins {
+                    *leases_read.lock() = now();
+                }
+            };
+            let listed = filesystem.list_for_kernel(caller, handle, after, counting, |entry| {
+                let (attr, ttl) = entry_reply(&kernel, directory, entry, *leases_read.lock());
+                let name = OsStr::from_bytes(entry.name);
+                let fits = !reply.get().add(attr.ino, entry.cookie, name, &ttl, &attr, Generation(0));
+                if let Some(attributes) =
+                    entry.attributes.as_ref().filter(|_| fits && entry.kind == NodeKind::Directory)
+                    && let Ok(name) = Name::new(entry.name.to_vec())
+                {
+                    kernel.name_sent(directory, &name, attributes);
+                }
+                fits
+            });
+            (listed.await, reply)
+        });
     }
 }
 
-impl Listing {
-    /// Fills `reply` with the entries after the cookie `after`, and returns `reply`.
-    pub(super) async fn fill(
-        self,
-        caller: Caller,
-        after: u64,
-        mut reply: Unsent<ReplyDirectoryPlus>,
-    ) -> (Result<(), ClientError>, Unsent<ReplyDirectoryPlus>) {
-        let now = || (Instant::now(), self.ttls.kernel().moment());
-        let leases_read = Mutex::new(now());
-        // This closure is called before the client checks the leases for the next entries.
-        let counting = |begins: bool| {
-            if begins {
-                *leases_read.lock() = now();
-            }
-        };
-        let filesystem = match self.ttls.serving().ready().await {
-            Ok(filesystem) => filesystem,
-            Err(error) => return (Err(error), reply),
-        };
-        let listed = filesystem.list_for_kernel(caller, self.handle, after, counting, |entry| {
-            let (attr, ttl) = self.entry_reply(entry, *leases_read.lock());
-            let name = OsStr::from_bytes(entry.name);
-            let fits = !reply.get().add(attr.ino, entry.cookie, name, &ttl, &attr, Generation(0));
-            if let Some(attributes) = entry.attributes.as_ref().filter(|_| fits && entry.kind == NodeKind::Directory)
-                && let Ok(name) = Name::new(entry.name.to_vec())
-            {
-                self.ttls.name_sent(self.directory, &name, attributes);
-            }
-            fits
-        });
-        (listed.await, reply)
-    }
-
-    /// Returns the attributes of an entry in the kernel's format, and their TTL.
-    fn entry_reply(&self, entry: &ListedEntry<'_>, leases_read: LeasesRead) -> (FileAttr, Duration) {
-        // `.` and `..` have no attributes here, and are not valid `Name`s.
-        let Some((attributes, name)) = entry.attributes.as_ref().zip(Name::new(entry.name.to_vec()).ok()) else {
-            return (no_attr(INodeNo(entry.inode.0), entry.kind), Duration::ZERO);
-        };
-        // The kernel uses the same TTL for the entry and its attributes.
-        let ttl = self.ttls.entry((self.directory, &name), entry.inode, entry.ttl, leases_read);
-        (file_attr(attributes), ttl)
-    }
+/// Returns the attributes of an entry in the kernel's format, and their TTL. The entry's own TTL is the longest that
+/// the leases allow, and must have been computed no earlier than `read`.
+fn entry_reply(kernel: &Kernel, directory: InodeId, entry: &ListedEntry<'_>, read: LeasesRead) -> (FileAttr, Duration) {
+    // `.` and `..` have no attributes here, and are not valid `Name`s.
+    let Some((attributes, name)) = entry.attributes.as_ref().zip(Name::new(entry.name.to_vec()).ok()) else {
+        return (no_attr(INodeNo(entry.inode.0), entry.kind), Duration::ZERO);
+    };
+    let (since, moment) = read;
+    // The kernel uses the same TTL for the entry and its attributes.
+    let ttl = kernel.attribute_ttl(entry.inode, entry.ttl, since);
+    let ttl = kernel.name_ttl(moment, (directory, &name), Some(entry.inode), Reader::HoldsDirectory, ttl);
+    (file_attr(attributes), ttl)
 }

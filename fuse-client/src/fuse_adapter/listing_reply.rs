@@ -2,10 +2,12 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
 
 use cairn_client::cluster::ClientError;
 use cairn_client::detached_call::end_within;
 use cairn_client::errno::errno;
+use cairn_client::filesystem::Filesystem;
 use cairn_client::snapshots::SnapshotEntry;
 use cairn_proto::ids::RequestId;
 use fuser::{Errno, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
@@ -84,13 +86,20 @@ impl<R: ListingReply> Drop for Unsent<R> {
 }
 
 impl FuseAdapter {
-    /// Runs `fill` within the call timeout, and sends the reply that it returns.
-    pub(super) fn run_listing<R, F>(&self, request: RequestId, reply: R, fill: impl FnOnce(Unsent<R>) -> F)
+    /// Runs `fill` within the call timeout, as soon as a `Filesystem` is ready, and sends the reply that it returns.
+    pub(super) fn run_listing<R, C, F>(&self, request: RequestId, reply: R, fill: C)
     where
         R: ListingReply,
+        C: FnOnce(Arc<Filesystem>, Unsent<R>) -> F + Send + 'static,
         F: Future<Output = (Result<(), ClientError>, Unsent<R>)> + Send + 'static,
     {
-        let work = end_within(self.bound.clone(), R::OPERATION, fill(Unsent(Some(reply))));
+        let (serving, reply) = (self.serving.clone(), Unsent(Some(reply)));
+        let work = end_within(self.bound.clone(), R::OPERATION, async move {
+            match serving.ready().await {
+                Ok(filesystem) => fill(filesystem, reply).await,
+                Err(error) => (Err(error), reply),
+            }
+        });
         self.run(R::OPERATION, request, work, move |result| {
             let Ok((listed, mut reply)) = result else { return };
             reply.send(listed.map_err(|error| {

@@ -394,27 +394,19 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn readdir(&self, req: &Request, _ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         self.begun(req);
-        let (serving, caller) = (self.serving.clone(), caller(req));
-        self.run_listing(caller.request, reply, |mut reply| async move {
-            let filesystem = match serving.ready().await {
-                Ok(filesystem) => filesystem,
-                Err(error) => return (Err(error), reply),
-            };
-            let listed = filesystem
-                .list(caller, fh.0, offset, false, |entry| {
-                    let name = OsStr::from_bytes(entry.name);
-                    !reply.get().add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), name)
-                })
-                .await;
-            (listed, reply)
+        let caller = caller(req);
+        self.run_listing(caller.request, reply, move |filesystem, mut reply| async move {
+            let listed = filesystem.list(caller, fh.0, offset, false, |entry| {
+                let name = OsStr::from_bytes(entry.name);
+                !reply.get().add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), name)
+            });
+            (listed.await, reply)
         });
     }
 
     fn readdirplus(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
         self.begun(req);
-        let directory = inode(ino);
-        let (caller, listing) = (caller(req), self.listing(directory, fh.0));
-        self.run_listing(caller.request, reply, |reply| listing.fill(caller, offset, reply));
+        self.list(caller(req), inode(ino), fh.0, offset, reply);
     }
 
     fn releasedir(&self, _req: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {

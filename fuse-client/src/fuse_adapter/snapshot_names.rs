@@ -125,15 +125,10 @@ impl FuseAdapter {
     }
 
     pub(super) fn list_in_snapshots<R: ListingReply>(&self, fh: FileHandle, offset: u64, reply: R) {
-        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
-        self.run_listing(request, reply, |mut reply| async move {
-            let filesystem = match serving.ready().await {
-                Ok(filesystem) => filesystem,
-                Err(error) => return (Err(error), reply),
-            };
-            let listed =
-                tree.list(filesystem.snapshots(), request, fh.0, offset, |entry| reply.get().take(entry)).await;
-            (listed, reply)
+        let (tree, request) = (self.snapshots.clone(), RequestId::random());
+        self.run_listing(request, reply, move |filesystem, mut reply| async move {
+            let listed = tree.list(filesystem.snapshots(), request, fh.0, offset, |entry| reply.get().take(entry));
+            (listed.await, reply)
         });
     }
 }

@@ -12,7 +12,6 @@ use cairn_proto::protocol::metadata::Attributes;
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, Request, StatxAttr};
 
 use super::convert::{file_attr, inode};
-use super::replies::lookup_ttl;
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, meters};
 
@@ -137,7 +136,7 @@ impl FuseAdapter {
         };
         self.run("lookup", caller.request, work, move |result| match result {
             Ok(attributes) => {
-                let ttl = lookup_ttl(ttls.kernel(), &attributes, ttls.attributes(&attributes));
+                let ttl = ttls.kernel.lookup_ttl(&attributes, ttls.attributes(&attributes));
                 reply.entry_with_ttls(&ttl, &Duration::ZERO, &file_attr(&attributes), Generation(0));
             }
             Err(errno) => reply.error(errno),

@@ -27,7 +27,7 @@ use cairn_client::serving::Serving;
 #[derive(Clone)]
 pub(super) struct CacheTtls {
     serving: Arc<Serving>,
-    kernel: Arc<Kernel>,
+    pub(super) kernel: Arc<Kernel>,
 }
 
 impl FuseAdapter {
@@ -41,10 +41,6 @@ impl CacheTtls {
     /// no TTL.
     pub(super) fn core(&self) -> Arc<Filesystem> {
         self.serving.core()
-    }
-
-    pub(super) fn kernel(&self) -> &Kernel {
-        &self.kernel
     }
 
     /// Returns the TTL for attributes that are about to be sent.
@@ -61,16 +57,6 @@ impl CacheTtls {
         if !self.core().let_kernel_cache_acl(inode, name, value) {
             self.kernel.invalidate_acls(inode);
         }
-    }
-
-    /// Records that the kernel is about to be told that the name refers to an inode with these attributes.
-    pub(super) fn name_sent(&self, parent: InodeId, name: &Name, attributes: &Attributes) {
-        self.kernel.name_sent(parent, name, attributes);
-    }
-
-    /// Records that the kernel is about to be told that the name does not exist.
-    pub(super) fn absence_sent(&self, parent: InodeId, name: &Name) {
-        self.kernel.directories.forget(parent, name);
     }
 
     /// Returns the TTL for the entry of an inode that has just been created or linked.

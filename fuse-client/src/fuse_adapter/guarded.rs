@@ -36,18 +36,14 @@ use super::virtual_xattrs::is_virtual;
 /// The adapter with protection against panics.
 pub struct Guarded {
     adapter: FuseAdapter,
-    readers: Arc<Readers>,
+    /// The threads that read the kernel's queue.
+    pub(super) readers: Arc<Readers>,
 }
 
 impl Guarded {
     /// Wraps an adapter.
     pub fn new(adapter: FuseAdapter) -> Self {
         Self { adapter, readers: Arc::default() }
-    }
-
-    /// Returns the threads that read the kernel's queue.
-    pub(super) fn readers(&self) -> Arc<Readers> {
-        self.readers.clone()
     }
 
     /// Starts handling a request. If the reply object is dropped, the kernel receives EIO.

@@ -84,11 +84,13 @@ impl Kernel {
         self.adopted.get_or_init(|| Timestamp::from_system(SystemTime::now()));
     }
 
-    /// Returns whether the kernel may have an outdated ACL of an inode from a previous client. No recall invalidates
-    /// such an ACL. The kernel drops it whenever it renews expired attributes, except if a lookup finds the inode under
-    /// a new name. The attributes in the response to a lookup of such an inode must therefore have no TTL.
-    pub(super) fn may_have_old_acl(&self, attributes: &Attributes) -> bool {
-        self.may_be_outdated(attributes)
+    /// Returns the TTL for the attributes in the response to a LOOKUP. Other responses would have `ttl`.
+    ///
+    /// The kernel may have an outdated ACL of an inode from a previous client. No recall invalidates such an ACL. The
+    /// kernel drops it whenever it renews expired attributes, except if a lookup finds the inode under a new name. The
+    /// attributes in the response to a lookup of such an inode must therefore have no TTL.
+    pub(super) fn lookup_ttl(&self, attributes: &Attributes, ttl: Duration) -> Duration {
+        if self.may_be_outdated(attributes) { Duration::ZERO } else { ttl }
     }
 
     /// Returns whether an inode may have changed since a previous client told the kernel about it.
@@ -274,25 +276,7 @@ impl Kernel {
         if let Err(error) = notifier.invalidate_attributes(to.0) {
             tracing::error!(%error, "cannot notify the kernel of a rename");
         }
-        self.forget_names(notifier, names, to.0, vec![to.1.clone()], readers);
-    }
-
-    /// Invalidates directory entries. This runs in a background task, because the invalidation waits for any call that
-    /// is changing the directory.
-    fn forget_names(
-        &self,
-        notifier: Arc<Notifier>,
-        names: &Arc<NameTtls>,
-        directory: InodeId,
-        which: Vec<Name>,
-        readers: Vec<u32>,
-    ) {
-        let names = names.clone();
-        cairn_runtime::task::spawn(async move {
-            names.until_written();
-            or_wait("names", directory, notifier.expire_names(directory, which, readers).await).await;
-            names.forgotten(directory);
-        });
+        expire(notifier, names.clone(), to.0, vec![to.1.clone()], readers);
     }
 
     /// Records that the kernel is about to be told that the name refers to an inode with these attributes.
@@ -367,6 +351,16 @@ impl Kernel {
     }
 }
 
+/// Invalidates directory entries. This runs in a background task, because the invalidation waits for any call that is
+/// changing the directory.
+fn expire(notifier: Arc<Notifier>, names: Arc<NameTtls>, directory: InodeId, which: Vec<Name>, readers: Vec<u32>) {
+    cairn_runtime::task::spawn(async move {
+        names.until_written();
+        or_wait("names", directory, notifier.expire_names(directory, which, readers).await).await;
+        names.forgotten(directory);
+    });
+}
+
 /// Returns whether an inode may have been created before a moment, and changed after it.
 fn spans(created: Timestamp, changed: Timestamp, moment: Timestamp) -> bool {
     created.seconds <= moment.seconds + CLOCK_ERROR_SECONDS && changed.seconds >= moment.seconds - CLOCK_ERROR_SECONDS
@@ -409,7 +403,7 @@ impl KernelCaches for Kernel {
             or_wait("a directory", directory, Err(error)).await;
         }
         if let Forget::Names(which, readers) = forget {
-            self.forget_names(notifier, names, directory, which, readers);
+            expire(notifier, names.clone(), directory, which, readers);
         }
     }
 

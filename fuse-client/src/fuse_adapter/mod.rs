@@ -138,12 +138,6 @@ impl FuseAdapter {
         }
     }
 
-    /// Returns the object that holds the current `Filesystem`. The `Filesystem` is replaced when the client opens a new
-    /// session.
-    pub fn serving(&self) -> &Arc<Serving> {
-        &self.serving
-    }
-
     /// Returns the current `Filesystem`, for requests that are served from memory.
     fn core(&self) -> Arc<Filesystem> {
         self.serving.core()

@@ -85,7 +85,7 @@ fn serve(
     adapter.unmount_guard.mounted(path.to_owned());
     let (runtime, mut tasks) = (adapter.runtime.clone(), tokio::task::JoinSet::new());
     let adapter = Guarded::new(adapter);
-    let traffic = Traffic { readers: adapter.readers(), in_flight, lock_queue };
+    let traffic = Traffic { readers: adapter.readers.clone(), in_flight, lock_queue };
     let (session, device) = connect(adapter)?;
     // A file keeps the read-ahead with which it was opened, so this must precede the first response.
     if let Some(device) = &device {

@@ -124,7 +124,7 @@ impl NameTtls {
         reader: Reader,
         ttl: Duration,
     ) -> Duration {
-        if ttl.is_zero() || (reader != Reader::HoldsDirectory && !is_seen(reader)) {
+        if ttl.is_zero() || matches!(reader, Reader::Thread(thread) if thread == 0 || !sees_callers()) {
             return Duration::ZERO;
         }
         let now = Instant::now();
@@ -266,10 +266,6 @@ impl Directory {
         let fresh = self.readers.iter().filter(|(_, answered)| now < **answered + TAKES_EFFECT_WITHIN);
         fresh.map(|(thread, _)| *thread).collect()
     }
-}
-
-fn is_seen(reader: Reader) -> bool {
-    reader != Reader::Thread(0) && sees_callers()
 }
 
 /// If the map is full, removes the items that are no longer needed.

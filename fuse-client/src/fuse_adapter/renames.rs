@@ -69,7 +69,7 @@ impl FuseAdapter {
 /// Updates the records of the cached entries that a rename moves. An exchange moves two entries. Returns the entries
 /// that are being invalidated because they must not stay cached.
 fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<Uncovered> {
-    let (kernel, old, new) = (ttls.kernel(), (old.0, &old.1), (new.0, &new.1));
+    let (kernel, old, new) = (&ttls.kernel, (old.0, &old.1), (new.0, &new.1));
     kernel.directories.renamed(old, new, exchanged);
     for place in [old, new] {
         if let Some(directory) = kernel.directories.get(place.0, place.1) {

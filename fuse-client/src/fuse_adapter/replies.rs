@@ -6,9 +6,7 @@ use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
-use fuser::{
-    Errno, Generation, INodeNo, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyWrite, ReplyXattr,
-};
+use fuser::{Errno, Generation, INodeNo, ReplyData, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyWrite, ReplyXattr};
 
 use super::cache_ttls::CacheTtls;
 use super::convert::{file_attr, no_attr};
@@ -35,17 +33,17 @@ pub(super) fn reply_lookup(
     thread: u32,
     result: Result<Attributes, Errno>,
 ) {
-    let _answering = ttls.kernel().answering();
+    let _answering = ttls.kernel.answering();
     match result {
         Ok(attributes) => {
-            let attribute_ttl = lookup_ttl(ttls.kernel(), &attributes, ttls.attributes(&attributes));
+            let attribute_ttl = ttls.kernel.lookup_ttl(&attributes, ttls.attributes(&attributes));
             let name_ttl = ttls.found_name((parent, name), Some(&attributes), thread);
-            ttls.kernel().lookup_sent((parent, name), &attributes, thread);
+            ttls.kernel.lookup_sent((parent, name), &attributes, thread);
             reply.entry_with_ttls(&attribute_ttl, &name_ttl, &file_attr(&attributes), Generation(0));
         }
         Err(errno) if errno == Errno::ENOENT => {
             let name_ttl = ttls.found_name((parent, name), None, thread);
-            ttls.absence_sent(parent, name);
+            ttls.kernel.directories.forget(parent, name);
             reply_absent(reply, name_ttl);
         }
         Err(errno) => reply.error(errno),
@@ -66,7 +64,7 @@ pub(super) fn reply_cached(
     match &cached.attributes {
         Some(attributes) => {
             let attribute_ttl = kernel.attribute_ttl(attributes.inode, cached.attribute_ttl, since);
-            let attribute_ttl = lookup_ttl(kernel, attributes, attribute_ttl);
+            let attribute_ttl = kernel.lookup_ttl(attributes, attribute_ttl);
             kernel.lookup_sent((parent, name), attributes, thread);
             reply.entry_with_ttls(&attribute_ttl, &name_ttl, &file_attr(attributes), Generation(0));
         }
@@ -75,11 +73,6 @@ pub(super) fn reply_cached(
             reply_absent(reply, name_ttl);
         }
     }
-}
-
-/// Returns the TTL for the attributes in the response to a LOOKUP. `ttl` is the TTL that other responses would have.
-pub(super) fn lookup_ttl(kernel: &Kernel, attributes: &Attributes, ttl: Duration) -> Duration {
-    if kernel.may_have_old_acl(attributes) { Duration::ZERO } else { ttl }
 }
 
 fn reply_absent(reply: ReplyEntry, ttl: Duration) {
@@ -102,16 +95,9 @@ pub(super) fn reply_made(
     match result {
         Ok(attributes) => {
             let name_ttl = ttls.new_name((parent, name), attributes.inode);
-            ttls.name_sent(parent, name, &attributes);
+            ttls.kernel.name_sent(parent, name, &attributes);
             reply.entry_with_ttls(&Duration::ZERO, &name_ttl, &file_attr(&attributes), Generation(0));
         }
-        Err(errno) => reply.error(errno),
-    }
-}
-
-pub(super) fn reply_attr(reply: ReplyAttr, ttl: Duration, result: Result<Attributes, Errno>) {
-    match result {
-        Ok(attributes) => reply.attr(&ttl, &file_attr(&attributes)),
         Err(errno) => reply.error(errno),
     }
 }

@@ -25,14 +25,13 @@ use super::caller_groups::groups_of;
 use super::caller_ids::process_of;
 use super::caller_task::CallerTask;
 use super::convert::{
-    allocate_mode, bytes, file_type, goes_past_pages, inode, name, open_options, time_change, xattr_mode,
+    allocate_mode, bytes, file_attr, file_type, goes_past_pages, inode, name, open_options, time_change, xattr_mode,
 };
 use super::copy_up::Privileges;
 use super::dispatch::finish;
 use super::release_barrier::Background;
 use super::replies::{
-    checked, reply_attr, reply_cached, reply_data, reply_empty, reply_lookup, reply_made, reply_offset, reply_written,
-    reply_xattr,
+    checked, reply_cached, reply_data, reply_empty, reply_lookup, reply_made, reply_offset, reply_written, reply_xattr,
 };
 use super::snapshot_names::check_is_live;
 use super::space::{reply_space, reported_inode};
@@ -145,7 +144,10 @@ impl fuser::Filesystem for FuseAdapter {
             Box::pin(privileges.restore(&filesystem, caller, inode(ino))).await
         });
         let work = self.kernel.begin_change(inode(ino)).during(work);
-        self.run("setattr", caller.request, work, |result| reply_attr(reply, Duration::ZERO, result));
+        self.run("setattr", caller.request, work, |result| match result {
+            Ok(attributes) => reply.attr(&Duration::ZERO, &file_attr(&attributes)),
+            Err(errno) => reply.error(errno),
+        });
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {

@@ -106,11 +106,11 @@ impl FuseAdapter {
         self.run("lookup", caller.request, work, move |result| match result {
             Ok(Found::Real(attributes)) => reply_lookup(reply, &ttls, (parent, &child), thread, Ok(attributes)),
             Ok(Found::Snapshots(node)) => {
-                ttls.absence_sent(parent, &child);
+                ttls.kernel.directories.forget(parent, &child);
                 reply_node(reply, &node);
             }
             Ok(Found::Nothing) => {
-                ttls.absence_sent(parent, &child);
+                ttls.kernel.directories.forget(parent, &child);
                 reply.error(Errno::ENOENT);
             }
             Err(errno) => reply.error(errno),

@@ -27,7 +27,8 @@ impl LogTarget {
     /// log.
     pub(super) fn open(wished: Option<&Path>, name: &str) -> Result<Self, String> {
         let of_file = |path: &Path| {
-            Ok::<_, io::Error>(Self { end: append(path)?, shown: path.display().to_string(), journal_stream: None })
+            let end = File::options().create(true).append(true).open(path)?.into();
+            Ok::<_, io::Error>(Self { end, shown: path.display().to_string(), journal_stream: None })
         };
         if let Some(path) = wished {
             return of_file(path).map_err(|error| format!("cannot write the log {}: {error}", path.display()));
@@ -49,10 +50,6 @@ impl LogTarget {
             Ok(Self { end: nowhere.into(), shown: "none".to_owned(), journal_stream: None })
         })
     }
-}
-
-fn append(path: &Path) -> io::Result<OwnedFd> {
-    Ok(File::options().create(true).append(true).open(path)?.into())
 }
 
 fn journal() -> io::Result<OwnedFd> {

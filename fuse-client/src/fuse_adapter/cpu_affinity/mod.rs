@@ -156,7 +156,7 @@ impl CpuAffinity {
         let mut at = None;
         self.take();
         loop {
-            let (begun, yields) = (Instant::now(), placement.can_yield() && yielding.is_due(Instant::now()));
+            let (begun, yields) = (Instant::now(), placement.can_yield && yielding.is_due(Instant::now()));
             self.pin_beside(thread, yields, placement, &mut at);
             if let Some(next) = self.wait_beside(thread, begun + INTERVAL) {
                 thread = next;

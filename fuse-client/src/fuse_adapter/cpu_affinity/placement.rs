@@ -10,7 +10,8 @@ use crate::fuse_adapter::procfs;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placement {
     processors: CpuSet,
-    can_yield: bool,
+    /// Whether threads can switch to `SCHED_IDLE` and back.
+    pub(super) can_yield: bool,
 }
 
 impl Placement {
@@ -29,11 +30,6 @@ impl Placement {
     /// Returns whether more than one CPU is available.
     pub fn has_choice(&self) -> bool {
         self.processors.count() > 1
-    }
-
-    /// Returns whether threads can switch to `SCHED_IDLE` and back.
-    pub(super) fn can_yield(&self) -> bool {
-        self.can_yield
     }
 
     /// Lets a thread run on any of the available CPUs with the normal scheduling policy. None means the calling thread.

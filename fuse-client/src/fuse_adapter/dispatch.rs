@@ -73,7 +73,7 @@ impl FuseAdapter {
     pub(super) fn begin(&self, operation: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         // Timers and tasks that the work starts must belong to the runtime.
         let _runtime = self.runtime.enter();
-        if spawn_eagerly(operation, self.in_flight.begin().during(work)) {
+        if spawn_eagerly(operation, self.in_flight.during(work)) {
             self.cpu_affinity.waits();
         }
     }
@@ -89,7 +89,7 @@ impl FuseAdapter {
         self.cpu_affinity.waits();
         let work = work.boxed();
         let work = answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), keep);
-        cairn_runtime::task::spawn_on(&self.runtime, self.in_flight.begin().during(work));
+        cairn_runtime::task::spawn_on(&self.runtime, self.in_flight.during(work));
     }
 }
 

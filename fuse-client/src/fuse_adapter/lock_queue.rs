@@ -196,6 +196,6 @@ impl LockQueue {
 
     /// Begins to wait for a request that this client or its predecessor has suspended.
     pub(super) fn begin_again(self: &Arc<Self>, waiting: WaitingLock) {
-        cairn_runtime::task::spawn(self.in_flight.begin().during(self.clone().wait(waiting, None)));
+        cairn_runtime::task::spawn(self.in_flight.during(self.clone().wait(waiting, None)));
     }
 }

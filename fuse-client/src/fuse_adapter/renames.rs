@@ -53,7 +53,7 @@ impl FuseAdapter {
             let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));
             match uncovered {
                 Ok(uncovered) if !uncovered.is_empty() => {
-                    cairn_runtime::task::spawn(in_flight.begin().during(async move {
+                    cairn_runtime::task::spawn(in_flight.during(async move {
                         for name in uncovered {
                             name.wait_until_safe(ttls.core(), caller).await;
                         }

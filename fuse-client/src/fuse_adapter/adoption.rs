@@ -10,6 +10,7 @@ use fuser::{Config, InitFlags, Request, Session, WriteFlags};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
 use super::abilities::Agreement;
+use super::notifier::message;
 
 /// The opcode of FUSE_INIT, and the size of that request with its header.
 const INIT: u32 = 26;
@@ -55,8 +56,7 @@ fn init_request(agreement: Agreement) -> Vec<u8> {
 
 /// Makes the kernel queue all requests again that a dead client has read and not answered.
 pub(super) fn resend_requests(device: BorrowedFd<'_>) -> io::Result<()> {
-    let header = [&16_u32.to_ne_bytes()[..], &NOTIFY_RESEND.to_ne_bytes(), &0_u64.to_ne_bytes()].concat();
-    rustix::io::write(device, &header)?;
+    rustix::io::write(device, &message(NOTIFY_RESEND, 0, &[]))?;
     Ok(())
 }
 

@@ -27,6 +27,7 @@ use super::caller_task::CallerTask;
 use super::dispatch::finish;
 use super::in_flight::InFlight;
 use super::lock_request::KernelLockRequest;
+use super::notifier::message;
 use super::replies::reply_empty;
 
 /// A signal ends a wait only after this time, so that a process with frequent signals still gets a free lock.
@@ -172,8 +173,7 @@ impl LockQueue {
     /// Writes a response without a body (`struct fuse_out_header`).
     fn respond(&self, unique: u64, result: Result<(), Errno>) -> io::Result<()> {
         let error = result.err().map_or(0, |errno| -errno.code());
-        let header = [&16_u32.to_ne_bytes()[..], &error.to_ne_bytes(), &unique.to_ne_bytes()].concat();
-        rustix::io::write(self.device.get().ok_or(io::ErrorKind::NotConnected)?, &header)?;
+        rustix::io::write(self.device.get().ok_or(io::ErrorKind::NotConnected)?, &message(error, unique, &[]))?;
         Ok(())
     }
 

@@ -133,7 +133,8 @@ impl Notifier {
     pub async fn expire_names(&self, directory: InodeId, names: Vec<Name>, readers: Vec<u32>) -> io::Result<()> {
         let forget = move |device: &File| {
             readers.into_iter().for_each(wait_until_applied);
-            names.iter().try_for_each(|name| send(device, INVAL_ENTRY, &expire(directory, name)).map(|_| ()))
+            let mut bodies = names.iter().map(|name| inval_entry(directory, name.as_bytes(), EXPIRE_ONLY));
+            bodies.try_for_each(|body| send(device, INVAL_ENTRY, &body).map(drop))
         };
         wait(&self.directories, forget).await
     }
@@ -202,7 +203,7 @@ impl Notifier {
         let ((begins, begun), writer) = (oneshot::channel(), Arc::new(AtomicU32::new(NOBODY)));
         let writes = writer.clone();
         self.written.run(move |device, answers| {
-            let (message, thread) = (message(INVAL_INODE, &inval_inode(inode, 0, 0)), gettid());
+            let (message, thread) = (message(INVAL_INODE, 0, &inval_inode(inode, 0, 0)), gettid());
             answers.give(move || _ = begins.send(()));
             writes.store(thread.as_raw_nonzero().get().cast_unsigned(), Ordering::Release);
             let sent = write(device, &message);
@@ -289,35 +290,20 @@ fn inval_inode(inode: InodeId, offset: i64, length: i64) -> Vec<u8> {
     [inode.0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()].concat()
 }
 
-fn expire(directory: InodeId, name: &Name) -> Vec<u8> {
-    inval_entry(directory, name.as_bytes(), EXPIRE_ONLY)
-}
-
 /// Encodes a `struct fuse_notify_inval_entry_out`, followed by the name.
 fn inval_entry(directory: InodeId, name: &[u8], flags: u32) -> Vec<u8> {
-    let mut body = Vec::with_capacity(17 + name.len());
-    body.extend_from_slice(&directory.0.to_ne_bytes());
-    body.extend_from_slice(&(name.len() as u32).to_ne_bytes());
-    body.extend_from_slice(&flags.to_ne_bytes());
-    body.extend_from_slice(name);
-    body.push(0);
-    body
+    [&directory.0.to_ne_bytes()[..], &(name.len() as u32).to_ne_bytes(), &flags.to_ne_bytes(), name, &[0]].concat()
 }
 
 fn send(device: &File, code: i32, body: &[u8]) -> io::Result<InvalidateResult> {
-    write(device, &message(code, body))
+    write(device, &message(code, 0, body))
 }
 
-/// Encodes a notification. In the `struct fuse_out_header`, `unique` is 0 because a notification is not a response to a
-/// request, and the error field contains the notification code.
-fn message(code: i32, body: &[u8]) -> Vec<u8> {
+/// Encodes a `struct fuse_out_header`, followed by the body. In a notification, `unique` is 0 because a notification is
+/// not a response to a request, and the error field contains the notification code.
+pub(super) fn message(error: i32, unique: u64, body: &[u8]) -> Vec<u8> {
     let length = 16 + body.len() as u32;
-    let mut message = Vec::with_capacity(length as usize);
-    message.extend_from_slice(&length.to_ne_bytes());
-    message.extend_from_slice(&code.to_ne_bytes());
-    message.extend_from_slice(&0_u64.to_ne_bytes());
-    message.extend_from_slice(body);
-    message
+    [&length.to_ne_bytes()[..], &error.to_ne_bytes(), &unique.to_ne_bytes(), body].concat()
 }
 
 /// Writes one message. The kernel accepts either the whole message or none of it.

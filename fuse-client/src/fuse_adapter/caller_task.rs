@@ -72,9 +72,7 @@ impl CallerTask {
             let pause = if looks < FIRST_CHECKS { SIGNAL_INTERVAL } else { LATER_SIGNAL_INTERVAL };
             tokio::time::sleep(pause).await;
             looks = looks.saturating_add(1);
-            let task = self;
-            let looking = blocking::run(move || task.has_signal());
-            if looking.await.unwrap_or(false) {
+            if blocking::run(move || self.has_signal()).await.unwrap_or(false) {
                 return;
             }
         }
@@ -128,7 +126,7 @@ impl CallerTask {
     }
 
     fn signals(self) -> Option<Signals> {
-        Signals::of(&self.status()?.0)
+        Signals::of(&self.status()?)
     }
 }
 
@@ -151,7 +149,7 @@ fn lock_kind_of(line: &str) -> Option<LockKind> {
 }
 
 /// The signal masks of a thread, with one bit per signal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Signals {
     process: u32,
     /// The signals that are pending for this thread.
@@ -163,28 +161,14 @@ struct Signals {
 }
 
 impl Signals {
-    fn of(status: &str) -> Option<Self> {
-        let mut signals = Self::default();
-        let mut found = 0;
-        for line in status.lines() {
-            let Some((name, value)) = line.split_once(':') else { continue };
-            let value = value.trim();
-            let field = match name {
-                "Tgid" => {
-                    signals.process = value.parse().ok()?;
-                    found += 1;
-                    continue;
-                }
-                "SigPnd" => &mut signals.own,
-                "ShdPnd" => &mut signals.shared,
-                "SigBlk" => &mut signals.blocked,
-                "SigIgn" => &mut signals.ignored,
-                _ => continue,
-            };
-            *field = u64::from_str_radix(value, 16).ok()?;
-            found += 1;
-        }
-        (found == 5).then_some(signals)
+    fn of(status: &TaskStatus) -> Option<Self> {
+        Some(Self {
+            process: status.process()?,
+            own: status.mask("SigPnd:")?,
+            shared: status.mask("ShdPnd:")?,
+            blocked: status.mask("SigBlk:")?,
+            ignored: status.mask("SigIgn:")?,
+        })
     }
 }
 
@@ -209,8 +193,8 @@ mod tests {
         let status = "Name:\tx\nTgid:\t70\nPid:\t71\nSigQ:\t1/2\nSigPnd:\t0000000000000100\n\
             ShdPnd:\t0000000000000002\nSigBlk:\t0000000000000004\nSigIgn:\t0000000000001000\nSigCgt:\t0\n";
         let expected = Signals { process: 70, own: 0x100, shared: 2, blocked: 4, ignored: 0x1000 };
-        assert_eq!(Signals::of(status), Some(expected));
-        assert_eq!(Signals::of("Name:\tx\n"), None);
+        assert_eq!(Signals::of(&TaskStatus(status.to_owned())), Some(expected));
+        assert_eq!(Signals::of(&TaskStatus("Name:\tx\n".to_owned())), None);
         let own = CallerTask(std::process::id()).signals().expect("this process can be seen");
         assert_eq!(own.process, std::process::id());
         assert!(!CallerTask(0).is_visible());

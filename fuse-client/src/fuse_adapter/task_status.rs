@@ -19,6 +19,11 @@ impl TaskStatus {
         self.field(name).split_whitespace().filter_map(|number| number.parse().ok())
     }
 
+    /// Returns a set of signals or capabilities, with one bit for each.
+    pub(super) fn mask(&self, name: &str) -> Option<u64> {
+        u64::from_str_radix(self.field(name), 16).ok()
+    }
+
     /// Returns the ID of the thread's process.
     pub(super) fn process(&self) -> Option<u32> {
         self.numbers("Tgid:").next()
@@ -41,7 +46,7 @@ impl TaskStatus {
 
     /// Returns whether the thread has a capability in its own user namespace.
     pub(super) fn has(&self, capability: Capability) -> bool {
-        u64::from_str_radix(self.field("CapEff:"), 16).is_ok_and(|set| set & (1 << capability as u8) != 0)
+        self.mask("CapEff:").is_some_and(|set| set & (1 << capability as u8) != 0)
     }
 }
 

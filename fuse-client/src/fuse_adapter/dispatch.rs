@@ -1,7 +1,6 @@
 //! Runs a request with a timeout, metrics and logging. If a request can be served from memory, the thread that read the
 //! request also handles it. A handoff to the async runtime and back takes longer than most requests.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
 

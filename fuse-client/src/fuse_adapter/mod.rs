@@ -112,29 +112,25 @@ impl FuseAdapter {
     pub fn new(filesystem: Arc<Filesystem>, runtime: tokio::runtime::Handle) -> Self {
         let (bound, maps_ids) = (filesystem.bound(), filesystem.settings().idmap);
         let refuses_handles = filesystem.settings().no_export;
-        let (kernel, cpu_affinity, space) = (Arc::default(), CpuAffinity::start(), Arc::default());
-        let (unmount_guard, abilities, ended) = (Arc::default(), Abilities::default(), Arc::default());
-        let serving = Arc::new(Serving::new(filesystem));
-        let (snapshots, no_replace, in_flight) = (Arc::default(), NoReplaceThreads::default(), InFlight::default());
-        let lock_queue = Arc::new(LockQueue::new(serving.clone(), in_flight.clone()));
+        let (serving, in_flight) = (Arc::new(Serving::new(filesystem)), InFlight::default());
         Self {
+            lock_queue: Arc::new(LockQueue::new(serving.clone(), in_flight.clone())),
             serving,
-            snapshots,
+            snapshots: Arc::default(),
             runtime,
             bound,
-            kernel,
-            cpu_affinity,
-            space,
-            unmount_guard,
-            no_replace,
+            kernel: Arc::default(),
+            cpu_affinity: CpuAffinity::start(),
+            space: Arc::default(),
+            unmount_guard: Arc::default(),
+            no_replace: NoReplaceThreads::default(),
             upper_layers: UpperLayers::default(),
             cache_jobs: CacheJobs::default(),
             in_flight,
-            lock_queue,
-            abilities,
+            abilities: Abilities::default(),
             maps_ids,
             refuses_handles,
-            ended,
+            ended: Arc::default(),
         }
     }
 

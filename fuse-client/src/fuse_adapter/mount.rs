@@ -116,6 +116,12 @@ fn serve(
     })
 }
 
+fn join(session: BackgroundSession) {
+    if let Err(error) = session.join() {
+        tracing::warn!(%error, "the FUSE session ended with an error");
+    }
+}
+
 /// Sets the kernel's read-ahead unless it is right already. Only root may do that.
 fn set_read_ahead(device: &str, kib: u32) {
     let (path, wanted) = (format!("/sys/class/bdi/{device}/read_ahead_kb"), kib.to_string());
@@ -202,10 +208,9 @@ impl Mounted {
     }
 
     /// Makes every call fail from now on. The mount stays in place, even after this process exits.
-    fn abandon(&mut self) {
+    fn abandon(self) {
         self.traffic.readers.dismiss();
-        // The FUSE session is deliberately leaked, because dropping it would unmount the file system.
-        let _kept = self.session.take().map(std::mem::ManuallyDrop::new);
+        self.leave();
     }
 
     /// Returns a health probe that checks that the FUSE threads are not stuck.
@@ -227,10 +232,7 @@ impl Mounted {
         }
         let Some(session) = self.session.take() else { return };
         if self.is_over() {
-            if let Err(error) = session.join() {
-                tracing::warn!(%error, "the FUSE session ended with an error");
-            }
-            return;
+            return join(session);
         }
         let plain = rustix::mount::unmount(&self.path, rustix::mount::UnmountFlags::empty());
         if let Err(error) = plain {
@@ -255,9 +257,7 @@ impl Mounted {
             std::thread::sleep(Duration::from_millis(5));
         }
         if self.is_over() {
-            if let Err(error) = session.join() {
-                tracing::warn!(%error, "the FUSE session ended with an error");
-            }
+            join(session);
         } else {
             // The FUSE session's threads are blocked in the kernel, and end when this process exits.
             let _kept = std::mem::ManuallyDrop::new(session);

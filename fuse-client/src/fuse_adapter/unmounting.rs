@@ -7,7 +7,6 @@
 //! early with ETIMEDOUT, and the unmount continues.
 
 use std::collections::HashMap;
-use std::future::Future;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;

@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 use cairn_client::snapshots::is_tagged;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::NewNode;
+use cairn_proto::protocol::metadata::{AttributeChanges, NewNode};
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, INodeNo, IoctlFlags, KernelConfig, LockOwner,
@@ -25,7 +25,7 @@ use fuser::{
 
 use super::FuseAdapter;
 use super::adoption::{may_be_done_already, may_be_written_already};
-use super::convert::{bytes, new_node};
+use super::convert::{bytes, new_node, time_change};
 use super::late_lookups::request_arrived;
 use super::lock_request::KernelLockRequest;
 use super::readers::Readers;
@@ -124,10 +124,17 @@ impl fuser::Filesystem for Guarded {
             else adapter.reply_attributes(request, ino, false, reply);
         setattr(
             ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>, size: Option<u64>,
-            atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, ctime: Option<SystemTime>, fh: Option<FileHandle>,
-            crtime: Option<SystemTime>, chgtime: Option<SystemTime>, bkuptime: Option<SystemTime>,
-            flags: Option<BsdFileFlags>, kill_suid_gid: bool, reply: ReplyAttr
-        ) if in_snapshot(ino) => reply.error(Errno::EROFS);
+            atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, _ctime: Option<SystemTime>, _fh: Option<FileHandle>,
+            _crtime: Option<SystemTime>, _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>,
+            _flags: Option<BsdFileFlags>, clear_suid_sgid: bool, reply: ReplyAttr
+        )
+            if in_snapshot(ino) => reply.error(Errno::EROFS),
+            else {
+                let mode = mode.map(|mode| mode & 0o7777);
+                let (atime, mtime) = (atime.map(time_change), mtime.map(time_change));
+                let asked = AttributeChanges { mode, uid, gid, size, atime, mtime, clear_suid_sgid, ctime: None };
+                adapter.change_attributes(request, ino, asked, reply)
+            };
         readlink(ino: INodeNo, reply: ReplyData) if in_snapshot(ino) => adapter.read_snapshot_link(ino, reply);
         mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner, reply: ReplyEntry)
             if in_snapshot(parent) => reply.error(Errno::EROFS),

@@ -1,12 +1,12 @@
-//! The handlers for the kernel's requests about live files. The table in [`super::guarded`] passes some kinds of
-//! requests directly to other modules.
+//! The handlers for the kernel's requests about live files. The table in [`super::guarded`] calls the handlers
+//! of some kinds of requests directly, with only the arguments that they need.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
@@ -14,9 +14,9 @@ use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode};
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    CopyFileRangeFlags, Errno, FileHandle, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner,
+    RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, WriteFlags,
 };
 use futures::FutureExt;
 
@@ -25,7 +25,7 @@ use super::caller_groups::groups_of;
 use super::caller_ids::process_of;
 use super::caller_task::CallerTask;
 use super::convert::{
-    allocate_mode, bytes, file_attr, file_type, goes_past_pages, inode, name, open_options, time_change, xattr_mode,
+    allocate_mode, bytes, file_attr, file_type, goes_past_pages, inode, name, open_options, xattr_mode,
 };
 use super::copy_up::Privileges;
 use super::dispatch::finish;
@@ -88,65 +88,6 @@ impl fuser::Filesystem for FuseAdapter {
         });
         self.run("lookup", caller.request, work, move |result| {
             reply_lookup(reply, &ttls, (parent, &child), thread, result);
-        });
-    }
-
-    fn setattr(
-        &self,
-        req: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
-        _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
-        kill_suid_gid: bool,
-        reply: ReplyAttr,
-    ) {
-        // overlayfs makes its changes as the user who has mounted it, so the kernel's flag may not describe the caller.
-        let may_be_overlay = self.upper_layers.exist();
-        let (serving, caller) =
-            (self.serving.clone(), if may_be_overlay { process_of(req) } else { self.identify(req) });
-        let kill_suid_gid = kill_suid_gid || (may_be_overlay && size.is_some() && !caller.keeps_suid_sgid);
-        let changes = AttributeChanges {
-            mode: mode.map(|mode| mode & 0o7777),
-            uid,
-            gid,
-            size,
-            atime: atime.map(time_change),
-            mtime: mtime.map(time_change),
-            clear_suid_sgid: kill_suid_gid,
-            ctime: None,
-        };
-        // The kernel sends a SETATTR without any changes to request that the setuid and setgid bits be cleared. It does
-        // so for fallocate, for copy_file_range, and for a chown that keeps the same IDs.
-        let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid || changes == Default::default(), ..changes };
-        // If the request sets a new size, `kill_suid_gid` means that the caller lacks CAP_FSETID. If the request sets a
-        // new owner, the kernel always sets that flag, so the flag says nothing about the caller.
-        let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && size.is_none());
-        let task = CallerTask::of(req.pid());
-        let work = on_behalf_of(caller.uid, async move {
-            let filesystem = serving.ready().await?;
-            let copied = Box::pin(Privileges::at_stake(&filesystem, (caller, task), inode(ino), changes)).await?;
-            if !keeps_suid_sgid {
-                Box::pin(filesystem.clear_setgid(Caller { keeps_suid_sgid, ..caller }, inode(ino), groups_of(task)))
-                    .await?;
-            }
-            let changed = filesystem.set_attributes(caller, inode(ino), changes).await?;
-            let Some(privileges) = copied else { return Ok(changed) };
-            Box::pin(privileges.restore(&filesystem, caller, inode(ino))).await
-        });
-        let work = self.kernel.begin_change(inode(ino)).during(work);
-        self.run("setattr", caller.request, work, |result| match result {
-            Ok(attributes) => reply.attr(&Duration::ZERO, &file_attr(&attributes)),
-            Err(errno) => reply.error(errno),
         });
     }
 
@@ -610,6 +551,40 @@ impl fuser::Filesystem for FuseAdapter {
 }
 
 impl FuseAdapter {
+    /// Handles SETATTR. In `asked`, `clear_suid_sgid` is the kernel's flag `kill_suid_gid`.
+    pub(super) fn change_attributes(&self, req: &Request, ino: INodeNo, asked: AttributeChanges, reply: ReplyAttr) {
+        // overlayfs makes its changes as the user who has mounted it, so the kernel's flag may not describe the caller.
+        let may_be_overlay = self.upper_layers.exist();
+        let (serving, caller) =
+            (self.serving.clone(), if may_be_overlay { process_of(req) } else { self.identify(req) });
+        let kill_suid_gid =
+            asked.clear_suid_sgid || (may_be_overlay && asked.size.is_some() && !caller.keeps_suid_sgid);
+        let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid, ..asked };
+        // The kernel sends a SETATTR without any changes to request that the setuid and setgid bits be cleared. It does
+        // so for fallocate, for copy_file_range, and for a chown that keeps the same IDs.
+        let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid || changes == Default::default(), ..changes };
+        // If the request sets a new size, `kill_suid_gid` means that the caller lacks CAP_FSETID. If the request sets a
+        // new owner, the kernel always sets that flag, so the flag says nothing about the caller.
+        let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && asked.size.is_none());
+        let task = CallerTask::of(req.pid());
+        let work = on_behalf_of(caller.uid, async move {
+            let filesystem = serving.ready().await?;
+            let copied = Box::pin(Privileges::at_stake(&filesystem, (caller, task), inode(ino), changes)).await?;
+            if !keeps_suid_sgid {
+                Box::pin(filesystem.clear_setgid(Caller { keeps_suid_sgid, ..caller }, inode(ino), groups_of(task)))
+                    .await?;
+            }
+            let changed = filesystem.set_attributes(caller, inode(ino), changes).await?;
+            let Some(privileges) = copied else { return Ok(changed) };
+            Box::pin(privileges.restore(&filesystem, caller, inode(ino))).await
+        });
+        let work = self.kernel.begin_change(inode(ino)).during(work);
+        self.run("setattr", caller.request, work, |result| match result {
+            Ok(attributes) => reply.attr(&Duration::ZERO, &file_attr(&attributes)),
+            Err(errno) => reply.error(errno),
+        });
+    }
+
     /// Returns the caller of a write. A write must clear the setuid and setgid bits if the caller lacks CAP_FSETID, and
     /// the kernel sets a flag on such writes. Before Linux 5.11, the kernel sets the flag only on direct writes. For
     /// other writes, those kernels clear the bits themselves, but only if their cached attributes show the bits. On

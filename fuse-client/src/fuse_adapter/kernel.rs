@@ -399,9 +399,7 @@ impl KernelCaches for Kernel {
         // From now on, the kernel requests the directory's attributes before resolving a path through the directory.
         // The client delays the response to that request until the entries are invalidated. If the directory is not in
         // the kernel's cache, none of the directory's entries are cached.
-        if let Err(error) = notifier.invalidate_attributes(directory) {
-            or_wait("a directory", directory, Err(error)).await;
-        }
+        or_wait("a directory", directory, notifier.invalidate_attributes(directory).map(drop)).await;
         if let Forget::Names(which, readers) = forget {
             expire(notifier, names.clone(), directory, which, readers);
         }

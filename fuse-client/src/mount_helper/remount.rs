@@ -2,7 +2,6 @@
 //! are stored before the mount becomes read-only.
 
 use std::fs::File;
-use std::io;
 use std::path::Path;
 
 use cairn_runtime::mount_table::{self, Mount};
@@ -24,13 +23,13 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     check_changes(&mounted, command_line.as_deref(), options).map_err(failed)?;
     let is_strict = command_line.iter().flatten().any(|argument| argument == "--strictatime");
     // An fsync on a Cairn directory stores all of the client's pending changes.
-    let store = || -> io::Result<()> { if options.read_only { File::open(point)?.sync_all() } else { Ok(()) } };
-    let stored = |result: io::Result<()>| {
-        result.map_err(|error| Failure::Mount(format!("{shown}: cannot store the pending changes: {error}")))
+    let store = || {
+        let stored = if options.read_only { File::open(point).and_then(|root| root.sync_all()) } else { Ok(()) };
+        stored.map_err(|error| failed(format!("cannot store the pending changes: {error}")))
     };
     // Store the pending changes before the remount as well as after it. If storing fails now, the mount is still
     // unchanged. If it succeeds, little remains to be stored after the remount.
-    stored(store())?;
+    store()?;
     let flags = [
         (options.read_only, MountFlags::RDONLY),
         (options.noatime, MountFlags::NOATIME),
@@ -44,13 +43,11 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     ];
     let flags = flags.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag).collect();
     mount_remount(point, flags, c"").map_err(|error| {
-        Failure::Mount(match error {
-            Errno::BUSY => format!("{shown}: files are open for writing; 'fuser -vm {shown}' lists the processes"),
-            Errno::PERM => {
-                format!("{shown}: only root can change the options of a mount; unmount it, and mount it again")
-            }
-            Errno::INVAL => format!("{shown}: nothing is mounted there"),
-            error => format!("{shown}: {error}"),
+        failed(match error {
+            Errno::BUSY => format!("files are open for writing; 'fuser -vm {shown}' lists the processes"),
+            Errno::PERM => "only root can change the options of a mount; unmount it, and mount it again".to_owned(),
+            Errno::INVAL => "nothing is mounted there".to_owned(),
+            error => error.to_string(),
         })
     })?;
     // The helper checks that `nosymfollow` took effect, because Linux silently ignores unknown mount flags.
@@ -58,7 +55,7 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     if options.nosymfollow && mount_table::at(point).is_ok_and(follows_symlinks) {
         return Err(failed("nosymfollow needs Linux 5.10 or later".to_owned()));
     }
-    stored(store())
+    store()
 }
 
 /// Rejects changed options that would need a restart of the client. Unchanged options are accepted, because mount(8)

@@ -69,7 +69,7 @@ impl LeaseManager {
     }
 
     /// Returns the clock that [`Self::time`] reads.
-    pub fn clock(&self) -> &LeaseClock {
+    pub fn clock(&self) -> &Arc<LeaseClock> {
         &self.clock
     }
 

@@ -175,6 +175,10 @@ impl Handles {
         let pages = self.kernel_pages(reference.file(), options, known);
         let (number, handle) = self.table.insert(FileHandle::new(reference, options, pages));
         handle.enter_in_journal(number);
+        if options.write {
+            // A successor must know the data version of the pages that the kernel already has.
+            self.shared.files.note_changes(handle.file());
+        }
         if pages == KernelPages::Keep && !options.write {
             self.access_times.opened_to_read(&handle);
         }

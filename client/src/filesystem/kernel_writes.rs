@@ -10,6 +10,7 @@ use tokio::sync::RwLockReadGuard;
 
 use super::Caller;
 use super::cache::MetadataCache;
+use super::cache::pages::Overwrite;
 use super::handles::Handles;
 use super::mapped_pages::MappedPages;
 use super::shared::Shared;
@@ -59,15 +60,6 @@ impl KernelWrite {
     /// Returns the range that the kernel has written. An append may be stored elsewhere.
     fn range(&self, bytes: usize) -> Range<u64> {
         self.offset..self.offset.saturating_add(bytes as u64)
-    }
-}
-
-/// Marks a range as being written past the kernel's pages.
-struct Overwrite<'f>(&'f FileState, Range<u64>);
-
-impl Drop for Overwrite<'_> {
-    fn drop(&mut self) {
-        self.0.lock().pages.end_overwrite(&self.1);
     }
 }
 
@@ -260,14 +252,12 @@ impl KernelWrites {
             Place::End => size..u64::MAX,
         };
         let _growing = if range.end > size || !is_size_certain { Some(Growth::begin(file).await) } else { None };
-        let _overwrite = matches!(place, Place::At(_)).then(|| {
-            file.lock().pages.begin_overwrite(range.clone());
-            Overwrite(file, range.clone())
-        });
+        let _overwrite = matches!(place, Place::At(_)).then(|| Overwrite::begin(file, range.clone()));
         self.writer.write_to(caller, file, place, data).await?;
         // After another client's change, an append may have gone anywhere.
         let is_anywhere = matches!(place, Place::End) && file.lock().pages.has_changed(mark);
         self.cache.pages().written_past_pages(file, if is_anywhere { WHOLE_FILE } else { range }).await;
+        file.lock().pages.note_own_change();
         Ok(())
     }
 

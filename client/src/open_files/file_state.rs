@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::ClientError;
+use crate::cluster::{ClientError, LeaseClock};
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId, PoolId};
@@ -64,6 +64,7 @@ pub struct FileState {
 /// may also take the lock of the lease cache.
 #[derive(Debug)]
 pub struct FileInner {
+    clock: Arc<LeaseClock>,
     /// The newest attributes that the client has seen. All fields come from one response.
     pub known: Option<Attributes>,
     /// The newest data version and file length. This is set if the client has seen data that is newer than `known`, but
@@ -166,7 +167,7 @@ pub fn mode_index(mode: OpenMode) -> usize {
 
 impl FileState {
     /// Creates the state for a file about which nothing is known yet.
-    pub fn new(inode: InodeId) -> Self {
+    pub fn new(inode: InodeId, clock: Arc<LeaseClock>) -> Self {
         Self {
             inode,
             ordering: tokio::sync::Mutex::default(),
@@ -176,6 +177,7 @@ impl FileState {
             pool: tokio::sync::Mutex::default(),
             growing: tokio::sync::RwLock::default(),
             inner: Mutex::new(FileInner {
+                clock,
                 known: None,
                 newer_bytes: None,
                 stale: false,
@@ -290,10 +292,10 @@ impl FileInner {
     }
 
     /// Records that the kernel's pages are outdated if the newest data version is not the result of this client's
-    /// changes under the exclusive lease.
+    /// changes under the exclusive lease. A lease that has run out may have been revoked.
     fn compare_pages(&mut self) {
         let Some(version) = self.version() else { return };
-        match self.exclusive_lease.owns_memory() {
+        match self.exclusive_lease.may_answer(&self.clock.read()) {
             true => self.pages.follow(version, self.remote_size()),
             false => self.pages.saw(version, self.remote_size(), &mut self.extents),
         }
@@ -573,10 +575,15 @@ impl Interruptible for FileInner {
 
 #[cfg(test)]
 mod tests {
+    use cairn_proto::clock::SystemClock;
     use cairn_proto::protocol::metadata::NodeKind;
 
     use super::*;
     use crate::samples::attributes_at;
+
+    fn new_file() -> FileState {
+        FileState::new(InodeId(7), Arc::new(LeaseClock::new(Arc::new(SystemClock))))
+    }
 
     fn attributes(version: u64, ctime: i64) -> Attributes {
         let time = |seconds| Timestamp { seconds, nanos: 0 };
@@ -593,7 +600,7 @@ mod tests {
 
     #[test]
     fn a_change_that_a_panic_interrupts_is_a_failure_of_the_file() {
-        let file = Arc::new(FileState::new(InodeId(7)));
+        let file = Arc::new(new_file());
         let changing = file.clone();
         let panicked = std::thread::spawn(move || {
             let inner = changing.lock();
@@ -606,7 +613,7 @@ mod tests {
 
     #[test]
     fn after_a_local_mutation_only_answers_to_later_queries_are_certain() {
-        let file = FileState::new(InodeId(7));
+        let file = new_file();
         file.lock().merge(attributes(1, 10));
         assert!(file.lock().certain().is_some());
         file.lock().mark_stale();
@@ -615,7 +622,7 @@ mod tests {
         file.lock().merge(attributes(2, 11));
         assert_eq!(file.lock().certain(), None, "a commit of before the change, answered after it");
 
-        let opening = FileState::new(InodeId(7));
+        let opening = new_file();
         let before = opening.lock().stale_marks();
         opening.lock().mark_stale();
         opening.lock().merge(attributes(1, 10));
@@ -629,7 +636,7 @@ mod tests {
 
     #[test]
     fn newer_bytes_do_not_make_the_other_attributes_newer() {
-        let file = FileState::new(InodeId(7));
+        let file = new_file();
         file.lock().merge(attributes(1, 10));
         file.lock().saw_bytes(DataVersion(3), 99);
         let shown = file.observe(Attributes { mode: 0o600, ..attributes(2, 20) });

@@ -64,6 +64,7 @@ pub(crate) struct PageMark {
     changes: u64,
     lapses: u64,
     waited_writes: u64,
+    truncations: u64,
     version: DataVersion,
 }
 
@@ -86,6 +87,8 @@ pub(crate) struct PageOrigins {
     waiting_writes: Vec<(Range<u64>, Vec<Range<u64>>)>,
     /// The number of such writes that have ended.
     waited_writes: u64,
+    /// The numbers of truncations that have begun and ended. Linux holds the writebacks of a file back during one.
+    pub(crate) truncations: (u64, u64),
     writers: u32,
     appenders: u32,
     fills: u64,
@@ -159,9 +162,16 @@ impl PageOrigins {
     }
 
     /// Returns the oldest data version that a modified page can show.
-    pub(super) fn oldest_version(&self) -> Option<DataVersion> {
+    pub(crate) fn oldest_version(&self) -> Option<DataVersion> {
         let (current, _) = self.current.filter(|_| self.writers > 0 && !self.filled.is_empty())?;
         Some(self.outdated.values().map(|part| part.version).min().unwrap_or(current))
+    }
+
+    /// Returns a range below `size` that contains all current pages that an application can modify.
+    pub(crate) fn current_within(&self, size: u64) -> Option<Range<u64>> {
+        let filled = overlap(&self.filled, &(0..size)).filter(|_| self.has_writer())?;
+        let current = gaps(&filled, self.within(&filled).map(|(range, _)| range));
+        Some(current.first()?.start..current.last()?.end)
     }
 
     pub(super) fn has_outdated(&self) -> bool {
@@ -180,6 +190,7 @@ impl PageOrigins {
             changes: self.changes,
             lapses: self.lapses,
             waited_writes: self.waited_writes,
+            truncations: self.truncations.1,
             version,
         }
     }
@@ -336,12 +347,21 @@ impl PageOrigins {
 
     /// Records that the kernel has dropped the pages of a range that it had at `mark`, and has written them back.
     pub(crate) fn dropped(&mut self, range: &Range<u64>, mark: PageMark) {
+        if self.truncations.0 != mark.truncations && self.has_writer() {
+            // Before Linux 6.16, a page can be dropped while a copy of it still waits to be written.
+            return;
+        }
         let is_gone = |(_, part): &(Range<u64>, &Outdated)| part.fills <= mark.fills;
         let gone = Vec::from_iter(self.within(range).filter(is_gone).map(|(range, _)| range));
         gone.iter().for_each(|range| self.cut(range));
         if self.fills == mark.fills && range.end >= self.filled.end {
             self.filled.end = self.filled.end.min(range.start);
         }
+    }
+
+    /// Keeps the last change from counting as another client's in [`Self::written_back`].
+    pub(crate) fn note_own_change(&mut self) {
+        self.writebacks = self.writebacks.map(|(_, turns)| (self.changes, turns));
     }
 
     /// Records a writeback. Returns how many writebacks so far have followed a change by another client that itself

@@ -46,7 +46,8 @@ impl OpenFiles {
     /// Returns a reference to a file. The file stays in use until the reference is dropped.
     pub fn reference(self: &Arc<Self>, inode: InodeId, mode: OpenMode) -> OpenReference {
         let mut files = self.files.lock();
-        let file = files.entry(inode).or_insert_with(|| Arc::new(FileState::new(inode))).clone();
+        let file =
+            files.entry(inode).or_insert_with(|| Arc::new(FileState::new(inode, self.leases.clock().clone()))).clone();
         {
             let mut inner = file.lock();
             let registration = inner.registration(mode);

@@ -101,12 +101,14 @@ impl ReleaseBarrier {
             Some(_) => drain(device, readers).await,
             None => readers.dispatched().await,
         }
+        // A reply lets the kernel send the writebacks that it has held back: the next one of the same page, and those for
+        // which it had no room.
+        let mut is_first = true;
         loop {
-            let was_full = self.is_full();
-            if !self.finish(matters).await || !was_full {
+            let may_hold_back = self.is_full() || std::mem::take(&mut is_first);
+            if !self.finish(matters).await || !may_hold_back {
                 return;
             }
-            // The kernel now sends the writebacks that it has held back.
             drain(device, readers).await;
         }
     }

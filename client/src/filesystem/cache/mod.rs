@@ -3,7 +3,7 @@
 
 mod granted;
 pub(super) mod listed_files;
-mod pages;
+pub(super) mod pages;
 mod recent_recalls;
 mod unlinked_inodes;
 

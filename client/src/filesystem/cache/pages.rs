@@ -108,6 +108,22 @@ impl Drop for InProgress {
     }
 }
 
+/// Marks a range as being changed past the kernel's pages.
+pub(crate) struct Overwrite<'f>(&'f FileState, Range<u64>);
+
+impl<'f> Overwrite<'f> {
+    pub(crate) fn begin(file: &'f FileState, range: Range<u64>) -> Self {
+        file.lock().pages.begin_overwrite(range.clone());
+        Self(file, range)
+    }
+}
+
+impl Drop for Overwrite<'_> {
+    fn drop(&mut self) {
+        self.0.lock().pages.end_overwrite(&self.1);
+    }
+}
+
 impl PageCache {
     /// Returns whether a lease covers the pages of a file that the kernel fills now. Such pages are invalidated when
     /// the lease ends.

@@ -41,7 +41,13 @@ pub(crate) async fn restore(core: &Filesystem, record: Record) -> Vec<InodeId> {
     }
     core.handles.table().continue_at(tables.next_handle);
     core.directories.restore(&tables);
-    references.into_iter().for_each(|[reference, _]| shared.files.note_changes(reference.file()));
+    for [reference, _] in references {
+        let file = reference.file();
+        if let Some(version) = pages[&file.inode] {
+            file.lock().inherit_pages(version);
+        }
+        shared.files.note_changes(file);
+    }
     shared.locks.restore(locks, lock_tickets);
     core.locks.release_closed();
 

@@ -16,11 +16,29 @@ use crate::open_files::data_reader::ExtentSource;
 use crate::open_files::extent_map::ExtentMap;
 
 /// The extents of an open file.
-pub(super) struct LiveExtents<'r> {
-    pub(super) shared: &'r Shared,
-    pub(super) router: &'r Router,
-    pub(super) request: RequestId,
-    pub(super) file: &'r FileState,
+pub(in crate::filesystem) struct LiveExtents<'r> {
+    pub(in crate::filesystem) shared: &'r Shared,
+    pub(in crate::filesystem) router: &'r Router,
+    pub(in crate::filesystem) request: RequestId,
+    pub(in crate::filesystem) file: &'r FileState,
+}
+
+impl LiveExtents<'_> {
+    /// Prepares a change without the exclusive lease, after which the extents must show what the kernel's pages contain.
+    /// They are unknown if no READ of this client has filled the pages.
+    pub(in crate::filesystem) async fn load_for_pages(&self) -> Result<(), ClientError> {
+        let wanted = {
+            let inner = self.file.lock();
+            let range = inner.pages.current_within(inner.remote_size()).filter(|_| !inner.exclusive_lease.is_held());
+            inner.version().zip(range)
+        };
+        if let Some((version, range)) = wanted
+            && self.search(version, |map| map.lookup(version, range.start, range.end)).is_none()
+        {
+            self.fetch(range.clone(), range.end, 0).await?;
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]

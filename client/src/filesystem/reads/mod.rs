@@ -1,7 +1,7 @@
 //! Reads files. A read resolves the extents of the newest known data version, fetches their blocks, and overlays this
 //! client's dirty bytes on the result.
 
-mod extents;
+pub(super) mod extents;
 mod next_files;
 
 use std::sync::Arc;
@@ -107,9 +107,13 @@ impl Reader {
     ) -> Result<Vec<u8>, ClientError> {
         let (file, range) = (handle.file(), offset..offset.saturating_add(length.into()));
         file.lock().pages.begin_read(&range);
+        let mut previous = None;
         loop {
             let (data, mark) = self.read_handle(request, handle, offset, length).await?;
-            if !file.lock().pages.has_lapsed(mark) {
+            let end = offset + data.len() as u64;
+            // The kernel may have learned a larger size meanwhile, and would return the rest of the page as zeros.
+            let is_outgrown = end < range.end.min(file.lock().shown_size()) && previous.replace(end) < Some(end);
+            if !is_outgrown && !file.lock().pages.has_lapsed(mark) {
                 self.cache.pages().read_into(file, range, mark, &data);
                 return Ok(data);
             }

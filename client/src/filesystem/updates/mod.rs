@@ -21,12 +21,29 @@ use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::lookups::Lookups;
+use super::reads::extents::LiveExtents;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::open_files::{FileState, PendingChanges};
 use crate::xattr_names::check_name;
+
+/// Marks a file as being truncated.
+struct Truncation<'f>(&'f FileState);
+
+impl<'f> Truncation<'f> {
+    fn begin(file: &'f FileState) -> Self {
+        file.lock().pages.truncations.0 += 1;
+        Self(file)
+    }
+}
+
+impl Drop for Truncation<'_> {
+    fn drop(&mut self) {
+        self.0.lock().pages.truncations.1 += 1;
+    }
+}
 
 component! {
     /// Changes existing inodes in all ways other than writes and namespace operations.
@@ -92,6 +109,7 @@ impl Updates {
         let Some(file) = file else {
             return Ok(self.cache.observe(self.router.apply(request, mutation).await?));
         };
+        let _truncation = resizes.then(|| Truncation::begin(&file));
         let fresh = mutation.expected.of(self.change_after_writes(request, &file, mutation.message).await?)?;
         Ok(file.observe(fresh))
     }
@@ -115,7 +133,7 @@ impl Updates {
         // the flush lacked disk space, the requested change (such as a truncation) may free that space.
         match self.writeback.flush_locked(request, file).await {
             Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => Err(error),
-            _ => Ok(()),
+            _ => LiveExtents { shared: &self.shared, router: &self.router, request, file }.load_for_pages().await,
         }
     }
 
@@ -135,6 +153,7 @@ impl Updates {
             let mut inner = file.lock();
             inner.merge(*fresh);
             size.into_iter().for_each(|size| inner.pages.truncated(size));
+            inner.pages.note_own_change();
             // Data that could not be stored for lack of space is committed later. That commit must not overwrite the
             // new mtime.
             inner.local_mtime = inner.local_mtime.filter(|_| !sets_mtime);

@@ -13,6 +13,7 @@ use super::Updates;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::filesystem::Caller;
+use crate::filesystem::cache::pages::Overwrite;
 use crate::open_files::{FileHandle, FileState};
 
 /// The size up to which a file is copied by reading and writing its data.
@@ -33,7 +34,16 @@ impl Updates {
         mode: AllocateMode,
         keep_size: bool,
     ) -> Result<(), ClientError> {
-        self.allocate_ranges(caller, handle, vec![range], mode, keep_size).await
+        let allocation = self.allocate_ranges(caller, handle, vec![range], mode, keep_size);
+        if mode == AllocateMode::Fill {
+            return allocation.await;
+        }
+        // Linux zeroes parts of pages in place, and at an unknown time. The client could not tell that from a store.
+        let (file, zeroed) = (handle.file(), range.0..range.0.saturating_add(range.1));
+        let _overwrite = Overwrite::begin(file, zeroed.clone());
+        allocation.await?;
+        self.cache.pages().written_past_pages(file, zeroed).await;
+        Ok(())
     }
 
     /// Works like [`Self::allocate`] for several ranges, each given by its offset and length. Their requests are in

@@ -5,20 +5,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::memory_cluster::{
-    append, caller, create_synced, read, read_write, sync, truncate, two_mounts, until, write,
+    MemoryCluster, Mount, append, caller, create_synced, mount, read, read_write, sync, truncate, until, write,
 };
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
+use cairn_client::snapshots::SnapshotTree;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::AllocateMode;
 use tokio::time::{Instant, sleep};
 
 use super::handover_support::{REQUEST, RecordingKernel, SECOND, mapped_write};
 
 /// A file that one client has mapped without the exclusive lease, and that another client has open.
 struct Mapped {
+    cluster: Arc<MemoryCluster>,
+    mount: Mount,
     client: Arc<Filesystem>,
     kernel: Arc<RecordingKernel>,
     inode: InodeId,
@@ -30,17 +34,26 @@ struct Mapped {
 impl Mapped {
     /// The file begins with eight dots. It is stored inline if it is short, and in a block otherwise.
     async fn new(length: usize) -> Self {
-        let (_cluster, client, other) = two_mounts().await;
+        let cluster = MemoryCluster::start().await;
+        let (mount, other) = (mount(&cluster).await, mount(&cluster).await.filesystem);
+        let client = mount.filesystem.clone();
         let kernel = Arc::new(RecordingKernel::default());
         client.set_kernel(kernel.clone());
         let (inode, handle) = create_synced(&client, "file", &vec![b'.'; length]).await;
         other.attributes(REQUEST, inode).await.expect("stat");
         sleep(5 * SECOND).await;
-        let mut mapped = Self { client, kernel, inode, handle, other, theirs: 0 };
+        let mut mapped = Self { cluster, mount, client, kernel, inode, handle, other, theirs: 0 };
         mapped.fault().await;
         mapped.theirs = mapped.other.open(caller(), inode, read_write()).await.expect("open");
         mapped.kernel.pages.lock().clear();
         mapped
+    }
+
+    async fn hand_over(&mut self) {
+        let snapshots = SnapshotTree::default();
+        let record = self.client.suspend(&snapshots, SECOND).await.expect("a suspension");
+        self.mount = self.mount.resume(&record, self.kernel.clone(), &snapshots).await.expect("the same session");
+        self.client = self.mount.filesystem.clone();
     }
 
     async fn fault(&self) {
@@ -192,4 +205,74 @@ async fn stores_into_one_byte_follow_each_other_without_a_conflict() {
         mapped.write_back(page).await;
         assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), stored));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_that_arrives_after_a_revocation_undoes_nothing() {
+    let mapped = Mapped::new(8).await;
+    mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(7) }, "C").await;
+    sync(&mapped.client, mapped.handle).await.expect("fsync");
+    mapped.fault().await;
+    let _locked = mapped.kernel.locked_page.lock().await;
+    mapped.cluster.cut_off(mapped.mount.session, true);
+    mapped.other_writes(4, "B").await;
+    mapped.cluster.cut_off(mapped.mount.session, false);
+    mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat");
+    sleep(5 * SECOND).await;
+    mapped.write_back("A......C").await;
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A...B..C"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_into_a_range_that_its_own_client_has_zeroed_is_kept() {
+    for page in ["....\0\0..", "..AA\0\0.."] {
+        let mapped = Mapped::new(8).await;
+        let handle = mapped.client.handle(mapped.handle).expect("open");
+        mapped.client.allocate(caller(), &handle, (2, 4), AllocateMode::Punch, true).await.expect("fallocate");
+        // Linux zeroes a part of a page in place, unless the page has been dropped.
+        if !mapped.kernel.ranges.lock().is_empty() {
+            mapped.fault().await;
+        }
+        mapped.write_back(page).await;
+        assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), page));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_successor_stores_a_page_after_a_truncation_of_its_own() {
+    let mut mapped = Mapped::new(100_000).await;
+    mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(7) }, ".").await;
+    mapped.kernel.pages.lock().clear();
+    mapped.hand_over().await;
+    assert_eq!(*mapped.kernel.pages.lock(), [], "the kernel keeps its pages");
+    let _locked = mapped.kernel.locked_page.lock().await;
+    truncate(&mapped.client, mapped.inode, 200_000).await;
+    mapped.write_back("A.......").await;
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A......."));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_successor_knows_that_a_page_is_late() {
+    let mut mapped = Mapped::new(8).await;
+    let kernel = mapped.kernel.clone();
+    let _locked = kernel.locked_page.lock().await;
+    mapped.other_writes(4, "B").await;
+    mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat");
+    mapped.hand_over().await;
+    mapped.write_back("A.......").await;
+    assert_eq!(sync(&mapped.client, mapped.handle).await, Err(ClientError::Fs(FsError::Conflict)));
+    assert_eq!(mapped.stored().await, "....B...");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_does_not_end_before_a_size_that_was_reported_while_it_was_read() {
+    let mapped = Mapped::new(8).await;
+    mapped.other_writes(0, &"B".repeat(100_000)).await;
+    let handle = mapped.client.handle(mapped.handle).expect("open");
+    let mut reading = std::pin::pin!(mapped.client.read_pages(REQUEST, &handle, 98_304, 4096));
+    mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat");
+    assert!(futures::poll!(&mut reading).is_pending());
+    mapped.other_writes(100_000, "appended").await;
+    assert_eq!(mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat").size, 100_008);
+    assert!(reading.await.expect("read").ends_with(b"Bappended"));
 }

@@ -193,7 +193,7 @@ impl Arguments {
     /// Returns the settings of the file system.
     pub fn settings(&self) -> MountSettings {
         MountSettings {
-            dirty_limit_bytes: self.dirty_limit_mib.max(8) << 20,
+            dirty_limit_bytes: self.dirty_limit_mib.clamp(8, u32::MAX.into()) << 20,
             read_memory_bytes: (self.read_memory_mib as usize) << 20,
             kernel_read_ahead_kib: self.read_ahead_kb,
             call_timeout: Duration::from_secs(self.call_timeout_s.max(1)),

@@ -480,6 +480,7 @@ forward! { updates: Updates {
         groups: impl Future<Output = CallerGroups> + Send) -> impl Future<Output = Result<()>>;
     fn clear_setgid(caller: Caller, inode: InodeId, groups: impl Future<Output = CallerGroups> + Send)
         -> impl Future<Output = Result<()>>;
+    async fn check_clearing(caller: Caller, inode: InodeId) -> Result<()>;
     async fn allocate(caller: Caller, handle: &FileHandle, range: (u64, u64), mode: AllocateMode, keep_size: bool)
         -> Result<()>;
     async fn allocate_ranges(caller: Caller, handle: &FileHandle, ranges: Vec<(u64, u64)>, mode: AllocateMode,

@@ -51,6 +51,10 @@ impl FuseAdapter {
     /// Handles F_GETLK. Returns a conflicting lock. The result contains the holder's process ID if the holder is on
     /// this client, and 0 otherwise.
     pub(super) fn get_lock(&self, asked: KernelLockRequest, kind: i32, reply: ReplyLock) {
+        if kind == libc::F_UNLCK {
+            // This asks for the caller's own OFD lock, which Linux itself refuses before 6.5.
+            return reply.error(Errno::EINVAL);
+        }
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {
             let filesystem = serving.ready().await?;

@@ -569,6 +569,9 @@ impl FuseAdapter {
         let task = CallerTask::of(req.pid());
         let work = on_behalf_of(caller.uid, async move {
             let filesystem = serving.ready().await?;
+            if (AttributeChanges { clear_suid_sgid: false, ..asked }) == Default::default() {
+                Box::pin(filesystem.check_clearing(caller, inode(ino))).await?;
+            }
             let copied = Box::pin(Privileges::at_stake(&filesystem, (caller, task), inode(ino), changes)).await?;
             if !keeps_suid_sgid {
                 Box::pin(filesystem.clear_setgid(Caller { keeps_suid_sgid, ..caller }, inode(ino), groups_of(task)))

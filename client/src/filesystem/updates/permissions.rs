@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
-use cairn_proto::mode::{SETGID, after_write};
+use cairn_proto::mode::{SETGID, SETUID, after_write};
 use cairn_proto::posix_acl::{AclKind, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, NodeKind};
@@ -24,6 +24,18 @@ impl Updates {
     pub async fn check_flags(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Result<(), ClientError> {
         let is_forbidden = options.write && self.lookups.flags(caller.request, inode).await?.forbid(options.append);
         if is_forbidden { Err(FsError::NotPermitted.into()) } else { Ok(()) }
+    }
+
+    /// Refuses a request that only clears the setuid and setgid bits, unless the owner or a writer can have caused it.
+    /// Linux checks no permission if it stems from a `chown` that changes no ID.
+    pub async fn check_clearing(&self, caller: Caller, inode: InodeId) -> Result<(), ClientError> {
+        if caller.uid == 0 || self.shared.files.get(inode).is_some_and(|file| file.lock().pages.has_writer()) {
+            return Ok(());
+        }
+        let file = self.lookups.attributes(caller.request, inode).await?;
+        let has_bits = file.kind != NodeKind::Directory && file.mode & (SETUID | SETGID) != 0;
+        let keeps_all = after_write(file.mode) == file.mode && file.gid == caller.gid;
+        if has_bits && !keeps_all && file.uid != caller.uid { Err(FsError::NotPermitted.into()) } else { Ok(()) }
     }
 
     /// Sets or removes an ACL. Like chmod(2), setting an access ACL clears the setgid bit if the caller is not in the

@@ -110,6 +110,11 @@ fn bits_and_chown(seen: &mut Seen, folder: &Path) {
             seen.code(format!("chgrp by the owner, {bits:o}"), chown("club", -1, i64::from(CLUB)));
             seen.is(format!("after chgrp by the owner, {bits:o}"), owner("club"));
         });
+        set_owner_and_mode(folder.join("club"), ALICE.uid, ALICE.gid, bits);
+        as_user(seen, folder, BOB, |seen| {
+            seen.code(format!("chown of nothing by another user, {bits:o}"), chown("club", -1, -1));
+            seen.is(format!("after chown of nothing by another user, {bits:o}"), owner("club"));
+        });
         for (what, gid) in [("chgrp", i64::from(ALICE.gid)), ("chown of nothing", -1)] {
             for (who, user) in [("the owner outside the group", ALICE), ("the owner in the group", ALICE_OF_CLUB)] {
                 chown(folder.join("club"), -1, i64::from(CLUB)).expect("chown");

@@ -97,6 +97,9 @@ pub(super) fn open_file_descriptions(one: &Path, two: &Path) {
     b.refused("ofd f rd 5 1 try", KEPT_OUT);
     b.refused("posix f rd 5 1 try", KEPT_OUT);
     b.expect("getofd f wr 0 0", "wr 0 10 -1");
+    // From Linux 6.5 on, this asks for the caller's own lock.
+    let own = b.ask("getofd f un 0 0");
+    assert!(own == "free" || own == format!("errno {}", libc::EINVAL), "{own}");
     // The close of another descriptor takes a POSIX lock along, and not this.
     a.expect("close g", "ok");
     b.refused("ofd f rd 5 1 try", KEPT_OUT);

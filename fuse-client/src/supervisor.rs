@@ -16,6 +16,9 @@ use cairn_runtime::mount_control::{self, Ending, Watch};
 use cairn_runtime::mount_table::{self, Mount};
 use cairn_runtime::supervision::{self, ClientProcess, SAVE_CHANGES, TAKE_OVER};
 use cairn_runtime::{descriptor_store, service_notify};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep_until};
 
@@ -216,10 +219,15 @@ fn abort_connection(mount_point: &Path) {
         let mount = mount_table::at(&mount_table::real_path(mount_point)?)?;
         let mount = mount.filter(Mount::is_cairn).ok_or(io::ErrorKind::NotFound)?;
         let minor = mount.device.trim_start_matches("0:");
-        let file = std::fs::File::options().write(true).open(format!("/sys/fs/fuse/connections/{minor}/abort"))?;
-        Ok::<_, io::Error>(rustix::io::write(file, b"1")?)
+        if let Ok(file) = std::fs::File::options().write(true).open(format!("/sys/fs/fuse/connections/{minor}/abort")) {
+            return Ok::<_, io::Error>(rustix::io::write(file, b"1").map(drop)?);
+        }
+        // A container usually lacks that file. A forced unmount aborts too, and leaves a mount that is in use in place.
+        let _in_use = rustix::fs::open(mount_point, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        unmount(mount_point, UnmountFlags::FORCE)
+            .or_else(|error| if error == Errno::BUSY { Ok(()) } else { Err(error.into()) })
     };
     if let Err(error) = abort() {
-        tracing::debug!(%error, "cannot abort the FUSE connection");
+        tracing::warn!(%error, "cannot abort the FUSE connection; if calls on the mount hang, run `umount -f` as root");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::Write;
+use std::num::NonZero;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +11,8 @@ use std::thread::scope;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    Locker, Raise, Stopped, any_file_contains, errno, open, read_log, said, size, wait_until, write_synced,
+    Locker, Raise, SharedMapping, Stopped, any_file_contains, errno, open, read_log, said, size, wait_until,
+    write_synced,
 };
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
 use cairn_runtime::mount_control::Ending;
@@ -230,15 +232,19 @@ fn calls_fail_after_a_crash_if_the_kernel_cannot_resend_requests() {
 /// The thread that invalidates the pages outlives the kill, and keeps the connection open unless it is aborted.
 #[test]
 fn calls_fail_after_such_a_crash_during_an_invalidation() {
+    const LENGTH: usize = 16 << 20;
     let cluster = small_cluster();
     let mut client = Client::as_linux(&cluster, Some("6.6"), &["--supervise"]);
     client.wait_until_supervised();
-    write_synced(cluster.mount(1).join("file"), vec![1; 1 << 20]);
-    let (file, pid) = (File::open(client.point.join("file")).expect("open"), client.pid());
-    // The pages stay locked while their READ waits for the chunk server.
+    write_synced(cluster.mount(1).join("file"), Vec::from_iter((0..LENGTH).map(|at| (at % 251) as u8)));
+    let (file, pid) = (open(&client.point.join("file")), client.pid());
+    let mut mapping = SharedMapping::of(&file, LENGTH).expect("mmap");
+    mapping.bytes_mut()[LENGTH - 1] = 255;
+    // The first page stays locked while its READ waits for the chunk server. After the kill, the invalidation goes on to
+    // the modified page, and waits for its WRITE.
     let _stopped = cluster.freeze("chunk1");
-    fadvise(&file, 0, None, Advice::WillNeed).expect("fadvise");
-    open(&cluster.mount(1).join("file")).set_len(2 << 20).expect("truncate");
+    fadvise(&file, 0, NonZero::new(4096), Advice::WillNeed).expect("fadvise");
+    open(&cluster.mount(1).join("file")).set_len(LENGTH as u64 + 1).expect("truncate");
     wait_until("a blocked invalidation", BOUND, || {
         let mut threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the client's threads").flatten();
         threads

@@ -21,12 +21,12 @@ fn linux_5_10_as_a_user() {
 
 #[test]
 fn linux_6_1_as_root() {
-    pass_in_guest("6.1-uml", 0, &TESTS);
+    pass_in_guest("6.1", 0, &TESTS);
 }
 
 #[test]
 fn linux_6_1_as_a_user() {
-    pass_in_guest("6.1-uml", 1001, &TESTS);
+    pass_in_guest("6.1", 1001, &TESTS);
 }
 
 #[test]

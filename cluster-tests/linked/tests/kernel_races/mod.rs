@@ -212,7 +212,7 @@ fn munmap_waits_for_its_pages_only_from_linux_6_16() {
 mod old_kernels {
     #[test]
     fn munmap_does_not_wait() {
-        for kernel in ["5.10", "6.1-uml", "6.12"] {
+        for kernel in ["5.10", "6.1", "6.12"] {
             super::pass_in_guest(kernel, 0, &["kernel_races::munmap_waits_for_its_pages_only_from_linux_6_16"]);
         }
     }

@@ -90,7 +90,10 @@ fn locks_hold_across_mounts_and_end_with_their_owner() {
     run_waking(&mut cases, &one, &two, TIMEOUT);
     let queued = |waiter: &Locker| wait_until_queued(&cluster, waiter);
     cases.run(&[("deadlock", |one: &Path, two: &Path| waits::deadlock(one, two, queued))], &one, &two);
-    cases.run(&[("no deadlock of open files", waits::no_deadlock_of_open_files)], &one, &two);
+    // An ordinary user's client may not trace its callers in a guest, and then cannot recognize OFD locks.
+    if rustix::process::geteuid().is_root() {
+        cases.run(&[("no deadlock of open files", waits::no_deadlock_of_open_files)], &one, &two);
+    }
     // A local file system has no processes of other machines, and Linux does not promise an order of waits.
     cases.run(&[("who is in the way", kinds::who_is_in_the_way)], &one, &two);
     cases.run(&[("the order of waits", |one: &Path, two: &Path| waits::in_order(one, two, queued))], &one, &two);

@@ -256,7 +256,7 @@ impl KernelWrites {
         self.writer.write_to(caller, file, place, data).await?;
         // After another client's change, an append may have gone anywhere.
         let is_anywhere = matches!(place, Place::End) && file.lock().pages.has_changed(mark);
-        self.cache.pages().written_past_pages(file, if is_anywhere { WHOLE_FILE } else { range }).await;
+        self.cache.pages().written_past_pages(file, if is_anywhere { WHOLE_FILE } else { range }, true).await;
         file.lock().pages.note_own_change();
         Ok(())
     }

@@ -457,15 +457,16 @@ impl PageCache {
     }
 
     /// Drops the pages in the range of a write that has bypassed them, before the write is acknowledged. Not every
-    /// version of Linux does that, and a concurrent read may have filled them again.
-    pub(crate) async fn written_past_pages(&self, file: &FileState, written: Range<u64>) {
+    /// version of Linux does that, and a concurrent read may have filled them again. `is_recurring` means that more such
+    /// writes are likely.
+    pub(crate) async fn written_past_pages(&self, file: &FileState, written: Range<u64>, is_recurring: bool) {
         let (range, mark) = {
             let pages = &file.lock().pages;
             if !pages.may_have(&written) {
                 return;
             }
             // Later writes then need no invalidation.
-            let drops_all = !pages.are_read() && written.end < u64::MAX;
+            let drops_all = is_recurring && !pages.are_read() && written.end < u64::MAX;
             (if drops_all { WHOLE_FILE } else { written.clone() }, pages.mark())
         };
         let (kernel, length) = (self.shared.kernel(), if range.end == u64::MAX { 0 } else { range.end - range.start });

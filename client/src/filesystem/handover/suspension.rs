@@ -128,14 +128,12 @@ fn save(core: &Filesystem, session: SavedSession, pages: &PageVersions, snapshot
     let mut files = Vec::new();
     for file in core.shared.files.all() {
         let _registering = file.registering.try_lock().ok()?;
-        let may_be_late =
-            core.cache.pages().has_unleased_pages(file.inode) || core.cache.pages().is_recalling(file.inode);
         let inner = file.lock();
         if inner.exclusive_lease.owns_memory() || inner.exclusive_lease.is_ending() {
             return None;
         }
-        let late = inner.pages.oldest_version().filter(|oldest| may_be_late && Some(*oldest) < inner.version());
-        files.push(SavedFile { pages: late.or(pages.get(&file.inode).copied()), ..inner.save(file.inode) });
+        let late = inner.pages.oldest_version().filter(|oldest| Some(*oldest) < inner.version());
+        files.push(SavedFile { pages: pages.get(&file.inode).copied().or(late), ..inner.save(file.inode) });
     }
     files.sort_unstable_by_key(|file| file.inode);
     let (locks, lock_tickets) = core.shared.locks.save()?;

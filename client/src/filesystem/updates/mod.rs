@@ -7,7 +7,7 @@ mod ranges;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::limits::{FILE_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, MutationResult, XattrMode};
@@ -128,13 +128,15 @@ impl Updates {
 
     /// Commits the earlier writes of a file. The caller holds the file's `ordering` lock.
     async fn flush_before_change(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
-        let _changing = file.changing.lock().await;
+        let changing = file.changing.lock().await;
         // Most errors of the flush are ignored here. If data was permanently lost, fsync or close reports the loss. If
         // the flush lacked disk space, the requested change (such as a truncation) may free that space.
-        match self.writeback.flush_locked(request, file).await {
-            Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => Err(error),
-            _ => LiveExtents { shared: &self.shared, router: &self.router, request, file }.load_for_pages().await,
+        let flushed = self.writeback.flush_locked(request, file).await;
+        drop(changing);
+        if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) = flushed {
+            return Err(error);
         }
+        LiveExtents { shared: &self.shared, router: &self.router, request, file }.load_for_pages().await
     }
 
     /// Submits a change to a file's data or length. The caller holds the file's `ordering` lock, and has flushed it.
@@ -146,11 +148,17 @@ impl Updates {
     ) -> Result<MutationResult, ClientError> {
         let sets_mtime = sets_mtime(&mutation);
         let size = if let Mutation::SetAttributes { changes, .. } = &mutation { changes.size } else { None };
+        let before = file.lock().version();
         let result = self.router.submit(request, mutation).await?;
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
         // sees them.
         if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
             let mut inner = file.lock();
+            // The lease may have run out meanwhile, but its claim would have refused this change after another client's.
+            let is_next = |before: &DataVersion| before.0 + 1 == fresh.data_version.0;
+            if let Some(before) = before.filter(|before| is_next(before) && inner.exclusive_lease.owns_memory()) {
+                inner.changed_by_kernel(before, fresh.size);
+            }
             inner.merge(*fresh);
             size.into_iter().for_each(|size| inner.pages.truncated(size));
             inner.pages.note_own_change();

@@ -42,7 +42,7 @@ impl Updates {
         let (file, zeroed) = (handle.file(), range.0..range.0.saturating_add(range.1));
         let _overwrite = Overwrite::begin(file, zeroed.clone());
         allocation.await?;
-        self.cache.pages().written_past_pages(file, zeroed).await;
+        self.cache.pages().written_past_pages(file, zeroed, false).await;
         Ok(())
     }
 

@@ -228,11 +228,10 @@ async fn a_store_into_a_range_that_its_own_client_has_zeroed_is_kept() {
     for page in ["....\0\0..", "..AA\0\0.."] {
         let mapped = Mapped::new(8).await;
         let handle = mapped.client.handle(mapped.handle).expect("open");
+        sleep(100 * SECOND).await;
         mapped.client.allocate(caller(), &handle, (2, 4), AllocateMode::Punch, true).await.expect("fallocate");
-        // Linux zeroes a part of a page in place, unless the page has been dropped.
-        if !mapped.kernel.ranges.lock().is_empty() {
-            mapped.fault().await;
-        }
+        assert_eq!(*mapped.kernel.ranges.lock(), [(2, 4)], "Linux would zero a part of the page in place");
+        mapped.fault().await;
         mapped.write_back(page).await;
         assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), page));
     }

@@ -173,6 +173,16 @@ impl ExtentMap {
         self.make_room(0);
     }
 
+    /// Applies a change by this client that has only set a range to zeros, and has led to the version after `before`.
+    /// Readers treat unwritten extents like holes, so the cache does not tell them apart.
+    pub(crate) fn zeroed(&mut self, before: DataVersion, range: Range<u64>) {
+        if self.version == before && !range.is_empty() {
+            self.cut(range.start, range.end);
+            self.cover(range.start, range.end);
+        }
+        self.committed(before, DataVersion(before.0 + 1), []);
+    }
+
     /// Returns how much the whole cache counts toward the limit `open_file_extents`.
     fn total_weight(&self) -> usize {
         self.extents_weight + self.covered.len()

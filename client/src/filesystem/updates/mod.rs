@@ -4,13 +4,16 @@
 mod permissions;
 mod ranges;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::limits::{FILE_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::mode::CAPABILITY_XATTR;
-use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, MutationResult, XattrMode};
+use cairn_proto::protocol::metadata::{
+    AllocateMode, AttributeChanges, Attributes, Mutation, MutationResult, XattrMode,
+};
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
@@ -28,6 +31,16 @@ use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::open_files::{FileState, PendingChanges};
 use crate::xattr_names::check_name;
+
+/// Returns the range that a mutation sets to zeros or cuts off, unless it also changes other bytes.
+fn zeros_of(mutation: &Mutation) -> Option<Range<u64>> {
+    match *mutation {
+        Mutation::SetAttributes { changes, .. } => changes.size.map(|size| size..u64::MAX),
+        Mutation::Allocate { mode: AllocateMode::Fill, .. } => Some(0..0),
+        Mutation::Allocate { offset, length, .. } => Some(offset..offset.saturating_add(length)),
+        _ => None,
+    }
+}
 
 /// Marks a file as being truncated.
 struct Truncation<'f>(&'f FileState);
@@ -123,7 +136,7 @@ impl Updates {
     ) -> Result<MutationResult, ClientError> {
         let _ordering = self.delegations.hurry(&file.ordering).await;
         self.flush_before_change(request, file).await?;
-        self.change_in_order(request, file, mutation).await
+        self.change_in_order(request, file, mutation, true).await
     }
 
     /// Commits the earlier writes of a file. The caller holds the file's `ordering` lock.
@@ -140,15 +153,17 @@ impl Updates {
     }
 
     /// Submits a change to a file's data or length. The caller holds the file's `ordering` lock, and has flushed it.
+    /// `is_alone` means that it submits no other change at the same time.
     async fn change_in_order(
         &self,
         request: RequestId,
         file: &Arc<FileState>,
         mutation: Mutation,
+        is_alone: bool,
     ) -> Result<MutationResult, ClientError> {
         let sets_mtime = sets_mtime(&mutation);
         let size = if let Mutation::SetAttributes { changes, .. } = &mutation { changes.size } else { None };
-        let before = file.lock().version();
+        let (before, zeros) = (file.lock().version().filter(|_| is_alone), zeros_of(&mutation));
         let result = self.router.submit(request, mutation).await?;
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
         // sees them.
@@ -158,6 +173,11 @@ impl Updates {
             let is_next = |before: &DataVersion| before.0 + 1 == fresh.data_version.0;
             if let Some(before) = before.filter(|before| is_next(before) && inner.exclusive_lease.owns_memory()) {
                 inner.changed_by_kernel(before, fresh.size);
+                // The extents must still show what the kernel's pages contain if the lease ends before these are dropped.
+                if let Some(zeros) = zeros {
+                    let done = if let MutationResult::Ranged { done, .. } = result { done } else { u64::MAX };
+                    inner.extents.zeroed(before, zeros.start..zeros.end.min(zeros.start.saturating_add(done)));
+                }
             }
             inner.merge(*fresh);
             size.into_iter().for_each(|size| inner.pages.truncated(size));

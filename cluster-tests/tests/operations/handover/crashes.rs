@@ -240,7 +240,7 @@ fn calls_fail_after_such_a_crash_during_an_invalidation() {
     let (file, pid) = (open(&client.point.join("file")), client.pid());
     let mut mapping = SharedMapping::of(&file, LENGTH).expect("mmap");
     mapping.bytes_mut()[LENGTH - 1] = 255;
-    // The first page stays locked while its READ waits for the chunk server. After the kill, the invalidation goes on to
+    // The first page stays locked while its READ waits for the chunk server. After the kill, the invalidation reaches
     // the modified page, and waits for its WRITE.
     let _stopped = cluster.freeze("chunk1");
     fadvise(&file, 0, NonZero::new(4096), Advice::WillNeed).expect("fadvise");

@@ -108,11 +108,15 @@ impl MappedPages {
                     let extents = Vec::from_iter(extents.iter().filter_map(|extent| extent.slice(start, end)));
                     // The blocks of an earlier version may have been deleted.
                     if self.blocks.read_extents(request, &extents, start, changes.former(part.clone())).await.is_err() {
+                        tracing::debug!(inode = %file.inode, start, end, "cannot read what outdated pages contained");
                         changes.unknown(part);
                     }
                 }
                 Former::Overwritten => changes.ignore(part),
-                Former::Unknown => changes.unknown(part),
+                Former::Unknown => {
+                    tracing::debug!(inode = %file.inode, start, end, "it is unknown what outdated pages contained");
+                    changes.unknown(part);
+                }
             }
         }
         Ok(changes.compare())

@@ -136,7 +136,7 @@ impl Updates {
     ) -> Result<MutationResult, ClientError> {
         let _ordering = self.delegations.hurry(&file.ordering).await;
         self.flush_before_change(request, file).await?;
-        self.change_in_order(request, file, mutation, true).await
+        self.change_in_order(request, file, mutation).await
     }
 
     /// Commits the earlier writes of a file. The caller holds the file's `ordering` lock.
@@ -153,30 +153,33 @@ impl Updates {
     }
 
     /// Submits a change to a file's data or length. The caller holds the file's `ordering` lock, and has flushed it.
-    /// `is_alone` means that it submits no other change at the same time.
     async fn change_in_order(
         &self,
         request: RequestId,
         file: &Arc<FileState>,
         mutation: Mutation,
-        is_alone: bool,
     ) -> Result<MutationResult, ClientError> {
         let sets_mtime = sets_mtime(&mutation);
         let size = if let Mutation::SetAttributes { changes, .. } = &mutation { changes.size } else { None };
-        let (before, zeros) = (file.lock().version().filter(|_| is_alone), zeros_of(&mutation));
+        let zeros = zeros_of(&mutation);
         let result = self.router.submit(request, mutation).await?;
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
         // sees them.
         if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
             let mut inner = file.lock();
+            // A range operation always leads to the next data version, and a truncation only if it changes the size.
+            let previous = DataVersion(fresh.data_version.0.saturating_sub(1));
+            let done = if let MutationResult::Ranged { done, .. } = result { Some(done) } else { None };
+            let is_next = inner.version() == Some(previous);
+            let is_own = done.map_or(is_next && size.is_some(), |done| done > 0);
             // The lease may have run out meanwhile, but its claim would have refused this change after another client's.
-            let is_next = |before: &DataVersion| before.0 + 1 == fresh.data_version.0;
-            if let Some(before) = before.filter(|before| is_next(before) && inner.exclusive_lease.owns_memory()) {
-                inner.changed_by_kernel(before, fresh.size);
+            if is_own && inner.exclusive_lease.owns_memory() {
+                inner.changed_by_kernel(previous, fresh.size);
                 // The extents must still show what the kernel's pages contain if the lease ends before these are dropped.
                 if let Some(zeros) = zeros {
-                    let done = if let MutationResult::Ranged { done, .. } = result { done } else { u64::MAX };
-                    inner.extents.zeroed(before, zeros.start..zeros.end.min(zeros.start.saturating_add(done)));
+                    let end = done.map_or(zeros.end, |done| zeros.end.min(zeros.start.saturating_add(done)));
+                    let added = if is_next { inner.remote_size()..u64::MAX } else { 0..0 };
+                    inner.extents.zeroed(previous, [zeros.start..end, added]);
                 }
             }
             inner.merge(*fresh);

@@ -72,12 +72,11 @@ impl Updates {
             }
         }
         let (file, clear_suid_sgid) = (handle.file(), !caller.keeps_suid_sgid);
-        let is_alone = ranges.len() == 1;
         let allocate = |(offset, length): (u64, u64)| async move {
             let inode = file.inode;
             let mutation = typed!(Mutation::Allocate { inode, offset, length, mode, keep_size, clear_suid_sgid });
             let done: u64 =
-                mutation.expected.of(self.change_in_order(caller.request, file, mutation.message, is_alone).await?)?;
+                mutation.expected.of(self.change_in_order(caller.request, file, mutation.message).await?)?;
             if done == 0 || done > length {
                 return Err(unexpected("an allocation"));
             }
@@ -135,9 +134,8 @@ impl Updates {
                 let (inode, offset, length) = (file.inode, start.saturating_add(source_offset), size - source_offset);
                 let mutation =
                     typed!(Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid });
-                let done: u64 = mutation
-                    .expected
-                    .of(self.change_in_order(caller.request, file, mutation.message, false).await?)?;
+                let done: u64 =
+                    mutation.expected.of(self.change_in_order(caller.request, file, mutation.message).await?)?;
                 if done == 0 {
                     return Err(ClientError::Fs(FsError::Stale));
                 }

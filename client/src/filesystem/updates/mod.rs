@@ -162,6 +162,10 @@ impl Updates {
         let sets_mtime = sets_mtime(&mutation);
         let size = if let Mutation::SetAttributes { changes, .. } = &mutation { changes.size } else { None };
         let zeros = zeros_of(&mutation);
+        let leased = {
+            let inner = file.lock();
+            inner.version().filter(|_| inner.exclusive_lease.is_held()).map(|version| (version, inner.remote_size()))
+        };
         let result = self.router.submit(request, mutation).await?;
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
         // sees them.
@@ -170,15 +174,15 @@ impl Updates {
             // A range operation always leads to the next data version, and a truncation only if it changes the size.
             let previous = DataVersion(fresh.data_version.0.saturating_sub(1));
             let done = if let MutationResult::Ranged { done, .. } = result { Some(done) } else { None };
-            let is_next = inner.version() == Some(previous);
-            let is_own = done.map_or(is_next && size.is_some(), |done| done > 0);
+            let old_size = leased.filter(|(version, _)| *version == previous).map(|(_, size)| size);
+            let is_own = done.map_or(size.zip(old_size).is_some_and(|(new, old)| new != old), |done| done > 0);
             // The lease may have run out meanwhile, but its claim would have refused this change after another client's.
             if is_own && inner.exclusive_lease.owns_memory() {
                 inner.changed_by_kernel(previous, fresh.size);
                 // The extents must still show what the kernel's pages contain if the lease ends before these are dropped.
                 if let Some(zeros) = zeros {
                     let end = done.map_or(zeros.end, |done| zeros.end.min(zeros.start.saturating_add(done)));
-                    let added = if is_next { inner.remote_size()..u64::MAX } else { 0..0 };
+                    let added = old_size.map_or(0..0, |old_size| old_size..u64::MAX);
                     inner.extents.zeroed(previous, [zeros.start..end, added]);
                 }
             }

@@ -26,6 +26,8 @@ pub struct ExtentMap {
     /// The ranges that the last SEEK_HOLE (index 0) and the last SEEK_DATA (index 1) skipped. Without these ranges,
     /// every SEEK_HOLE in a fragmented file without holes would walk to the end of the file.
     skipped: [Range<u64>; 2],
+    /// The cache of the previous version. A read can see this client's own change before the change has been applied here.
+    previous: Option<Box<Self>>,
 }
 
 /// Returns how much an extent counts toward the limit `open_file_extents`.
@@ -145,7 +147,9 @@ impl ExtentMap {
             return;
         }
         if version > self.version {
-            *self = Self { version, ..Self::default() };
+            let old = Self { previous: None, ..std::mem::take(self) };
+            let previous = (old.version.0 + 1 == version.0 && !old.covered.is_empty()).then(|| Box::new(old));
+            *self = Self { version, previous, ..Self::default() };
         }
         // The response replaces everything in its range, because responses may divide the same bytes into different
         // extents. Eviction comes before the insertion, so that the new extents stay cached even if they alone exceed
@@ -159,18 +163,40 @@ impl ExtentMap {
     /// Applies a commit by this client that wrote these extents. The commit must be the only change between the
     /// versions `before` and `after`.
     pub fn committed(&mut self, before: DataVersion, after: DataVersion, extents: impl IntoIterator<Item = Extent>) {
+        self.apply(before, after, |map| {
+            for extent in extents {
+                let (from, to) = (extent.offset, extent.end());
+                map.cut(from, to);
+                map.put(extent);
+                map.cover(from, to);
+            }
+        });
+    }
+
+    /// Applies a change by this client that has only set ranges to zeros, and has led to the version after `before`.
+    /// Readers treat unwritten extents like holes, so the cache does not tell them apart.
+    pub(crate) fn zeroed(&mut self, before: DataVersion, ranges: [Range<u64>; 2]) {
+        self.apply(before, DataVersion(before.0 + 1), |map| {
+            for range in ranges.into_iter().filter(|range| !range.is_empty()) {
+                map.cut(range.start, range.end);
+                map.cover(range.start, range.end);
+            }
+        });
+    }
+
+    fn apply(&mut self, before: DataVersion, after: DataVersion, change: impl FnOnce(&mut Self)) {
+        let previous = self.previous.take().filter(|old| old.version == before && self.version == after);
+        let newer = previous.map(|old| std::mem::replace(self, *old)).unwrap_or_default();
         if self.version != before {
             return;
         }
         self.version = after;
         self.skipped = Default::default();
-        for extent in extents {
-            let (from, to) = (extent.offset, extent.end());
-            self.cut(from, to);
-            self.put(extent);
-            self.cover(from, to);
-        }
+        change(self);
         self.make_room(0);
+        for (from, to) in newer.covered.iter().map(|(from, to)| (*from, *to)) {
+            self.insert(after, from, to, &newer.lookup(after, from, to).unwrap_or_default());
+        }
     }
 
     /// Returns how much the whole cache counts toward the limit `open_file_extents`.
@@ -242,6 +268,15 @@ mod tests {
 
     fn inline(offset: u64, bytes: &[u8]) -> Extent {
         Extent { offset, length: bytes.len() as u64, content: ExtentContent::Inline(bytes.to_vec().into()) }
+    }
+
+    #[test]
+    fn a_read_that_overtakes_a_commit_costs_no_other_extent() {
+        let (mut map, next) = (ExtentMap::default(), DataVersion(2));
+        map.insert(VERSION, 0, 2, &[inline(0, b"ab")]);
+        map.insert(next, 2, 3, &[inline(2, b"c")]);
+        map.committed(VERSION, next, [inline(1, b"B")]);
+        assert_eq!(map.lookup(next, 0, 3), Some(vec![inline(0, b"a"), inline(1, b"B"), inline(2, b"c")]));
     }
 
     /// Divides `[from, to)` of a file into extents of at most `longest` bytes. Zeros are holes or unwritten extents.

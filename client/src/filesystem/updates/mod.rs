@@ -4,13 +4,16 @@
 mod permissions;
 mod ranges;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::limits::{FILE_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::mode::CAPABILITY_XATTR;
-use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, MutationResult, XattrMode};
+use cairn_proto::protocol::metadata::{
+    AllocateMode, AttributeChanges, Attributes, Mutation, MutationResult, XattrMode,
+};
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
@@ -28,6 +31,16 @@ use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::open_files::{FileState, PendingChanges};
 use crate::xattr_names::check_name;
+
+/// Returns the range that a mutation sets to zeros or cuts off, unless it also changes other bytes.
+fn zeros_of(mutation: &Mutation) -> Option<Range<u64>> {
+    match *mutation {
+        Mutation::SetAttributes { changes, .. } => changes.size.map(|size| size..u64::MAX),
+        Mutation::Allocate { mode: AllocateMode::Fill, .. } => Some(0..0),
+        Mutation::Allocate { offset, length, .. } => Some(offset..offset.saturating_add(length)),
+        _ => None,
+    }
+}
 
 /// Marks a file as being truncated.
 struct Truncation<'f>(&'f FileState);
@@ -148,16 +161,30 @@ impl Updates {
     ) -> Result<MutationResult, ClientError> {
         let sets_mtime = sets_mtime(&mutation);
         let size = if let Mutation::SetAttributes { changes, .. } = &mutation { changes.size } else { None };
-        let before = file.lock().version();
+        let zeros = zeros_of(&mutation);
+        let leased = {
+            let inner = file.lock();
+            inner.version().filter(|_| inner.exclusive_lease.is_held()).map(|version| (version, inner.remote_size()))
+        };
         let result = self.router.submit(request, mutation).await?;
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
         // sees them.
         if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
             let mut inner = file.lock();
+            // A range operation always leads to the next data version, and a truncation only if it changes the size.
+            let previous = DataVersion(fresh.data_version.0.saturating_sub(1));
+            let done = if let MutationResult::Ranged { done, .. } = result { Some(done) } else { None };
+            let old_size = leased.filter(|(version, _)| *version == previous).map(|(_, size)| size);
+            let is_own = done.map_or(size.zip(old_size).is_some_and(|(new, old)| new != old), |done| done > 0);
             // The lease may have run out meanwhile, but its claim would have refused this change after another client's.
-            let is_next = |before: &DataVersion| before.0 + 1 == fresh.data_version.0;
-            if let Some(before) = before.filter(|before| is_next(before) && inner.exclusive_lease.owns_memory()) {
-                inner.changed_by_kernel(before, fresh.size);
+            if is_own && inner.exclusive_lease.owns_memory() {
+                inner.changed_by_kernel(previous, fresh.size);
+                // The extents must still show what the kernel's pages contain if the lease ends before these are dropped.
+                if let Some(zeros) = zeros {
+                    let end = done.map_or(zeros.end, |done| zeros.end.min(zeros.start.saturating_add(done)));
+                    let added = old_size.map_or(0..0, |old_size| old_size..u64::MAX);
+                    inner.extents.zeroed(previous, [zeros.start..end, added]);
+                }
             }
             inner.merge(*fresh);
             size.into_iter().for_each(|size| inner.pages.truncated(size));

@@ -275,3 +275,18 @@ async fn a_page_does_not_end_before_a_size_that_was_reported_while_it_was_read()
     assert_eq!(mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat").size, 100_008);
     assert!(reading.await.expect("read").ends_with(b"Bappended"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_late_page_is_stored_after_changes_of_ranges_under_the_lease() {
+    let mapped = Mapped::new(8).await;
+    mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(7) }, "C").await;
+    let handle = mapped.client.handle(mapped.handle).expect("open");
+    mapped.client.allocate(caller(), &handle, (1, 1), AllocateMode::Zero, true).await.expect("fallocate");
+    mapped.fault().await;
+    truncate(&mapped.client, mapped.inode, 7).await;
+    mapped.client.allocate(caller(), &handle, (0, 8), AllocateMode::Fill, false).await.expect("fallocate");
+    let _locked = mapped.kernel.locked_page.lock().await;
+    mapped.other_writes(4, "B").await;
+    mapped.write_back("A\0.....A").await;
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A\0..B..A"));
+}

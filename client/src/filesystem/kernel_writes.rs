@@ -217,12 +217,13 @@ impl KernelWrites {
                 self.report_mapping(file, conflicts, &FsError::Conflict.into()).await;
             }
         } else {
-            let mark = file.lock().pages.begin_waiting_write(&range);
+            file.lock().races.begin_write(write.offset, data.clone());
+            let mark = file.lock().pages.begin_fill(&range);
             let written = self.writer.write_to(caller, file, place, data.clone()).await;
             pages.record(file, |inner| {
-                for part in inner.pages.end_waiting_write(&range).into_iter().filter(|_| written.is_ok()) {
-                    let [start, end] = [part.start, part.end].map(|at| (at - range.start) as usize);
-                    pages.written_into(inner, part, mark, &data[start..end]);
+                inner.races.end_write(write.offset);
+                if written.is_ok() {
+                    pages.written_into(inner, range, mark, &data);
                 }
             });
             written?;

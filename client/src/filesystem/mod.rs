@@ -367,6 +367,11 @@ impl Filesystem {
         }
     }
 
+    /// Returns whether only a new modification time may be left to make the kernel drop outdated pages of a file.
+    pub fn may_have_raced_pages(&self, inode: InodeId) -> bool {
+        self.shared.files.get(inode).is_some_and(|file| file.lock().pages.are_read_and_written())
+    }
+
     /// Returns whether the reply to a GETATTR must make the kernel drop pages that no lease covers.
     pub fn answer_drops_pages(&self, inode: InodeId) -> bool {
         self.cache.pages().answer_drops_pages(inode)

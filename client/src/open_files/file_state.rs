@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::file_guard::{FileGuard, Interruptible};
 use super::kept_changes::KeptChanges;
 use super::page_origins::{PageOrigins, WHOLE_FILE};
+use super::page_races::PageRaces;
 use crate::handover::{BufferedAttributes, BufferedFile, Changes, Failure, SavedFile};
 use crate::lease::{ExclusiveLease, Turn};
 use crate::open_files::PendingChanges;
@@ -106,6 +107,8 @@ pub struct FileInner {
     pub extents: ExtentMap,
     /// The pages that the kernel may have, and where their contents came from.
     pub(crate) pages: PageOrigins,
+    /// The requests that are filling those pages.
+    pub(crate) races: PageRaces,
     /// The number of writes that share [`FileState::growing`].
     pub(crate) growing_writes: u32,
     /// Whether a background flush of this file is running.
@@ -196,6 +199,7 @@ impl FileState {
                 clear_suid_sgid: false,
                 extents: ExtentMap::default(),
                 pages: PageOrigins::default(),
+                races: PageRaces::default(),
                 growing_writes: 0,
                 flushing: false,
                 is_writing_directly: false,

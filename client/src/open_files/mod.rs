@@ -11,6 +11,7 @@ mod kept_changes;
 mod open_options;
 pub(crate) mod page_changes;
 pub(crate) mod page_origins;
+mod page_races;
 pub mod pending_changes;
 pub mod read_ahead;
 mod read_pattern;

@@ -62,8 +62,6 @@ struct Outdated {
 pub(crate) struct PageMark {
     fills: u64,
     changes: u64,
-    lapses: u64,
-    waited_writes: u64,
     truncations: u64,
     version: DataVersion,
 }
@@ -82,11 +80,6 @@ pub(crate) struct PageOrigins {
     outdated: BTreeMap<u64, Outdated>,
     /// The ranges of the writes in progress that bypass the pages.
     overwritten: Vec<Range<u64>>,
-    /// The waiting writes through the pages, each with the ranges that READs have filled meanwhile. Linux can drop a page
-    /// after it has copied a write into it, and such a READ then brings the old bytes back.
-    waiting_writes: Vec<(Range<u64>, Vec<Range<u64>>)>,
-    /// The number of such writes that have ended.
-    waited_writes: u64,
     /// The numbers of truncations that have begun and ended. Linux holds the writebacks of a file back during one.
     pub(crate) truncations: (u64, u64),
     writers: u32,
@@ -98,8 +91,6 @@ pub(crate) struct PageOrigins {
     issued: u64,
     /// The data version and the value of `changes` before the last change, if it was a new data version.
     before_change: Option<(DataVersion, u64)>,
-    /// The number of writes that have ended before the kernel had dropped their pages.
-    lapses: u64,
     /// The value of `changes` at the last writeback, and how many writebacks have followed such a change.
     writebacks: Option<(u64, u32)>,
 }
@@ -156,6 +147,11 @@ impl PageOrigins {
         self.read_at.is_some_and(|at| at.elapsed() < RECENT_READ)
     }
 
+    /// Returns whether READs may have filled pages beside writes.
+    pub(crate) fn are_read_and_written(&self) -> bool {
+        self.read_at.is_some() && self.has_writer()
+    }
+
     /// Returns whether the pages of a range show the file's contents, apart from the stores of applications.
     pub(crate) fn is_current(&self, range: &Range<u64>) -> bool {
         self.within(range).next().is_none() && self.overwritten.iter().all(|other| overlap(other, range).is_none())
@@ -185,14 +181,7 @@ impl PageOrigins {
 
     pub(crate) fn mark(&self) -> PageMark {
         let version = self.current.map(|(version, _)| version).unwrap_or_default();
-        PageMark {
-            fills: self.fills,
-            changes: self.changes,
-            lapses: self.lapses,
-            waited_writes: self.waited_writes,
-            truncations: self.truncations.1,
-            version,
-        }
+        PageMark { fills: self.fills, changes: self.changes, truncations: self.truncations.1, version }
     }
 
     /// Records that a READ begins to fill pages.
@@ -211,30 +200,6 @@ impl PageOrigins {
         };
         self.fills += 1;
         self.mark()
-    }
-
-    /// Records that a write through the pages has to wait.
-    pub(crate) fn begin_waiting_write(&mut self, range: &Range<u64>) -> PageMark {
-        self.waiting_writes.push((range.clone(), Vec::new()));
-        self.begin_fill(range)
-    }
-
-    /// Reverses [`Self::begin_waiting_write`]. Returns the parts of the range whose pages contain the write.
-    pub(crate) fn end_waiting_write(&mut self, range: &Range<u64>) -> Vec<Range<u64>> {
-        let Some(place) = self.waiting_writes.iter().position(|(other, _)| other == range) else { return Vec::new() };
-        let (_, mut refilled) = self.waiting_writes.swap_remove(place);
-        self.waited_writes += 1;
-        refilled.sort_by_key(|refilled| refilled.start);
-        gaps(range, refilled.into_iter())
-    }
-
-    /// Records that a READ has filled a range. Returns whether it has overlapped with a write through the pages.
-    pub(crate) fn races_with_write(&mut self, range: &Range<u64>, mark: PageMark) -> bool {
-        let mut races = self.waited_writes != mark.waited_writes;
-        for (written, refilled) in &mut self.waiting_writes {
-            refilled.extend(overlap(written, range).inspect(|_| races = true));
-        }
-        races
     }
 
     /// Records that the pages of a range contain `data`, followed by zeros. The file had these contents at `mark`, or
@@ -260,11 +225,6 @@ impl PageOrigins {
     /// Returns whether the file has had a change since `mark` that has not passed through the pages.
     pub(crate) fn has_changed(&self, mark: PageMark) -> bool {
         self.changes != mark.changes
-    }
-
-    /// Returns whether a write has ended since `mark` without dropping its pages. A READ must then start again.
-    pub(crate) fn has_lapsed(&self, mark: PageMark) -> bool {
-        self.lapses != mark.lapses
     }
 
     /// Records a data version and its length, which the pages show too.
@@ -341,7 +301,6 @@ impl PageOrigins {
     /// Records that a write has changed a range, and that the kernel may still have its pages.
     pub(crate) fn lapsed(&mut self, range: Range<u64>) {
         self.changed(None);
-        self.lapses += 1;
         self.replace(range, DataVersion::default(), || Origin::Unknown);
     }
 
@@ -503,15 +462,6 @@ mod tests {
         pages.saw(DataVersion(3), 9, &mut extents);
         let kept = (0..1, Former::Extents(vec![inline(0, b"o")]));
         assert_eq!(pages.former(&(0..9)), [kept, (1..9, Former::Bytes(Bytes::new()))]);
-    }
-
-    #[test]
-    fn a_read_during_a_write_shows_that_the_page_has_lost_the_write() {
-        let (mut pages, _) = filled();
-        let mark = pages.begin_waiting_write(&(1..2 * PAGE));
-        assert!(!pages.races_with_write(&(2 * PAGE..3 * PAGE), mark) && pages.races_with_write(&(0..PAGE), mark));
-        assert_eq!(pages.end_waiting_write(&(1..2 * PAGE)), Vec::from_iter(Some(PAGE..2 * PAGE)));
-        assert!(pages.races_with_write(&(0..PAGE), mark) && !pages.races_with_write(&(0..PAGE), pages.mark()));
     }
 
     #[test]

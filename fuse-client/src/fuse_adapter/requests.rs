@@ -21,6 +21,7 @@ use fuser::{
 use futures::FutureExt;
 
 use super::abilities::Abilities;
+use super::attributes::as_if_modified;
 use super::caller_groups::groups_of;
 use super::caller_ids::process_of;
 use super::caller_task::CallerTask;
@@ -578,6 +579,8 @@ impl FuseAdapter {
                     .await?;
             }
             let changed = filesystem.set_attributes(caller, inode(ino), changes).await?;
+            // The kernel takes the time from this reply without dropping its pages. The next reply must still differ.
+            let changed = if filesystem.may_have_raced_pages(inode(ino)) { as_if_modified(changed) } else { changed };
             let Some(privileges) = copied else { return Ok(changed) };
             Box::pin(privileges.restore(&filesystem, caller, inode(ino))).await
         });

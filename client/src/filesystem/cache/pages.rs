@@ -124,6 +124,27 @@ impl Drop for Overwrite<'_> {
     }
 }
 
+/// One attempt of a READ that fills pages.
+pub(crate) struct PageRead<'f> {
+    file: &'f FileState,
+    range: Range<u64>,
+    number: u64,
+}
+
+impl<'f> PageRead<'f> {
+    pub(crate) fn begin(file: &'f FileState, offset: u64, length: u32) -> Self {
+        let (range, mut inner) = (offset..offset.saturating_add(length.into()), file.lock());
+        inner.pages.begin_read(&range);
+        Self { file, number: inner.races.begin_read(range.clone()), range }
+    }
+}
+
+impl Drop for PageRead<'_> {
+    fn drop(&mut self) {
+        self.file.lock().races.end_read(self.number);
+    }
+}
+
 impl PageCache {
     /// Returns whether a lease covers the pages of a file that the kernel fills now. Such pages are invalidated when
     /// the lease ends.
@@ -275,16 +296,26 @@ impl PageCache {
         self.record_fill(inode, || Some(Instant::now()));
     }
 
-    /// Records what a READ has put into the pages.
-    pub(crate) fn read_into(self: &Arc<Self>, file: &FileState, range: Range<u64>, mark: PageMark, data: &[u8]) {
-        self.record(file, |inner| {
-            let needs_copy = inner.pages.races_with_write(&range, mark) || self.needs_copy(inner, &range);
-            inner.pages.filled_with(range, mark, data, needs_copy);
+    /// Returns and records what a READ puts into the pages. Returns `None` if a write has overtaken the READ.
+    pub(crate) fn read_into(self: &Arc<Self>, read: &PageRead, mark: PageMark, mut data: Vec<u8>) -> Option<Vec<u8>> {
+        let (mut is_valid, mut is_early) = (false, false);
+        self.record(read.file, |inner| {
+            is_valid = inner.races.end_read(read.number);
+            if is_valid {
+                is_early = inner.races.overlay(&read.range, &mut data);
+                let needs_copy = is_early || self.needs_copy(inner, &read.range);
+                inner.pages.filled_with(read.range.clone(), mark, &data, needs_copy);
+            }
         });
+        if is_early {
+            self.fills_unleased(read.file.inode);
+        }
+        is_valid.then_some(data)
     }
 
     /// Records that the pages contain a WRITE.
     pub(crate) fn written_into(&self, inner: &mut FileInner, range: Range<u64>, mark: PageMark, data: &[u8]) {
+        inner.races.overtake(&range);
         let needs_copy = self.needs_copy(inner, &range);
         inner.pages.filled_with(range, mark, data, needs_copy);
     }
@@ -360,8 +391,10 @@ impl PageCache {
         let Some(pages) = unleased.get_mut(&inode) else { return false };
         pages.stale_since = pages.stale_since.map(|_| Instant::now());
         // While an invalidation is unfinished, a read that drops the pages may be blocked on the same page. Further
-        // reads must not overtake it, so every reply tells the kernel to drop the pages.
-        if !self.invalidations.has_any(inode) && std::mem::replace(&mut pages.is_notified, true) {
+        // reads must not overtake it, so every reply tells the kernel to drop the pages. During a write that extends the
+        // file, the kernel discards every reply.
+        let is_busy = self.invalidations.has_any(inode) || self.writes.has_any(inode);
+        if !is_busy && std::mem::replace(&mut pages.is_notified, true) {
             // This is the second reply that tells the kernel to drop the pages. The kernel discards at most one of the
             // two replies, so the pages are certain to be dropped and the record can be removed.
             unleased.remove(&inode);
@@ -476,6 +509,7 @@ impl PageCache {
         }
         KernelWait::WrittenPages.timed_out(Some(file.inode));
         // The pages could not be dropped now, so they are dropped before the kernel serves them to an application.
+        file.lock().races.overtake(&written);
         file.lock().pages.lapsed(written);
         self.fills_unleased(file.inode);
     }

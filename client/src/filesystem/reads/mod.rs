@@ -17,6 +17,7 @@ use self::extents::LiveExtents;
 use self::next_files::NextFiles;
 use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
+use super::cache::pages::PageRead;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
@@ -105,16 +106,15 @@ impl Reader {
         offset: u64,
         length: u32,
     ) -> Result<Vec<u8>, ClientError> {
-        let (file, range) = (handle.file(), offset..offset.saturating_add(length.into()));
-        file.lock().pages.begin_read(&range);
+        let (file, wanted) = (handle.file(), offset.saturating_add(length.into()));
         let mut previous = None;
         loop {
+            let read = PageRead::begin(file, offset, length);
             let (data, mark) = self.read_handle(request, handle, offset, length).await?;
             let end = offset + data.len() as u64;
             // The kernel may have learned a larger size meanwhile, and would return the rest of the page as zeros.
-            let is_outgrown = end < range.end.min(file.lock().shown_size()) && previous.replace(end) < Some(end);
-            if !is_outgrown && !file.lock().pages.has_lapsed(mark) {
-                self.cache.pages().read_into(file, range, mark, &data);
+            let is_outgrown = end < wanted.min(file.lock().shown_size()) && previous.replace(end) < Some(end);
+            if !is_outgrown && let Some(data) = self.cache.pages().read_into(&read, mark, data) {
                 return Ok(data);
             }
         }
@@ -222,11 +222,9 @@ impl Reader {
 
     /// Works like [`Self::try_read`] for a READ that fills the kernel's pages.
     pub fn try_read_pages(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
-        let (file, range) = (handle.file(), offset..offset.saturating_add(length.into()));
-        file.lock().pages.begin_read(&range);
+        let read = PageRead::begin(handle.file(), offset, length);
         let (data, mark) = self.try_read_handle(handle, offset, length)?;
-        self.cache.pages().read_into(file, range, mark, &data);
-        Some(data)
+        self.cache.pages().read_into(&read, mark, data)
     }
 
     fn try_read_handle(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<(Vec<u8>, PageMark)> {

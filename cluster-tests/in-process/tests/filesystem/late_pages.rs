@@ -56,9 +56,9 @@ impl Mapped {
         self.client = self.mount.filesystem.clone();
     }
 
-    async fn fault(&self) {
+    async fn fault(&self) -> Vec<u8> {
         self.client.reads_into_pages(self.inode);
-        self.client.read_pages(REQUEST, &self.client.handle(self.handle).expect("open"), 0, 4096).await.expect("read");
+        self.client.read_pages(REQUEST, &self.client.handle(self.handle).expect("open"), 0, 4096).await.expect("read")
     }
 
     /// Sends a WRITE as the adapter does.
@@ -134,13 +134,26 @@ async fn a_late_page_is_stored_after_a_truncation_by_its_own_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_page_that_was_filled_again_during_a_cached_write_does_not_undo_it() {
+async fn a_page_that_is_filled_again_during_a_cached_write_contains_it() {
     let mapped = Mapped::new(8).await;
     let _locked = mapped.kernel.locked_page.lock().await;
     let cached = KernelWrite { past_pages: false, ..mapped.past_pages(4) };
-    tokio::join!(biased; mapped.write(cached, "CC"), mapped.fault());
-    mapped.write_back("A.......").await;
+    let ((), page) = tokio::join!(biased; mapped.write(cached, "CC"), mapped.fault());
+    assert_eq!(page, b"....CC..");
+    mapped.write_back("A...CC..").await;
     assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A...CC.."));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_of_pages_starts_again_if_a_cached_write_overtakes_it() {
+    let mapped = Mapped::new(8).await;
+    mapped.other_writes(0, &"B".repeat(100_000)).await;
+    let cached = KernelWrite { past_pages: false, ..mapped.past_pages(4) };
+    mapped.write(KernelWrite { offset: 99_999, ..cached }, "C").await;
+    let mut reading = std::pin::pin!(mapped.fault());
+    assert!(futures::poll!(&mut reading).is_pending());
+    mapped.write(cached, "CC").await;
+    assert!(reading.await.starts_with(b"BBBBCCBB"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -99,6 +99,8 @@ async fn streaming_writers_buffer_whole_blocks() {
 #[tokio::test(start_paused = true)]
 async fn a_long_queue_delays_no_write_for_long() {
     let file = SharedFile::new(80, 2 * BLOCK_PIECES).await;
+    // So many opens make the file contended, and writers take no turns with a contended file.
+    sleep(Duration::from_secs(5)).await;
     let (_, longest) = file.write_all(1).await;
     assert!(ATTEMPT_TIMEOUT / 2 <= longest && longest < 3 * ATTEMPT_TIMEOUT, "a write waited for {longest:?}");
 }

@@ -259,6 +259,21 @@ fn a_leased_file_costs_few_requests() {
     assert!(asked - closed < 700.0 + took.as_secs_f64() * 200.0, "{asked} requests in {took:?}");
 }
 
+/// A READ that ends before a concurrent WRITE arrives leaves a page with old bytes, which only the write's time drops.
+#[test]
+fn a_change_of_the_mode_does_not_keep_the_pages_from_before_a_write() {
+    let cluster = DevCluster::shared();
+    let file = File::create_new(cluster.mount(1).join("file")).expect("create");
+    let reads = || cluster.counter("mount1", "cairn_mount_operations_total", "operation=\"read\"");
+    file.write_all_at(&[1; 4096], 0).expect("write");
+    file.read_exact_at(&mut [0; 4096], 0).expect("read");
+    file.write_all_at(&[2; 4096], 0).expect("write");
+    file.set_permissions(fs::Permissions::from_mode(0o600)).expect("fchmod");
+    let before = reads();
+    file.read_exact_at(&mut [0; 4096], 0).expect("read");
+    assert_eq!(reads() - before, 1.0);
+}
+
 /// Both map one file, write into it in turn and sync: the last page that was written is seen.
 #[test]
 fn mapped_writers_in_turn_see_each_other() {

@@ -303,3 +303,12 @@ async fn a_late_page_is_stored_after_changes_of_ranges_under_the_lease() {
     mapped.write_back("A\0.....A").await;
     assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A\0..B..A"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_pages_of_a_file_that_is_read_and_written_can_have_raced() {
+    let mapped = Mapped::new(8).await;
+    let (unread, _) = create_synced(&mapped.client, "unread", b"data").await;
+    assert!(mapped.client.may_have_raced_pages(mapped.inode) && !mapped.client.may_have_raced_pages(unread));
+    mapped.client.release(mapped.handle);
+    assert!(!mapped.client.may_have_raced_pages(mapped.inode));
+}

@@ -7,6 +7,7 @@ use std::process::{Child, Command};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::files::{read_log, show_log};
@@ -56,7 +57,9 @@ impl Drop for OwnMount {
         if std::thread::panicking() {
             show_log(&self.log);
         }
-        let _ = unmount(&self.point, UnmountFlags::DETACH);
+        if unmount(&self.point, UnmountFlags::DETACH) == Err(Errno::PERM) {
+            let _ = Command::new("fusermount3").arg("-uz").arg(&self.point).status();
+        }
         // After the unmount, the client releases its leases and exits.
         let begun = Instant::now();
         while begun.elapsed() < BOUND && matches!(self.process.try_wait(), Ok(None)) {

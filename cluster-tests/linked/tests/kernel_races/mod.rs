@@ -15,6 +15,7 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{SharedMapping, pass_in_guest};
 use fuser::{FopenFlags, INodeNo};
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, fallocate, statx};
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use crate::support_kernel::{HOUR, SOON};
 use mount::{BYTE, Mount, NAME};
@@ -204,16 +205,53 @@ fn munmap_waits_for_its_pages_only_from_linux_6_16() {
     });
     let has_waited = has_returned.recv_timeout(SOON / 6).is_err();
     unmapping.finish();
+    assert_eq!(has_waited, is_at_least(6, 16));
+}
+
+fn is_at_least(major: u32, minor: u32) -> bool {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    let version = Vec::from_iter(release.split(['.', '-']).take(2).map(|part| part.parse::<u32>().unwrap()));
-    assert_eq!(has_waited, version >= vec![6, 16], "Linux {release}");
+    Vec::from_iter(release.split(['.', '-']).take(2).map(|part| part.parse::<u32>().unwrap())) >= vec![major, minor]
+}
+
+/// Sets the scheduling policy of this thread and of the threads that it starts.
+fn schedule(policy: i32, sched_priority: i32) {
+    // SAFETY: The parameters outlive the call.
+    let result = unsafe { libc::sched_setscheduler(0, policy, &libc::sched_param { sched_priority }) };
+    assert_eq!(result, 0, "sched_setscheduler: {}", std::io::Error::last_os_error());
+}
+
+/// A reader that has slept on a page does not check whether the page was dropped before it got the processor again. The
+/// server cannot know that such a reader exists, and has done all that it can: it has dropped the page before the append.
+#[test]
+fn a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12() {
+    let mut one = CpuSet::new();
+    one.set(sched_getcpu());
+    sched_setaffinity(None, &one).unwrap();
+    schedule(libc::SCHED_FIFO, 1);
+    let mount = Mount::new(OLD, HOUR, CACHED);
+    let reading = mount.start("read", |file| {
+        schedule(libc::SCHED_OTHER, 0);
+        read(file)
+    });
+    std::thread::sleep(Duration::from_millis(300));
+    let reader = reading.respond();
+    mount.invalidate_pages();
+    mount.file().write_all_at(&[BYTE; 50], OLD).unwrap();
+    let seen = reader.join().unwrap();
+    schedule(libc::SCHED_OTHER, 0);
+    assert_eq!(seen.contains(&0), !is_at_least(5, 12), "{seen:?}");
+    assert_eq!(read(mount.file()), [BYTE; OLD as usize + 50]);
 }
 
 mod old_kernels {
     #[test]
-    fn munmap_does_not_wait() {
+    fn the_limits_of_each_version_are_as_documented() {
+        let tests = [
+            "kernel_races::a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12",
+            "kernel_races::munmap_waits_for_its_pages_only_from_linux_6_16",
+        ];
         for kernel in ["5.10", "6.1", "6.12"] {
-            super::pass_in_guest(kernel, 0, &["kernel_races::munmap_waits_for_its_pages_only_from_linux_6_16"]);
+            super::pass_in_guest(kernel, 0, &tests);
         }
     }
 }

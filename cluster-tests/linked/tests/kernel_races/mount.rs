@@ -63,10 +63,15 @@ impl Mount {
         self.notifier().inval_inode(FILE, -1, 0).unwrap();
     }
 
+    /// Makes the kernel drop the file's pages.
+    pub(crate) fn invalidate_pages(&self) {
+        self.notifier().inval_inode(FILE, 0, 0).unwrap();
+    }
+
     /// Changes the size as another client would, and invalidates the kernel's attributes and pages before it returns.
     pub(crate) fn resize_elsewhere(&self, size: u64) {
         self.shared.put(NAME, FILE.0, &vec![BYTE; size as usize]);
-        self.notifier().inval_inode(FILE, 0, 0).unwrap();
+        self.invalidate_pages();
     }
 
     /// Makes a call on another thread, and returns when its request for `operation` has been applied.
@@ -93,7 +98,12 @@ impl Drop for Mount {
 impl<T> Pending<T> {
     /// Sends the response and waits for the call to return.
     pub(crate) fn finish(self) -> T {
+        self.respond().join().unwrap()
+    }
+
+    /// Sends the response, and returns the calling thread.
+    pub(crate) fn respond(self) -> JoinHandle<T> {
         drop(self.release);
-        self.caller.join().unwrap()
+        self.caller
     }
 }

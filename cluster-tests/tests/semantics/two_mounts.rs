@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, SharedMapping, size};
 use cairn_cluster_tests::oracle::driver;
-use cairn_cluster_tests::oracle::model::{Content, Id, Model};
+use cairn_cluster_tests::oracle::model::{Content, Id, Model, Step};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -95,7 +95,13 @@ fn take_turns(mounts: [PathBuf; 2], steps: usize, rng: &mut StdRng) {
             }
             continue;
         }
-        let step = model.random_step(rng);
+        let step = match model.random_step(rng) {
+            // The model checks no permissions, so an ordinary user must keep all of them.
+            Step::ChangeMode(path, mode) if !rustix::process::geteuid().is_root() => {
+                Step::ChangeMode(path, mode | 0o700)
+            }
+            step => step,
+        };
         let (found, expected) = (driver::run(&roots[actor], &step), model.apply(&step));
         assert_eq!(found, expected, "step {number} on mount {}: {step:?}", actor + 1);
         done += usize::from(found.is_ok());

@@ -8,11 +8,13 @@ mod mount;
 
 use std::fmt::Debug;
 use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::fs::FileExt;
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{SharedMapping, pass_in_guest};
+use cairn_cluster_tests::harness::pass_in_guest;
 use fuser::{FopenFlags, INodeNo};
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, fallocate, statx};
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
@@ -193,15 +195,31 @@ fn name_stays_visible_until_its_unlink_returns() {
     assert!(!mount.path().try_exists().unwrap());
 }
 
+/// Stores into a mapping of a file, removes the mapping, and then prints a byte.
+const UNMAP: &str = "
+import ctypes, os, sys
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+page = ctypes.c_void_p(libc.mmap(None, ctypes.c_size_t(1), 3, 1, os.open(sys.argv[1], os.O_RDWR), ctypes.c_long(0)))
+ctypes.memset(page, 1, 1)
+libc.munmap(page, ctypes.c_size_t(1))
+os.write(1, b'.')
+";
+
 /// FUSE has no request for `mmap`, for a store or for `munmap`. A server therefore learns of a store only from its WRITE,
 /// and cannot publish it if `munmap` returns first.
 #[test]
 fn munmap_waits_for_its_pages_only_from_linux_6_16() {
     let mount = Mount::new(OLD, HOUR, CACHED);
     let (returned, has_returned) = mpsc::channel();
-    let unmapping = mount.start("write", move |file| {
-        SharedMapping::of(file, 1).unwrap().bytes_mut()[0] = 1;
+    // A waiting `munmap` locks the address space of its process, which therefore cannot be that of the server.
+    let mut python = Command::new("/usr/bin/python3");
+    python.args(["-c", UNMAP]).arg(mount.path()).stdout(Stdio::piped());
+    let unmapping = mount.start("write", move |_| {
+        let mut child = python.spawn().unwrap();
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         returned.send(()).unwrap();
+        assert!(child.wait().unwrap().success());
     });
     let has_waited = has_returned.recv_timeout(SOON / 6).is_err();
     unmapping.finish();
@@ -228,6 +246,14 @@ fn a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12() {
     one.set(sched_getcpu());
     sched_setaffinity(None, &one).unwrap();
     schedule(libc::SCHED_FIFO, 1);
+    // The first round pages this program in, and the reader can run while that waits for a disk.
+    read_across_an_append();
+    let seen = read_across_an_append();
+    schedule(libc::SCHED_OTHER, 0);
+    assert_eq!(seen.contains(&0), !is_at_least(5, 12), "{seen:?}");
+}
+
+fn read_across_an_append() -> Vec<u8> {
     let mount = Mount::new(OLD, HOUR, CACHED);
     let reading = mount.start("read", |file| {
         schedule(libc::SCHED_OTHER, 0);
@@ -238,9 +264,8 @@ fn a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12() {
     mount.invalidate_pages();
     mount.file().write_all_at(&[BYTE; 50], OLD).unwrap();
     let seen = reader.join().unwrap();
-    schedule(libc::SCHED_OTHER, 0);
-    assert_eq!(seen.contains(&0), !is_at_least(5, 12), "{seen:?}");
     assert_eq!(read(mount.file()), [BYTE; OLD as usize + 50]);
+    seen
 }
 
 mod old_kernels {

@@ -54,8 +54,8 @@ impl AttributesReply for ReplyStatx {
 const MOVED_AT_MOST: u32 = 1_000_000;
 
 /// Returns the attributes with a slightly shifted modification time, so that the kernel considers the file modified.
-/// The kernel drops the file's cached pages when it applies such attributes (FUSE_AUTO_INVAL_DATA). Applications do not
-/// see the shifted time, because the kernel requests the attributes again before returning them to an application.
+/// The kernel drops the file's cached pages when it applies such attributes (FUSE_AUTO_INVAL_DATA). Applications see
+/// the shifted time only with AT_STATX_DONT_SYNC, because the kernel otherwise requests the attributes again.
 pub(super) fn as_if_modified(attributes: Attributes) -> Attributes {
     static MOVED: AtomicU32 = AtomicU32::new(0);
     let moved = MOVED.fetch_add(1, Ordering::Relaxed) % MOVED_AT_MOST + 1;

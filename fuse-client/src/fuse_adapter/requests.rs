@@ -578,11 +578,12 @@ impl FuseAdapter {
                 Box::pin(filesystem.clear_setgid(Caller { keeps_suid_sgid, ..caller }, inode(ino), groups_of(task)))
                     .await?;
             }
-            let changed = filesystem.set_attributes(caller, inode(ino), changes).await?;
+            let mut changed = filesystem.set_attributes(caller, inode(ino), changes).await?;
+            if let Some(privileges) = copied {
+                changed = Box::pin(privileges.restore(&filesystem, caller, inode(ino))).await?;
+            }
             // The kernel takes the time from this reply without dropping its pages. The next reply must still differ.
-            let changed = if filesystem.may_have_raced_pages(inode(ino)) { as_if_modified(changed) } else { changed };
-            let Some(privileges) = copied else { return Ok(changed) };
-            Box::pin(privileges.restore(&filesystem, caller, inode(ino))).await
+            Ok(if filesystem.may_have_raced_pages(inode(ino)) { as_if_modified(changed) } else { changed })
         });
         let work = self.kernel.begin_change(inode(ino)).during(work);
         self.run("setattr", caller.request, work, |result| match result {

@@ -33,7 +33,9 @@ pub(crate) struct Guest {
 
 impl Guest {
     pub(crate) fn new(token: &JoinToken) -> Result<Self, ControlError> {
-        let transport = QuicTransport::with_tls(token.cluster, guest_config(token.authority)?, Tuning::default())?;
+        // A request that may have arrived goes to no other server, so a silent one gets the whole timeout.
+        let tuning = Tuning { idle_timeout: TIMEOUT, ..Tuning::default() };
+        let transport = QuicTransport::with_tls(token.cluster, guest_config(token.authority)?, tuning)?;
         Ok(Self { transport: Arc::new(transport), metadata: token.metadata.clone() })
     }
 

@@ -380,10 +380,9 @@ impl Writer {
             let (extents, generations): (Vec<NewExtent>, Vec<Generation>) = pieces.iter().filter_map(extent).unzip();
             let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
             let end = written.last().map_or(0, Extent::end);
-            let (append, minimum_size, base) = match place {
-                Place::At(_) => (false, end, file.lock().version()),
-                // The client does not know the offset at which an append will be stored.
-                Place::End => (true, 0, None),
+            let (append, minimum_size, written) = match place {
+                Place::At(_) => (false, end, written),
+                Place::End => (true, 0, Vec::new()),
             };
             let inode = file.inode;
             let commit = typed!(Mutation::CommitStored {
@@ -398,7 +397,7 @@ impl Writer {
             match self.router.apply(request, commit).await {
                 Ok((attributes, _)) => {
                     pieces.iter().for_each(|(_, upload)| upload.committed());
-                    self.writeback.learn(&mut file.lock(), base, written, attributes);
+                    self.writeback.learn(&mut file.lock(), written, attributes);
                     return Ok(());
                 }
                 Err(error) => {

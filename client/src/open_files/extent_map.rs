@@ -26,9 +26,26 @@ pub struct ExtentMap {
     /// The ranges that the last SEEK_HOLE (index 0) and the last SEEK_DATA (index 1) skipped. Without these ranges,
     /// every SEEK_HOLE in a fragmented file without holes would walk to the end of the file.
     skipped: [Range<u64>; 2],
-    /// The cache of the previous version. A read can see this client's own change before the change has been applied here.
+    /// The cache of an earlier version. A read can see this client's own changes before they have been applied here.
     previous: Option<Box<Self>>,
+    /// A change whose response has overtaken that of the change before it, and the version to which it has led.
+    early: Option<Box<(DataVersion, OwnChange)>>,
 }
+
+/// A change of a file's data by this client. Each change leads to the next data version.
+#[derive(Debug)]
+pub(crate) enum OwnChange {
+    /// These extents were committed.
+    Wrote(Vec<Extent>),
+    /// These ranges were set to zeros. Readers treat unwritten extents like holes, so the cache does not tell them apart.
+    Zeroed([Range<u64>; 2]),
+    /// This range has received extents that the client has not seen.
+    Copied(Range<u64>),
+}
+
+/// The number of a mount's changes of one file that can be in flight together: a change of a range, and the commit of a
+/// recall. With more of them, the cache may lose extents.
+const CHANGES_IN_FLIGHT: u64 = 2;
 
 /// Returns how much an extent counts toward the limit `open_file_extents`.
 fn weight(extent: &Extent) -> usize {
@@ -147,9 +164,9 @@ impl ExtentMap {
             return;
         }
         if version > self.version {
-            let old = Self { previous: None, ..std::mem::take(self) };
-            let previous = (old.version.0 + 1 == version.0 && !old.covered.is_empty()).then(|| Box::new(old));
-            *self = Self { version, previous, ..Self::default() };
+            let (early, old) = (self.early.take(), Self { previous: None, ..std::mem::take(self) });
+            let previous = old.may_reach(version).then(|| Box::new(old));
+            *self = Self { version, previous, early, ..Self::default() };
         }
         // The response replaces everything in its range, because responses may divide the same bytes into different
         // extents. Eviction comes before the insertion, so that the new extents stay cached even if they alone exceed
@@ -160,43 +177,59 @@ impl ExtentMap {
         self.cover(from, to);
     }
 
-    /// Applies a commit by this client that wrote these extents. The commit must be the only change between the
-    /// versions `before` and `after`.
-    pub fn committed(&mut self, before: DataVersion, after: DataVersion, extents: impl IntoIterator<Item = Extent>) {
-        self.apply(before, after, |map| {
-            for extent in extents {
-                let (from, to) = (extent.offset, extent.end());
-                map.cut(from, to);
-                map.put(extent);
-                map.cover(from, to);
-            }
-        });
+    /// Returns whether the changes in flight can lead from the known extents to a later version.
+    fn may_reach(&self, version: DataVersion) -> bool {
+        !self.covered.is_empty() && self.version < version && version.0 <= self.version.0 + CHANGES_IN_FLIGHT
     }
 
-    /// Applies a change by this client that has only set ranges to zeros, and has led to the version after `before`.
-    /// Readers treat unwritten extents like holes, so the cache does not tell them apart.
-    pub(crate) fn zeroed(&mut self, before: DataVersion, ranges: [Range<u64>; 2]) {
-        self.apply(before, DataVersion(before.0 + 1), |map| {
-            for range in ranges.into_iter().filter(|range| !range.is_empty()) {
-                map.cut(range.start, range.end);
-                map.cover(range.start, range.end);
+    /// Applies the change that has led to the version `after`. Changes may be reported in another order than the
+    /// cluster has applied them.
+    pub(crate) fn changed(&mut self, after: DataVersion, change: OwnChange) {
+        let precedes = |map: &Self| map.version.0 + 1 == after.0;
+        if precedes(self) {
+            self.previous = None;
+            self.apply(change);
+        } else if let Some(old) = self.previous.as_mut().filter(|old| precedes(old)) {
+            old.apply(change);
+        } else {
+            if self.may_reach(after) || self.previous.as_ref().is_some_and(|old| old.may_reach(after)) {
+                self.early = Some(Box::new((after, change)));
             }
-        });
-    }
-
-    fn apply(&mut self, before: DataVersion, after: DataVersion, change: impl FnOnce(&mut Self)) {
-        let previous = self.previous.take().filter(|old| old.version == before && self.version == after);
-        let newer = previous.map(|old| std::mem::replace(self, *old)).unwrap_or_default();
-        if self.version != before {
             return;
         }
-        self.version = after;
-        self.skipped = Default::default();
-        change(self);
-        self.make_room(0);
-        for (from, to) in newer.covered.iter().map(|(from, to)| (*from, *to)) {
-            self.insert(after, from, to, &newer.lookup(after, from, to).unwrap_or_default());
+        if let Some(old) = self.previous.take_if(|old| old.version == self.version) {
+            let mut newer = std::mem::replace(self, *old);
+            self.early = newer.early.take();
+            for (from, to) in newer.covered.iter().map(|(from, to)| (*from, *to)) {
+                self.insert(after, from, to, &newer.lookup(after, from, to).unwrap_or_default());
+            }
         }
+        if let Some(early) = self.early.take() {
+            self.changed(early.0, early.1);
+        }
+    }
+
+    fn apply(&mut self, change: OwnChange) {
+        self.version.0 += 1;
+        self.skipped = Default::default();
+        match change {
+            OwnChange::Wrote(extents) => {
+                for extent in extents {
+                    let (from, to) = (extent.offset, extent.end());
+                    self.cut(from, to);
+                    self.put(extent);
+                    self.cover(from, to);
+                }
+            }
+            OwnChange::Zeroed(ranges) => {
+                for range in ranges.into_iter().filter(|range| !range.is_empty()) {
+                    self.cut(range.start, range.end);
+                    self.cover(range.start, range.end);
+                }
+            }
+            OwnChange::Copied(range) => self.forget(range.start, range.end),
+        }
+        self.make_room(0);
     }
 
     /// Returns how much the whole cache counts toward the limit `open_file_extents`.
@@ -216,10 +249,18 @@ impl ExtentMap {
             };
             let from = start.max(self.hand);
             let to = self.overlapping(from, end).next().map_or(end, Extent::end);
-            self.cut(from, to);
+            self.forget(from, to);
+            self.hand = to;
+        }
+    }
+
+    /// Makes the range `[from, to)` unknown.
+    fn forget(&mut self, from: u64, to: u64) {
+        self.cut(from, to);
+        let overlaps = |(_, end): &(&u64, &u64)| from < to && **end > from;
+        while let Some((&start, &end)) = self.covered.range(..to).next_back().filter(overlaps) {
             self.covered.remove(&start);
             self.covered.extend([(start, from), (to, end)].into_iter().filter(|(start, end)| start < end));
-            self.hand = to;
         }
     }
 
@@ -240,6 +281,9 @@ impl ExtentMap {
     }
 
     fn cover(&mut self, from: u64, to: u64) {
+        if from >= to {
+            return;
+        }
         let (mut start, mut end) = (from, to);
         let before = self.covered.range(..=to).rev();
         let touching: Vec<u64> = before.take_while(|(_, end)| **end >= from).map(|(start, _)| *start).collect();
@@ -271,12 +315,28 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_overtakes_a_commit_costs_no_other_extent() {
-        let (mut map, next) = (ExtentMap::default(), DataVersion(2));
-        map.insert(VERSION, 0, 2, &[inline(0, b"ab")]);
-        map.insert(next, 2, 3, &[inline(2, b"c")]);
-        map.committed(VERSION, next, [inline(1, b"B")]);
-        assert_eq!(map.lookup(next, 0, 3), Some(vec![inline(0, b"a"), inline(1, b"B"), inline(2, b"c")]));
+    fn two_changes_and_a_read_of_their_result_may_arrive_in_any_order() {
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let (mut map, last) = (ExtentMap::default(), DataVersion(3));
+            map.insert(VERSION, 0, 3, &[inline(0, b"abc")]);
+            for step in order {
+                match step {
+                    0 => map.changed(DataVersion(2), OwnChange::Zeroed([1..3, 0..0])),
+                    1 => map.changed(last, OwnChange::Wrote(vec![inline(1, b"B")])),
+                    _ => map.insert(last, 3, 4, &[inline(3, b"d")]),
+                }
+            }
+            let all = vec![inline(0, b"a"), inline(1, b"B"), inline(3, b"d")];
+            assert_eq!(map.lookup(last, 0, 4), Some(all), "{order:?}");
+        }
+    }
+
+    #[test]
+    fn a_change_that_has_overtaken_two_others_is_not_kept() {
+        let mut map = ExtentMap::default();
+        map.insert(VERSION, 0, 1, &[inline(0, b"a")]);
+        [4, 2, 3].into_iter().for_each(|after| map.changed(DataVersion(after), OwnChange::Wrote(Vec::new())));
+        assert_eq!(map.version(), DataVersion(3));
     }
 
     /// Divides `[from, to)` of a file into extents of at most `longest` bytes. Zeros are holes or unwritten extents.
@@ -295,12 +355,12 @@ mod tests {
     }
 
     proptest! {
-        /// Every step caches a page with its own extent boundaries, commits, or seeks.
+        /// Every step caches a page with its own extent boundaries, commits, copies, or seeks.
         #[test]
         fn the_cache_agrees_with_the_file_and_keeps_its_limit(
             mut file in prop::collection::vec(prop_oneof![1 => Just(0u8), 5 => 1u8..], 80),
             limit in 1usize..60,
-            steps in prop::collection::vec((0u8..6, 0usize..60, 1usize..=20, 1usize..8), 1..40),
+            steps in prop::collection::vec((0u8..7, 0usize..60, 1usize..=20, 1usize..8), 1..40),
         ) {
             Tunables { open_file_extents: limit, ..Tunables::PRODUCTION }.install();
             let (mut map, mut version) = (ExtentMap::default(), VERSION);
@@ -311,10 +371,14 @@ mod tests {
             for (kind, from, length, longest) in steps {
                 let to = from + length;
                 match kind {
-                    0 => {
+                    0 | 6 => {
                         file[from..to].fill(longest as u8);
-                        map.committed(version, DataVersion(version.0 + 1), divided(&file, (from, to), longest));
                         version.0 += 1;
+                        let change = match kind {
+                            0 => OwnChange::Wrote(divided(&file, (from, to), longest)),
+                            _ => OwnChange::Copied(from as u64..to as u64),
+                        };
+                        map.changed(version, change);
                     }
                     1 | 2 => map.sought(version, from as u64..seek(&file, from, kind == 1), kind == 1),
                     _ => {
@@ -407,19 +471,19 @@ mod tests {
     fn a_local_commit_writes_over_what_was_known() {
         let mut map = ExtentMap::default();
         map.insert(DataVersion(1), 0, u64::MAX, &[hole(0, 100), hole(200, 100)]);
-        map.committed(DataVersion(1), DataVersion(2), [hole(40, 20), hole(90, 120), hole(300, 10)]);
+        map.changed(DataVersion(2), OwnChange::Wrote(vec![hole(40, 20), hole(90, 120), hole(300, 10)]));
         assert_eq!(map.lookup(DataVersion(1), 0, 10), None, "the older version is gone");
         let all = vec![hole(0, 40), hole(40, 20), hole(60, 30), hole(90, 120), hole(210, 90), hole(300, 10)];
         assert_eq!(map.lookup(DataVersion(2), 0, u64::MAX), Some(all));
-        map.committed(DataVersion(1), DataVersion(3), [hole(0, 1)]);
-        assert_eq!(map.lookup(DataVersion(3), 0, 1), None, "made of a version that is not known");
+        map.changed(DataVersion(4), OwnChange::Wrote(vec![hole(0, 1)]));
+        assert_eq!(map.lookup(DataVersion(4), 0, 1), None, "made of a version that is not known");
     }
 
     #[test]
     fn a_local_commit_makes_known_what_it_wrote_and_no_more() {
         let mut map = ExtentMap::default();
         map.insert(DataVersion(1), 0, 10, &[]);
-        map.committed(DataVersion(1), DataVersion(2), [hole(20, 10)]);
+        map.changed(DataVersion(2), OwnChange::Wrote(vec![hole(20, 10)]));
         assert_eq!(map.lookup(DataVersion(2), 20, 30), Some(vec![hole(20, 10)]));
         assert_eq!(map.lookup(DataVersion(2), 0, 30), None, "nobody has said what is between");
     }

@@ -95,7 +95,7 @@ pub(crate) struct PageOrigins {
     writebacks: Option<(u64, u32)>,
 }
 
-fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
+pub(super) fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
     Some(one.start.max(other.start)..one.end.min(other.end)).filter(|both| !both.is_empty())
 }
 

@@ -7,6 +7,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::page_origins::overlap;
+
 /// The READs that are filling pages of one file, and the WRITEs through those pages that are waiting.
 #[derive(Debug, Default)]
 pub(crate) struct PageRaces {
@@ -51,8 +53,8 @@ impl PageRaces {
     pub(crate) fn overlay(&self, range: &Range<u64>, data: &mut Vec<u8>) -> bool {
         let mut has_changed = false;
         for (offset, written) in &self.writes {
-            let (start, end) = (range.start.max(*offset), range.end.min(offset.saturating_add(written.len() as u64)));
-            if start < end {
+            if let Some(Range { start, end }) = overlap(range, &(*offset..offset.saturating_add(written.len() as u64)))
+            {
                 let part = (start - range.start) as usize..(end - range.start) as usize;
                 data.resize(data.len().max(part.end), 0);
                 data[part].copy_from_slice(&written[(start - offset) as usize..(end - offset) as usize]);

@@ -4,7 +4,6 @@
 mod permissions;
 mod ranges;
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,15 +28,24 @@ use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
+use crate::open_files::extent_map::OwnChange;
 use crate::open_files::{FileState, PendingChanges};
 use crate::xattr_names::check_name;
 
-/// Returns the range that a mutation sets to zeros or cuts off, unless it also changes other bytes.
-fn zeros_of(mutation: &Mutation) -> Option<Range<u64>> {
+/// Returns how a mutation has changed a file's extents. `done` is the completed length of its range, and `old_size` is
+/// the file's former size, if that is known.
+fn change_of(mutation: &Mutation, done: u64, old_size: Option<u64>) -> Option<OwnChange> {
+    let zeroed = |range| OwnChange::Zeroed([range, old_size.map_or(0..0, |old_size| old_size..u64::MAX)]);
     match *mutation {
-        Mutation::SetAttributes { changes, .. } => changes.size.map(|size| size..u64::MAX),
-        Mutation::Allocate { mode: AllocateMode::Fill, .. } => Some(0..0),
-        Mutation::Allocate { offset, length, .. } => Some(offset..offset.saturating_add(length)),
+        Mutation::SetAttributes { changes, .. } => {
+            changes.size.filter(|new| old_size.is_some_and(|old| old != *new)).map(|size| zeroed(size..u64::MAX))
+        }
+        _ if done == 0 => None,
+        Mutation::Allocate { mode: AllocateMode::Fill, .. } => Some(zeroed(0..0)),
+        Mutation::Allocate { offset, .. } => Some(zeroed(offset..offset.saturating_add(done))),
+        Mutation::CopyRange { offset, .. } | Mutation::CopyFromSnapshot { offset, .. } => {
+            Some(OwnChange::Copied(offset..offset.saturating_add(done)))
+        }
         _ => None,
     }
 }
@@ -161,32 +169,30 @@ impl Updates {
     ) -> Result<MutationResult, ClientError> {
         let sets_mtime = sets_mtime(&mutation);
         let size = if let Mutation::SetAttributes { changes, .. } = &mutation { changes.size } else { None };
-        let zeros = zeros_of(&mutation);
         let leased = {
             let inner = file.lock();
             inner.version().filter(|_| inner.exclusive_lease.is_held()).map(|version| (version, inner.remote_size()))
         };
-        let result = self.router.submit(request, mutation).await?;
+        let result = self.router.submit(request, mutation.clone()).await?;
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
         // sees them.
         if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
             let mut inner = file.lock();
             // A range operation always leads to the next data version, and a truncation only if it changes the size.
             let previous = DataVersion(fresh.data_version.0.saturating_sub(1));
-            let done = if let MutationResult::Ranged { done, .. } = result { Some(done) } else { None };
-            let old_size = leased.filter(|(version, _)| *version == previous).map(|(_, size)| size);
-            let is_own = done.map_or(size.zip(old_size).is_some_and(|(new, old)| new != old), |done| done > 0);
+            let done = if let MutationResult::Ranged { done, .. } = result { done } else { 0 };
             // The lease may have run out meanwhile, but its claim would have refused this change after another client's.
-            if is_own && inner.exclusive_lease.owns_memory() {
+            let is_leased = inner.exclusive_lease.owns_memory();
+            // If a recall is committing, the version may be the result of that commit.
+            let is_alone = is_leased && file.changing.try_lock().is_ok();
+            let old_size = leased.filter(|(version, _)| is_alone && *version == previous).map(|(_, size)| size);
+            let change = change_of(&mutation, done, old_size);
+            if change.is_some() && is_leased {
                 inner.changed_by_kernel(previous, fresh.size);
-                // The extents must still show what the kernel's pages contain if the lease ends before these are dropped.
-                if let Some(zeros) = zeros {
-                    let end = done.map_or(zeros.end, |done| zeros.end.min(zeros.start.saturating_add(done)));
-                    let added = old_size.map_or(0..0, |old_size| old_size..u64::MAX);
-                    inner.extents.zeroed(previous, [zeros.start..end, added]);
-                }
             }
             inner.merge(*fresh);
+            // The extents must still show what the kernel's pages contain if the lease ends before these are dropped.
+            change.into_iter().for_each(|change| inner.extents.changed(fresh.data_version, change));
             size.into_iter().for_each(|size| inner.pages.truncated(size));
             inner.pages.note_own_change();
             // Data that could not be stored for lack of space is committed later. That commit must not overwrite the

@@ -33,6 +33,7 @@ use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
 use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::Committing;
+use crate::open_files::extent_map::OwnChange;
 use crate::open_files::{FileInner, FileState};
 
 pub use synced_writes::SyncScope;
@@ -47,8 +48,6 @@ const REMEMBERED_BLOCK_BYTES: usize = 256 << 10;
 /// A commit that this client has made.
 struct Committed {
     attributes: Attributes,
-    /// The data version that the client knew before the commit.
-    base: Option<DataVersion>,
     written: Vec<Extent>,
 }
 
@@ -268,7 +267,7 @@ impl Writeback {
         {
             let mut inner = file.lock();
             inner.dirty.committed(parts);
-            self.learn(&mut inner, committed.base, committed.written, committed.attributes);
+            self.learn(&mut inner, committed.written, committed.attributes);
         }
         self.shared.files.unmark_if_clean(file);
         Ok(())
@@ -285,11 +284,9 @@ impl Writeback {
     ) -> Result<Committed, ClientError> {
         let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
         let minimum_size = written.last().map_or(0, Extent::end);
-        let (base, mtime, clear_suid_sgid) = {
+        let (mtime, clear_suid_sgid) = {
             let inner = file.lock();
-            // The data version is read before the commit, because the response updates the version before this function
-            // resumes.
-            (inner.version(), inner.local_mtime, inner.clear_suid_sgid)
+            (inner.local_mtime, inner.clear_suid_sgid)
         };
         let (inode, append) = (file.inode, false);
         let commit = typed!(Mutation::CommitStored {
@@ -302,26 +299,20 @@ impl Writeback {
             clear_suid_sgid
         });
         let (attributes, _) = self.router.apply(request, commit).await?;
-        Ok(Committed { attributes, base, written })
+        Ok(Committed { attributes, written })
     }
 
-    /// Updates a file's cached state after this client has committed these extents. `base` is the data version that the
-    /// client knew before the commit.
-    pub(super) fn learn(
-        &self,
-        inner: &mut FileInner,
-        base: Option<DataVersion>,
-        written: Vec<Extent>,
-        attributes: Attributes,
-    ) {
-        let after = attributes.data_version;
-        // Data versions are consecutive, so a difference of one shows that no other change came between the known
-        // version and the commit.
-        if let Some(base) = base.filter(|base| base.0 + 1 == after.0) {
-            inner.changed_by_kernel(base, attributes.size);
-            inner.extents.committed(base, after, written);
+    /// Updates a file's cached state after this client has committed these extents. They are empty for an append, whose
+    /// offset the client does not know.
+    pub(super) fn learn(&self, inner: &mut FileInner, written: Vec<Extent>, attributes: Attributes) {
+        if !written.is_empty() {
+            // The attributes are those right after the commit, which always leads to the next data version.
+            let after = attributes.data_version;
+            let before = DataVersion(after.0.saturating_sub(1));
+            inner.changed_by_kernel(before, attributes.size);
+            inner.extents.changed(after, OwnChange::Wrote(written));
             let all = inner.extents.all(after, tunables().cached_extents);
-            self.shared.leases.lock().wrote(attributes.inode, base, after, all);
+            self.shared.leases.lock().wrote(attributes.inode, before, after, all);
         }
         inner.merge(attributes);
     }

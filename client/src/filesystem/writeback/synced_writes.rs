@@ -194,7 +194,7 @@ impl Writeback {
             // If all dirty bytes are now stored, no remaining write needs to clear the setuid and setgid bits. A later
             // write sets `clear_suid_sgid` again if necessary.
             inner.clear_suid_sgid &= inner.dirty.owed_bytes() > 0;
-            self.learn(&mut inner, committed.base, committed.written, committed.attributes);
+            self.learn(&mut inner, committed.written, committed.attributes);
         })
     }
 }

@@ -2,6 +2,7 @@
 //! the kernel learns the size of an append only after it has dropped the last page.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::memory_cluster::{
@@ -62,10 +63,10 @@ impl Mapped {
     }
 
     /// Sends a WRITE as the adapter does.
-    async fn write(&self, write: KernelWrite, data: &'static str) {
+    async fn write(&self, write: KernelWrite, data: &str) {
         let written = match self.client.try_write_for_kernel(caller(), &write, data.as_bytes()) {
             Some(written) => written,
-            None => self.client.write_for_kernel(caller(), write, Bytes::from(data)).await,
+            None => self.client.write_for_kernel(caller(), write, Bytes::from(data.to_owned())).await,
         };
         assert_eq!(written, Ok(data.len() as u32));
     }
@@ -302,6 +303,69 @@ async fn a_late_page_is_stored_after_changes_of_ranges_under_the_lease() {
     mapped.other_writes(4, "B").await;
     mapped.write_back("A\0.....A").await;
     assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A\0..B..A"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_page_is_stored_after_a_recall_has_committed_beside_a_change_of_a_range() {
+    // The delays decide in which order the two changes are applied, and in which order their responses arrive.
+    for _ in 0..40 {
+        let mapped = Mapped::new(8).await;
+        mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(7) }, "C").await;
+        sync(&mapped.client, mapped.handle).await.expect("fsync");
+        mapped.kernel.pages.lock().clear();
+        mapped.cluster.jitter_ms.store(20, Ordering::SeqCst);
+        let handle = mapped.client.handle(mapped.handle).expect("open");
+        let second_half = KernelWrite { offset: 4, ..mapped_write(mapped.inode, mapped.handle) };
+        let locked = mapped.kernel.locked_page.lock().await;
+        let ((), _locked) = tokio::join!(mapped.other_writes(6, "B"), async {
+            until("the invalidation", || !mapped.kernel.pages.lock().is_empty()).await;
+            let punch = mapped.client.allocate(caller(), &handle, (1, 1), AllocateMode::Punch, true);
+            let (punched, locked) = tokio::join!(biased; punch, async {
+                mapped.write(second_half, "A..C").await;
+                assert!(mapped.fault().await.ends_with(b"A..C"));
+                drop(locked);
+                mapped.kernel.locked_page.lock().await
+            });
+            punched.expect("fallocate");
+            locked
+        });
+        mapped.write(second_half, "AA.C").await;
+        assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), ".\0..AABC"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_truncation_that_changes_nothing_does_not_hide_the_commit_of_a_recall() {
+    for _ in 0..40 {
+        let mapped = Mapped::new(4).await;
+        write(&mapped.client, mapped.handle, 3, b"C").await;
+        sync(&mapped.client, mapped.handle).await.expect("fsync");
+        mapped.fault().await;
+        mapped.kernel.pages.lock().clear();
+        mapped.cluster.jitter_ms.store(20, Ordering::SeqCst);
+        let locked = mapped.kernel.locked_page.lock().await;
+        tokio::join!(mapped.stored(), async {
+            until("the invalidation", || !mapped.kernel.pages.lock().is_empty()).await;
+            tokio::join!(biased; truncate(&mapped.client, mapped.inode, 8), async {
+                write(&mapped.client, mapped.handle, 4, b"AAAA").await;
+                drop(locked);
+            });
+        });
+        assert_eq!(read(&mapped.client, mapped.handle).await, b"...CAAAA");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_page_is_stored_after_a_copy_into_another_page_under_the_lease() {
+    let mapped = Mapped::new(8).await;
+    mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(7) }, "C").await;
+    mapped.fault().await;
+    let handle = mapped.client.handle(mapped.handle).expect("open");
+    assert_eq!(mapped.client.copy_range(caller(), (&handle, 7), (&handle, 6), 1).await, Ok(1));
+    let _locked = mapped.kernel.locked_page.lock().await;
+    mapped.other_writes(2, "B").await;
+    mapped.write_back("A...").await;
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A.B...CC"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -46,6 +46,14 @@ impl DevCluster {
         }
     }
 
+    /// Checks that every client has released its exclusive leases in time. A deadlock between clients ends with a
+    /// revocation.
+    pub fn assert_no_revocations(&self) {
+        for server in self.metadata_servers() {
+            assert_eq!(self.counter(&server, "cairn_lease_revocations_total", ""), 0.0, "{server} has revoked a lease");
+        }
+    }
+
     /// Returns the number of bytes that a chunk server has written with direct I/O since it started.
     pub fn direct_bytes(&self, server: &str) -> u64 {
         self.counter(server, "cairn_chunk_direct_written_bytes_total", "") as u64

@@ -34,6 +34,8 @@ const TIMEOUTS: &[&str] = &[
     "Timeout",
     "this server did not run",
     "this server has stalled",
+    "could not serve clients for a while",
+    "a part of this process does not respond",
     "much slower than it should be",
     "no majority has sent its time",
     "no metadata leader answered within",

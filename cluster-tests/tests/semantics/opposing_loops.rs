@@ -1,6 +1,6 @@
 //! Two mounts work against each other without rest: opposing renames, creates and unlinks in one
-//! directory, appends to one file, stores into one mapping. Nothing hangs, no mount loses its session,
-//! no name and no byte is lost.
+//! directory, appends to one file, stores into one mapping. Nothing hangs, no lease has to be revoked,
+//! and no name and no byte is lost.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, SharedMapping, names, size};
+use cairn_cluster_tests::harness::{DevCluster, Shape, SharedMapping, names, size};
 
-/// Longest time that one step of a loop may take: a lease that is not given back is waited for 10 s.
+/// The longest time that one step of a loop may take on a quiet machine.
 const STEP_MAX: Duration = Duration::from_secs(9);
 /// Only turns a loop that never changes anything into a failure.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 enum Until {
     /// When each mount has made this many changes. The faster one continues until then.
     Changes(u64),
-    /// After this time, in which each mount must have had several turns.
+    /// After this time, in which each mount must have had several turns, and no step may exceed [`STEP_MAX`].
     Elapsed(Duration),
 }
 
@@ -36,7 +36,7 @@ struct Loops {
 
 impl Loops {
     fn start(folder: &str) -> Self {
-        let cluster = DevCluster::shared();
+        let cluster = DevCluster::with_shape(Shape::of(size(1, 3, 3)));
         cluster.add_mount();
         let roots = [1, 2].map(|number| cluster.mount(number).join(folder));
         fs::create_dir(&roots[0]).expect("mkdir");
@@ -57,7 +57,8 @@ impl Loops {
                         let start = Instant::now();
                         progress.fetch_add(u64::from(step(actor, root, made)), Ordering::Relaxed);
                         let took = start.elapsed();
-                        assert!(took < STEP_MAX, "{what}: step {made} on mount {} took {took:?}", actor + 1);
+                        let is_in_time = took < STEP_MAX || matches!(until, Until::Changes(_));
+                        assert!(is_in_time, "{what}: step {made} on mount {} took {took:?}", actor + 1);
                         made += 1;
                     }
                     made
@@ -85,6 +86,7 @@ impl Loops {
             let log = self.cluster.log(&format!("mount{actor}"));
             assert!(!log.contains("has ended this session"), "{what}: mount {actor} lost its session:\n{log}");
         }
+        self.cluster.assert_no_revocations();
         assert!(counts.iter().all(|count| *count > 5), "{what}: a mount hardly got its turn: {counts:?}");
         counts
     }

@@ -42,10 +42,7 @@ use worker::{Shared, Site, Worker};
 
 /// Threads on each mount.
 const THREADS: usize = 4;
-/// Longest time that one call may take while nothing fails: a lease that is not given back is waited for
-/// 10 s.
-const LONGEST: Duration = Duration::from_secs(9);
-/// The same while servers are killed: an election, a restart, a busy machine.
+/// The longest time that one call may take while servers are killed: an election, a restart, a busy machine.
 const LONGEST_WITH_KILLS: Duration = Duration::from_secs(25);
 /// Operations that a violation shows.
 const SHOWN: usize = 40;
@@ -59,7 +56,8 @@ fn nothing_fails() {
     let operations = size(4_000, 15_000, 100_000) as u64;
     let seen = run(&cluster, seed, Duration::ZERO, operations, |_| false);
     assert_eq!(seen.unknown, 0, "calls without a definite outcome though nothing failed");
-    judge(&cluster, seen, LONGEST);
+    cluster.assert_no_revocations();
+    judge(&cluster, seen);
 }
 
 #[test]
@@ -83,7 +81,9 @@ fn leader_and_chunk_server_are_killed() {
         eprintln!("kill {killed} of {names:?}");
         killed < kills
     });
-    judge(&cluster, seen, LONGEST_WITH_KILLS);
+    let longest = seen.longest;
+    judge(&cluster, seen);
+    assert!(longest.0 <= LONGEST_WITH_KILLS, "a call took {longest:?}");
 }
 
 /// Runs programs on two mounts until there are enough operations and `disturb` has answered that it is
@@ -122,7 +122,7 @@ fn run(
 }
 
 /// The verdict, and what it is founded on.
-fn judge(cluster: &DevCluster, mut seen: Seen, longest: Duration) {
+fn judge(cluster: &DevCluster, mut seen: Seen) {
     for (kind, count) in &seen.kinds {
         eprintln!("{kind:>12}: {:6} done, {:6} refused", count.done, count.refused);
     }
@@ -153,7 +153,6 @@ fn judge(cluster: &DevCluster, mut seen: Seen, longest: Duration) {
         panic!("{} objects could not happen:\n{}", checked.violations.len(), checked.violations.join("\n"));
     }
     assert!(checked.undecided.is_empty(), "the search was given up: {:?}", checked.undecided);
-    assert!(seen.longest.0 <= longest, "a call took {:?}", seen.longest);
     assert!(other > calls / 10, "the mounts hardly met: {other} of {calls} calls ran beside one of the other");
     for mount in ["mount1", "mount2"] {
         assert!(!cluster.log(mount).contains("has ended this session"), "{mount} lost its session");

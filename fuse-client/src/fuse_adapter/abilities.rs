@@ -108,6 +108,8 @@ impl Agreement {
 pub(super) struct Abilities {
     /// The kernel reports for every write whether the write must clear the setuid and setgid bits (Linux 5.11).
     pub(super) reports_privileges: bool,
+    /// The kernel checks CAP_LINUX_IMMUTABLE itself. It does so from Linux 5.13 on, but only the protocol of 5.14 shows that.
+    pub(super) checks_flags: bool,
     /// The kernel supports O_TMPFILE (Linux 6.1).
     pub(super) makes_unnamed: bool,
     /// The client can expire a cached directory entry, which makes the kernel look the entry up again (Linux 6.2). A
@@ -152,6 +154,7 @@ impl Abilities {
         }
         let abilities = Self {
             reports_privileges: minor >= 33 && config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok(),
+            checks_flags: minor >= 34,
             makes_unnamed: minor >= 37,
             // The client does not need to request this capability, so it only checks whether the kernel has it.
             expires_names: minor >= 38 && config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),

@@ -84,6 +84,7 @@ impl FuseAdapter {
 
     fn set_flags(&self, request: &Request, inode: InodeId, flags: Option<InodeFlags>, reply: ReplyIoctl) {
         let (serving, caller, task) = (self.serving.clone(), self.identify(request), CallerTask::of(request.pid()));
+        let kernel_checks = self.abilities.checks_flags;
         let work = on_behalf_of(caller.uid, async move {
             if is_tagged(inode) {
                 return Err(ClientError::ReadOnly);
@@ -92,11 +93,10 @@ impl FuseAdapter {
             if core.flags(caller.request, inode).await? == flags {
                 return Ok(());
             }
-            // Linux checks the capability only from version 5.13 on, and only against flags that another client may
-            // have changed since.
+            // At best, Linux has checked the capability against flags that another client may have changed since.
             let is_privileged = match task.status() {
                 Some(status) => status.has(Capability::LinuxImmutable) && task.shares_user_namespace().await,
-                None => caller.uid == 0,
+                None => caller.uid == 0 && kernel_checks,
             };
             if is_privileged {
                 core.set_flags(caller.request, inode, flags).await

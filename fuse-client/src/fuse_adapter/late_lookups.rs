@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client::kernel_timeouts::KernelWait;
 use cairn_proto::ids::InodeId;
+use rustix::process::{Pid, test_kill_process};
 
 use super::procfs;
 use super::recent_replies::TAKES_EFFECT_WITHIN;
@@ -89,8 +90,16 @@ fn may_be_applying(step: Step, state: char, used: Duration) -> bool {
 fn observe(thread: u32) -> Option<(char, Duration)> {
     let statistics = procfs::read(thread, "schedstat").unwrap_or_default();
     let nanoseconds = statistics.split(' ').next().and_then(|field| field.parse().ok()).unwrap_or(0);
-    let state = procfs::stat_field(&procfs::read(thread, "stat").ok()?, 3)?.chars().next()?;
-    Some((state, Duration::from_nanos(nanoseconds)))
+    Some((state_of(thread, procfs::read(thread, "stat").ok())?, Duration::from_nanos(nanoseconds)))
+}
+
+/// A thread that exists but has no readable `stat` file, as under `hidepid`, counts as running.
+fn state_of(thread: u32, stat: Option<String>) -> Option<char> {
+    let Some(stat) = stat else {
+        let thread = Pid::from_raw(thread.try_into().ok()?)?;
+        return (test_kill_process(thread) != Err(rustix::io::Errno::SRCH)).then_some('R');
+    };
+    procfs::stat_field(&stat, 3)?.chars().next()
 }
 
 /// Counts the READ and WRITE requests of each file that keep pages locked while they wait for the cluster.
@@ -157,6 +166,7 @@ mod tests {
         let thread = rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned();
         assert_eq!(observe(thread).map(|(state, _)| state), Some('R'));
         assert_eq!(observe(u32::MAX), None);
+        assert_eq!([thread, i32::MAX.cast_unsigned()].map(|hidden| state_of(hidden, None)), [Some('R'), None]);
     }
 
     #[test]

@@ -23,7 +23,8 @@ fn run_on_two_mounts(seconds: usize, options: &[&str]) -> DevCluster {
 #[test]
 fn no_byte_is_invented_or_lost_on_one_mount() {
     let cluster = DevCluster::with_shape(Shape::of(1));
-    run_on(&[cluster.mount(1)], size(4, 30, 1200), &[]);
+    // At full size, the pause is longer than every time limit of the client.
+    run_on(&[cluster.mount(1)], size(4, 30, 1200), &[&format!("--pause={}", size(4, 65, 65))]);
 }
 
 #[test]

@@ -183,7 +183,7 @@ needed_by() { if grep -qP "^($1)" <<<"$TEST_NAMES"; then "${@:2}"; fi; }
 install_tools_for() {
     local TEST_NAMES=$1
     # These are small, and many tests use them.
-    packages acl attr git iproute2 libcap2-bin python3 systemd zstd
+    packages acl attr git iproute2 libcap2-bin procps python3 systemd zstd
     needed_by 'build_scripts::new_scripts' install_script_linters
     needed_by 'containers::overlays::packages_' install_debian_root
     needed_by 'databases::postgresql' packages postgresql

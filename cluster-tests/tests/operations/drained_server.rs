@@ -44,10 +44,10 @@ fn a_chunk_server_is_drained_and_removed_under_programs() {
     eprintln!("{}", meter.stop());
 
     // It stays out with what it has.
+    let refusals = || cluster.log("chunk1").matches("was removed from this cluster").count();
+    let before = refusals();
     cluster.prepare_start("chunk1").go();
-    wait_until("chunk1 to be refused", Duration::from_secs(30), || {
-        cluster.log("chunk1").contains("was removed from this cluster")
-    });
+    wait_until("chunk1 to be refused", Duration::from_secs(30), || refusals() > before);
     cluster.kill9("chunk1");
     assert!(node(&cluster, "chunk1").is_none(), "it is not taken in");
     fs::remove_dir_all(cluster.data().join("chunk1")).expect("throw its folder away");

@@ -67,7 +67,7 @@ impl Machines {
         let disk = self.path(&format!("m{machine}/var/m{machine}-chunk/disk1"));
         let refusal = remove(&disk).expect_err("it has data");
         let drain: Vec<&str> = refusal.split('`').nth(1).expect(&refusal).split(' ').skip(1).collect();
-        assert!(self.administrator(&drain).status.success(), "{refusal}");
+        self.administer(&drain);
         wait_for("the removal", BOUND, || remove(&disk).ok());
         assert!(remove(&self.path("new-disk")).expect_err("no other is left").contains("the last disk"));
         self.stop(&config);

@@ -111,7 +111,9 @@ impl Machines {
         let programs = said.lines().filter_map(|line| line.trim().split_once(" --config "));
         for (name, config) in programs.filter(|(name, _)| name.starts_with("cairn-")) {
             let log = File::create(Path::new(config).with_extension("log")).expect("log");
-            self.running.push(Running::start(Command::new(self.program(name)).args(["--config", config]).stderr(log)));
+            // As under `cairnctl dev`, a server has its own session, and with it its own share of the processors.
+            let mut command = Command::new("setsid");
+            self.running.push(Running::start(command.arg(self.program(name)).args(["--config", config]).stderr(log)));
         }
     }
 

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{
     DevCluster, Locker, SharedMapping, errno, free_address, http, open, own_loopback, program, released_programs, run,
-    said, wait_for,
+    said, wait_for, wait_until,
 };
 use cairn_runtime::mount_control::Ending;
 use rustix::mount::{UnmountFlags, unmount};
@@ -119,7 +119,9 @@ fn every_kind_of_handover_keeps_files_listings_mappings_and_locks() {
     fs::write(client.point.join("last"), "stored").expect("write");
     signal(watch.pid() as i32, Signal::TERM);
     assert_eq!(client.runtime.block_on(watch.ended()), Ending::Unmounted { failed: false });
-    assert!(!held.is_connected() && !client.socket.exists());
+    assert!(!client.socket.exists());
+    // A mount namespace that another test has just created keeps a copy of the mount for a moment.
+    wait_until("the end of the connection", BOUND, || !held.is_connected());
     assert_eq!(fs::read_to_string(cluster.mount(1).join("last")).expect("read"), "stored");
 }
 

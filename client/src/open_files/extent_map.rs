@@ -29,12 +29,12 @@ pub struct ExtentMap {
     /// The cache of an earlier version. A read can see this client's own changes before they have been applied here.
     previous: Option<Box<Self>>,
     /// A change whose response has overtaken that of the change before it, and the version to which it has led.
-    early: Option<Box<(DataVersion, OwnChange)>>,
+    early: Option<Box<(DataVersion, ExtentChange)>>,
 }
 
 /// A change of a file's data by this client. Each change leads to the next data version.
 #[derive(Debug)]
-pub(crate) enum OwnChange {
+pub(crate) enum ExtentChange {
     /// These extents were committed.
     Wrote(Vec<Extent>),
     /// These ranges were set to zeros. Readers treat unwritten extents like holes, so the cache does not tell them apart.
@@ -184,7 +184,7 @@ impl ExtentMap {
 
     /// Applies the change that has led to the version `after`. Changes may be reported in another order than the
     /// cluster has applied them.
-    pub(crate) fn changed(&mut self, after: DataVersion, change: OwnChange) {
+    pub(crate) fn changed(&mut self, after: DataVersion, change: ExtentChange) {
         let precedes = |map: &Self| map.version.0 + 1 == after.0;
         if precedes(self) {
             self.previous = None;
@@ -209,11 +209,11 @@ impl ExtentMap {
         }
     }
 
-    fn apply(&mut self, change: OwnChange) {
+    fn apply(&mut self, change: ExtentChange) {
         self.version.0 += 1;
         self.skipped = Default::default();
         match change {
-            OwnChange::Wrote(extents) => {
+            ExtentChange::Wrote(extents) => {
                 for extent in extents {
                     let (from, to) = (extent.offset, extent.end());
                     self.cut(from, to);
@@ -221,13 +221,13 @@ impl ExtentMap {
                     self.cover(from, to);
                 }
             }
-            OwnChange::Zeroed(ranges) => {
+            ExtentChange::Zeroed(ranges) => {
                 for range in ranges.into_iter().filter(|range| !range.is_empty()) {
                     self.cut(range.start, range.end);
                     self.cover(range.start, range.end);
                 }
             }
-            OwnChange::Copied(range) => self.forget(range.start, range.end),
+            ExtentChange::Copied(range) => self.forget(range.start, range.end),
         }
         self.make_room(0);
     }
@@ -321,8 +321,8 @@ mod tests {
             map.insert(VERSION, 0, 3, &[inline(0, b"abc")]);
             for step in order {
                 match step {
-                    0 => map.changed(DataVersion(2), OwnChange::Zeroed([1..3, 0..0])),
-                    1 => map.changed(last, OwnChange::Wrote(vec![inline(1, b"B")])),
+                    0 => map.changed(DataVersion(2), ExtentChange::Zeroed([1..3, 0..0])),
+                    1 => map.changed(last, ExtentChange::Wrote(vec![inline(1, b"B")])),
                     _ => map.insert(last, 3, 4, &[inline(3, b"d")]),
                 }
             }
@@ -335,7 +335,7 @@ mod tests {
     fn a_change_that_has_overtaken_two_others_is_not_kept() {
         let mut map = ExtentMap::default();
         map.insert(VERSION, 0, 1, &[inline(0, b"a")]);
-        [4, 2, 3].into_iter().for_each(|after| map.changed(DataVersion(after), OwnChange::Wrote(Vec::new())));
+        [4, 2, 3].into_iter().for_each(|after| map.changed(DataVersion(after), ExtentChange::Wrote(Vec::new())));
         assert_eq!(map.version(), DataVersion(3));
     }
 
@@ -375,8 +375,8 @@ mod tests {
                         file[from..to].fill(longest as u8);
                         version.0 += 1;
                         let change = match kind {
-                            0 => OwnChange::Wrote(divided(&file, (from, to), longest)),
-                            _ => OwnChange::Copied(from as u64..to as u64),
+                            0 => ExtentChange::Wrote(divided(&file, (from, to), longest)),
+                            _ => ExtentChange::Copied(from as u64..to as u64),
                         };
                         map.changed(version, change);
                     }
@@ -471,11 +471,11 @@ mod tests {
     fn a_local_commit_writes_over_what_was_known() {
         let mut map = ExtentMap::default();
         map.insert(DataVersion(1), 0, u64::MAX, &[hole(0, 100), hole(200, 100)]);
-        map.changed(DataVersion(2), OwnChange::Wrote(vec![hole(40, 20), hole(90, 120), hole(300, 10)]));
+        map.changed(DataVersion(2), ExtentChange::Wrote(vec![hole(40, 20), hole(90, 120), hole(300, 10)]));
         assert_eq!(map.lookup(DataVersion(1), 0, 10), None, "the older version is gone");
         let all = vec![hole(0, 40), hole(40, 20), hole(60, 30), hole(90, 120), hole(210, 90), hole(300, 10)];
         assert_eq!(map.lookup(DataVersion(2), 0, u64::MAX), Some(all));
-        map.changed(DataVersion(4), OwnChange::Wrote(vec![hole(0, 1)]));
+        map.changed(DataVersion(4), ExtentChange::Wrote(vec![hole(0, 1)]));
         assert_eq!(map.lookup(DataVersion(4), 0, 1), None, "made of a version that is not known");
     }
 
@@ -483,7 +483,7 @@ mod tests {
     fn a_local_commit_makes_known_what_it_wrote_and_no_more() {
         let mut map = ExtentMap::default();
         map.insert(DataVersion(1), 0, 10, &[]);
-        map.changed(DataVersion(2), OwnChange::Wrote(vec![hole(20, 10)]));
+        map.changed(DataVersion(2), ExtentChange::Wrote(vec![hole(20, 10)]));
         assert_eq!(map.lookup(DataVersion(2), 20, 30), Some(vec![hole(20, 10)]));
         assert_eq!(map.lookup(DataVersion(2), 0, 30), None, "nobody has said what is between");
     }

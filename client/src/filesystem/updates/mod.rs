@@ -28,14 +28,14 @@ use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
-use crate::open_files::extent_map::OwnChange;
+use crate::open_files::extent_map::ExtentChange;
 use crate::open_files::{FileState, PendingChanges};
 use crate::xattr_names::check_name;
 
 /// Returns how a mutation has changed a file's extents. `done` is the completed length of its range, and `old_size` is
 /// the file's former size, if that is known.
-fn change_of(mutation: &Mutation, done: u64, old_size: Option<u64>) -> Option<OwnChange> {
-    let zeroed = |range| OwnChange::Zeroed([range, old_size.map_or(0..0, |old_size| old_size..u64::MAX)]);
+fn change_of(mutation: &Mutation, done: u64, old_size: Option<u64>) -> Option<ExtentChange> {
+    let zeroed = |range| ExtentChange::Zeroed([range, old_size.map_or(0..0, |old_size| old_size..u64::MAX)]);
     match *mutation {
         Mutation::SetAttributes { changes, .. } => {
             changes.size.filter(|new| old_size.is_some_and(|old| old != *new)).map(|size| zeroed(size..u64::MAX))
@@ -44,7 +44,7 @@ fn change_of(mutation: &Mutation, done: u64, old_size: Option<u64>) -> Option<Ow
         Mutation::Allocate { mode: AllocateMode::Fill, .. } => Some(zeroed(0..0)),
         Mutation::Allocate { offset, .. } => Some(zeroed(offset..offset.saturating_add(done))),
         Mutation::CopyRange { offset, .. } | Mutation::CopyFromSnapshot { offset, .. } => {
-            Some(OwnChange::Copied(offset..offset.saturating_add(done)))
+            Some(ExtentChange::Copied(offset..offset.saturating_add(done)))
         }
         _ => None,
     }

@@ -33,7 +33,7 @@ use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
 use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::Committing;
-use crate::open_files::extent_map::OwnChange;
+use crate::open_files::extent_map::ExtentChange;
 use crate::open_files::{FileInner, FileState};
 
 pub use synced_writes::SyncScope;
@@ -310,7 +310,7 @@ impl Writeback {
             let after = attributes.data_version;
             let before = DataVersion(after.0.saturating_sub(1));
             inner.changed_by_kernel(before, attributes.size);
-            inner.extents.changed(after, OwnChange::Wrote(written));
+            inner.extents.changed(after, ExtentChange::Wrote(written));
             let all = inner.extents.all(after, tunables().cached_extents);
             self.shared.leases.lock().wrote(attributes.inode, before, after, all);
         }

@@ -11,6 +11,7 @@ use cairn_proto::block_tree::covering_groups;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::RequestId;
 use futures::future::try_join_all;
+use tokio::runtime::Handle;
 
 use super::block_cache::BlockCache;
 use super::prefetch::{Prefetch, Prefetches};
@@ -22,12 +23,15 @@ use crate::disk_cache::{DiskCache, Origin};
 /// The interval at which the client checks whether the cache is in use.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Empties the cache of an idle client to free its memory, until the reader is dropped.
-pub(crate) async fn clear_when_idle(reader: Weak<BlockReader>) {
+/// Empties the cache of an idle client to free its memory, until the reader is dropped. `is_needed` says whether it
+/// must still [keep](BlockReader::keep) blocks.
+pub(crate) async fn clear_when_idle(reader: Weak<BlockReader>, is_needed: impl Fn() -> bool) {
     loop {
         tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
         let Some(reader) = reader.upgrade() else { return };
-        reader.cache.clear_if_unused();
+        if !is_needed() {
+            reader.cache.clear_if_unused();
+        }
     }
 }
 
@@ -96,6 +100,22 @@ impl BlockReader {
     pub fn remember(&self, block: BlockId, bytes: &Bytes) {
         if !self.cache.has(block, 0) {
             self.cache.insert(block, 0, bytes);
+        }
+    }
+
+    /// Starts to cache the data of extents, even if it is in files on this machine, so that it outlives its blocks.
+    pub(crate) fn keep(&self, extents: &[Extent], runtime: &Handle) {
+        for Needed { block, block_length, range, .. } in needed_ranges(extents) {
+            let start = self.cache.cached_until(block, range.clone());
+            if start < range.end {
+                let (source, cache) = (self.source.clone(), self.cache.clone());
+                cairn_runtime::task::spawn_on(runtime, async move {
+                    let fetched = source.get(RequestId::random(), (block, block_length), start, range.end - start);
+                    if let Ok((data, _)) = fetched.await {
+                        cache.insert(block, data.offset, &data.bytes);
+                    }
+                });
+            }
         }
     }
 

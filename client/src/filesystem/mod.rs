@@ -176,7 +176,9 @@ impl Filesystem {
         cairn_runtime::task::spawn(writeback::background_flush::run(Arc::downgrade(&writeback)));
         cairn_runtime::task::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
         cairn_runtime::task::spawn(registrations::release_idle::run(Arc::downgrade(&registrations)));
-        cairn_runtime::task::spawn(block_reader::clear_when_idle(Arc::downgrade(&blocks)));
+        let files = Arc::downgrade(&shared.files);
+        let is_needed = move || files.upgrade().is_some_and(|files| files.any_contended());
+        cairn_runtime::task::spawn(block_reader::clear_when_idle(Arc::downgrade(&blocks), is_needed));
         cairn_runtime::task::spawn(access_times::run(Arc::downgrade(&access_times)));
         // Without directory delegations, the client does not use the operation log.
         if shared.settings.delays_names {

@@ -333,6 +333,11 @@ impl PageOrigins {
         is_turn.then_some(turns)
     }
 
+    /// Returns whether a mapping of the file has taken turns with another client, so that late pages are likely.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.has_writer() && self.writebacks.is_some_and(|(_, turns)| turns > 0)
+    }
+
     /// Returns the parts of a range whose pages may differ from the file. A later part overrides an earlier one.
     pub(crate) fn former(&self, range: &Range<u64>) -> Vec<(Range<u64>, Former)> {
         let former = |range: &Range<u64>, part: &Outdated| match &part.origin {

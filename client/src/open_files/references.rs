@@ -186,6 +186,11 @@ impl OpenFiles {
     pub fn any_dirty(&self) -> bool {
         !self.dirty.lock().is_empty()
     }
+
+    /// Returns whether a mapping of any file has taken turns with another client.
+    pub(crate) fn any_contended(&self) -> bool {
+        self.all().iter().any(|file| file.lock().pages.is_contended())
+    }
 }
 
 impl OpenReference {

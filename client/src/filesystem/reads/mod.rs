@@ -4,6 +4,7 @@
 pub(super) mod extents;
 mod next_files;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -115,9 +116,20 @@ impl Reader {
             // The kernel may have learned a larger size meanwhile, and would return the rest of the page as zeros.
             let is_outgrown = end < wanted.min(file.lock().shown_size()) && previous.replace(end) < Some(end);
             if !is_outgrown && let Some(data) = self.cache.pages().read_into(&read, mark, data) {
+                self.keep_blocks(file, offset..end);
                 return Ok(data);
             }
         }
+    }
+
+    /// Keeps the blocks that have filled pages in memory, if a late page is likely to need them after their deletion.
+    fn keep_blocks(&self, file: &FileState, filled: Range<u64>) {
+        let extents = {
+            let inner = file.lock();
+            let Some(version) = inner.version().filter(|_| inner.pages.is_contended()) else { return };
+            inner.extents.first_known(version, filled, usize::MAX).0
+        };
+        self.data.blocks.keep(&extents, &self.shared.runtime);
     }
 
     async fn read_handle(
@@ -224,6 +236,7 @@ impl Reader {
     pub fn try_read_pages(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
         let read = PageRead::begin(handle.file(), offset, length);
         let (data, mark) = self.try_read_handle(handle, offset, length)?;
+        self.keep_blocks(handle.file(), offset..offset + data.len() as u64);
         self.cache.pages().read_into(&read, mark, data)
     }
 

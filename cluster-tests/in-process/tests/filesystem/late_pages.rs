@@ -116,6 +116,32 @@ async fn a_late_page_adds_only_its_stores() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_late_page_outlives_its_blocks_once_its_mapping_has_met_another_client() {
+    for (is_local, has_met) in [(false, true), (true, true), (false, false)] {
+        let mapped = Mapped::new(100_000).await;
+        mapped.cluster.blocks_are_local.store(is_local, Ordering::SeqCst);
+        mapped.write_back("A.......").await;
+        mapped.other_writes(0, &"b".repeat(100_000)).await;
+        if has_met {
+            mapped.fault().await;
+            mapped.write_back("A").await;
+            mapped.other_writes(0, &"c".repeat(100_000)).await;
+        }
+        let mut page = mapped.fault().await[..8].to_vec();
+        sleep(100 * SECOND).await;
+        let _locked = mapped.kernel.locked_page.lock().await;
+        mapped.cluster.delete_blocks();
+        page[4] = b'B';
+        write(&mapped.other, mapped.theirs, 0, &page.repeat(12_500)).await;
+        sync(&mapped.other, mapped.theirs).await.expect("fsync");
+        mapped.write_back(if has_met { "cAcccccc" } else { "bAbbbbbb" }).await;
+        let conflict = Err(ClientError::Fs(FsError::Conflict));
+        let expected = if has_met { (Ok(()), "cAccBccc") } else { (conflict, "bbbbBbbb") };
+        assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), expected, "local: {is_local}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_page_does_not_extend_a_truncated_file() {
     let mapped = Mapped::new(8).await;
     let _locked = mapped.kernel.locked_page.lock().await;

@@ -110,7 +110,7 @@ impl Backend for MemoryBackend {
         if took(&self.cluster.failing_reads) {
             return Err(timed_out());
         }
-        if block.hash == DELETED {
+        if block.hash == DELETED || self.cluster.block(&block).is_empty() {
             drop(self.cluster.deleted_block_reads.lock().await);
             return Err(ClientError::NoReplica { block, tried: "it was deleted".into() });
         }
@@ -122,6 +122,12 @@ impl Backend for MemoryBackend {
         self.cluster.got_bytes.fetch_add((range.end - range.start).into(), Ordering::SeqCst);
         let proof = block_tree::proof(&BlockTree::of(&bytes).groups, block_bytes, &range).into();
         Ok(VerifiedRange { offset: range.start, bytes: bytes.slice(range.start as usize..range.end as usize), proof })
+    }
+
+    fn read_local_now(&self, block: &BlockId, offset: u32, target: &mut [u8]) -> bool {
+        let bytes = self.cluster.blocks_are_local.load(Ordering::SeqCst).then(|| self.cluster.block(block));
+        let part = bytes.as_ref().and_then(|bytes| bytes.get(offset as usize..offset as usize + target.len()));
+        part.map(|part| target.copy_from_slice(part)).is_some()
     }
 
     fn metadata(&self) -> &MetadataClient {

@@ -77,6 +77,8 @@ pub struct MemoryCluster {
     pub snapshots_name_deleted_blocks: AtomicBool,
     /// While locked, reads of that deleted block wait.
     pub deleted_block_reads: tokio::sync::Mutex<()>,
+    /// While set, the mounts read blocks from files on their machine.
+    pub blocks_are_local: AtomicBool,
     /// Messages take up to so many milliseconds, and overtake each other.
     pub jitter_ms: AtomicU32,
     /// Each put takes this many milliseconds.
@@ -128,6 +130,7 @@ impl MemoryCluster {
             block_reads: tokio::sync::Mutex::default(),
             snapshots_name_deleted_blocks: AtomicBool::new(false),
             deleted_block_reads: tokio::sync::Mutex::default(),
+            blocks_are_local: AtomicBool::new(false),
             jitter_ms: AtomicU32::new(0),
             put_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
@@ -288,6 +291,12 @@ impl MemoryCluster {
         }
     }
 
+    /// Deletes all blocks, as the cluster does with those that no file refers to any more.
+    pub fn delete_blocks(&self) {
+        self.blocks.lock().values_mut().for_each(Bytes::clear);
+    }
+
+    /// Returns the bytes of a block, or none if it was deleted.
     fn block(&self, block: &BlockId) -> Bytes {
         self.blocks.lock().get(block).expect("a block that was put").clone()
     }

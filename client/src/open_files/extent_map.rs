@@ -33,7 +33,7 @@ pub struct ExtentMap {
 }
 
 /// A change of a file's data by this client. Each change leads to the next data version.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum ExtentChange {
     /// These extents were committed.
     Wrote(Vec<Extent>),
@@ -186,7 +186,13 @@ impl ExtentMap {
     /// cluster has applied them.
     pub(crate) fn changed(&mut self, after: DataVersion, change: ExtentChange) {
         let precedes = |map: &Self| map.version.0 + 1 == after.0;
-        if precedes(self) {
+        let is_newest = self.early.as_ref().is_none_or(|early| early.0 <= after);
+        if precedes(self) && is_newest && self.previous.as_ref().is_some_and(|old| old.may_reach(after)) {
+            // The change that has led to this version may still be in flight.
+            self.apply(change.clone());
+            self.early = Some(Box::new((after, change)));
+            return;
+        } else if precedes(self) {
             self.previous = None;
             self.apply(change);
         } else if let Some(old) = self.previous.as_mut().filter(|old| precedes(old)) {
@@ -316,18 +322,31 @@ mod tests {
 
     #[test]
     fn two_changes_and_a_read_of_their_result_may_arrive_in_any_order() {
-        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+        // Step 3 is a read between the two changes.
+        for order in orders.into_iter().chain([[3, 0, 1], [3, 1, 0], [1, 3, 0]]) {
             let (mut map, last) = (ExtentMap::default(), DataVersion(3));
             map.insert(VERSION, 0, 3, &[inline(0, b"abc")]);
             for step in order {
                 match step {
                     0 => map.changed(DataVersion(2), ExtentChange::Zeroed([1..3, 0..0])),
                     1 => map.changed(last, ExtentChange::Wrote(vec![inline(1, b"B")])),
-                    _ => map.insert(last, 3, 4, &[inline(3, b"d")]),
+                    2 => map.insert(last, 3, 4, &[inline(3, b"d")]),
+                    _ => map.insert(DataVersion(2), 3, 4, &[inline(3, b"d")]),
                 }
             }
             let all = vec![inline(0, b"a"), inline(1, b"B"), inline(3, b"d")];
             assert_eq!(map.lookup(last, 0, 4), Some(all), "{order:?}");
+        }
+    }
+
+    #[test]
+    fn two_changes_after_that_of_another_client_may_arrive_in_any_order() {
+        for order in [[3, 4], [4, 3]] {
+            let mut map = ExtentMap::default();
+            [VERSION, DataVersion(2)].into_iter().for_each(|version| map.insert(version, 0, 1, &[inline(0, b"a")]));
+            order.into_iter().for_each(|after| map.changed(DataVersion(after), ExtentChange::Wrote(Vec::new())));
+            assert_eq!(map.lookup(DataVersion(4), 0, 1), Some(vec![inline(0, b"a")]), "{order:?}");
         }
     }
 

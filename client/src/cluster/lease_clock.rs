@@ -96,7 +96,10 @@ impl LeaseClock {
     /// Records the cluster's time from a response that has just arrived. The request was sent at `sent`.
     pub(super) fn set_cluster_time(&self, time: Timestamp, sent: Duration) {
         let under_way = self.clock.monotonic().saturating_sub(sent).as_nanos() as i128;
-        let ahead = time.as_nanos() + under_way / 2 - self.clock.wall().as_nanos();
+        let wall = self.clock.wall().as_nanos();
+        let (ahead, known) = (time.as_nanos() + under_way / 2 - wall, self.time.truth().as_nanos() - wall);
+        // The leader may have read its clock at any time during the call, so a smaller difference proves nothing.
+        let ahead = if (ahead - known).abs() <= under_way / 2 { known } else { ahead };
         // `agree` treats each value as a vote on the correct time, and the local clock has one vote. The leader's time
         // represents a majority of the servers, so it gets two votes and outweighs the local clock.
         self.time.agree(&[ahead, ahead]);
@@ -254,6 +257,11 @@ mod tests {
         assert_eq!(clock.time_of_day().seconds, 1_800_000_006);
         clock.set_cluster_time(Timestamp { seconds: 0, nanos: 700_000_000 }, Duration::from_secs(105));
         assert_eq!(clock.time_of_day().seconds, 0, "nearly the same: its own clock is good enough");
+        // The response is read 4 s after it was requested, so the leader has sent it at most that long ago.
+        for (leader_s, stamped_s) in [(-4, 0), (0, 0), (-5, -3), (1, 3), (-1, 3)] {
+            clock.set_cluster_time(Timestamp { seconds: leader_s, nanos: 0 }, Duration::from_secs(101));
+            assert_eq!(clock.time_of_day().seconds, stamped_s, "the leader's time was {leader_s}");
+        }
     }
 
     #[test]

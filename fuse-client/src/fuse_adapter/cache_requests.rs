@@ -21,9 +21,10 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use fuser::{Errno, ReplyXattr};
 use futures::FutureExt;
-use futures::future::{BoxFuture, Shared};
+use futures::future::{BoxFuture, OptionFuture, Shared};
 use parking_lot::Mutex;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::FuseAdapter;
 use super::locations::parse_offset;
@@ -33,6 +34,8 @@ use super::replies::reply_xattr;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(750);
 /// The most jobs that run at once. Further requests are repeated until a job has ended.
 const MAX_JOBS: usize = 64;
+/// How long the bytes that a job has fetched are added to the result of the repeated request, which finds them cached.
+const RESULT_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The work on one part of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -45,42 +48,48 @@ struct Job {
 /// The result of a job, or an error number.
 type Outcome = Result<Part, i32>;
 
+type Running = Shared<BoxFuture<'static, Outcome>>;
+
+/// A job, and the time of its end if no request has received its result yet.
+type Started = (Running, Option<Instant>);
+
 /// The running jobs. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct CacheJobs(Arc<Mutex<HashMap<Job, Shared<BoxFuture<'static, Outcome>>>>>);
+pub(super) struct CacheJobs(Arc<Mutex<HashMap<Job, Started>>>);
 
 impl CacheJobs {
     /// Starts a job unless it is running, and waits briefly for its end.
     async fn attend(&self, job: Job, work: impl Future<Output = Outcome> + Send + 'static) -> Outcome {
-        let running = self.join(job, work);
-        let end = async {
-            match running {
-                Some(running) => running.await,
-                None => std::future::pending().await,
-            }
+        let running = self.join(job, work).unwrap_or_else(|| std::future::pending().boxed().shared());
+        let Ok(outcome) = tokio::time::timeout(REQUEST_TIMEOUT, running).await else {
+            return Ok(Part { next: Some(job.offset), ..Part::default() });
         };
-        tokio::time::timeout(REQUEST_TIMEOUT, end)
-            .await
-            .unwrap_or(Ok(Part { next: Some(job.offset), ..Part::default() }))
+        self.0.lock().retain(|other, (_, ended)| *other != job || ended.is_none());
+        outcome
     }
 
-    fn join(
-        &self,
-        job: Job,
-        work: impl Future<Output = Outcome> + Send + 'static,
-    ) -> Option<Shared<BoxFuture<'static, Outcome>>> {
+    fn join(&self, job: Job, work: impl Future<Output = Outcome> + Send + 'static) -> Option<Running> {
         let mut jobs = self.0.lock();
+        jobs.retain(|_, (_, ended)| ended.is_none_or(|at| at.elapsed() < RESULT_LIFETIME));
+        let unreported = jobs.extract_if(|other, (_, ended)| *other == job && ended.is_some()).next();
         let has_room = jobs.len() < MAX_JOBS;
         match jobs.entry(job) {
-            Entry::Occupied(running) => Some(running.get().clone()),
+            Entry::Occupied(started) => Some(started.get().0.clone()),
             Entry::Vacant(place) if has_room => {
                 let all = self.clone();
                 let task = cairn_runtime::task::spawn(async move {
-                    let outcome = work.await;
-                    all.0.lock().remove(&job);
+                    let earlier = OptionFuture::from(unreported.map(|(_, (ended, _))| ended)).await;
+                    let earlier = earlier.and_then(Result::ok).map_or(0, |part| part.fetched_bytes);
+                    let outcome = work.await.map(|part| Part { fetched_bytes: part.fetched_bytes + earlier, ..part });
+                    let mut jobs = all.0.lock();
+                    match jobs.get_mut(&job).filter(|_| outcome.is_ok_and(|part| part.fetched_bytes > 0)) {
+                        Some((_, ended)) => *ended = Some(Instant::now()),
+                        None => drop(jobs.remove(&job)),
+                    }
                     outcome
                 });
-                Some(place.insert(task.map(|ended| ended.unwrap_or(Err(libc::EIO))).boxed().shared()).clone())
+                let running = task.map(|ended| ended.unwrap_or(Err(libc::EIO))).boxed().shared();
+                Some(place.insert((running, None)).0.clone())
             }
             Entry::Vacant(_) => None,
         }
@@ -190,6 +199,19 @@ mod tests {
         assert_eq!(jobs.attend(job(5), work(1.1, 2)).await, Ok(Part { next: Some(5), ..Part::default() }));
         assert_eq!(jobs.attend(job(5), work(0.0, 3)).await, Ok(Part { bytes: 2, ..Part::default() }));
         assert!(jobs.0.lock().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_fetched_bytes_of_a_job_that_ends_between_two_requests_are_reported_for_a_while() {
+        for (pause_s, reported) in [(9, 2), (11, 0)] {
+            let jobs = CacheJobs::default();
+            let fetch = work(1.1, 2).map(|part| part.map(|part| Part { fetched_bytes: 2, ..part }));
+            assert_eq!(jobs.attend(job(5), fetch).await.unwrap().next, Some(5));
+            tokio::time::sleep(Duration::from_secs(pause_s)).await;
+            let part = jobs.attend(job(5), work(0.0, 3)).await.unwrap();
+            assert_eq!((part.bytes, part.fetched_bytes), (3, reported));
+            assert!(jobs.0.lock().is_empty());
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use cairn_proto::ids::ChunkNodeId;
-use cairn_proto::protocol::admin::{ClusterStatus, MetadataStatus, NodeState};
+use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, MetadataStatus, NodeState};
 use cairn_proto::protocol::availability::Availability;
 use serde::Serialize;
 
@@ -65,7 +65,7 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     let voters: Vec<&MetadataStatus> =
         status.metadata.iter().filter(|server| server.state != NodeState::Learner).collect();
     // Stopping a server that is already down changes nothing.
-    if !voters.iter().any(|server| is_named(server) && is_up(server)) {
+    if !voters.iter().any(|server| is_named(server) && server.state == NodeState::Up) {
         return Vec::new();
     }
     let majority = voters.len() / 2 + 1;
@@ -94,10 +94,10 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     Vec::new()
 }
 
-/// Returns the named chunk servers that are running.
+/// Returns the named chunk servers that may be running. A new leader lists a server as down until its first report.
 pub fn chunk_servers(status: &ClusterStatus, names: &[String]) -> Vec<ChunkNodeId> {
-    let runs = status.chunk.iter().filter(|server| server.state != NodeState::Down && names.contains(&server.name));
-    runs.map(|server| server.node).collect()
+    let may_run = |server: &&ChunkStatus| server.state != NodeState::Down || server.silent_ms.is_none();
+    status.chunk.iter().filter(may_run).filter(|server| names.contains(&server.name)).map(|it| it.node).collect()
 }
 
 /// Returns the reasons against stopping chunk servers, as sentences.
@@ -218,6 +218,8 @@ mod tests {
         assert_eq!(ids(&three, &["meta1", "meta3"]), ["metadata-quorum"]);
         assert_eq!(ids(&[(Up, 0)], &["meta1"]), ["metadata-quorum"]);
         assert_eq!(ids(&[(Up, 0), (Up, 0), (Up, SILENT)], &["meta1"]), ["metadata-quorum"], "it has just stopped");
+        let slow = [(Up, SILENT), (Up, SILENT), (Up, 0)];
+        assert_eq!(ids(&slow, &["meta1", "meta2"]), ["metadata-quorum"], "they may only be slow to tell their time");
         let one_down = [(Up, 0), (Down, 0), (Up, 0)];
         assert_eq!(ids(&one_down, &["meta1"]), ["metadata-quorum"]);
         assert!(ids(&one_down, &["meta2"]).is_empty(), "it is down already");

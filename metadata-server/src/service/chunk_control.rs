@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use cairn_admin::may_stop;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::admin::NodeState;
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration};
 use cairn_proto::protocol::{ServiceError, WireVersion};
@@ -71,8 +71,7 @@ pub(super) async fn handle(
 /// Reports what would happen if the chunk server with this name were stopped.
 async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Result<ChunkControlReply, ServiceError> {
     let status = status::cluster_status(context, leader).await?;
-    let own = status.chunk.iter().filter(|server| server.name == name && server.state != NodeState::Down);
-    let own: Vec<_> = own.map(|server| server.node).collect();
+    let own = may_stop::chunk_servers(&status, &[name.to_owned()]);
     let availability = if status.chunk.iter().all(|server| server.name == name) {
         None
     } else if own.is_empty() {

@@ -27,7 +27,14 @@ pub(crate) async fn report(
     let requested = context.clock.monotonic();
     let Observation { is_complete, disk_view } =
         leader.replica_counter.observe(context, &leader.chunk_servers, requested).await?;
-    let stopped: BTreeSet<DiskId> = without.iter().flat_map(|node| leader.chunk_servers.disks_of(*node)).collect();
+    // Stopping a server that is already down changes nothing.
+    let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
+    let running = leader.chunk_servers.servers().into_iter().filter(|server| server.silence(now) <= timeout);
+    let stopped = running.map(|server| server.record.node).filter(|node| without.contains(node));
+    let stopped: BTreeSet<DiskId> = stopped.flat_map(|node| leader.chunk_servers.disks_of(node)).collect();
+    if stopped.is_empty() && !without.is_empty() {
+        return Ok(Availability { is_complete: true, ..Availability::default() });
+    }
     let (shared, all) = (context.clone(), without.is_empty());
     // A plain status request must be fast, so it reads only part of the repair queue. A check of whether servers can be
     // stopped must read the whole queue.

@@ -10,6 +10,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 
 use super::chunk_server_registry::Server;
+use super::redundancy::POLL_INTERVAL;
 use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
@@ -38,6 +39,9 @@ pub(crate) async fn set_weight(
     if percent > FULL_WEIGHT {
         return Err(invalid(format!("the weight cannot exceed the full capacity, but {percent}% was given")));
     }
+    if percent == 0 {
+        until_reported(context, leader).await?;
+    }
     let servers = leader.chunk_servers.servers();
     let disks: Vec<BTreeSet<DiskId>> = of.iter().map(|of| disks_of(&servers, of)).collect::<Result<_, _>>()?;
     let table = context.partition_table()?;
@@ -51,6 +55,17 @@ pub(crate) async fn set_weight(
         context.group.propose(request, Action::SetWeight { of, percent, partitions }).await?;
     }
     leader.reload_chunk_servers(context)
+}
+
+/// Waits until a new leader knows which chunk servers are running. Fails if it has lost its leadership by then.
+async fn until_reported(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
+    let (timeout, now) = (context.options.timings.chunk_timeout, || context.clock.monotonic());
+    let deadline = now() + timeout;
+    while now() < deadline && leader.chunk_servers.is_learning(timeout, |_| true, now()) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    context.group.linearize().await?;
+    Ok(())
 }
 
 /// Returns the servers and disks that have a reduced weight.

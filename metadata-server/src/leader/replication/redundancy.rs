@@ -25,7 +25,7 @@ use crate::namespace::{folder_pools, waiting_blocks};
 /// A count waits for the next reports of all servers for at most the interval of their heartbeats and this margin.
 const REPORTS_MARGIN: Duration = Duration::from_millis(200);
 /// The interval between checks of whether the servers have reported.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The inputs for a count, and the result of the last count in the background.
 pub(crate) struct ReplicaCounter {

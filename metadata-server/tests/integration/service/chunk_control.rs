@@ -14,6 +14,7 @@ use super::support::{Background, Client, Cluster, Mount, quick, until};
 use crate::addresses::own_address;
 use crate::slow_machine::tuning;
 use async_trait::async_trait;
+use cairn_admin::may_stop::{self, Verdict};
 use cairn_meta::service::ServiceTimings;
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
@@ -30,10 +31,12 @@ use cairn_proto::protocol::chunk_control::{
     ChunkControlReply, ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration, RepairTask,
 };
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
+use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
 
 const CAPACITY: u64 = 1 << 30;
 
@@ -546,5 +549,47 @@ async fn a_server_that_moved_is_asked_for_every_block() {
         .await;
     assert!(matches!(answer, Ok(ChunkControlReply::HeardFrom { register: true, .. })), "{answer:?}");
     assert_eq!(moved.tasks().await[0].block, block(0), "nothing of that counts");
+    cluster.stop().await;
+}
+
+/// Returns a group whose new leader hears from none of its four chunk servers until the guards are dropped.
+async fn after_an_election(chunk_timeout: Duration) -> (Cluster, Vec<ChunkServer>, Vec<OwnedMutexGuard<()>>) {
+    let (mut cluster, _, mut servers) = with_three_servers(ServiceTimings { chunk_timeout, ..patient() }).await;
+    servers.push(ChunkServer::start(&cluster, "c4").await);
+    let silent = futures::future::join_all(servers.iter().map(|server| server.turn.clone().lock_owned())).await;
+    cluster.stop_node(0).await;
+    cluster.start_node(0).await;
+    cluster.leader().await;
+    (cluster, servers, silent)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_has_not_reported_to_a_new_leader_counts_as_down_only_after_the_timeout() {
+    for (chunk_timeout, is_down) in [(Duration::from_secs(3600), false), (Duration::from_secs(3), true)] {
+        let (mut cluster, servers, _silent) = after_an_election(chunk_timeout).await;
+        tokio::time::sleep(if is_down { chunk_timeout } else { Duration::ZERO }).await;
+        let (admin, names) = (cluster.client(Role::Admin, "admin"), ["c1".to_owned(), "c2".to_owned()]);
+        let status = admin.report(typed!(AdminRequest::Status)).await;
+        let without = may_stop::chunk_servers(&status, &names);
+        assert_eq!(without.len(), 2);
+        let without = admin.report(typed!(AdminRequest::Availability { without })).await;
+        assert_eq!(Verdict::of(&status, &names, Some(&without)).may_stop, is_down);
+        let own = servers[0].client.control(ChunkControlRequest::MayStop).await.unwrap();
+        let ChunkControlReply::WithoutSender { availability: Some(own), .. } = own else { panic!("{own:?}") };
+        assert_eq!(may_stop::chunk_objections(&own, 3).is_empty(), is_down);
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_waits_for_the_first_reports_to_a_new_leader() {
+    let (mut cluster, _servers, silent) = after_an_election(Duration::from_secs(3600)).await;
+    let admin = cluster.client(Role::Admin, "admin");
+    let drain = AdminRequest::SetWeight { of: vec![Weighed::Server("c1".into())], percent: 0 };
+    let (drained, ()) = tokio::join!(admin.admin(drain), async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(silent);
+    });
+    drained.unwrap();
     cluster.stop().await;
 }

@@ -13,22 +13,33 @@ use cairn_proto::protocol::{Service, ServiceError, Typed};
 use cairn_runtime::config::NodeConfig;
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use super::requests::{reason, unpack};
+use super::client::ELECTION_TIMEOUT;
+use super::connect::patient;
+use super::requests::{RETRY_DELAY, reason, repeat, unpack};
 use crate::compat;
 use crate::error::ControlError;
 
 /// The timeout of a request. It is long because the leader may have to count replicas first.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Sends a request to all metadata servers, and returns the leader's response. If no leader responds and one of the
-/// servers is too old to support the request, the error is [`ControlError::OldLeader`].
+/// Sends a query to all metadata servers, and returns the leader's response, also after an election. If no leader
+/// responds and one of the servers is too old to support the request, the error is [`ControlError::OldLeader`].
 pub(crate) async fn request_from_leader<T>(
     config: &NodeConfig,
     what: &'static str,
     typed: &Typed<ChunkControlRequest, T>,
 ) -> Result<T, ControlError> {
+    let is_leaderless = |reply: &Result<T, ControlError>| matches!(reply, Err(ControlError::NoResponse { .. }));
+    repeat(ELECTION_TIMEOUT, RETRY_DELAY, || ask_all(config, what, typed), is_leaderless).await
+}
+
+async fn ask_all<T>(
+    config: &NodeConfig,
+    what: &'static str,
+    typed: &Typed<ChunkControlRequest, T>,
+) -> Result<T, ControlError> {
     let renewed = config.data()?.join(RENEWED);
-    let transport = &QuicTransport::new(&Identity::load_renewed(&config.identity, &renewed)?)?;
+    let transport = &QuicTransport::with_tuning(&Identity::load_renewed(&config.identity, &renewed)?, patient())?;
     let send = |address| async move {
         let id = RequestId::random();
         (address, request(transport, address, Service::ChunkControl, id, TIMEOUT, &typed.message, Vec::new()).await)

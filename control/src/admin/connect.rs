@@ -3,16 +3,23 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_net::identity::Identity;
 use cairn_net::membership::{KnownServers, keep_renewed};
-use cairn_net::transport::quic::QuicTransport;
+use cairn_net::transport::quic::{QuicTransport, Tuning};
 use cairn_proto::clock::SystemClock;
 use cairn_proto::protocol::{Role, Service};
 use cairn_runtime::config::IdentityFiles;
 
 use super::client::AdminClient;
 use crate::error::ControlError;
+
+/// Returns the settings of a command's connections. A client gives up on a slow server early and tries again, but a
+/// command asks all servers once, and repeats no change that may have arrived.
+pub(super) fn patient() -> Tuning {
+    Tuning { connect_timeout: Duration::from_secs(4), idle_timeout: Duration::from_secs(10), ..Tuning::default() }
+}
 
 /// Returns a client for these metadata servers that uses the given identity. The client does not connect until its
 /// first request.
@@ -29,7 +36,7 @@ pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Resul
         );
         return Err(ControlError::unusable(&files.certificate, reason));
     }
-    let transport = Arc::new(QuicTransport::new(&identity)?);
+    let transport = Arc::new(QuicTransport::with_tuning(&identity, patient())?);
     let metadata = KnownServers::kept_beside(&files.certificate, metadata);
     let known = metadata.clone();
     keep_renewed(&identity, transport.clone(), move || known.list(), files.certificate.clone(), Arc::new(SystemClock));

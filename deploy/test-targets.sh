@@ -43,6 +43,14 @@ targets_for() {
     done | sort -u
 }
 
+# needs_rocksdb OPTION… succeeds if the executables of targets_for link RocksDB, or start programs that do.
+needs_rocksdb() {
+    local packages
+    mapfile -t packages < <(printf '%s\n' "$@" | grep -e ^--package=)
+    printf '%s\n' "$@" | grep -qxE -e "--test=($MOUNTED_EXECUTABLES)" ||
+        grep -q ^librocksdb-sys <<<"$(in_copy cargo tree --locked --prefix none "${packages[@]}")"
+}
+
 # programs_for NAMES prints the programs that mounted tests start. NAMES has a line for each test.
 programs_for() {
     printf '%s\n' cairn-meta cairn-chunk cairn-mount cairnctl

@@ -8,11 +8,11 @@ use rand::Rng;
 
 /// Mounts with a program each.
 const MOUNTS: usize = 3;
-/// What CI accepts on a busy machine; the goal for p99 is 2 s.
+/// The longest pause that P4 allows; the goal for p99 is 2 s.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 #[test]
-fn three_mounts_wait_little_when_the_leader_dies() {
+fn three_mounts_continue_after_each_kill_in_time() {
     let mut rng = Seed::new("leader_kills").rng(0);
     let cluster = DevCluster::with_shape(Shape::STANDARD.with_full_table());
     (1..MOUNTS).for_each(|_| drop(cluster.add_mount()));

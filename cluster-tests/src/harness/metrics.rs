@@ -46,12 +46,18 @@ impl DevCluster {
         }
     }
 
-    /// Checks that every client has released its exclusive leases in time. A deadlock between clients ends with a
-    /// revocation.
-    pub fn assert_no_revocations(&self) {
-        for server in self.metadata_servers() {
-            assert_eq!(self.counter(&server, "cairn_lease_revocations_total", ""), 0.0, "{server} has revoked a lease");
-        }
+    /// Counts the evictions, revocations and forbidden waits so far. A deadlock between clients causes one of them.
+    pub fn lease_incidents(&self) -> f64 {
+        let counters = ["lease_evictions", "lease_revocations", "lease_forbidden_waits"];
+        let on_server = |server: String| counters.map(|name| self.counter(&server, &format!("cairn_{name}_total"), ""));
+        let on_servers = self.metadata_servers().into_iter().flat_map(on_server);
+        let clients = self.everything().into_iter().filter(|name| name.starts_with("mount"));
+        on_servers.chain(clients.map(|client| self.log(&client).matches("forbidden wait").count() as f64)).sum()
+    }
+
+    /// Checks that [`Self::lease_incidents`] finds none.
+    pub fn assert_no_lease_incidents(&self) {
+        assert_eq!(self.lease_incidents(), 0.0, "evictions, revocations and forbidden waits");
     }
 
     /// Returns the number of bytes that a chunk server has written with direct I/O since it started.

@@ -77,15 +77,6 @@ fn after<'a>(milliseconds: u64, call: impl FnOnce() + Send + 'a) -> Call<'a> {
     })
 }
 
-/// Counts the evictions, revocations and forbidden waits so far.
-fn incidents(cluster: &DevCluster) -> f64 {
-    let counters = ["lease_evictions", "lease_revocations", "lease_forbidden_waits"];
-    let on_server = |server: String| counters.map(|name| cluster.counter(&server, &format!("cairn_{name}_total"), ""));
-    let on_servers = cluster.metadata_servers().into_iter().flat_map(on_server);
-    let clients = cluster.everything().into_iter().filter(|name| name.starts_with("mount"));
-    on_servers.chain(clients.map(|client| cluster.log(&client).matches("forbidden wait").count() as f64)).sum()
-}
-
 /// Each client has more mapped files with modified pages than it initially has notifier threads.
 fn many_mapped_files(_: &DevCluster, views: &Views) {
     let names = |side: usize| (0..6).map(move |number| format!("{side}-{number}"));
@@ -247,9 +238,9 @@ fn healthy_clients_never_wait_for_each_other_in_a_circle() {
         for (name, case) in CASES {
             if cases.selects(name) {
                 cases.run_one(&format!("{name} {round}"), &mounts[2], |directory| {
-                    let before = incidents(&cluster);
+                    let before = cluster.lease_incidents();
                     case(&cluster, &mounts.each_ref().map(|mount| mount.join(directory)));
-                    assert_eq!(incidents(&cluster), before, "evictions, revocations and forbidden waits");
+                    assert_eq!(cluster.lease_incidents(), before, "evictions, revocations and forbidden waits");
                 });
             }
         }
@@ -293,5 +284,5 @@ fn waiting_calls_let_unrelated_calls_finish_in_time() {
     assert!(!cluster.log("mount1").contains("could not be renewed"), "a keep-alive found no stream");
     held.sync_all().expect("the paused client has lost nothing");
     assert_eq!(fs::read(other.join("unrelated")).expect("read"), vec![b'x'; written as usize]);
-    assert_eq!(incidents(&cluster), 0.0, "evictions, revocations and forbidden waits");
+    cluster.assert_no_lease_incidents();
 }

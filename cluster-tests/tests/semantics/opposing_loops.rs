@@ -86,7 +86,7 @@ impl Loops {
             let log = self.cluster.log(&format!("mount{actor}"));
             assert!(!log.contains("has ended this session"), "{what}: mount {actor} lost its session:\n{log}");
         }
-        self.cluster.assert_no_revocations();
+        self.cluster.assert_no_lease_incidents();
         assert!(counts.iter().all(|count| *count > 5), "{what}: a mount hardly got its turn: {counts:?}");
         counts
     }

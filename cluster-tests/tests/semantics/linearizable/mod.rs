@@ -42,6 +42,8 @@ use worker::{Shared, Site, Worker};
 
 /// Threads on each mount.
 const THREADS: usize = 4;
+/// The longest time that one call may take while nothing fails. A lease that is not released is waited for 10 s.
+const LONGEST: Duration = Duration::from_secs(9);
 /// The longest time that one call may take while servers are killed: an election, a restart, a busy machine.
 const LONGEST_WITH_KILLS: Duration = Duration::from_secs(25);
 /// Operations that a violation shows.
@@ -51,13 +53,26 @@ const OBJECTS_SHOWN: usize = 3;
 
 #[test]
 fn nothing_fails() {
+    run_without_failures();
+}
+
+#[test]
+fn nothing_fails_and_each_call_returns_in_time() {
+    let longest = run_without_failures();
+    assert!(longest <= LONGEST, "a call took {longest:?}");
+}
+
+/// Returns the duration of the longest call.
+fn run_without_failures() -> Duration {
     let seed = Seed::new("linearizable nothing_fails");
     let cluster = DevCluster::start();
     let operations = size(4_000, 15_000, 100_000) as u64;
     let seen = run(&cluster, seed, Duration::ZERO, operations, |_| false);
     assert_eq!(seen.unknown, 0, "calls without a definite outcome though nothing failed");
-    cluster.assert_no_revocations();
+    cluster.assert_no_lease_incidents();
+    let longest = seen.longest.0;
     judge(&cluster, seen);
+    longest
 }
 
 #[test]

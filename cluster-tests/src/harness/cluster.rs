@@ -321,9 +321,9 @@ impl DevCluster {
         serde_json::from_slice(&output.stdout).ok()
     }
 
-    /// `cairnctl dev status --json`.
+    /// Returns the first output of `cairnctl dev status --json` that contains the leader's report.
     pub fn status(&self) -> Status {
-        wait_for("dev status --json", Duration::from_secs(40), || self.try_status())
+        wait_for("the leader's status", Duration::from_secs(40), || self.try_status().filter(|it| it.leader.is_some()))
     }
 
     /// Name of the leader, waited for.

@@ -44,8 +44,14 @@ async fn ask(transport: &QuicTransport, address: SocketAddr, service: Service) -
     transport.call(address, call).await.map(|_| ())
 }
 
+/// These timeouts only detect a hang.
+fn patient() -> Tuning {
+    let bound = Duration::from_secs(30);
+    Tuning { connect_timeout: bound, idle_timeout: bound, ..Tuning::default() }
+}
+
 pub(crate) fn transport(files: &IdentityFiles) -> QuicTransport {
-    QuicTransport::new(&Identity::load(files).expect("identity")).expect("transport")
+    QuicTransport::with_tuning(&Identity::load(files).expect("identity"), patient()).expect("transport")
 }
 
 /// Checks that the client's identity is refused by every server, for a reason that contains this text.
@@ -65,7 +71,7 @@ async fn wrong_certificates_and_roles_are_refused_with_the_reason() {
     let cluster = DevCluster::start();
     let authority = cluster.authority();
     let ca = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes()).expect("PEM");
-    let with_tls = |tls| QuicTransport::with_tls(authority.cluster(), tls, Tuning::default()).expect("transport");
+    let with_tls = |tls| QuicTransport::with_tls(authority.cluster(), tls, patient()).expect("transport");
 
     let nobody = with_tls(client_config_without_certificate(&ca).expect("TLS"));
     assert_refused_everywhere(&cluster, "no certificate", &nobody, "certificate").await;

@@ -33,14 +33,21 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     let listed = cluster.json(&["meta", "backups"]);
     assert_eq!((&listed[0]["backup"], &listed[0]["complete"]), (&1.into(), &true.into()), "{listed}");
 
-    let stored = cluster.status().blocks();
+    // A new leader lists the disks of a server only after its first report.
+    let blocks = || {
+        wait_for("the reports of all disks", FOUND_WITHIN, || {
+            let status = cluster.status();
+            status.nodes.iter().all(|node| node.role != "chunk" || !node.disks.is_empty()).then(|| status.blocks())
+        })
+    };
+    let stored = blocks();
     fs::remove_dir_all(&tree.copy).expect("rm -r");
     fs::write(mount.join("later"), vec![7; 300_000]).expect("write");
     // Its blocks go to the others, and what is kept for the backup goes with them.
     cluster.administer(&["node", "drain", "--wait", "chunk1"]);
     std::thread::sleep(DELETED_SOON);
     // Some were nobody's already.
-    assert!(cluster.status().blocks() > stored / 2, "{} blocks of {stored} are left", cluster.status().blocks());
+    assert!(blocks() > stored / 2, "{} blocks of {stored} are left", blocks());
 
     cluster.lose_metadata();
     let said = cluster.restore_metadata(&backup);
@@ -54,7 +61,7 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     fs::remove_file(mount.join("new")).expect("rm");
     // The inventory finds the rest minutes later: what was written after the backup, and the copies that the drain made on
     // disks that own nothing of them by the backup's table. These are at most one for each three that were stored.
-    wait_until("the space", DELETED_WITHIN, || cluster.status().blocks() < stored / 2);
+    wait_until("the space", DELETED_WITHIN, || blocks() < stored / 2);
 }
 
 #[test]

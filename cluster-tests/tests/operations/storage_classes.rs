@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Seed, Shape, drop_cached_pages, random_bytes, size, sync, wait_until, write_synced,
+    DevCluster, OwnMount, Seed, Shape, drop_cached_pages, random_bytes, size, sync, wait_for, wait_until, write_synced,
 };
 use serde_json::{Value, json};
 
@@ -174,6 +174,7 @@ fn labelled_disks_store_only_the_classes_that_name_them() {
     cluster.assert_refused(&["class", "set", "/fast", "2", "--after", "1h"], "a delay needs");
     cluster.administer(&["disk", "label", "2", "ssd"]);
     set_class(&cluster, "/fast", &["2", "--disks", "ssd"]);
+    wait_until("the moves off the labelled disks", BOUND, || cluster.status().moving_partitions == Some(0));
     cluster.wait_healthy();
     let status = cluster.json(&["status"]);
     let is_labelled = |node: &&Value| node["disks"][0]["disk"].as_u64().is_some_and(|disk| disk <= 2);
@@ -195,6 +196,7 @@ fn labelled_disks_store_only_the_classes_that_name_them() {
 #[test]
 fn text_is_stored_compressed_unless_the_mount_declines_and_survives_a_restart() {
     let cluster = with_servers(3);
+    cluster.switch_defragmentation_off();
     let text =
         |word: &str| (0..300_000).map(|line| format!("{word} number {line:012}\n")).collect::<String>().into_bytes();
     let write = |mount: &Path, word: &str| write_synced(mount.join(word), text(word));
@@ -204,9 +206,15 @@ fn text_is_stored_compressed_unless_the_mount_declines_and_survives_a_restart() 
     assert_eq!(space(&cluster, "compression_saved_bytes"), 0);
     write(&cluster.mount(1), "small");
     until_space(&cluster, text("plain").len(), 3.3, 4.2);
-    let saved = space(&cluster, "compression_saved_bytes");
+    // The third replica may come late, and the status leaves out a server that is slow to respond.
+    cluster.wait_healthy();
+    let saved = wait_for("the savings of all servers", BOUND, || {
+        let of = |name| cluster.counter(name, "cairn_chunk_compression_saved_bytes", "") as u64;
+        let (each, sum) = (["chunk1", "chunk2", "chunk3"].map(of), space(&cluster, "compression_saved_bytes"));
+        (each == [sum / 3; 3]).then_some(sum)
+    });
     assert!(saved > text("small").len() as u64);
-    cluster.assert_prints(&["status"], "compressed to");
+    wait_until("the saving in the status", BOUND, || cluster.administer(&["status"]).contains("compressed to"));
 
     cluster.kill9_all(&cluster.chunk_servers());
     cluster.up();

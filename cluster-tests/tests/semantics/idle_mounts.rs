@@ -16,7 +16,12 @@ const SIZE: usize = 1 << 20;
 fn an_idle_mount_sees_all_changes_even_after_a_failover() {
     let cluster = DevCluster::start();
     let (idle, busy) = (cluster.mount(1), cluster.add_mount());
-    let rest = || wait_until("an idle mount", TIMEOUT, || cluster.counter("mount1", "cairn_mount_idle", "") == 1.0);
+    // The gauge rises before the leader has agreed. The leader then stores the idleness ahead of any later commit.
+    let is_idle = |line: &str| line.contains("/mount1 ") && line.contains("  idle");
+    let rest = || {
+        wait_until("an idle mount", TIMEOUT, || cluster.administer(&["session", "list"]).lines().any(is_idle));
+        write_synced(busy.join("gone"), "x");
+    };
     write_synced(busy.join("file"), vec![0; SIZE]);
     for round in 1..=2 {
         write_synced(busy.join("gone"), "x");

@@ -29,7 +29,8 @@ fn ranges_change_for_both_mounts() {
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     allocation(&one.join("allocated"), &two.join("allocated"));
     holes(&one.join("holes"), &two.join("holes"));
-    copies(&cluster, &one, &two);
+    // A mount that has written may still be sending the last replica of a block, so a new one makes the copies.
+    copies(&cluster, &cluster.add_mount(), &two);
 }
 
 fn allocation(here: &Path, there: &Path) {
@@ -71,19 +72,19 @@ fn holes(here: &Path, there: &Path) {
 
 fn copies(cluster: &DevCluster, one: &Path, two: &Path) {
     let length = size(64, 64, 10_240) as u64 * MIB;
-    let (from, to) = (open(&one.join("from")), open(&one.join("to")));
+    let source = open(&two.join("from"));
     let chunk = bytes(7, 8 * MIB);
     for offset in (0..length).step_by(8 << 20) {
-        from.write_all_at(&chunk, offset).expect("write");
+        source.write_all_at(&chunk, offset).expect("write");
     }
-    from.sync_all().expect("fsync");
-    let moved = || cluster.counter("mount1", "cairn_mount_put_bytes_total", "");
-    let (before, begun) = (moved(), Instant::now());
+    source.sync_all().expect("fsync");
+    let (from, to, begun) = (open(&one.join("from")), open(&one.join("to")), Instant::now());
     copy(&from, &to, length);
     eprintln!("copied {} MiB in {:?}", length / MIB, begun.elapsed());
     let cp = Command::new("cp").args(["--reflink=auto", "from", "by-cp"]).current_dir(one).status();
     assert!(cp.expect("cp starts").success());
-    assert!(before > 0.0 && moved() == before, "a copy moved bytes: {before} before, {} now", moved());
+    let sent = ["mount2", "mount3"].map(|mount| cluster.counter(mount, "cairn_mount_put_bytes_total", ""));
+    assert!(sent[0] > 0.0 && sent[1] == 0.0, "the writes and the copies have sent {sent:?} bytes");
     assert_eq!(allocated(&two.join("by-cp")), length);
     let copied = File::open(two.join("to")).expect("open");
     let mut found = vec![0; 8 << 20];
@@ -92,7 +93,6 @@ fn copies(cluster: &DevCluster, one: &Path, two: &Path) {
         assert!(found == chunk, "the copy differs at {offset}");
     }
     // The copy is a file of its own, and takes in what the other mount had not committed yet.
-    let source = open(&two.join("from"));
     source.write_all_at(b"later", 10).expect("write");
     copied.read_exact_at(&mut found, 0).expect("read");
     assert!(found == chunk, "a change of the source does not show in the copy");

@@ -184,12 +184,15 @@ mod tests {
     #[test]
     fn term_stops_and_kill_follows() {
         let (_dir, layout) = layout();
-        let mut soft = start_script(&layout, "chunk1", "while :; do sleep 0.1; done");
+        let mut soft = start_script(&layout, "chunk1", "echo ready; while :; do sleep 0.1; done");
         let mut hard = start_script(&layout, "chunk2", "trap '' TERM; echo ready; while :; do sleep 0.1; done");
         let mut ready = [0; 6];
-        io::Read::read_exact(hard.stdout.as_mut().unwrap(), &mut ready).unwrap();
+        for child in [&mut soft, &mut hard] {
+            io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut ready).unwrap();
+        }
         assert_eq!(running(&layout, "chunk1"), Some(soft.id()));
         let names = ["chunk1".to_owned(), "chunk2".to_owned()];
+        assert!(stop(&layout, &names[..1], Duration::from_secs(60)).unwrap().is_empty());
         assert_eq!(stop(&layout, &names, Duration::from_millis(300)).unwrap(), ["chunk2"]);
         assert_eq!((running(&layout, "chunk1"), running(&layout, "chunk2")), (None, None));
         soft.wait().unwrap();

@@ -125,8 +125,9 @@ async fn a_follower_that_was_away_long_gets_a_snapshot() {
     cluster.restart(away, data.clone()).await;
     let leader = cluster.leader().await;
     cluster.assert_equal(leader).await;
-    let installed = std::fs::read_dir(data.join("snapshots")).unwrap().count();
-    assert_eq!(installed, 1, "the snapshot is kept");
+    // A second snapshot may be replacing the first one.
+    let installed = || std::fs::read_dir(data.join("snapshots")).unwrap().count();
+    within("exactly one snapshot to be kept", || (installed() == 1).then_some(())).await;
     // The old state goes when nobody reads it any more, a moment after the new one is in force.
     let states = || std::fs::read_dir(data.join("state")).unwrap().count();
     within("CURRENT and one state", || (states() == 2).then_some(())).await;

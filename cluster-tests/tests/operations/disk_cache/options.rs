@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{names, program, run, said, signal, wait_for, write_config};
+use cairn_cluster_tests::harness::{names, program, run, said, signal, wait_for, wait_until, write_config};
 use cairn_runtime::config::NodeConfig;
 use rustix::process::Signal;
 
@@ -83,6 +83,7 @@ fn the_successor_of_a_killed_client_has_its_cache() {
         children.split_whitespace().next().map(|pid| pid.parse::<i32>().expect("a process ID"))
     };
     let first = client().expect("a client");
+    wait_until("the supervisor", BOUND, || mount.log().contains("holding the descriptors of the mount"));
     assert!(signal(first, Signal::KILL));
     wait_for("a successor", BOUND, || client().filter(|pid| *pid != first));
     assert_eq!(json("status", mount.point())["cached_bytes"], MIB);

@@ -64,8 +64,10 @@ fn check_views(older_release: Option<&str>) {
     // The other clients keep reporting for this administrator.
     let _watcher = Running::start(cluster.command(&["top", "--count", "1000"]).stdout(Stdio::null()));
     let sample = || json_as(&config, &["top", "--sort", "bytes", "--limit", "100"]);
-    let own = wait_for("the guest's writer", BOUND, || Some(sample()).filter(|own| own["paths"][0]["path"] == "/own"));
-    assert_eq!([&own["busy_clients"], &own["older_clients"], &own["paths"][0]["pid"]], [1, 0, writers[0].pid()]);
+    // On a busy machine, a report may contain only the close by the writer's `sleep`.
+    let is_writer = |row: &serde_json::Value| row["path"] == "/own" && row["pid"] == writers[0].pid();
+    let own = wait_for("the guest's writer", BOUND, || Some(sample()).filter(|own| is_writer(&own["paths"][0])));
+    assert_eq!([&own["busy_clients"], &own["older_clients"]], [1, 0]);
     assert!(column(&own["contended"], "inode").is_empty() && !own.to_string().contains("shared"), "{own}");
     let full = std::fs::File::create("/dev/full").expect("open");
     assert!(!cluster.command(&["top"]).stdout(full).status().expect("cairnctl starts").success());

@@ -139,6 +139,9 @@ impl Cluster {
         for index in 0..count as usize {
             this.restart(index, this.data(index)).await;
         }
+        // A member that starts late is admitted only while it can reach both others.
+        let have_joined = || this.running().all(|index| this.group(index).status().applied_index > 0);
+        within("every member to join", || have_joined().then_some(())).await;
         this
     }
 
@@ -269,7 +272,13 @@ impl Cluster {
         self.isolate(index, true);
         let node = self.nodes[index].as_ref().expect("the node runs");
         let copy = node.data.with_file_name(format!("{}-{}", node.member.name, RequestId::random().0));
-        copy_folder(&node.data, &copy);
+        // A crash leaves the files of one moment, and RocksDB replaces files in the background.
+        within("a moment in which no file changes", || {
+            let _ = std::fs::remove_dir_all(&copy);
+            let copied = list_files(&node.data, Some(&copy)).ok()?;
+            (list_files(&node.data, None).ok()? == copied).then_some(())
+        })
+        .await;
         self.stop(index).await;
         self.isolate(index, false);
         copy
@@ -373,15 +382,20 @@ pub(crate) async fn within<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -
     }
 }
 
-pub(crate) fn copy_folder(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_folder(&entry.path(), &target);
+/// Returns the files below `from` with their lengths, and copies them if there is a target.
+fn list_files(from: &Path, to: Option<&Path>) -> std::io::Result<Vec<(PathBuf, u64)>> {
+    to.map(std::fs::create_dir_all).transpose()?;
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.map(|to| to.join(entry.file_name()));
+        if entry.file_type()?.is_dir() {
+            files.extend(list_files(&entry.path(), target.as_deref())?);
         } else if entry.file_name() != "LOCK" {
-            std::fs::copy(entry.path(), target).unwrap();
+            files.push((entry.path(), entry.metadata()?.len()));
+            target.map(|target| std::fs::copy(entry.path(), target)).transpose()?;
         }
     }
+    files.sort();
+    Ok(files)
 }

@@ -123,6 +123,11 @@ impl Cluster {
         for index in 0..cluster.members.len() {
             cluster.start_node(index).await;
         }
+        // A member that starts late is admitted only while it can reach both others.
+        if cluster.world.is_none() {
+            let have_joined = || cluster.nodes.iter().flatten().all(|node| node.group.status().applied_index > 0);
+            until("every member to join", || async { have_joined().then_some(()) }).await;
+        }
         cluster
     }
 

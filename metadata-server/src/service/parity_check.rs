@@ -22,6 +22,8 @@ use crate::namespace::{condemned, partition_blocks};
 const SHARDS_PER_PAGE: usize = 16;
 /// The timeout of one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The delay before a check is repeated. It is longer than the pause of a transport after a failed connection attempt.
+const REPEAT_DELAY: Duration = Duration::from_millis(500);
 
 /// Checks the next parity shards of a disk. In the result, `damaged` counts wrong parity, and `missing` counts the shards
 /// whose block could not be read.
@@ -49,14 +51,14 @@ pub(super) async fn check(
     let table = table.epoch;
     let checks = shards.iter().map(|shard| async move {
         let message = typed!(ChunkRequest::CheckParity { table, shard: *shard, disk, repair });
-        ask(&*context.transport, address, CHECK_TIMEOUT, &message).await
+        at_most_twice(|| ask(&*context.transport, address, CHECK_TIMEOUT, &message)).await
     });
     let mut page = CheckedPage { next, blocks: shards.len() as u64, ..CheckedPage::default() };
     for (block, outcome) in shards.iter().zip(join_all(checks).await) {
         let is_damaged = match outcome {
             Ok(false) => continue,
             Ok(true) => true,
-            Err(TransportError::Refused { error: ServiceError::Unavailable { .. }, .. }) => false,
+            Err(error) if is_unreadable(&error) => false,
             Err(error) => return Err(unavailable(error)),
         };
         // The block may have been deleted during the check.
@@ -67,4 +69,41 @@ pub(super) async fn check(
         }
     }
     Ok(page)
+}
+
+fn is_unreadable(error: &TransportError) -> bool {
+    matches!(error, TransportError::Refused { error: ServiceError::Unavailable { .. }, .. })
+}
+
+/// Repeats a check once if the block could not be read. The first checks make every chunk server connect to all others,
+/// and a busy server can miss such a handshake.
+async fn at_most_twice<F: Future<Output = Result<bool, TransportError>>>(check: impl Fn() -> F) -> F::Output {
+    match check().await {
+        Err(error) if is_unreadable(&error) => {
+            tokio::time::sleep(REPEAT_DELAY).await;
+            check().await
+        }
+        outcome => outcome,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_block_counts_as_unreadable_after_two_attempts() {
+        for (failures, expected) in [(0, (1, Some(true))), (1, (2, Some(true))), (2, (2, None))] {
+            let attempts = Cell::new(0);
+            let check = || async {
+                let refused =
+                    TransportError::Refused { address: ([127, 0, 0, 1], 1).into(), error: unavailable("busy") };
+                if attempts.replace(attempts.get() + 1) < failures { Err(refused) } else { Ok(true) }
+            };
+            let outcome = at_most_twice(check).await.ok();
+            assert_eq!((attempts.get(), outcome), expected);
+        }
+    }
 }

@@ -118,6 +118,12 @@ fn machines_join_with_a_token_and_nothing_else() {
         });
     }
 
+    // Moving all partitions keeps the leader of a busy machine from responding for seconds.
+    wait_until("the end of the initial partition moves", BOUND, || {
+        let status = machines.json(&["status"]);
+        !status["availability"]["owners"][2].is_null() && status["moving_partitions"] == 0
+    });
+
     machines.renews_its_certificate(3);
     machines.renews_the_administrators();
     machines.adds_a_disk(2);

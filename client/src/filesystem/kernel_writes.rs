@@ -253,7 +253,7 @@ impl KernelWrites {
             Place::End => size..u64::MAX,
         };
         let _growing = if range.end > size || !is_size_certain { Some(Growth::begin(file).await) } else { None };
-        let _overwrite = matches!(place, Place::At(_)).then(|| Overwrite::begin(file, range.clone()));
+        let _overwrite = matches!(place, Place::At(_)).then(|| Overwrite::begin_write(file, range.clone()));
         self.writer.write_to(caller, file, place, data).await?;
         // After another client's change, an append may have gone anywhere.
         let is_anywhere = matches!(place, Place::End) && file.lock().pages.has_changed(mark);

@@ -30,6 +30,8 @@ pub(crate) const WHOLE_FILE: Range<u64> = 0..u64::MAX;
 enum Origin {
     /// The extents and the length of an earlier data version, if they are known.
     Version(Option<Arc<(ExtentMap, u64)>>),
+    /// The extents that a write has replaced.
+    Extents(Vec<Extent>),
     /// The bytes at an offset, which are followed by zeros.
     Copy(u64, Bytes),
     Unknown,
@@ -57,6 +59,15 @@ struct Outdated {
     fills: u64,
 }
 
+/// A change in progress that bypasses the pages.
+#[derive(Debug)]
+struct Overwritten {
+    range: Range<u64>,
+    /// What the pages of the range contain, in case the kernel does not drop them in time. A later part overrides an
+    /// earlier one.
+    contents: Option<Vec<(Range<u64>, Former)>>,
+}
+
 /// The state of the record at the start of a fill or of an invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageMark {
@@ -78,8 +89,8 @@ pub(crate) struct PageOrigins {
     is_opened: bool,
     /// Ranges that do not overlap, by their start. They are recorded only while the file is open for writing.
     outdated: BTreeMap<u64, Outdated>,
-    /// The ranges of the writes in progress that bypass the pages.
-    overwritten: Vec<Range<u64>>,
+    /// The oldest comes first.
+    overwritten: Vec<Overwritten>,
     /// The numbers of truncations that have begun and ended. Linux holds the writebacks of a file back during one.
     pub(crate) truncations: (u64, u64),
     writers: u32,
@@ -154,7 +165,7 @@ impl PageOrigins {
 
     /// Returns whether the pages of a range show the file's contents, apart from the stores of applications.
     pub(crate) fn is_current(&self, range: &Range<u64>) -> bool {
-        self.within(range).next().is_none() && self.overwritten.iter().all(|other| overlap(other, range).is_none())
+        self.within(range).next().is_none() && self.overwritten.iter().all(|it| overlap(&it.range, range).is_none())
     }
 
     /// Returns the oldest data version that a modified page can show.
@@ -205,6 +216,7 @@ impl PageOrigins {
     /// Records that the pages of a range contain `data`, followed by zeros. The file had these contents at `mark`, or
     /// has received them since. `needs_copy` means that the file's extents will not reveal them later.
     pub(crate) fn filled_with(&mut self, range: Range<u64>, mark: PageMark, data: &[u8], needs_copy: bool) {
+        self.note_contents(&range, data);
         if needs_copy || self.has_changed(mark) {
             let start = range.start;
             self.replace(range, mark.version, || Origin::Copy(start, Bytes::copy_from_slice(data)));
@@ -216,6 +228,7 @@ impl PageOrigins {
     /// Records that the stores into these pages have been written. Outdated pages remain outdated.
     pub(crate) fn stored(&mut self, offset: u64, mark: PageMark, pages: Bytes) {
         let range = offset..offset.saturating_add(pages.len() as u64);
+        self.note_contents(&range, &pages);
         let oldest = self.within(&range).map(|(_, part)| part.version).min();
         if let Some(version) = oldest.or(self.has_changed(mark).then_some(mark.version)) {
             self.replace(range, version, || Origin::Copy(offset, pages));
@@ -286,22 +299,42 @@ impl PageOrigins {
         current.into_iter().for_each(|range| self.replace(range, before, || origin.clone()));
     }
 
-    /// Records that a write which bypasses the pages begins.
-    pub(crate) fn begin_overwrite(&mut self, range: Range<u64>) {
-        self.overwritten.push(range);
+    /// Records that a change which bypasses the pages begins. `contents` are those of the file in that range, if Linux
+    /// will not change the pages by itself.
+    pub(crate) fn begin_overwrite(&mut self, range: Range<u64>, mut contents: Option<Vec<(Range<u64>, Former)>>) {
+        contents.iter_mut().for_each(|contents| contents.extend(self.former(&range)));
+        self.overwritten.push(Overwritten { range, contents });
+    }
+
+    /// Tells the changes in progress that the pages of a range now contain `data`, followed by zeros.
+    fn note_contents(&mut self, range: &Range<u64>, data: &[u8]) {
+        for Overwritten { range: changed, contents } in &mut self.overwritten {
+            if let Some((contents, part)) = contents.as_mut().zip(overlap(changed, range)) {
+                let [start, end] = [part.start, part.end].map(|at| (at - range.start).min(data.len() as u64) as usize);
+                contents.push((part, Former::Bytes(Bytes::copy_from_slice(&data[start..end]))));
+            }
+        }
     }
 
     /// Reverses [`Self::begin_overwrite`].
     pub(crate) fn end_overwrite(&mut self, range: &Range<u64>) {
-        if let Some(place) = self.overwritten.iter().position(|other| other == range) {
-            self.overwritten.swap_remove(place);
+        if let Some(place) = self.overwritten.iter().position(|other| other.range == *range) {
+            self.overwritten.remove(place);
         }
     }
 
     /// Records that a write has changed a range, and that the kernel may still have its pages.
     pub(crate) fn lapsed(&mut self, range: Range<u64>) {
         self.changed(None);
-        self.replace(range, DataVersion::default(), || Origin::Unknown);
+        let contents = self.overwritten.iter().rfind(|it| it.range == range).and_then(|it| it.contents.clone());
+        for (part, former) in [(range, Former::Unknown)].into_iter().chain(contents.into_iter().flatten()) {
+            let origin = match former {
+                Former::Extents(extents) => Origin::Extents(extents),
+                Former::Bytes(bytes) => Origin::Copy(part.start, bytes),
+                Former::Overwritten | Former::Unknown => Origin::Unknown,
+            };
+            self.replace(part, DataVersion::default(), || origin);
+        }
     }
 
     /// Records that the kernel has dropped the pages of a range that it had at `mark`, and has written them back.
@@ -345,6 +378,9 @@ impl PageOrigins {
             Origin::Version(Some(old)) => {
                 old.0.lookup(part.version, range.start, range.end.min(old.1)).map_or(Former::Unknown, Former::Extents)
             }
+            Origin::Extents(all) => {
+                Former::Extents(all.iter().filter_map(|it| it.slice(range.start, range.end)).collect())
+            }
             Origin::Copy(offset, bytes) => {
                 let [start, end] = [range.start, range.end].map(|at| (at - offset).min(bytes.len() as u64) as usize);
                 Former::Bytes(bytes.slice(start..end))
@@ -352,7 +388,7 @@ impl PageOrigins {
             Origin::Version(None) | Origin::Unknown => Former::Unknown,
         };
         let outdated = self.within(range).map(|(range, part)| (range.clone(), former(&range, part)));
-        let overwritten = self.overwritten.iter().filter_map(|other| overlap(other, range));
+        let overwritten = self.overwritten.iter().filter_map(|other| overlap(&other.range, range));
         outdated.chain(overwritten.map(|range| (range, Former::Overwritten))).collect()
     }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::filesystem::shared::Shared;
 use crate::kernel_timeouts::KernelWait;
-use crate::open_files::page_origins::{PageMark, WHOLE_FILE};
+use crate::open_files::page_origins::{Former, PageMark, WHOLE_FILE};
 use crate::open_files::{FileInner, FileState};
 
 /// The maximum time that the recall of an exclusive lease, or a write, waits for the kernel to drop pages.
@@ -112,8 +112,24 @@ impl Drop for InProgress {
 pub(crate) struct Overwrite<'f>(&'f FileState, Range<u64>);
 
 impl<'f> Overwrite<'f> {
-    pub(crate) fn begin(file: &'f FileState, range: Range<u64>) -> Self {
-        file.lock().pages.begin_overwrite(range.clone());
+    /// Begins a new hole. Linux also zeroes the parts of pages in it, so their contents are uncertain.
+    pub(crate) fn begin_hole(file: &'f FileState, range: Range<u64>) -> Self {
+        file.lock().pages.begin_overwrite(range.clone(), None);
+        Self(file, range)
+    }
+
+    pub(crate) fn begin_write(file: &'f FileState, range: Range<u64>) -> Self {
+        let mut inner = file.lock();
+        let mut contents = Vec::new();
+        if inner.pages.may_have(&range) {
+            let (start, end) = (range.start, range.end.min(inner.remote_size()));
+            let stored = |version| inner.extents.lookup(version, start, end);
+            let extents = if start < end { inner.version().and_then(stored) } else { Some(Vec::new()) };
+            contents.extend(extents.map(|extents| (range.clone(), Former::Extents(extents))));
+            let buffered = inner.shown_bytes(start, range.end).into_iter();
+            contents.extend(buffered.map(|(at, bytes)| (at..at + bytes.len() as u64, Former::Bytes(bytes))));
+        }
+        inner.pages.begin_overwrite(range.clone(), Some(contents));
         Self(file, range)
     }
 }

@@ -40,7 +40,7 @@ impl Updates {
         }
         // Linux zeroes parts of pages in place, and at an unknown time. The client could not tell that from a store.
         let (file, zeroed) = (handle.file(), range.0..range.0.saturating_add(range.1));
-        let _overwrite = Overwrite::begin(file, zeroed.clone());
+        let _overwrite = Overwrite::begin_hole(file, zeroed.clone());
         allocation.await?;
         self.cache.pages().written_past_pages(file, zeroed, false).await;
         Ok(())

@@ -206,6 +206,36 @@ async fn a_page_does_not_undo_a_direct_write_that_is_dropping_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_page_that_a_direct_write_could_not_drop_adds_only_its_stores() {
+    for (cached, page, stored) in [("", "A.......", "A...DD.."), ("CC", "A..CC...", "A..CDD..")] {
+        for length in [8, 100_000] {
+            let mapped = Mapped::new(length).await;
+            if !cached.is_empty() {
+                mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(3) }, cached).await;
+                mapped.fault().await;
+            }
+            let _locked = mapped.kernel.locked_page.lock().await;
+            mapped.write(mapped.past_pages(4), "DD").await;
+            assert_eq!(*mapped.kernel.ranges.lock(), [(4, 2)]);
+            mapped.write_back(page).await;
+            assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), stored));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_that_is_filled_again_during_a_direct_write_may_get_its_old_bytes_back() {
+    let mapped = Mapped::new(8).await;
+    let _locked = mapped.kernel.locked_page.lock().await;
+    tokio::join!(mapped.write(mapped.past_pages(4), "DD"), async {
+        until("the invalidation", || !mapped.kernel.ranges.lock().is_empty()).await;
+        assert_eq!(mapped.fault().await, b"....DD..");
+    });
+    mapped.write_back("....D...").await;
+    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "....D..."));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_append_drops_the_last_page_however_old_it_is_and_hides_its_size_until_then() {
     let mapped = Mapped::new(8).await;
     let handle = mapped.client.open(caller(), mapped.inode, append()).await.expect("open");

@@ -300,7 +300,7 @@ impl PageOrigins {
     }
 
     /// Records that a change which bypasses the pages begins. `contents` are those of the file in that range, if Linux
-    /// will not change the pages by itself.
+    /// leaves the pages unchanged.
     pub(crate) fn begin_overwrite(&mut self, range: Range<u64>, mut contents: Option<Vec<(Range<u64>, Former)>>) {
         contents.iter_mut().for_each(|contents| contents.extend(self.former(&range)));
         self.overwritten.push(Overwritten { range, contents });

@@ -116,7 +116,10 @@ fn an_offset_is_valid_for_every_descriptor_of_a_directory() {
     let directory = open();
     assert_lists_once("one descriptor that is rewound while another mount adds names", names, 0, |offset| {
         let entries = entries_at(&directory, offset, 100);
-        make_empty_file(&one.join(format!("listed/at {offset}")));
+        // A listing may include the added names. With one more name after each of them, it would never end.
+        if entries.iter().any(|entry| !entry.name.starts_with("at ")) {
+            make_empty_file(&one.join(format!("listed/at {offset}")));
+        }
         entries_at(&directory, 0, 1);
         entries
     });

@@ -15,7 +15,7 @@ use clap::{Subcommand, ValueEnum};
 use serde::Serialize;
 
 use super::known_names::{Known, NameCheck};
-use crate::admin::STATUS_TIMEOUT;
+use crate::admin::BUSY_TIMEOUT;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::{Listing, Target};
@@ -189,7 +189,7 @@ async fn list_revoked(target: &Target, json: bool) -> Result<(), ControlError> {
 
 async fn admit(target: &Target, shown: ShownCertificate) -> Result<(), ControlError> {
     let client = target.client()?;
-    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    let (_, status) = client.status(BUSY_TIMEOUT).await?;
     if shown.cluster != status.cluster {
         return Err(ControlError::CertificateOfAnotherCluster { name: shown.key.name, cluster: shown.cluster });
     }

@@ -11,7 +11,7 @@ use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
 use clap::Args;
 
-use crate::admin::{AdminClient, STATUS_TIMEOUT};
+use crate::admin::{AdminClient, BUSY_TIMEOUT};
 use crate::compat;
 use crate::error::ControlError;
 use crate::files::locations::AUTHORITY;
@@ -33,7 +33,7 @@ impl Known {
     pub(crate) async fn fetch(client: &AdminClient) -> Result<Self, ControlError> {
         let what = "list the certificates";
         let (mut entries, mut names, mut version) = (Vec::new(), BTreeSet::new(), None);
-        let (leader, _) = client.status(STATUS_TIMEOUT).await?;
+        let (leader, _) = client.status(BUSY_TIMEOUT).await?;
         loop {
             let message = typed!(AdminRequest::Identities { from: entries.len() as u64 });
             let reply = client.request_at(leader, what, &message).await?;

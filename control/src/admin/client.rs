@@ -23,8 +23,10 @@ use super::requests::{failure, is_from_leader, no_response, repeat, unpack};
 use crate::compat;
 use crate::error::ControlError;
 
-/// If no leader responds within this time, the cluster is assumed to have no leader.
+/// How long a report of the cluster's health, or a poll, waits for the leader.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long other commands wait for a busy leader. A server that does not accept a connection fails sooner.
+pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which the progress of a long operation is polled.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum time for which any command waits for a leader election to finish.
@@ -77,7 +79,7 @@ impl AdminClient {
     /// It asks for the slow disks, because that is the only quick request that a leader also refuses while a second
     /// metadata group may be running. A server's own status would name such a leader.
     pub(crate) async fn leader(&self) -> Result<SocketAddr, ControlError> {
-        Ok(self.send_to_all("find the leader", &AdminRequest::SlowDisks, STATUS_TIMEOUT).await?.0)
+        Ok(self.send_to_all("find the leader", &AdminRequest::SlowDisks, BUSY_TIMEOUT).await?.0)
     }
 
     /// Returns a server's own status, or `None` if the server does not respond.
@@ -186,7 +188,7 @@ impl AdminClient {
 
     #[boxed(?Send)]
     async fn send_to_leader(&self, what: &'static str, message: &AdminRequest) -> Result<AdminReply, ControlError> {
-        let attempt = || async { self.send_if_supported(self.status(STATUS_TIMEOUT).await?.0, what, message).await };
+        let attempt = || async { self.send_if_supported(self.status(BUSY_TIMEOUT).await?.0, what, message).await };
         repeat(ELECTION_TIMEOUT, ELECTION_RETRY_DELAY, attempt, |response| {
             matches!(response, Err(ControlError::Refused { error: ServiceError::NotLeader { .. }, .. }))
         })

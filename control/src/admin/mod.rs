@@ -10,5 +10,5 @@ mod requests;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use self::client::{AdminClient, CHANGE_TIMEOUT, POLL_INTERVAL, Request, STATUS_TIMEOUT};
+pub(crate) use self::client::{AdminClient, BUSY_TIMEOUT, CHANGE_TIMEOUT, POLL_INTERVAL, Request, STATUS_TIMEOUT};
 pub(crate) use self::requests::{RETRY_DELAY, path_bytes, repeat};

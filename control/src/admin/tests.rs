@@ -12,7 +12,7 @@ use cairn_proto::protocol::{Service, ServiceError, WireVersion};
 use cairn_proto::typed;
 use tokio::time::Instant;
 
-use super::client::{AdminClient, ELECTION_TIMEOUT, STATUS_TIMEOUT};
+use super::client::{AdminClient, BUSY_TIMEOUT, ELECTION_TIMEOUT, STATUS_TIMEOUT};
 use crate::error::ControlError;
 
 /// Returns the status of an empty cluster.
@@ -103,6 +103,18 @@ async fn a_command_waits_for_a_short_election() {
             let response = client_of(2, servers).request("a test", &typed!(AdminRequest::RequireKeyRecords)).await;
             assert_eq!(response.is_ok(), succeeds, "{election:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_waits_for_a_busy_leader() {
+    for (delay, succeeds) in [(STATUS_TIMEOUT * 3, true), (BUSY_TIMEOUT + STATUS_TIMEOUT, false)] {
+        let leader = FakeTransport::answering_later(move |_, request: AdminRequest| async move {
+            tokio::time::sleep(delay).await;
+            Ok(if request == AdminRequest::Status { status_reply() } else { AdminReply::Done })
+        });
+        let response = client_of(1, leader).request("a test", &typed!(AdminRequest::RequireKeyRecords)).await;
+        assert_eq!(response.is_ok(), succeeds, "{delay:?}");
     }
 }
 

@@ -16,7 +16,7 @@ use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::admin::{AdminClient, STATUS_TIMEOUT, path_bytes};
+use crate::admin::{AdminClient, BUSY_TIMEOUT, path_bytes};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::{Listing, Target};
@@ -198,8 +198,8 @@ fn list(numbers: &[impl ToString]) -> String {
 
 /// Returns the leases that the leader has on record.
 async fn fetch(client: &AdminClient, of: LeasesOf) -> Result<LeaseReport, ControlError> {
-    let (leader, _) = client.status(STATUS_TIMEOUT).await?;
-    client.query_at(leader, "list the leases", &typed!(AdminRequest::Leases(of)), STATUS_TIMEOUT).await
+    let (leader, _) = client.status(BUSY_TIMEOUT).await?;
+    client.query_at(leader, "list the leases", &typed!(AdminRequest::Leases(of)), BUSY_TIMEOUT).await
 }
 
 /// Prints leases.

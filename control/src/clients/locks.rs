@@ -13,7 +13,7 @@ use cairn_proto::typed;
 use clap::Args;
 use serde::Serialize;
 
-use crate::admin::{STATUS_TIMEOUT, path_bytes};
+use crate::admin::{BUSY_TIMEOUT, path_bytes};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -125,9 +125,8 @@ impl fmt::Display for Locks {
 pub(crate) async fn show(arguments: &LocksArguments) -> Result<(), ControlError> {
     let path = arguments.path.as_deref().map(path_bytes);
     let client = arguments.target.client()?;
-    let (leader, _) = client.status(STATUS_TIMEOUT).await?;
-    let report =
-        client.query_at(leader, "list the locks", &typed!(AdminRequest::Locks { path }), STATUS_TIMEOUT).await?;
+    let (leader, _) = client.status(BUSY_TIMEOUT).await?;
+    let report = client.query_at(leader, "list the locks", &typed!(AdminRequest::Locks { path }), BUSY_TIMEOUT).await?;
     output::show(&Locks::of(report, arguments.path.is_some()), arguments.json);
     Ok(())
 }

@@ -11,7 +11,7 @@ use super::ready;
 use super::servers::{self, admin_client};
 use super::settings::Settings;
 use super::up::start_server;
-use crate::admin::{STATUS_TIMEOUT, membership};
+use crate::admin::{BUSY_TIMEOUT, membership};
 use crate::error::ControlError;
 use crate::files::members;
 use crate::output;
@@ -31,7 +31,7 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
     let mut progress = Progress::new();
     progress.step(format!("looking for {name} in the group"));
     let client = admin_client(&layout, &settings)?;
-    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+    let (leader, status) = client.status(BUSY_TIMEOUT).await?;
     let lost = membership::member_of(&status, name)?;
     let directory = layout.data(name);
     if is_empty(&directory)? {

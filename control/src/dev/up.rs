@@ -15,7 +15,7 @@ use super::process::{self, raise_file_limit, running};
 use super::servers::{self, DirectoryState, admin_client};
 use super::settings::{MountEntry, RequestedSettings, Settings};
 use super::{gateway, ready, root_owner};
-use crate::admin::STATUS_TIMEOUT;
+use crate::admin::BUSY_TIMEOUT;
 use crate::error::{ControlError, Failure};
 use crate::output;
 use crate::output::progress::Progress;
@@ -96,7 +96,7 @@ pub(crate) async fn up(
 pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> {
     let (layout, _lock, mut settings) = Settings::lock(data)?;
     let client = admin_client(&layout, &settings)?;
-    client.status(STATUS_TIMEOUT).await?;
+    client.status(BUSY_TIMEOUT).await?;
     let path = mount_point::absolute(path)?;
     let name = settings.remember_mount(&path)?;
     settings.save(&layout)?;

@@ -19,7 +19,7 @@ use clap::Args;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::Serialize;
 
-use crate::admin::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT, repeat};
+use crate::admin::{AdminClient, BUSY_TIMEOUT, POLL_INTERVAL, STATUS_TIMEOUT, repeat};
 use crate::error::ControlError;
 use crate::output::progress::Progress;
 use crate::target::Target;
@@ -205,7 +205,7 @@ pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlEr
 }
 
 async fn check(client: &AdminClient, repair: bool, parity: bool) -> Result<Findings, ControlError> {
-    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    let (_, status) = client.status(BUSY_TIMEOUT).await?;
     let redundancy = count_replicas(client).await;
     let mut findings = Findings {
         counted: redundancy.is_complete,

@@ -6,7 +6,7 @@ use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
 use clap::Args;
 
-use crate::admin::{AdminClient, STATUS_TIMEOUT};
+use crate::admin::{AdminClient, BUSY_TIMEOUT, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -29,7 +29,7 @@ pub(crate) async fn run(arguments: &RepairArguments) -> Result<(), ControlError>
 
 async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, ControlError> {
     let what = "start repair early";
-    let (leader, _) = client.status(STATUS_TIMEOUT).await?;
+    let (leader, _) = client.status(BUSY_TIMEOUT).await?;
     let servers = client.request_at(leader, what, &typed!(AdminRequest::StartRepair { servers })).await?;
     if servers.is_empty() {
         return Ok("There is nothing to start. `cairnctl status` shows whether any replicas are missing.".to_owned());

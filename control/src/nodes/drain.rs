@@ -12,7 +12,7 @@ use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
 use super::local_disks::{AddArguments, RemoveArguments, run_add, run_remove};
-use crate::admin::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
+use crate::admin::{AdminClient, BUSY_TIMEOUT, POLL_INTERVAL};
 use crate::error::ControlError;
 use crate::output;
 use crate::output::progress::Progress;
@@ -101,7 +101,7 @@ pub(crate) enum DiskCommand {
 /// Starts moving the data of chunk servers to other servers.
 pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
-    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    let (_, status) = client.status(BUSY_TIMEOUT).await?;
     if let Some(note) = shared_domains(&status, &arguments.names) {
         output::line(note);
     }

@@ -7,7 +7,7 @@ use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
 use clap::Args;
 
-use crate::admin::{CHANGE_TIMEOUT, STATUS_TIMEOUT};
+use crate::admin::{BUSY_TIMEOUT, CHANGE_TIMEOUT};
 use crate::error::ControlError;
 use crate::target::Target;
 use crate::{compat, output};
@@ -32,7 +32,7 @@ pub(crate) struct MayStopArguments {
 /// Prints whether the servers may be stopped, and returns the corresponding exit code.
 pub(crate) async fn run(arguments: &MayStopArguments) -> Result<ExitCode, ControlError> {
     let client = arguments.target.client()?;
-    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+    let (leader, status) = client.status(BUSY_TIMEOUT).await?;
     let known = server_names(&status);
     if let Some(name) = arguments.names.iter().find(|name| !known.contains(&name.as_str())) {
         return Err(ControlError::NoServer { name: name.clone(), known: known.join(", ") });

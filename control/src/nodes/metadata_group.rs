@@ -8,7 +8,7 @@ use cairn_proto::typed;
 use clap::Args;
 
 use crate::admin::membership::{member_of, until_done};
-use crate::admin::{RETRY_DELAY, STATUS_TIMEOUT};
+use crate::admin::{BUSY_TIMEOUT, RETRY_DELAY, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::output::progress::Progress;
@@ -47,7 +47,7 @@ pub(crate) struct LeadArguments {
 /// Adds a new metadata server to the group, and prints the commands to run on that server.
 pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
-    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+    let (leader, status) = client.status(BUSY_TIMEOUT).await?;
     let (name, address) = arguments.metadata.clone();
     let member = |node, incarnation| MetadataMember { node, incarnation, name: name.clone(), address };
     let new = match (arguments.node_id, arguments.incarnation) {
@@ -76,7 +76,7 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
     progress.step(format!("waiting for {name} to catch up and become a voting member"));
     until_done(&client, "add the metadata server", &typed!(AdminRequest::AddMetadata { new })).await?;
     progress.finish();
-    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    let (_, status) = client.status(BUSY_TIMEOUT).await?;
     output::line(format!("{name} is now one of {} metadata servers", status.metadata.len()));
     if status.metadata.len().is_multiple_of(2) {
         output::line(
@@ -103,7 +103,7 @@ pub(crate) fn print_start_commands(new: &MetadataMember, cluster: ClusterId) {
 /// Transfers the leadership to another metadata server.
 pub(crate) async fn lead(arguments: &LeadArguments) -> Result<(), ControlError> {
     let (client, name) = (arguments.target.client()?, &arguments.name);
-    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    let (_, status) = client.status(BUSY_TIMEOUT).await?;
     let node = member_of(&status, name)?;
     if status.leader != node {
         until_done(&client, "transfer the leadership", &typed!(AdminRequest::LeadMetadata { node })).await?;

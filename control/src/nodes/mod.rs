@@ -22,8 +22,8 @@ use clap::{Args, Subcommand};
 use self::drain::{DrainArguments, UndrainArguments, WeightArguments};
 use self::may_stop::MayStopArguments;
 use self::metadata_group::{AddArguments, LeadArguments, print_start_commands};
-use crate::admin::STATUS_TIMEOUT;
 use crate::admin::membership::{self, member_of, until_done};
+use crate::admin::{BUSY_TIMEOUT, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::system::server_address::parse_server;
@@ -140,7 +140,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError>
 
 async fn remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
     let (client, name) = (arguments.target.client()?, &arguments.name);
-    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    let (_, status) = client.status(BUSY_TIMEOUT).await?;
     let is_chunk_server = status.chunk.iter().any(|server| server.name == *name);
     match status.metadata.iter().find(|server| server.member.name == *name) {
         Some(_) if is_chunk_server => return Err(ControlError::Ambiguous { name: name.clone() }),
@@ -163,7 +163,7 @@ async fn remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
 async fn replace(arguments: &ReplaceArguments) -> Result<(), ControlError> {
     let config = arguments.config.clone().map_or_else(own_administrator, Ok)?;
     let client = configured(&config)?;
-    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+    let (leader, status) = client.status(BUSY_TIMEOUT).await?;
     let lost = member_of(&status, &arguments.lost)?;
     let (name, address) = arguments.new.clone();
     let member = |node, incarnation| MetadataMember { node, incarnation, name: name.clone(), address };

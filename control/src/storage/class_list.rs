@@ -13,7 +13,7 @@ use cairn_proto::storage_class::StorageClass;
 use cairn_proto::typed;
 use serde::Serialize;
 
-use crate::admin::{AdminClient, STATUS_TIMEOUT};
+use crate::admin::{AdminClient, BUSY_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::snapshots::interval;
@@ -59,7 +59,7 @@ struct LabelView {
 impl ClassesView {
     pub(super) async fn fetch(client: &AdminClient) -> Result<Self, ControlError> {
         let what = "list the storage classes";
-        let (_, status) = client.status(STATUS_TIMEOUT).await?;
+        let (_, status) = client.status(BUSY_TIMEOUT).await?;
         let classes = client.request(what, &typed!(AdminRequest::Classes)).await?;
         let replicas = client.request(what, &typed!(AdminRequest::Replicas)).await?;
         Ok(Self::of(&classes, replicas, status.under_replicated_blocks))

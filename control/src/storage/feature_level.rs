@@ -6,7 +6,7 @@ use cairn_proto::typed;
 use clap::Args;
 use serde::Serialize;
 
-use crate::admin::{CHANGE_TIMEOUT, STATUS_TIMEOUT};
+use crate::admin::{BUSY_TIMEOUT, CHANGE_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -47,7 +47,7 @@ struct OlderServer {
 pub(crate) async fn run(arguments: &FeatureLevelArguments) -> Result<(), ControlError> {
     let (client, raise) = (arguments.target.client()?, arguments.raise);
     let what = if raise { "raise the feature level" } else { "report the feature level" };
-    let (leader, _) = client.status(STATUS_TIMEOUT).await?;
+    let (leader, _) = client.status(BUSY_TIMEOUT).await?;
     let request = typed!(AdminRequest::FeatureLevel { raise });
     let report = Report::of(client.query_at(leader, what, &request, CHANGE_TIMEOUT).await?);
     output::show_as(&report, arguments.json, report.text());

@@ -15,7 +15,7 @@ use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::admin::{AdminClient, STATUS_TIMEOUT};
+use crate::admin::{AdminClient, BUSY_TIMEOUT};
 use crate::error::{ControlError, FileContext};
 use crate::output;
 use crate::output::progress::Progress;
@@ -142,7 +142,7 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
 async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
     if let Some(device) = BackupOutput::device(&arguments.file).filter(|device| cairn_mounts::is_cairn(*device))
-        && cairn_mounts::has_session(device, &client.status(STATUS_TIMEOUT).await?.1.sessions)
+        && cairn_mounts::has_session(device, &client.status(BUSY_TIMEOUT).await?.1.sessions)
     {
         let reason =
             "it is on a mount of this cluster, so the backup would be lost with the metadata: write it elsewhere";
@@ -169,7 +169,7 @@ async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32)
     let (backup, mut from) = (head.backup, Some(Default::default()));
     while let Some(next) = from {
         let message = typed!(AdminRequest::ReadBackup { backup, from: next });
-        let page = client.query(BACKUP, &message, STATUS_TIMEOUT).await?;
+        let page = client.query(BACKUP, &message, BUSY_TIMEOUT).await?;
         writer.page(&page.records).doing("write", path)?;
         from = page.next;
     }

@@ -23,11 +23,11 @@ impl FuseAdapter {
         F: Future<Output = Result<T, ClientError>> + Send,
         C: Fn(Arc<Filesystem>) -> F + Send,
     {
-        let serving = self.serving.clone();
+        let (serving, calls) = (self.serving.clone(), self.kernel.moved.calls.clone());
         async move {
             loop {
                 let filesystem = serving.ready().await?;
-                let attempt = call(filesystem.clone());
+                let attempt = calls.during(call(filesystem.clone()));
                 match attempt.await {
                     Err(ClientError::SessionFenced { .. }) if filesystem.has_lost_its_session() => {}
                     result => return result,

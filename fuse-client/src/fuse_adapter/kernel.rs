@@ -197,10 +197,12 @@ impl Kernel {
     /// Makes the kernel move the entries of the directories that a thread has found under a new parent. Call this
     /// before sending the parent's attributes to that thread.
     pub(super) async fn follow_moves(&self, thread: u32, parent: InodeId) {
-        let deadline = tokio::time::Instant::now() + FOLLOW_WITHIN;
-        for directory in self.moved.take_due(thread, parent, Instant::now()) {
-            if !is_own_thread(thread) && tokio::time::timeout_at(deadline, self.follow(directory)).await.is_err() {
-                KernelWait::OwnCall.timed_out(Some(directory));
+        let mut limit = std::pin::pin!(self.moved.time_limit());
+        let due = self.moved.take_due(thread, parent, Instant::now());
+        for directory in due.into_iter().filter(|_| !is_own_thread(thread)) {
+            tokio::select! {
+                () = self.follow(directory) => {}
+                () = &mut limit => return KernelWait::OwnCall.timed_out(Some(directory)),
             }
         }
     }

@@ -16,11 +16,13 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use parking_lot::Mutex;
 
+use super::in_flight::InFlight;
 use super::own_lookup::Target;
 
-/// A thread's request for the attributes of the new parent is expected for this long, and is delayed for at most this
-/// long.
+/// The time limit of the client's own call on its mount, which may need a lock that the delayed thread holds.
 pub(super) const FOLLOW_WITHIN: Duration = Duration::from_secs(1);
+/// That limit while the cluster is slow. A thread's request for the attributes of the new parent is expected as long.
+const SLOWLY_WITHIN: Duration = Duration::from_secs(10);
 
 /// The places of the directories in the kernel's cache.
 #[derive(Debug, Default)]
@@ -29,6 +31,8 @@ pub(super) struct MovedDirectories {
     retries: Mutex<Vec<Retry>>,
     /// The length of `retries`, for the requests that find it empty.
     expected: AtomicUsize,
+    /// The queries and renames in progress. They may hold a lock that the client's own lookup needs.
+    pub(super) calls: InFlight,
 }
 
 /// Where the kernel was last told that a directory is.
@@ -87,7 +91,7 @@ impl MovedDirectories {
         let Some(parent) = lagging else { return false };
         self.with_retries(now, |retries| {
             retries.retain(|retry| (retry.thread, retry.directory) != (thread, directory));
-            retries.push(Retry { thread, parent, directory, until: now + FOLLOW_WITHIN });
+            retries.push(Retry { thread, parent, directory, until: now + SLOWLY_WITHIN });
         });
         true
     }
@@ -127,6 +131,16 @@ impl MovedDirectories {
     pub(super) fn followed(&self, directory: InodeId, parent: InodeId) {
         if let Some(place) = self.places.lock().get_mut(&directory).filter(|place| place.parent == parent) {
             place.may_lag = false;
+            self.with_retries(Instant::now(), |retries| retries.retain(|retry| retry.directory != directory));
+        }
+    }
+
+    /// Waits until calls have been absent for [`FOLLOW_WITHIN`], but at most for [`SLOWLY_WITHIN`].
+    pub(super) async fn time_limit(&self) {
+        let (step, mut idle, begun) = (FOLLOW_WITHIN / 100, Duration::ZERO, tokio::time::Instant::now());
+        while idle < FOLLOW_WITHIN && begun.elapsed() < SLOWLY_WITHIN {
+            tokio::time::sleep(step).await;
+            idle += step * u32::from(self.calls.is_empty());
         }
     }
 
@@ -167,8 +181,18 @@ mod tests {
         assert!(moved.expect_retry(1, JOB, now) && moved.expect_retry(2, JOB, now));
         assert!(moved.awaits_request(NEW) && !moved.awaits_request(OLD));
         assert!(moved.take_due(3, NEW, now).is_empty() && moved.take_due(1, OLD, now).is_empty());
-        assert_eq!(moved.take_due(1, NEW, now + FOLLOW_WITHIN - Duration::from_millis(1)), [JOB]);
-        assert!(moved.take_due(2, NEW, now + FOLLOW_WITHIN).is_empty() && !moved.awaits_request(NEW));
+        assert_eq!(moved.take_due(1, NEW, now + SLOWLY_WITHIN - Duration::from_millis(1)), [JOB]);
+        assert!(moved.take_due(2, NEW, now + SLOWLY_WITHIN).is_empty() && !moved.awaits_request(NEW));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_of_other_calls_extends_the_limit_up_to_a_bound() {
+        for (call, limit) in [(0, 1), (3, 4), (8, 9), (60, 10)] {
+            let (moved, begun) = (MovedDirectories::default(), tokio::time::Instant::now());
+            tokio::spawn(moved.calls.during(tokio::time::sleep(Duration::from_secs(call))));
+            moved.time_limit().await;
+            assert_eq!(begun.elapsed().as_secs_f64().round(), f64::from(limit), "a call of {call} s");
+        }
     }
 
     #[test]
@@ -178,8 +202,9 @@ mod tests {
         moved.followed(JOB, OLD);
         moved.forgotten(JOB, 2);
         assert!(moved.target(JOB).is_some());
+        assert!(moved.expect_retry(1, JOB, Instant::now()));
         moved.followed(JOB, NEW);
-        assert_eq!(moved.target(JOB), None);
+        assert!(moved.target(JOB).is_none() && !moved.awaits_request(NEW));
 
         let moved = after_a_move();
         moved.forgotten(JOB, 3);

@@ -48,7 +48,7 @@ impl FuseAdapter {
             }
         });
         let in_flight = self.in_flight.clone();
-        self.run("rename", caller.request, work, move |result| {
+        self.run("rename", caller.request, self.kernel.moved.calls.during(work), move |result| {
             // The kernel moves the entries only after a successful response.
             let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));
             match uncovered {

@@ -121,11 +121,8 @@ impl FuseAdapter {
         let jobs = self.cache_jobs.clone();
         let attending = async move { Ok(jobs.attend(job, work).await) };
         self.run_on_runtime("getxattr", request, attending, move |result: Result<Outcome, Errno>| {
-            reply_xattr(
-                reply,
-                size,
-                result.and_then(|outcome| outcome.map_err(Errno::from_i32)).map(|part| json(&part)),
-            );
+            let part = result.and_then(|outcome| outcome.map_err(Errno::from_i32));
+            reply_xattr(reply, size, part.map(|part| json(&part)));
         });
     }
 }

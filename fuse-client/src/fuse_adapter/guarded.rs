@@ -10,6 +10,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use cairn_client::snapshots::is_tagged;
@@ -100,7 +101,7 @@ impl fuser::Filesystem for Guarded {
     }
 
     fn destroy(&self) {
-        self.adapter.destroy();
+        self.adapter.ended.store(true, Ordering::Release);
     }
 
     fn interrupt(&self, _request: &Request, interrupted: fuser::RequestId) -> Result<(), Errno> {
@@ -238,9 +239,9 @@ impl fuser::Filesystem for Guarded {
             };
         bmap(ino: INodeNo, blocksize: u32, idx: u64, reply: ReplyBmap);
         ioctl(
-            ino: INodeNo, fh: FileHandle, flags: IoctlFlags, command: u32, data: &[u8], out_size: u32,
+            ino: INodeNo, _fh: FileHandle, _flags: IoctlFlags, command: u32, data: &[u8], _out_size: u32,
             reply: ReplyIoctl
-        );
+        ), else adapter.control(request, InodeId(ino.0), command, data, reply);
         poll(
             ino: INodeNo, fh: FileHandle, notifier: PollNotifier, events: PollEvents, flags: PollFlags,
             reply: ReplyPoll

@@ -119,9 +119,7 @@ fn device_of(session: BorrowedFd<'_>) -> io::Result<File> {
 /// Gives the calling thread its own descriptor table, which contains only `device` and the standard streams.
 fn separate(device: RawFd) -> io::Result<()> {
     // SAFETY: The call takes only an integer.
-    if unsafe { libc::unshare(libc::CLONE_FILES) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::FILES) }?;
     let entries = fs::read_dir("/proc/thread-self/fd")?.flatten();
     let open: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for descriptor in open.into_iter().filter(|descriptor| *descriptor > STDERR && *descriptor != device) {

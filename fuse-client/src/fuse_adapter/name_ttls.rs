@@ -209,10 +209,8 @@ impl NameTtls {
     /// completes.
     pub(super) async fn until_forgotten(&self, inode: InodeId) -> bool {
         while self.is_forgetting(inode) {
-            let ended = self.ended.notified();
-            tokio::pin!(ended);
             // From this point on, this task is woken by every invalidation that completes.
-            ended.as_mut().enable();
+            let ended = self.ended.notified();
             let until = self.directories.lock().get(&inode).and_then(|directory| directory.until);
             // If the entries have already expired, there is no need to wait.
             let Some(until) = until.filter(|until| *until > Instant::now()) else { return true };

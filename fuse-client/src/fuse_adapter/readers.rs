@@ -52,11 +52,6 @@ struct Reader {
 }
 
 impl Reader {
-    fn of_this_thread() -> Self {
-        let [stat, syscall] = ["stat", "syscall"].map(procfs::open_own);
-        Self { steps: AtomicU64::new(0), stat, syscall }
-    }
-
     fn steps(&self) -> u64 {
         self.steps.load(Ordering::Acquire)
     }
@@ -112,7 +107,8 @@ impl Readers {
     fn step(self: &Arc<Self>) {
         READING.with_borrow_mut(|reading| {
             let reading = reading.get_or_insert_with(|| {
-                let thread = Arc::new(Reader::of_this_thread());
+                let [stat, syscall] = ["stat", "syscall"].map(procfs::open_own);
+                let thread = Arc::new(Reader { steps: AtomicU64::new(0), stat, syscall });
                 self.threads.lock().push(thread.clone());
                 Reading { readers: self.clone(), thread }
             });

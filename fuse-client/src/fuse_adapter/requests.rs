@@ -5,7 +5,6 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,9 +13,9 @@ use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode};
 use fuser::{
-    CopyFileRangeFlags, Errno, FileHandle, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner,
-    RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, WriteFlags,
+    CopyFileRangeFlags, Errno, FileHandle, FopenFlags, INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, WriteFlags,
 };
 use futures::FutureExt;
 
@@ -59,10 +58,6 @@ impl fuser::Filesystem for FuseAdapter {
             self.kernel.can_forget_names();
         }
         Ok(())
-    }
-
-    fn destroy(&self) {
-        self.ended.store(true, Ordering::Release);
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
@@ -473,20 +468,6 @@ impl fuser::Filesystem for FuseAdapter {
             filesystem.seek(request, &handle, offset, data).await
         });
         self.run("lseek", request, work, |result| reply_offset(reply, result));
-    }
-
-    fn ioctl(
-        &self,
-        req: &Request,
-        ino: INodeNo,
-        _fh: FileHandle,
-        _flags: IoctlFlags,
-        command: u32,
-        input: &[u8],
-        _out_size: u32,
-        reply: ReplyIoctl,
-    ) {
-        self.control(req, inode(ino), command, input, reply);
     }
 
     fn fallocate(

@@ -63,7 +63,10 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
                 .to_owned(),
         ));
     }
-    match detach(&call) {
+    let mut flags = UnmountFlags::NOFOLLOW;
+    flags.set(UnmountFlags::FORCE, call.force);
+    flags.set(UnmountFlags::DETACH, call.lazy);
+    match unmount_here(&call.directory, flags) {
         Err(Errno::BUSY) if call.read_only => {
             let current = Options::parse(&[mounted.options, mounted.shared_options], true).map_err(failed)?;
             return remount::remount(&call.directory, &Options { read_only: true, ..current });
@@ -88,13 +91,6 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
             Err(failed("the file system is unmounted, but the client is still storing data: see its log".to_owned()))
         }
     }
-}
-
-fn detach(call: &UnmountCall) -> Result<(), Errno> {
-    let mut flags = UnmountFlags::NOFOLLOW;
-    flags.set(UnmountFlags::FORCE, call.force);
-    flags.set(UnmountFlags::DETACH, call.lazy);
-    unmount_here(&call.directory, flags)
 }
 
 /// Unmounts with `fusermount3`, which is required for users other than root.

@@ -34,6 +34,11 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Like [`Self::invalidate_pages`], but only for the pages in a byte range. A length of 0 extends to the end of the
     /// file. Returns whether the invalidation succeeded.
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool;
+    /// Tells the kernel that a WRITE in progress extends a file to `size`. The call may wait for a page.
+    ///
+    /// Otherwise a reply with attributes could bring that size before the writer has applied it. Linux then zeroes the
+    /// cached bytes beyond that size, and those of later writes too if the thread that applies the reply is slow.
+    async fn raise_size(&self, _inode: InodeId, _size: u64) {}
     /// Starts to invalidate all pages of a file, after a WRITE has been executed and just before its reply is sent. The
     /// invalidation cannot finish yet, because the kernel keeps the pages of that WRITE locked until the reply. This
     /// call returns as soon as the invalidation is waiting only for locked pages. From that point on, the invalidation

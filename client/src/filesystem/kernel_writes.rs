@@ -208,7 +208,7 @@ impl KernelWrites {
         let (file, range, length) = (handle.file(), write.range(data.len()), data.len() as u32);
         let (place, pages) = (Place::new(write.offset, write.append), self.cache.pages());
         if write.past_pages {
-            self.write_past_pages(caller, file, place, data).await?;
+            self.write_past_pages(caller, file, write, data).await?;
         } else if write.stores_mapping {
             let conflicts = self.mapped_pages.store(caller, file, write.offset, data).await?;
             self.mapped_pages.note_writeback(file);
@@ -241,9 +241,10 @@ impl KernelWrites {
         &self,
         caller: Caller,
         file: &Arc<FileState>,
-        place: Place,
+        write: &KernelWrite,
         data: Bytes,
     ) -> Result<(), ClientError> {
+        let (place, end) = (Place::new(write.offset, write.append), write.range(data.len()).end);
         let (size, is_size_certain, mark) = {
             let inner = file.lock();
             (inner.size(), inner.exclusive_lease.is_held(), inner.pages.mark())
@@ -252,12 +253,18 @@ impl KernelWrites {
             Place::At(offset) => offset..offset.saturating_add(data.len() as u64),
             Place::End => size..u64::MAX,
         };
+        // Linux may send the parts of a large write in parallel, and truncates the file to the raised size if a write
+        // with O_DIRECT fails. The size must therefore cover only bytes that are written, and that no sync can lose.
+        let may_raise_size = range.start <= size && size < range.end && !(write.direct && write.synchronous);
         let _growing = if range.end > size || !is_size_certain { Some(Growth::begin(file).await) } else { None };
         let _overwrite = matches!(place, Place::At(_)).then(|| Overwrite::begin_write(file, range.clone()));
         self.writer.write_to(caller, file, place, data).await?;
         // After another client's change, an append may have gone anywhere.
         let is_anywhere = matches!(place, Place::End) && file.lock().pages.has_changed(mark);
-        self.cache.pages().written_past_pages(file, if is_anywhere { WHOLE_FILE } else { range }, true).await;
+        let pages = self.cache.pages();
+        if pages.written_past_pages(file, if is_anywhere { WHOLE_FILE } else { range }, true).await && may_raise_size {
+            pages.extended_past_pages(file, end).await;
+        }
         file.lock().pages.note_own_change();
         Ok(())
     }

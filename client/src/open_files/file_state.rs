@@ -55,8 +55,8 @@ pub struct FileState {
     /// The pool for new blocks, and the time at which the leader reported that pool. The lock is held while the client
     /// asks the leader for the pool.
     pub pool: tokio::sync::Mutex<Option<(PoolId, Instant)>>,
-    /// Shared by the writes that extend the file past the kernel's pages, until the kernel has dropped the last page.
-    /// That page ends in zeros, which a read would return if the kernel learned the new size first.
+    /// Shared by the writes that extend the file past the kernel's pages, until the kernel has dropped the last page
+    /// and knows the size. That page ends in zeros, which a read would return if the kernel learned the size first.
     pub(crate) growing: tokio::sync::RwLock<()>,
     inner: Mutex<FileInner>,
 }
@@ -249,7 +249,7 @@ impl FileState {
     /// Returns whether the kernel must not learn the file's size yet (see [`Self::growing`]).
     pub(crate) fn is_growing(&self) -> bool {
         let inner = self.lock();
-        inner.growing_writes > 0 && inner.pages.may_have(&WHOLE_FILE)
+        inner.growing_writes > 0 && (inner.pages.may_have(&WHOLE_FILE) || inner.pages.have_readers())
     }
 
     /// Waits while the exclusive lease is being released. Returns whether it had to wait.

@@ -50,6 +50,7 @@ impl FileHandle {
         let reported_failures = {
             let mut inner = reference.file().lock();
             inner.pages.opened(keeps_pages, options.write, options.append);
+            inner.pages.readers += u32::from(!options.write && pages != KernelPages::Bypass);
             AtomicU64::new(inner.failures)
         };
         Self {
@@ -167,7 +168,9 @@ impl FileHandle {
 
 impl Drop for FileHandle {
     fn drop(&mut self) {
-        self.file().lock().pages.closed(self.writable, self.opened_to_append);
+        let pages = &mut self.file().lock().pages;
+        pages.closed(self.writable, self.opened_to_append);
+        pages.readers -= u32::from(!self.writable && self.pages != KernelPages::Bypass);
     }
 }
 

@@ -95,6 +95,8 @@ pub(crate) struct PageOrigins {
     pub(crate) truncations: (u64, u64),
     writers: u32,
     appenders: u32,
+    /// The number of read-only handles that use the pages.
+    pub(super) readers: u32,
     fills: u64,
     /// Identifies the last change that has not passed through the pages.
     changes: u64,
@@ -156,6 +158,11 @@ impl PageOrigins {
     /// Returns whether a READ has recently filled pages.
     pub(crate) fn are_read(&self) -> bool {
         self.read_at.is_some_and(|at| at.elapsed() < RECENT_READ)
+    }
+
+    /// Returns whether applications may read through the pages, even if the kernel has none at the moment.
+    pub(crate) fn have_readers(&self) -> bool {
+        self.readers > 0 || self.read_at.is_some()
     }
 
     /// Returns whether READs may have filled pages beside writes.

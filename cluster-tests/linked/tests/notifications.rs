@@ -13,6 +13,7 @@ use cairn_mount::fuse_adapter::notifier::{InvalidateResult, MAX_PAGE_THREADS};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use futures::future::join_all;
+use rustix::fs::{AtFlags, StatxFlags, statx};
 
 fn size(mounted: &Mounted, name: &str) -> Option<u64> {
     match fs::metadata(mounted.path(name)) {
@@ -316,6 +317,28 @@ async fn pages_go_and_mapped_changes_come_before_they_do() {
     mounted.shared.put("file", 10, b"two");
     mounted.notifier.invalidate_pages(InodeId(10)).await.unwrap();
     assert_eq!(mapping.get(0), b't', "a mapping reads the new page");
+}
+
+#[tokio::test]
+async fn a_size_is_raised_without_a_request_or_a_write_to_a_page() {
+    for old in [5, 70_000] {
+        let mounted = Mounted::new();
+        mounted.shared.put("file", 10, &vec![1; old]);
+        let file = File::open(mounted.path("file")).unwrap();
+        let mut bytes = vec![9; old + 2];
+        assert_eq!(file.read_at(&mut bytes, 0).unwrap(), old);
+        let asked = mounted.shared.asked("getattr");
+        for (raised_to, expected) in [(old - 2, old), (old + 2, old + 2)] {
+            mounted.notifier.raise_size(InodeId(10), raised_to as u64).await.unwrap();
+            let cached = statx(&file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::SIZE).unwrap();
+            assert_eq!((cached.stx_size as usize, mounted.shared.asked("getattr")), (expected, asked));
+        }
+        mounted.shared.put("file", 10, &vec![2; old + 2]);
+        assert_eq!(file.read_at(&mut bytes, 0).unwrap(), old + 2);
+        // The first page of a small file is dropped. A large file keeps all of its pages.
+        let expected = if old == 5 { vec![2; 7] } else { [vec![1; old], vec![0; 2]].concat() };
+        assert!(bytes == expected, "a file of {old} bytes");
+    }
 }
 
 /// Blocks this many invalidations on a locked page, and then invalidates the modified page of another file, which may

@@ -1,10 +1,16 @@
 //! Runs `programs/mixed-access`, in which many processes use the same files in different ways.
 
+use std::fs::{self, File};
+use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, repository, said, size};
 use rand::Rng;
+use rustix::process::setpriority_process;
+use rustix::thread::gettid;
 
 fn run_on(mounts: &[PathBuf], seconds: usize, options: &[&str]) {
     let seed = Seed::new("mixed_access").rng(0).random::<u32>();
@@ -37,4 +43,39 @@ fn no_byte_is_invented_or_lost_on_two_mounts() {
 #[test]
 fn healthy_kernels_drop_their_pages_in_time() {
     run_on_two_mounts(20, &["--no-ranges"]).assert_no_kernel_timeouts();
+}
+
+/// The slow followers stay in the kernel for whole appends, while they apply the size that they have learned.
+#[test]
+fn many_followers_of_a_log_read_no_zeros() {
+    const RECORD: [u8; 100] = [b'x'; 100];
+    const RECORDS: usize = 3000;
+    let cluster = DevCluster::shared();
+    let path = cluster.mount(1).join("log");
+    fs::write(&path, "").expect("create");
+    let followers = Vec::from_iter((0..16).map(|_| File::open(&path).expect("open")));
+    let (zeros, has_ended) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let follow = |number: usize, mut file: File| {
+        setpriority_process(Some(gettid()), if number.is_multiple_of(2) { 0 } else { 15 }).expect("nice");
+        let (mut bytes, mut total) = (vec![0; 1 << 16], 0);
+        loop {
+            let is_last = has_ended.load(Ordering::SeqCst);
+            let length = file.read(&mut bytes).expect("read");
+            zeros.fetch_add(usize::from(bytes[..length].contains(&0)), Ordering::Relaxed);
+            total += length;
+            if is_last && length == 0 {
+                return assert_eq!(total, RECORDS * RECORD.len());
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for (number, file) in followers.into_iter().enumerate() {
+            scope.spawn(move || follow(number, file));
+        }
+        let log = File::options().append(true).open(&path);
+        let appended = log.and_then(|mut log| (0..RECORDS).try_for_each(|_| log.write_all(&RECORD)));
+        has_ended.store(true, Ordering::SeqCst);
+        appended.expect("append");
+    });
+    assert_eq!(zeros.into_inner(), 0, "reads have returned zeros");
 }

@@ -65,7 +65,7 @@ impl CacheTtls {
         let ttl = self.core().name_ttl(place.0, place.1, Some(inode));
         let ttl = self.kernel.name_ttl(moment, place, Some(inode), Reader::HoldsDirectory, ttl);
         if ttl.is_zero() {
-            self.kernel.name_replaced(place);
+            self.kernel.take_name(place);
         }
         ttl
     }

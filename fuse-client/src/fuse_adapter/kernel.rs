@@ -141,14 +141,12 @@ impl Kernel {
         })
     }
 
-    /// Returns a guard for a LOOKUP. The caller must acquire the guard before deciding on the response, and must hold
-    /// the guard until the response has been written.
+    /// Returns the guard of [`NameTtls::answering`] for a LOOKUP.
     pub(super) fn answering(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.names.get().map(|names| names.answering())
     }
 
-    /// Returns the number of lease recalls so far (a `Moment`). Call this before checking whether the leases allow a
-    /// directory entry to be cached, so that a recall during the check can be detected.
+    /// Returns the result of [`NameTtls::moment`].
     pub(super) fn moment(&self) -> Moment {
         self.names.get().map(|names| names.moment()).unwrap_or_default()
     }
@@ -251,13 +249,9 @@ impl Kernel {
         }
     }
 
-    /// Records that the response to a create replaces a cached entry with one that has no TTL. The record of the
-    /// earlier entry would otherwise make a rename of the new entry wait until that record expires.
-    pub(super) fn name_replaced(&self, place: (InodeId, &Name)) {
-        self.take_name(place);
-    }
-
-    /// Removes and returns the record of a cached entry that a rename is about to move.
+    /// Removes and returns the record of a cached entry that a rename is about to move, or that the response to a
+    /// create replaces with an entry that has no TTL. The record of the replaced entry would otherwise make a rename
+    /// of the new entry wait until that record expires.
     pub(super) fn take_name(&self, place: (InodeId, &Name)) -> Option<NameTtl> {
         self.names.get()?.take(place)
     }
@@ -427,6 +421,14 @@ impl KernelCaches for Kernel {
         let notified = notifier.invalidate_pages_of(inode, offset.cast_signed(), length.cast_signed()).await;
         self.writebacks(Some(inode)).await;
         notified.is_ok()
+    }
+
+    async fn raise_size(&self, inode: InodeId, size: u64) {
+        if let Some(notifier) = self.notifier()
+            && let Err(error) = notifier.raise_size(inode, size).await
+        {
+            tracing::debug!(%inode, %error, "cannot tell the kernel the size of a file");
+        }
     }
 
     async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>) {

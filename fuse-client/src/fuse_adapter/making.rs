@@ -72,7 +72,7 @@ impl FuseAdapter {
         let reply = move |result| match result {
             Ok((attributes, number, flags)) => {
                 if let Some((parent, name)) = &place {
-                    kernel.name_replaced((*parent, name));
+                    kernel.take_name((*parent, name));
                 }
                 // The TTL is zero, because this reply has one TTL for both the entry and the attributes, and the
                 // attributes must not be cached.

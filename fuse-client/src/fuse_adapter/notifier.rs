@@ -24,7 +24,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -52,6 +52,8 @@ const STORE: i32 = 4;
 const EXPIRE_ONLY: u32 = 1;
 /// The offset value that tells the kernel to invalidate no pages.
 const NO_PAGES: i64 = -1;
+/// A length that exceeds the page size of every supported processor.
+const PAST_A_PAGE: u64 = (64 << 10) + 1;
 /// The initial number of threads that invalidate pages.
 const PAGE_THREADS: usize = 4;
 /// The maximum number of those threads. The pages of this many busy files can be invalidated in parallel.
@@ -70,8 +72,7 @@ const POLL_INTERVAL: Duration = Duration::from_micros(500);
 /// A special value for the variable that normally holds the ID of the notifying thread. It means that the notification
 /// has not started.
 const NOBODY: u32 = 0;
-/// A special value for the variable that normally holds the ID of the notifying thread. It means that the notification
-/// is complete.
+/// Like `NOBODY`, but means that the notification is complete.
 const DONE: u32 = u32::MAX;
 
 /// The result of a notification about an inode.
@@ -240,6 +241,33 @@ impl Notifier {
     /// Fails in the same cases as `invalidate_pages`.
     pub async fn invalidate_pages_of(&self, inode: InodeId, offset: i64, length: i64) -> io::Result<InvalidateResult> {
         self.on_page_thread(move |device| send(device, INVAL_INODE, &inval_inode(inode, offset, length))).await
+    }
+
+    /// Raises the kernel's size of a file, and writes to no page. The call may wait for a page.
+    ///
+    /// # Errors
+    /// Fails if the kernel does not have the inode, or if the notification cannot be written.
+    pub async fn raise_size(&self, inode: InodeId, size: u64) -> io::Result<()> {
+        // Only a STORE of some bytes raises the size. They could arrive after a newer write, so they come from an
+        // invalid address. Linux sets the size and adds the first page, without contents, before the copy fails.
+        // That must not be the last page, because a read that fills such a page can overlook its invalidation.
+        let (offset, length) = (size.saturating_sub(PAST_A_PAGE), size.min(PAST_A_PAGE) as u32);
+        let body = [&inode.0.to_ne_bytes()[..], &offset.to_ne_bytes(), &length.to_ne_bytes(), &[0; 4]].concat();
+        let mut head = message(STORE, 0, &body);
+        let total = head.len() as u32 + length;
+        head[..4].copy_from_slice(&total.to_ne_bytes());
+        self.on_page_thread(move |device| {
+            let parts = [(head.as_mut_ptr().cast(), head.len()), (std::ptr::null_mut(), length as usize)];
+            let parts = parts.map(|(iov_base, iov_len)| libc::iovec { iov_base, iov_len });
+            // SAFETY: The call only reads. The first part outlives it, and the kernel rejects the second one's address.
+            let has_failed = unsafe { libc::writev(device.as_raw_fd(), parts.as_ptr(), 2) } < 0;
+            match has_failed.then(io::Error::last_os_error) {
+                Some(error) if error.raw_os_error() != Some(libc::EFAULT) => Err(error),
+                _ if size < PAST_A_PAGE => send(device, INVAL_INODE, &inval_inode(inode, 0, 1)).map(drop),
+                _ => Ok(()),
+            }
+        })
+        .await
     }
 
     /// Runs an invalidation of pages. The pool grows if its threads are blocked on the pages of other files.

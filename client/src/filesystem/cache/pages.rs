@@ -507,12 +507,12 @@ impl PageCache {
 
     /// Drops the pages in the range of a write that has bypassed them, before the write is acknowledged. Not every
     /// version of Linux does that, and a concurrent read may have filled them again. `is_recurring` means that more such
-    /// writes are likely.
-    pub(crate) async fn written_past_pages(&self, file: &FileState, written: Range<u64>, is_recurring: bool) {
+    /// writes are likely. Returns whether the pages are gone.
+    pub(crate) async fn written_past_pages(&self, file: &FileState, written: Range<u64>, is_recurring: bool) -> bool {
         let (range, mark) = {
             let pages = &file.lock().pages;
             if !pages.may_have(&written) {
-                return;
+                return true;
             }
             // Later writes then need no invalidation.
             let drops_all = is_recurring && !pages.are_read() && written.end < u64::MAX;
@@ -521,12 +521,27 @@ impl PageCache {
         let (kernel, length) = (self.shared.kernel(), if range.end == u64::MAX { 0 } else { range.end - range.start });
         let invalidation = kernel.invalidate_range(file.inode, range.start, length);
         if tokio::time::timeout(INVALIDATION_TIMEOUT, invalidation).await == Ok(true) {
-            return file.lock().pages.dropped(&range, mark);
+            file.lock().pages.dropped(&range, mark);
+            return true;
         }
         KernelWait::WrittenPages.timed_out(Some(file.inode));
         // The pages could not be dropped now, so they are dropped before the kernel serves them to an application.
         file.lock().races.overtake(&written);
         file.lock().pages.lapsed(written);
         self.fills_unleased(file.inode);
+        false
+    }
+
+    /// Tells the kernel the size that a write past the pages produces, if the pages have readers. The old last page
+    /// must be gone, so this does nothing while another such write is in progress.
+    pub(crate) async fn extended_past_pages(&self, file: &FileState, size: u64) {
+        let kernel = self.shared.kernel();
+        let is_needed = {
+            let inner = file.lock();
+            inner.pages.have_readers() && inner.growing_writes == 1
+        };
+        if is_needed && tokio::time::timeout(INVALIDATION_TIMEOUT, kernel.raise_size(file.inode, size)).await.is_err() {
+            KernelWait::WrittenPages.timed_out(Some(file.inode));
+        }
     }
 }

@@ -32,11 +32,12 @@ struct SlowKernel {
     delay: Duration,
     /// The inodes whose attributes were invalidated without their pages.
     attributes: Mutex<Vec<InodeId>>,
+    raised_sizes: Mutex<Vec<u64>>,
 }
 
 impl SlowKernel {
     fn of(filesystem: &Filesystem, delay: Duration) -> Arc<Self> {
-        let kernel = Arc::new(Self { delay, attributes: Mutex::default() });
+        let kernel = Arc::new(Self { delay, attributes: Mutex::default(), raised_sizes: Mutex::default() });
         filesystem.set_kernel(kernel.clone());
         kernel
     }
@@ -55,6 +56,10 @@ impl KernelCaches for SlowKernel {
     async fn invalidate_range(&self, inode: InodeId, _offset: u64, _length: u64) -> bool {
         self.invalidate_pages(inode).await;
         true
+    }
+    async fn raise_size(&self, _inode: InodeId, size: u64) {
+        self.raised_sizes.lock().push(size);
+        sleep(self.delay).await;
     }
     async fn begin_to_invalidate_pages(&self, _inode: InodeId, _gone: Box<dyn FnOnce() + Send>) {}
     async fn knows(&self, _inode: InodeId) -> bool {
@@ -257,4 +262,38 @@ async fn every_close_reports_a_rejected_writeback_until_an_fsync_has() {
     sync(&client, number).await.expect_err("fsync");
     sync(&client, number).await.expect("the failure has been reported");
     client.flush(RequestId::random(), &handle).await.expect("close");
+}
+
+/// Returns the sizes that the kernel is told of while concurrent writes of two bytes bypass the pages of eight bytes.
+/// Each write has an offset, and says whether it is synchronous with `O_DIRECT`.
+async fn raised_sizes(has_reader: bool, delay: Duration, writes: &[(u64, bool)]) -> Vec<u64> {
+    let (_cluster, filesystem) = one_mount().await;
+    let (inode, handle) = create_written(&filesystem, "file", b"buffered").await;
+    let reader = filesystem.open(caller(), inode, read_only()).await.expect("open");
+    if !has_reader {
+        filesystem.release(reader);
+    }
+    let kernel = SlowKernel::of(&filesystem, delay);
+    let write = async |&(offset, direct): &(u64, bool)| {
+        let write = KernelWrite { offset, past_pages: true, stores_mapping: false, ..mapped_write(inode, handle) };
+        let write = KernelWrite { direct, synchronous: direct, ..write };
+        if filesystem.try_write_for_kernel(caller(), &write, b"..").is_none() {
+            filesystem.write_for_kernel(caller(), write, Bytes::from("..")).await.expect("write");
+        }
+    };
+    assert!(milliseconds_of(async { drop(join_all(writes.iter().map(write)).await) }).await < 2100);
+    std::mem::take(&mut *kernel.raised_sizes.lock())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_kernel_learns_a_size_early_only_for_readers_and_only_if_all_bytes_are_written() {
+    let moment = Duration::from_millis(10);
+    assert_eq!(raised_sizes(true, moment, &[(8, false)]).await, [10]);
+    assert_eq!(raised_sizes(true, moment, &[(7, false)]).await, [9]);
+    assert_eq!(raised_sizes(false, moment, &[(8, false)]).await, [0; 0], "no reader");
+    assert_eq!(raised_sizes(true, moment, &[(6, false)]).await, [0; 0], "no growth");
+    assert_eq!(raised_sizes(true, moment, &[(9, false)]).await, [0; 0], "a hole");
+    assert_eq!(raised_sizes(true, moment, &[(8, true)]).await, [0; 0], "a sync may fail");
+    assert!(raised_sizes(true, moment, &[(8, false), (10, false)]).await.len() < 2, "one part is unfinished");
+    raised_sizes(true, NEVER, &[(8, false)]).await;
 }

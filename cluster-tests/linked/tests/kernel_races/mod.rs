@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::pass_in_guest;
 use fuser::{FopenFlags, INodeNo};
-use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, fallocate, statx};
+use rustix::fs::{Advice, AtFlags, FallocateFlags, StatxFlags, fadvise, fallocate, statx};
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use crate::support_kernel::{HOUR, SOON};
@@ -238,14 +238,61 @@ fn schedule(policy: i32, sched_priority: i32) {
     assert_eq!(result, 0, "sched_setscheduler: {}", std::io::Error::last_os_error());
 }
 
-/// A reader that has slept on a page does not check whether the page was dropped before it got the processor again. The
-/// server cannot know that such a reader exists, and has done all that it can: it has dropped the page before the append.
-#[test]
-fn a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12() {
+/// Runs this thread and those that it starts on one processor, ahead of all threads with the normal policy.
+fn take_a_processor() {
     let mut one = CpuSet::new();
     one.set(sched_getcpu());
     sched_setaffinity(None, &one).unwrap();
     schedule(libc::SCHED_FIFO, 1);
+}
+
+/// A thread that learns a new size zeroes the cached bytes beyond it, and then drops all pages. It does not check
+/// whether the file has grown while it was waiting for the last page.
+#[test]
+fn a_stat_that_wakes_after_an_append_zeroes_the_appended_bytes() {
+    take_a_processor();
+    // The first round pages this program in, and the `stat` can run while that waits for a disk.
+    read_beside_a_late_stat();
+    let seen = read_beside_a_late_stat();
+    schedule(libc::SCHED_OTHER, 0);
+    assert_anomaly(seen, 0, &[BYTE]);
+}
+
+/// Returns the appended byte.
+fn read_beside_a_late_stat() -> u8 {
+    let last_page = 64 << 10;
+    let (mount, end) = (Mount::new(last_page + OLD, HOUR, CACHED), last_page + 2 * OLD);
+    fadvise(mount.file(), 0, None, Advice::Random).unwrap();
+    let byte_at = |offset| {
+        move |file: &File| {
+            let mut byte = [0];
+            file.read_exact_at(&mut byte, offset).map(|()| byte[0]).unwrap()
+        }
+    };
+    mount.resize_elsewhere_unnoticed(end);
+    let (first, last) = (mount.start("read", byte_at(0)), mount.start("read", byte_at(last_page)));
+    let file = mount.file().clone();
+    let stat = std::thread::spawn(move || {
+        schedule(libc::SCHED_OTHER, 0);
+        size_from_server(&file)
+    });
+    std::thread::sleep(Duration::from_millis(300));
+    last.finish();
+    mount.file().write_all_at(&[BYTE], end).unwrap();
+    // The `stat` now runs until it waits for the first page.
+    std::thread::sleep(Duration::from_millis(300));
+    let seen = byte_at(end)(mount.file());
+    first.finish();
+    stat.join().unwrap();
+    assert_eq!(byte_at(end)(mount.file()), BYTE);
+    seen
+}
+
+/// A reader that has slept on a page does not check whether the page was dropped before it got the processor again. The
+/// server cannot know that such a reader exists, and has done all that it can: it has dropped the page before the append.
+#[test]
+fn a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12() {
+    take_a_processor();
     // The first round pages this program in, and the reader can run while that waits for a disk.
     read_across_an_append();
     let seen = read_across_an_append();

@@ -70,8 +70,13 @@ impl Mount {
 
     /// Changes the size as another client would, and invalidates the kernel's attributes and pages before it returns.
     pub(crate) fn resize_elsewhere(&self, size: u64) {
-        self.shared.put(NAME, FILE.0, &vec![BYTE; size as usize]);
+        self.resize_elsewhere_unnoticed(size);
         self.invalidate_pages();
+    }
+
+    /// Changes the size without a notification, which the kernel does not need before its first read.
+    pub(crate) fn resize_elsewhere_unnoticed(&self, size: u64) {
+        self.shared.put(NAME, FILE.0, &vec![BYTE; size as usize]);
     }
 
     /// Makes a call on another thread, and returns when its request for `operation` has been applied.

@@ -8,6 +8,9 @@ use cairn_cluster_tests::harness::{repository, write_to_repository};
 
 /// The largest number of options that a help text may list under one heading.
 const MAX_OPTIONS_PER_HEADING: usize = 6;
+/// The reference describes these options once, as `cairnctl status` has them.
+const COMMON_OPTIONS: [&str; 3] = ["json", "config", "data"];
+const ARGUMENTS_HEADER: &str = "| argument | default | meaning |\n|---|---|---|\n";
 
 fn programs() -> [Command; 6] {
     [
@@ -111,8 +114,24 @@ fn row(arg: &Arg) -> String {
     format!("| `{arg}` | {default} | {meaning} |\n")
 }
 
+/// Formats the arguments of a command. Those whose rows are among the `common` ones are only named.
+fn argument_list(command: &Command, common: &[String]) -> String {
+    let mut sorted: Vec<_> = arguments(command).collect();
+    sorted.sort_by_key(|arg| (!arg.is_positional(), arg.get_help_heading()));
+    let (named, described): (Vec<_>, Vec<_>) = sorted.into_iter().partition(|arg| common.contains(&row(arg)));
+    let mut text = String::new();
+    if !described.is_empty() {
+        text += &format!("\n{ARGUMENTS_HEADER}{}", described.into_iter().map(row).collect::<String>());
+    }
+    if !named.is_empty() {
+        let names: Vec<_> = named.iter().filter_map(|arg| arg.get_long()).map(|name| format!("`--{name}`")).collect();
+        text += &format!("\n[Common options](#common-options): {}\n", names.join(", "));
+    }
+    text
+}
+
 /// Formats the section of a command.
-fn section(path: &str, command: &Command) -> String {
+fn section(path: &str, command: &Command, common: &[String]) -> String {
     let mut text = format!("{} {path}\n\n", "#".repeat(path.split(' ').count()));
     let about = command.get_long_about().or(command.get_about()).expect("a description").to_string();
     text += &format!("{}.\n\n", about.trim_end_matches('.'));
@@ -124,10 +143,7 @@ fn section(path: &str, command: &Command) -> String {
         }
     } else {
         let usage = command.clone().render_usage().to_string();
-        text += &format!("```text\n{usage}\n```\n\n| argument | default | meaning |\n|---|---|---|\n");
-        let mut sorted: Vec<_> = arguments(command).collect();
-        sorted.sort_by_key(|arg| (!arg.is_positional(), arg.get_help_heading()));
-        text.extend(sorted.into_iter().map(row));
+        text += &format!("```text\n{usage}\n```\n{}", argument_list(command, common));
     }
     let examples = example_lines(command);
     if !examples.is_empty() {
@@ -140,7 +156,11 @@ fn section(path: &str, command: &Command) -> String {
 fn the_cairnctl_reference_is_up_to_date() {
     const REGENERATE: &str = "CAIRN_WRITE_REFERENCE=1 deploy/test -E 'test(cairnctl_reference)'";
     let commands = all_commands(&cairn_control::command());
-    let sections: Vec<_> = commands.iter().map(|(path, command)| section(path, command)).collect();
+    let (_, status) = commands.iter().find(|(path, _)| path == "cairnctl status").expect("the command");
+    let option = |name| arguments(status).find(|arg| arg.get_long() == Some(name)).expect("a common option");
+    let common = COMMON_OPTIONS.map(option).map(row);
+    let mut sections: Vec<_> = commands.iter().map(|(path, command)| section(path, command, &common)).collect();
+    sections.insert(1, format!("## Common options\n\n{ARGUMENTS_HEADER}{}", common.concat()));
     let page = format!("<!-- Generated from the help texts. To update it, run: {REGENERATE} -->\n\n");
     let (page, file) = (page + &sections.join("\n"), repository("docs/cairnctl.md"));
     if std::env::var_os("CAIRN_WRITE_REFERENCE").is_some() {

@@ -193,7 +193,7 @@ install_tools_for() {
     needed_by 'monitoring::(watched::|each_alert_|prometheus_|panels::state_panels)' install_prometheus
     needed_by 'nfs_and_smb::' install_file_servers
     needed_by 'old_processor::' packages qemu-user
-    needed_by 's3::(calls|clients|races|administration::(anonymous|lifecycle))' install_s3_clients "${S3_CLIENTS[@]}"
+    needed_by 's3::(calls|clients|races|tutorial|administration::(anonymous|lifecycle))' install_s3_clients "${S3_CLIENTS[@]}"
     needed_by 's3::clients::.*(rclone|restic)' packages rclone restic
     needed_by 's3::clients::large_tools::' install_s3_programs
     needed_by 's3::clients::pyarrow' install_s3_clients "${S3_DATA_CLIENTS[@]}"

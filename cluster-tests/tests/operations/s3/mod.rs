@@ -6,3 +6,4 @@ mod clients;
 mod limits;
 mod races;
 mod support;
+mod tutorial;

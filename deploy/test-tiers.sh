@@ -62,6 +62,7 @@ TIMING="$MOUNTED_TESTS & test(/_in_time\$/)"
 OLD_KERNELS='test(/(^|::)old_kernels::/)'
 KUBERNETES='test(/^kubernetes::/) - test(=kubernetes::chart::the_version_is_that_of_the_programs)'
 LARGE_TOOLS='test(/^(status_page|hadoop|nfs_and_smb|s3::clients::large_tools|monitoring::watched)::/)
+    + test(/^losses::database_servers::/)
     + test(=containers::overlays::packages_are_installed_and_removed_in_a_debian_system)
     + test(=databases::postgresql_recovers_from_a_clone_of_every_snapshot)
     + test(=monitoring::each_alert_fires_when_it_should_and_only_then)

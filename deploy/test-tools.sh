@@ -26,6 +26,9 @@ HELM_VERSION=4.2.0
 FILE_SERVER_PACKAGES=(libnfs-utils nfs-ganesha nfs-ganesha-vfs rpcbind samba samba-vfs-modules smbclient)
 SMBPROTOCOL_VERSION=1.17.0
 export CAIRN_FILE_SERVERS=$TOOLS/file-servers
+# The servers that must survive a failover and crashes of the client, and MongoDB's driver.
+DATABASE_SERVERS=(mongodb=8.3.7 pymongo=4.18.2 redis-server=7.2.11)
+export CAIRN_DATABASE_SERVERS=$TOOLS/database-servers
 # The kernels of deploy/guest-kernel.
 export KERNEL_CACHE=$TOOLS/kernels
 # The lower layer in the test of overlayfs.
@@ -96,6 +99,14 @@ install_s3_programs() {
     rm -rf "$directory"
     conda_packages "$directory" "${S3_PROGRAMS[@]}"
     echo "${S3_PROGRAMS[*]}" >"$directory/installed"
+}
+
+install_database_servers() {
+    local directory=$CAIRN_DATABASE_SERVERS
+    [ "$(cat "$directory/installed" 2>/dev/null)" != "${DATABASE_SERVERS[*]}" ] || return 0
+    rm -rf "$directory"
+    conda_packages "$directory" "${DATABASE_SERVERS[@]}"
+    echo "${DATABASE_SERVERS[*]}" >"$directory/installed"
 }
 
 # PySpark contains all of Spark, and Hadoop's client libraries.
@@ -190,6 +201,7 @@ install_tools_for() {
     needed_by 'file_systems::|direct_io::' packages btrfs-progs xfsprogs
     needed_by 'hadoop::' install_spark
     needed_by 'kubernetes::(?!chart::the_version)' install_kubernetes
+    needed_by 'losses::database_servers::' install_database_servers
     needed_by 'monitoring::(watched::|each_alert_|prometheus_|panels::state_panels)' install_prometheus
     needed_by 'nfs_and_smb::' install_file_servers
     needed_by 'old_processor::' packages qemu-user

@@ -4,6 +4,7 @@
 mod applications;
 mod conflicts;
 mod crashes;
+mod database_servers;
 mod pauses;
 mod supervised;
 mod support;

@@ -9,8 +9,11 @@ use cairn_proto::limits::SHARED_LEASE;
 use cairn_proto::protocol::load::LoadSource;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use crate::cluster::{ClientError, Measured};
+use crate::filesystem::gate::Access;
+use crate::filesystem::shutdown::{STORE_TIMEOUT, Unstored};
 use crate::filesystem::writeback::SyncScope;
 use crate::filesystem::{Caller, Filesystem};
 
@@ -52,7 +55,8 @@ impl Serving {
     /// caller must apply a timeout.
     ///
     /// # Errors
-    /// Fails if the cluster refuses to open a session during the wait.
+    /// Fails if the cluster refuses to open a session during the wait, or if the [gate](crate::filesystem::gate) refuses
+    /// the current request.
     pub async fn ready(&self) -> Result<Arc<Filesystem>, ClientError> {
         let refusals = self.refusals.subscribe();
         loop {
@@ -71,6 +75,9 @@ impl Serving {
                 continue;
             }
             if !core.may_have_lost_its_session() {
+                if let Some(access) = Access::current() {
+                    core.admit(&access).await?;
+                }
                 return Ok(core);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -109,13 +116,30 @@ impl Serving {
         }
     }
 
-    /// Works like [`Self::sync`] for a directory.
-    pub async fn sync_mount(&self, caller: Caller) -> Result<(), ClientError> {
+    /// Works like [`Self::sync`] for a directory, which is given by its inode and its handle.
+    pub async fn sync_directory(&self, caller: Caller, directory: (InodeId, u64)) -> Result<(), ClientError> {
         loop {
-            if let Some(result) = self.ready().await?.sync_mount(caller).await {
+            if let Some(result) = self.ready().await?.sync_open_directory(caller, Some(directory)).await {
                 return result;
             }
         }
+    }
+
+    /// Stores all pending changes, even if that needs a recovery of the session, and then shuts the file system down.
+    /// `end_recoveries` must stop the task that replaces the `Filesystem`.
+    pub async fn shut_down(&self, end_recoveries: impl FnOnce()) -> Result<(), Unstored> {
+        let deadline = Instant::now() + STORE_TIMEOUT;
+        let (core, stored) = loop {
+            let (core, left) = (self.core(), deadline.saturating_duration_since(Instant::now()));
+            let stored = if core.has_unstored() { core.store_within(left).await } else { Ok(()) };
+            if !core.has_lost_its_session() || !core.has_unstored() || left.is_zero() {
+                break (core, stored);
+            }
+            let _ = tokio::time::timeout_at(deadline, self.eventually_ready()).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        end_recoveries();
+        core.close(stored).await
     }
 
     /// Releases the handle of a file that an application has closed.

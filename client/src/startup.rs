@@ -5,9 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::cluster::{
-    ChunkClient, ChunkClientSettings, ClientError, MetadataClient, MetadataClientSettings, TableSource, succession,
-};
 use cairn_net::exit_status;
 use cairn_net::identity::{Identity, IdentityError};
 use cairn_net::membership::{KnownServers, RENEWED, follow_access_list, keep_renewed};
@@ -28,6 +25,9 @@ use tokio::sync::mpsc;
 
 use crate::backend::{Backend, Cluster};
 use crate::chosen_root::{self, RootError};
+use crate::cluster::{
+    ChunkClient, ChunkClientSettings, ClientError, MetadataClient, MetadataClientSettings, TableSource, succession,
+};
 use crate::disk_cache::Scope;
 use crate::filesystem::Filesystem;
 use crate::filesystem::session_recovery::KernelLeftovers;
@@ -303,6 +303,7 @@ impl Connector {
         snapshots: &SnapshotTree,
     ) -> Result<(Arc<Filesystem>, KernelLeftovers), StartError> {
         journal.check_cluster(self.cluster)?;
+        journal.settle_writes();
         let remains = journal.remains()?;
         *self.root.lock() = Some(remains.session.root);
         let filesystem = self.connect_after(Some(&remains)).await?;

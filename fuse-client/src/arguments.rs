@@ -28,14 +28,18 @@ use clap::Parser;
     ("Prevent writes to a mount point while nothing is mounted on it", "cairn-mount --protect /mnt/cairn"),
 ]))]
 pub struct Arguments {
-    /// Read the configuration from this TOML file. Required unless --protect or --reload is given
-    #[arg(long, required_unless_present_any = ["protect", "reload"], value_name = "FILE")]
+    /// Read the configuration from this TOML file. Required unless --protect, --reload or --clear-losses is given
+    #[arg(long, required_unless_present_any = ["protect", "reload", "clear_losses"], value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Protect the mount point instead of mounting, so that applications cannot write to the local directory. This
     /// option creates the mount point, detaches any Cairn mount whose client has died, and makes the directory
     /// immutable if it is empty. To undo the protection, run `chattr -i`
     #[arg(long, conflicts_with = "config")]
     pub protect: bool,
+    /// Instead of mounting, let all users make changes again that a lost lock or a lost change has stopped. First stop
+    /// the programs that rely on what was lost. This needs root
+    #[arg(long, conflicts_with_all = ["config", "protect", "reload"])]
+    pub clear_losses: bool,
     /// Instead of mounting, make the client of the mount hand it over to a new process with the same command line.
     /// Applications keep their open files and locks. If the new process fails, the old one continues
     #[arg(long, conflicts_with_all = ["config", "protect"], help_heading = "Handover")]

@@ -28,6 +28,7 @@ use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::telemetry::metric_names;
 use cairn_runtime::{config, descriptor_store, listen_address, mount_table, telemetry, workers};
 use clap::Parser;
+use rustix::io::Errno;
 use rustix::process::geteuid;
 
 use crate::arguments::Arguments;
@@ -36,6 +37,7 @@ use crate::fuse_adapter::cpu_affinity::Placement;
 use crate::fuse_adapter::handover::{self, Control, TakeOverError, Transferable};
 use crate::fuse_adapter::mount::{Mounted, mount};
 use crate::fuse_adapter::mount_point::check_mount_point;
+use crate::fuse_adapter::virtual_xattrs::LOSSES;
 use crate::fuse_adapter::{FuseAdapter, remounts};
 use crate::lifetime::Lifetime;
 use crate::own_command::OwnCommand;
@@ -60,6 +62,9 @@ pub fn main() -> ExitCode {
     let arguments = Arguments::parse_from(&called);
     if let Some(files) = arguments.cached_files {
         Tunables::with_cached_files(files).install_for_process();
+    }
+    if arguments.clear_losses {
+        return clear_losses(&arguments.mount_point);
     }
     // The command line contains one of --config, --reload and --protect.
     let Some(file) = arguments.config.clone() else {
@@ -137,6 +142,20 @@ fn protect(mount_point: &Path) -> ExitCode {
     let Err(error) = protected_directory::prepare(mount_point) else { return ExitCode::SUCCESS };
     let reason = format!("cannot protect the mount point {}: {error}", mount_point.display());
     telemetry::print_error(format!("cairn-mount: {reason}"));
+    ExitCode::FAILURE
+}
+
+/// Implements `--clear-losses`.
+fn clear_losses(mount_point: &Path) -> ExitCode {
+    let reason = match rustix::fs::removexattr(mount_point, LOSSES) {
+        Ok(()) => return ExitCode::SUCCESS,
+        Err(Errno::PERM | Errno::ACCESS) => {
+            "only root can do that; users acknowledge their own losses with `sync`".to_owned()
+        }
+        Err(Errno::NODATA | Errno::OPNOTSUPP) => "this is not a mount of Cairn 0.5.0 or later".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    telemetry::print_error(format!("cairn-mount: cannot clear the losses of {}: {reason}", mount_point.display()));
     ExitCode::FAILURE
 }
 
@@ -294,8 +313,7 @@ async fn run(
     let stop_requests = mounted.request_stopper();
     let fault = end_mount(mounted, end).await;
     stop_requests();
-    sessions.abort();
-    let stored = serving.core().shut_down().await;
+    let stored = serving.shut_down(|| sessions.abort()).await;
     if let Some(reason) = fault {
         let shown = mount_point.display();
         return Err(anyhow!(

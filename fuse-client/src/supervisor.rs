@@ -10,12 +10,14 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
+use cairn_client::filesystem::shutdown::STORE_TIMEOUT;
 use cairn_net::exit_status::CONFIGURATION;
 use cairn_runtime::held_mount::{HeldMount, SUCCESSOR_TIMEOUT};
 use cairn_runtime::mount_control::{self, Ending, Watch};
 use cairn_runtime::mount_table::{self, Mount};
 use cairn_runtime::supervision::{self, ClientProcess, SAVE_CHANGES, TAKE_OVER};
 use cairn_runtime::{descriptor_store, service_notify};
+use futures::future::OptionFuture;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
@@ -41,8 +43,8 @@ pub struct Supervisor {
     /// The client's socket, if it was given or has been found.
     socket: Option<PathBuf>,
     signals: Signals,
-    /// Whether this process has been told to stop.
-    stops: bool,
+    /// When this process was told to stop.
+    stopping: Option<Instant>,
 }
 
 /// The result of starting a client.
@@ -55,7 +57,7 @@ enum Started {
 impl Supervisor {
     /// Creates a supervisor. Must be called inside a runtime.
     pub fn new(command: OwnCommand, mount_point: PathBuf, socket: Option<PathBuf>) -> io::Result<Self> {
-        Ok(Self { command, mount_point, socket, signals: Signals::new(true)?, stops: false })
+        Ok(Self { command, mount_point, socket, signals: Signals::new(true)?, stopping: None })
     }
 
     /// Supervises the mount until it ends, and returns the exit status. `stored` has the descriptors that a previous
@@ -72,7 +74,7 @@ impl Supervisor {
             None => {
                 descriptor_store::clear()?;
                 let mut client = self.spawn(None)?;
-                self.until_serving(&mut client).await?
+                self.until_serving(&mut client, false).await?
             }
         };
         loop {
@@ -82,7 +84,7 @@ impl Supervisor {
             };
             descriptor_store::keep(&held)?;
             tracing::info!(client = watch.pid(), "holding the descriptors of the mount");
-            if !self.stops {
+            if self.stopping.is_none() {
                 service_notify::ready();
             }
             started = match self.until_ended(watch).await {
@@ -117,17 +119,23 @@ impl Supervisor {
         mount_control::watch(self.socket.as_deref()?).await.ok()
     }
 
-    /// Waits until a new client serves the mount or has exited.
-    async fn until_serving(&mut self, client: &mut ClientProcess) -> io::Result<Started> {
+    /// Waits until a new client serves the mount or has exited. A successor is told to stop only once it has stored the
+    /// changes of its predecessor, or when the time for that has run out.
+    async fn until_serving(&mut self, client: &mut ClientProcess, is_successor: bool) -> io::Result<Started> {
         let (pid, given, path) = (client.pid(), self.socket.clone(), self.mount_point.clone());
         let mut serving =
             pin!(client.until_serving(POLL_INTERVAL, || handover_socket::find(given.as_deref(), &path).ok()));
+        let mut is_told = false;
         let outcome = loop {
+            let time_to_stop =
+                self.stopping.map(|since| since + if is_successor { STORE_TIMEOUT } else { Duration::ZERO });
             tokio::select! {
                 outcome = &mut serving => break outcome?,
-                received = self.signals.next() => if received == Received::Stop {
-                    self.forward(received, Some(pid));
-                },
+                received = self.signals.next() => self.forward(received, None),
+                Some(()) = OptionFuture::from(time_to_stop.filter(|_| !is_told).map(sleep_until)) => {
+                    self.forward(Received::Stop, Some(pid));
+                    is_told = true;
+                }
             }
         };
         Ok(match outcome {
@@ -135,7 +143,7 @@ impl Supervisor {
                 self.socket = Some(socket);
                 Started::Serves(held, watch)
             }
-            Err(status) => Started::Failed(status.code().map_or(u8::from(!self.stops), |code| code as u8)),
+            Err(status) => Started::Failed(status.code().map_or(u8::from(self.stopping.is_none()), |code| code as u8)),
         })
     }
 
@@ -145,10 +153,11 @@ impl Supervisor {
         let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
         let watchdog = service_notify::watch(Vec::new());
         let mut started = Started::Failed(1);
-        while held.is_connected() && !self.stops && Instant::now() < deadline {
+        let may_try = |stopping: Option<Instant>| stopping.is_none_or(|since| since.elapsed() < STORE_TIMEOUT);
+        while held.is_connected() && may_try(self.stopping) && Instant::now() < deadline {
             match self.spawn(Some(&held)) {
                 Ok(mut client) => tokio::select! {
-                    result = self.until_serving(&mut client) => started = result?,
+                    result = self.until_serving(&mut client, true) => started = result?,
                     () = sleep_until(deadline) => client.kill()?,
                 },
                 Err(error) => tracing::error!(%error, "cannot start a successor"),
@@ -190,7 +199,7 @@ impl Supervisor {
     /// Forwards signals to a client until it stops serving.
     async fn until_ended(&mut self, watch: Watch) -> Ending {
         let pid = watch.pid();
-        if self.stops {
+        if self.stopping.is_some() {
             self.forward(Received::Stop, Some(pid));
         }
         let mut ended = pin!(watch.ended());
@@ -204,7 +213,9 @@ impl Supervisor {
     }
 
     fn forward(&mut self, received: Received, client: Option<u32>) {
-        self.stops |= received == Received::Stop;
+        if received == Received::Stop {
+            self.stopping.get_or_insert_with(Instant::now);
+        }
         if let Some(client) = client {
             // If the client has just exited, the supervisor learns that from the client's connection.
             supervision::signal(client, if received == Received::Stop { Signal::TERM } else { Signal::HUP });

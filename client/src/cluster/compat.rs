@@ -62,11 +62,11 @@ pub(super) fn downgrade(error: &ClientError, mutation: &mut Mutation, user: &mut
     if user.take().is_some() {
         return true;
     }
-    let has_generations = matches!(mutation, Mutation::CommitStored { .. });
-    if has_generations {
-        *mutation = mutation.clone().for_old_servers();
+    let has_older_form = matches!(mutation, Mutation::CommitStored { .. } | Mutation::RetainLocks { .. });
+    if has_older_form {
+        *mutation = mutation.clone().without_retention().for_old_servers();
     }
-    has_generations
+    has_older_form
 }
 
 /// The contents of a `PutNewer` request.

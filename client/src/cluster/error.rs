@@ -87,6 +87,18 @@ impl From<UnexpectedReply> for ClientError {
 }
 
 impl ClientError {
+    /// Returns whether a flush that has failed with this error can succeed later, so that its data must be kept. A quota
+    /// can refuse only data that has outlasted its lease, because the write reserve was exhausted at the recall.
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(
+            self,
+            Self::TimedOut { .. }
+                | Self::NoSpace { .. }
+                | Self::Fs(FsError::QuotaExceeded)
+                | Self::SessionFenced { .. }
+        )
+    }
+
     /// Converts the error of a request to the metadata leader.
     pub(super) fn of_call(what: &'static str, error: LeaderError) -> Self {
         let (reason, error) = match error {

@@ -2,7 +2,6 @@
 //! cache entries for all inodes that the mutation affects.
 
 use async_trait::async_trait;
-
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{Covered, Stamp, TakenFor};
 
@@ -34,6 +33,10 @@ pub trait SenderMemory: Send + Sync + 'static {
 
     /// Tells the sender the stamp of the mutation, before the mutation is first sent with it.
     fn is_stamped(&self, _stamp: Stamp) {}
+
+    /// Tells the sender whether the mutation has succeeded under its stamp, before the request slot is used again.
+    /// `None` means that this is unknown.
+    fn is_settled(&self, _has_succeeded: Option<bool>) {}
 }
 
 /// The implementation for a sender that has no cache.

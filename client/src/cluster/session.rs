@@ -5,6 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairn_net::membership::table_cache::TableCache;
+use cairn_proto::clock::Clock;
+use cairn_proto::ids::{CommitSequence, LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::metadata::{
+    ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, MutationAttempt, MutationResult, Query,
+    QueryResult, SessionEvent, Stamp,
+};
+use cairn_proto::protocol::{FsError, Typed};
+use cairn_proto::table_changes::TableUpdate;
+use cairn_proto::{limits, typed};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -18,17 +29,6 @@ use super::sender_memory::{NoCache, SenderMemory};
 use super::slot_pool::{Slot, SlotClass, SlotPool};
 use super::space_reservation::SpaceReservation;
 use super::wakes::{Wake, Wakes};
-use cairn_net::membership::table_cache::TableCache;
-use cairn_proto::clock::Clock;
-use cairn_proto::ids::{CommitSequence, LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
-use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::metadata::{
-    ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, MutationAttempt, MutationResult, Query,
-    QueryResult, SessionEvent, Stamp,
-};
-use cairn_proto::protocol::{FsError, Typed};
-use cairn_proto::table_changes::TableUpdate;
-use cairn_proto::{limits, typed};
 
 /// The delay after a renewal that has got no response.
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -239,6 +239,8 @@ impl Session {
         loop {
             let slot = self.slots.take(SlotClass::of(mutation, memory)).await;
             let result = self.settle(request, &slot, mutation, memory, &mut wake).await;
+            let has_succeeded = |changed: &Option<Changed>| changed.as_ref().is_some_and(|it| it.result.is_ok());
+            memory.is_settled(result.as_ref().ok().map(has_succeeded));
             self.release(request, slot, result.as_ref().err());
             match result? {
                 Some(changed) => return Ok(changed),

@@ -9,12 +9,12 @@
 
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use cairn_proto::ids::SlotId;
+use cairn_proto::protocol::metadata::Mutation;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::sender_memory::SenderMemory;
-use cairn_proto::ids::SlotId;
-use cairn_proto::protocol::metadata::Mutation;
 
 /// Determines which slots a mutation may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +33,7 @@ impl SlotClass {
             Mutation::GiveUpExclusive { .. }
             | Mutation::Release { .. }
             | Mutation::Unlock { .. }
+            | Mutation::RetainLocks { .. }
             | Mutation::Accessed { .. }
             | Mutation::AccessedStrictly { .. }
             | Mutation::ReserveInodes { .. } => true,

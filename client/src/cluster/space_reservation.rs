@@ -6,11 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
-
 use cairn_proto::limits::{CHUNK_HEARTBEAT_INTERVAL, CHUNK_SERVER_TIMEOUT};
 use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 /// The reservation that a client requests while it does not write, so that it can start writing, in bytes.
 const IDLE_BYTES: u64 = 4 << 20;
@@ -176,6 +175,12 @@ impl SpaceReservation {
     /// Charges `bytes` if they fit into the reservation now.
     pub fn try_charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
         matches!(self.attempt(bytes), Attempt::Charged).then(|| Charge::of(self.clone(), bytes))
+    }
+
+    /// Charges bytes that the client has acknowledged already, even if they exceed the reservation.
+    pub(crate) fn charge_acknowledged(self: &Arc<Self>, bytes: u64) -> Charge {
+        self.state.lock().used += bytes;
+        Charge::of(self.clone(), bytes)
     }
 
     /// Charges `bytes` to the reservation. If the bytes do not fit, the function waits for space, but only if waiting

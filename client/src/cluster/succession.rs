@@ -1,11 +1,12 @@
 //! The requests that a client sends about the session of its predecessor. They bypass the `Session` of the sender,
 //! because the end of the predecessor's session says nothing about the sender's session.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use cairn_net::transport::Transport;
 use cairn_proto::ids::LeaseGeneration;
-use cairn_proto::protocol::metadata::MetadataRequest;
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, MutationAttempt, MutationResult, Stamp};
 use cairn_proto::protocol::resumption::Resumed;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::typed;
@@ -13,7 +14,7 @@ use cairn_proto::typed;
 use super::channel::Channel;
 use super::error::ClientError;
 use super::metadata_settings::MetadataClientSettings;
-use crate::handover::{Remains, SessionKey};
+use crate::handover::{Outcome, Remains, SessionKey};
 
 /// Checks that a session exists and that this process may use it. The keep-alive carries no lease epoch, so it renews
 /// no lease and changes no reservation.
@@ -40,6 +41,9 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
     let message = typed!(MetadataRequest::ResumeSession { session, epoch });
     match channel.ask("resume the session", message).await {
         Ok(resumed) => {
+            for write in &former.sent_writes {
+                former.progress.journal.settle_write(*write, outcome_of(channel, &resumed, write.stamp).await?);
+            }
             former.progress.resume(&resumed);
             Ok(Some(resumed))
         }
@@ -52,6 +56,23 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
         Err(ClientError::Refused { .. }) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Returns what has become of a predecessor's commit. The resumed session must not have sent a mutation yet. If the
+/// request slot has reached the stamp, it has remembered the result, which any mutation with that stamp receives.
+async fn outcome_of(channel: &Channel, resumed: &Resumed, stamp: Stamp) -> Result<Outcome, ClientError> {
+    match resumed.sequences.get(usize::from(stamp.slot.0)).map(|last| last.cmp(&stamp.sequence)) {
+        Some(Ordering::Less) => return Ok(Outcome::NotDone),
+        Some(Ordering::Equal) => {}
+        Some(Ordering::Greater) | None => return Ok(Outcome::Unknown),
+    }
+    let (stamp, mutation) = (Stamp { epoch: resumed.epoch, ..stamp }, Mutation::Batch { operations: Vec::new() });
+    let message = typed!(MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() });
+    Ok(match channel.ask("get the outcome of a write", message).await? {
+        MutationAttempt::Settled(Ok(MutationResult::Committed { .. }), _) => Outcome::Done,
+        MutationAttempt::Settled(..) => Outcome::NotDone,
+        MutationAttempt::Busy | MutationAttempt::NotCovered(_) => Outcome::Unknown,
+    })
 }
 
 /// Closes the session of a client that has died, so that its leases and locks delay no one.

@@ -5,6 +5,8 @@ use std::ops::Range;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::Attributes;
 
+use crate::on_behalf_of::UNKNOWN_ID;
+
 /// The identity of a caller, and the ID that traces its call through every server.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
@@ -19,6 +21,13 @@ pub struct Caller {
     pub umask: u32,
     /// Whether the caller may change a file without clearing its setuid and setgid bits (CAP_FSETID).
     pub keeps_suid_sgid: bool,
+}
+
+impl Caller {
+    /// Returns the user, if the request names one.
+    pub fn user(&self) -> Option<u32> {
+        Some(self.uid).filter(|uid| *uid != UNKNOWN_ID)
+    }
 }
 
 /// The credentials that decide whether a caller may keep a file's setgid bit. The group ID in the request is also

@@ -58,17 +58,17 @@ impl Handles {
         if !is_first || reference.file().lock().known.is_none_or(|known| known.xattrs.others) {
             self.updates.check_flags(caller, inode, options).await?;
         }
-        Ok(self.add_handle(reference, options, known)?.0)
+        Ok(self.add_handle(caller.user(), reference, options, known)?.0)
     }
 
     /// Opens a file from memory, and returns the handle with its number. Returns `None` if the open needs the cluster.
-    pub fn try_open(&self, inode: InodeId, options: OpenOptions) -> Option<(u64, Arc<FileHandle>)> {
+    pub fn try_open(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Option<(u64, Arc<FileHandle>)> {
         let reference = self.shared.files.reference(inode, options.mode());
         let known = self.cache.opens_from_memory(&reference)?;
         if options.write && self.cache.try_flags(inode)?.forbid(options.append) {
             return None;
         }
-        self.add_handle(reference, options, known.attributes).ok()
+        self.add_handle(caller.user(), reference, options, known.attributes).ok()
     }
 
     /// Creates a file and opens it. Another client may create the same name concurrently. If the caller is root and the
@@ -101,7 +101,7 @@ impl Handles {
             let shown = reference.file().observe(attributes);
             if is_new {
                 self.policy.record_create(request, parent, &name).await;
-                return Ok((shown, self.add_handle(reference, options, None)?.0));
+                return Ok((shown, self.add_handle(caller.user(), reference, options, None)?.0));
             }
             if attributes.kind != NodeKind::File || uid != 0 || !caller.keeps_suid_sgid {
                 return Err(FsError::Stale.into());
@@ -132,7 +132,7 @@ impl Handles {
             let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
             shown = self.updates.set_attributes(caller, shown.inode, changes).await?;
         }
-        Ok((shown, self.add_handle(reference, options, None)?.0))
+        Ok((shown, self.add_handle(caller.user(), reference, options, None)?.0))
     }
 
     /// Creates and opens an unnamed file (O_TMPFILE). link(2) can give it a name later, unless O_EXCL was set.
@@ -157,7 +157,7 @@ impl Handles {
         let (attributes, _, reference) =
             self.registrations.make_and_open(request, parent, mutation, options.mode()).await?;
         let shown = reference.file().observe(attributes);
-        Ok((shown, self.add_handle(reference, options, None)?.0))
+        Ok((shown, self.add_handle(caller.user(), reference, options, None)?.0))
     }
 
     /// Creates the handle for an open file. `known` holds the attributes if they were just read from memory. Fails with
@@ -165,6 +165,7 @@ impl Handles {
     /// up the name again.
     fn add_handle(
         &self,
+        user: Option<u32>,
         reference: OpenReference,
         options: OpenOptions,
         known: Option<Attributes>,
@@ -173,7 +174,7 @@ impl Handles {
             return Err(FsError::Stale);
         }
         let pages = self.kernel_pages(reference.file(), options, known);
-        let (number, handle) = self.table.insert(FileHandle::new(reference, options, pages));
+        let (number, handle) = self.table.insert(FileHandle::new(reference, options, pages, user));
         handle.enter_in_journal(number);
         if options.write {
             // A successor must know the data version of the pages that the kernel already has.
@@ -222,6 +223,7 @@ impl Handles {
 
     /// Releases a handle after its last descriptor has been closed.
     pub fn release(&self, handle: u64) {
+        self.shared.files.losses.barriers.end_locks(|lost| lost.handle == handle);
         if let Some(closed) = self.table.remove(handle) {
             self.shared.journal.remove(Key::handle(handle));
             self.locks.release_locks(closed.file().inode, handle);

@@ -11,13 +11,16 @@ use tokio::sync::RwLockReadGuard;
 use super::Caller;
 use super::cache::MetadataCache;
 use super::cache::pages::Overwrite;
+use super::gate::Gate;
 use super::handles::Handles;
 use super::mapped_pages::MappedPages;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use super::writes::{Place, Requires, Writer};
 use crate::cluster::ClientError;
-use crate::loss_reports::{self, Loss};
+use crate::handover::WatchedWrite;
+use crate::loss_reports::Loss;
+use crate::on_behalf_of::UNKNOWN_ID;
 use crate::open_files::page_origins::WHOLE_FILE;
 use crate::open_files::{FileHandle, FileState, is_loss};
 
@@ -63,6 +66,11 @@ impl KernelWrite {
     }
 }
 
+/// Returns the caller of a WRITE. The writeback of a mapping names no user, and counts for the user of its handle.
+fn writer_of(caller: Caller, write: &KernelWrite, handle: &FileHandle) -> Caller {
+    if write.stores_mapping { Caller { uid: handle.user().unwrap_or(UNKNOWN_ID), ..caller } } else { caller }
+}
+
 /// Marks a file as growing past the kernel's pages.
 struct Growth<'f> {
     file: &'f FileState,
@@ -90,6 +98,7 @@ component! {
         cache: Arc<MetadataCache>,
         writeback: Arc<Writeback>,
         handles: Arc<Handles>,
+        gate: Arc<Gate>,
         writer: Arc<Writer>,
         mapped_pages: Arc<MappedPages>,
     }
@@ -103,7 +112,7 @@ impl KernelWrites {
         write: &KernelWrite,
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
-        if self.has_inherited_pages(write) {
+        if self.has_inherited_pages(write) || WatchedWrite::is_done() {
             return None;
         }
         if !write.past_pages {
@@ -112,7 +121,8 @@ impl KernelWrites {
         if write.must_sync() {
             return None;
         }
-        let (handle, range) = (self.handle_for(write).ok()?, write.range(data.len()));
+        let (handle, range) = (self.gate.admit_write(caller, write).ok()?, write.range(data.len()));
+        let caller = writer_of(caller, write, &handle);
         let (file, pages) = (handle.file(), self.cache.pages());
         let mark = (!write.past_pages && !write.stores_mapping).then(|| file.lock().pages.begin_fill(&range));
         let is_at_end = || self.cache.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
@@ -144,12 +154,21 @@ impl KernelWrites {
         if self.has_inherited_pages(&write) {
             return self.rejected(&write, data, self.shared.session_is_over()).await;
         }
+        if WatchedWrite::is_done() {
+            // A predecessor has performed the write. The recovery has stored it or has recorded its loss.
+            if write.must_sync() {
+                self.writeback.sync(caller.request, &*self.handles.handle(write.handle)?).await?;
+            }
+            return Ok(data.len() as u32);
+        }
         let waiting = self.cache.pages().write_waits(write.inode);
         let written = self.write_and_sync(caller, &write, data.clone()).await.map_err(|error| match error {
             ClientError::Fs(FsError::NotPermitted) if write.stores_mapping => ClientError::MappingProtected,
             error => error,
         });
-        if written.as_ref().is_err_and(|error| if write.stores_mapping { !is_loss(error) } else { !write.past_pages }) {
+        let is_refused = |error: &ClientError| !is_loss(error) || *error == FsError::Conflict.into();
+        if written.as_ref().is_err_and(|error| if write.stores_mapping { is_refused(error) } else { !write.past_pages })
+        {
             // The pages must be dropped after a failed write. Linux has already copied the bytes into its cached pages,
             // and not every Linux version reverts the pages after an error. No version reverts those of a mapping.
             self.cache.pages().fills_unleased(write.inode);
@@ -173,28 +192,37 @@ impl KernelWrites {
     /// failure of a background flush. The kernel is then told that the WRITE has succeeded. Otherwise Linux would
     /// report the failure a second time, and would turn it into EIO for whichever write or close comes next.
     async fn rejected(&self, write: &KernelWrite, data: Bytes, error: ClientError) -> Result<u32, ClientError> {
-        let Some(handle) = self.handles.handle(write.handle).ok().filter(|_| write.stores_mapping) else {
+        if !write.stores_mapping {
+            return Err(error);
+        }
+        let (length, data) = (data.len() as u32, vec![(write.offset, data)]);
+        let Ok(handle) = self.handles.handle(write.handle) else {
+            // The handle has become stale with its lock, or with its file.
+            self.save_pages(write.inode, None, data).await;
             return Err(error);
         };
-        let length = data.len() as u32;
-        self.report_mapping(handle.file(), vec![(write.offset, data)], &error).await;
+        self.report_mapping(&handle, data, &error).await;
         // After the end of the session, the successor may already have taken over the handles without this failure.
         if self.shared.backend.is_fenced() { Err(error) } else { Ok(length) }
     }
 
     /// Records that modified pages of a mapping are not stored, and saves them if another client may be the reason.
-    async fn report_mapping(&self, file: &FileState, data: Vec<(u64, Bytes)>, error: &ClientError) {
+    async fn report_mapping(&self, handle: &FileHandle, data: Vec<(u64, Bytes)>, error: &ClientError) {
+        let file = handle.file();
         tracing::warn!(inode = %file.inode, %error, "cannot store the changes that were made through a memory mapping");
         // A refusal by a quota or a flag does not stop writes, so it must not replace a pending failure that does.
         let earlier = (!is_loss(error)).then(|| self.pending_failure_of(file.inode)).flatten();
+        file.lock().changed_by(handle.user());
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
         if matches!(error, ClientError::Fs(FsError::Conflict) | ClientError::SessionFenced { .. }) {
-            let owner = file.lock().known.map(|known| known.uid);
-            let lost = vec![Loss::File { inode: file.inode, owner, data }];
-            let reason = "another client may have changed the bytes that were stored through a memory mapping";
-            loss_reports::report(&*self.shared.backend, &self.shared.settings, reason, lost).await;
+            self.save_pages(file.inode, handle.user(), data).await;
         }
+    }
+
+    async fn save_pages(&self, inode: InodeId, owner: Option<u32>, data: Vec<(u64, Bytes)>) {
+        let reason = "another client may have changed the bytes that were stored through a memory mapping";
+        self.shared.report_losses(reason.to_owned(), vec![Loss::File { inode, owner, data }]).await;
     }
 
     /// Returns a failure that some handle of the file has not reported yet.
@@ -204,7 +232,8 @@ impl KernelWrites {
     }
 
     async fn write_and_sync(&self, caller: Caller, write: &KernelWrite, data: Bytes) -> Result<u32, ClientError> {
-        let handle = self.handle_for(write)?;
+        let handle = self.gate.admit_write(caller, write)?;
+        let caller = writer_of(caller, write, &handle);
         let (file, range, length) = (handle.file(), write.range(data.len()), data.len() as u32);
         let (place, pages) = (Place::new(write.offset, write.append), self.cache.pages());
         if write.past_pages {
@@ -214,7 +243,7 @@ impl KernelWrites {
             self.mapped_pages.note_writeback(file);
             if !conflicts.is_empty() {
                 pages.fills_unleased(file.inode);
-                self.report_mapping(file, conflicts, &FsError::Conflict.into()).await;
+                self.report_mapping(&handle, conflicts, &FsError::Conflict.into()).await;
             }
         } else {
             file.lock().races.begin_write(write.offset, data.clone());
@@ -267,18 +296,6 @@ impl KernelWrites {
         }
         file.lock().pages.note_own_change();
         Ok(())
-    }
-
-    /// Returns the handle of a WRITE. Fails if the handle has not reported a loss yet, with two exceptions. If the
-    /// WRITE stores a mapping, the application has already made those changes, and refusing them would lose them too.
-    /// If a quota or a flag has refused mapped pages, no acknowledged change is lost, and other writes must still work.
-    fn handle_for(&self, write: &KernelWrite) -> Result<Arc<FileHandle>, ClientError> {
-        let handle = self.handles.handle(write.handle)?;
-        let has_lost = |error: &ClientError| is_loss(error) || self.shared.files.losses.has(write.inode);
-        match handle.check_intact() {
-            Err(error) if !write.stores_mapping && has_lost(&error) => Err(error),
-            _ => Ok(handle),
-        }
     }
 
     /// Returns whether a WRITE contains pages that the kernel cached in a previous session. Storing such pages would

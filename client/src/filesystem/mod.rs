@@ -16,6 +16,7 @@ mod delegation_policy;
 pub mod delegations;
 pub mod directories;
 pub mod flags;
+pub mod gate;
 pub mod handles;
 mod handover;
 mod idle_caches;
@@ -54,6 +55,7 @@ use cairn_proto::protocol::metadata::{
 };
 use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
 use cairn_runtime::boxed;
+pub use caller::{Caller, CallerGroups};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use self::access_times::AccessTimes;
@@ -62,6 +64,7 @@ use self::delegation_policy::DelegationPolicy;
 use self::delegations::{Delegations, LogPosition};
 use self::directories::{Directories, ListedEntry};
 use self::flags::Flags;
+use self::gate::{Access, Gate};
 use self::handles::Handles;
 use self::handover::suspension::{self, Suspension};
 use self::idle_caches::Resting;
@@ -94,8 +97,6 @@ use crate::open_files::{FileHandle, OpenOptions};
 use crate::settings::MountSettings;
 use crate::snapshots::{SnapshotReader, SnapshotTree};
 
-pub use caller::{Caller, CallerGroups};
-
 /// A mounted file system for the duration of one session. Variables and methods that refer to this structure are named
 /// `core`.
 pub struct Filesystem {
@@ -112,6 +113,7 @@ pub struct Filesystem {
     locations: Arc<Locations>,
     locks: Arc<Locks>,
     handles: Arc<Handles>,
+    gate: Arc<Gate>,
     names: Arc<Names>,
     objects: Arc<Objects>,
     reader: Arc<Reader>,
@@ -160,15 +162,16 @@ impl Filesystem {
         let writeback = Writeback::new(&shared, &delegations, &router, &access_times, &blocks);
         let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
         let locations = Locations::new(&shared, &router, &writeback);
-        let locks = Locks::new(&shared, &delegations, &router, &registrations);
+        let locks = Locks::new(&shared, &delegations, &router, &registrations, &writeback);
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
+        let gate = Gate::new(&shared, &router, &lookups, &handles);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
         let warming = Warming::new(&shared, &router, &writeback, &reader);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
         let mapped_pages = MappedPages::new(&shared, &cache, &blocks, &reader, &writer);
-        let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer, &mapped_pages);
+        let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &gate, &writer, &mapped_pages);
         let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);
         let flags = Flags::new(&router, &lookups, &recalls);
         let resting = Resting::new(&shared, &cache, &delegations, &router, &recalls);
@@ -204,6 +207,7 @@ impl Filesystem {
             locations,
             locks,
             handles,
+            gate,
             names,
             objects,
             reader,
@@ -473,7 +477,7 @@ forward! { directories: Directories {
 forward! { writeback: Writeback {
     fn note_reported_losses();
     async fn sync_directory(caller: Caller) -> Result<()>;
-    async fn sync_mount(caller: Caller) -> Option<Result<()>>;
+    async fn sync_open_directory(caller: Caller, directory: Option<(InodeId, u64)>) -> Option<Result<()>>;
     async fn flush(request: RequestId, handle: &FileHandle) -> Result<()>;
     async fn sync(request: RequestId, handle: &FileHandle) -> Result<()>;
     async fn sync_with_scope(request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Option<Result<()>>;
@@ -509,6 +513,7 @@ forward! { locations: Locations {
 
 forward! { locks: Locks {
     fn concerns_locks(inode: InodeId) -> bool;
+    fn unlock_lost(origin: LockOrigin, range: LockRange);
     fn closes_locks(inode: InodeId, process: u64) -> bool;
     async fn unlock(request: RequestId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()>;
     async fn lock_in_the_way(request: RequestId, lock: LockRequest) -> Result<Option<(HeldLock, bool)>>;
@@ -516,7 +521,7 @@ forward! { locks: Locks {
 }}
 
 forward! { handles: Handles {
-    fn try_open(inode: InodeId, options: OpenOptions) -> Option<(u64, Arc<FileHandle>)>;
+    fn try_open(caller: Caller, inode: InodeId, options: OpenOptions) -> Option<(u64, Arc<FileHandle>)>;
     fn release(handle: u64);
     fn open_handles() -> usize;
     fn handle(number: u64) -> Result<Arc<FileHandle>>;
@@ -525,6 +530,11 @@ forward! { handles: Handles {
         -> Result<(Attributes, u64)>;
     async fn create_unnamed(caller: Caller, parent: InodeId, mode: u32, options: OpenOptions)
         -> Result<(Attributes, u64)>;
+}}
+
+forward! { gate: Gate {
+    fn clear_losses();
+    fn admit(access: &Access) -> impl Future<Output = Result<()>>;
 }}
 
 forward! { names: Names {

@@ -169,7 +169,7 @@ impl Names {
             self.writeback.flush_ahead(caller.request, &file).await?;
         }
         // No fsync reports a loss for any other kind of inode, which could then never be renamed again.
-        let is_incomplete = self.shared.files.losses.has(inode)
+        let is_incomplete = self.shared.files.losses.concerns(inode, caller.user())
             && self.lookups.attributes(caller.request, inode).await?.kind == NodeKind::File;
         if is_incomplete { Err(FsError::Io.into()) } else { Ok(()) }
     }

@@ -5,7 +5,7 @@
 //!
 //! - An open file stays usable. If written data was lost, each handle reports the loss once.
 //! - The handles of a file that has lost its locks, or that no longer exists, fail with ESTALE. Another client may have
-//!   locked the file without the application's knowledge.
+//!   locked the file without the application's knowledge. A lost exclusive lock also stops its user's other changes.
 //! - A directory listing continues from its previous position.
 //!
 //! The kernel's cached pages of the transferred files may be stale, so they are dropped. Pages that were modified
@@ -27,17 +27,16 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::Filesystem;
 use super::handover::holdings::Holdings;
-use super::handover::{inventory, replay, resumption};
+pub use super::handover::replay::{has_abandoned_changes, save_abandoned_changes};
+use super::handover::{inventory, lost_locks, replay, resumption};
 use crate::backend::Backend;
 use crate::cluster::{ClientError, ClientEvent};
-use crate::handover::{Journal, Record, Remains, SavedHandle, SavedLocks};
+use crate::handover::{Barrier, Entry, Journal, Record, Remains, SavedHandle, SavedLocks, Subject};
 use crate::lease::KernelCached;
-use crate::loss_reports::{self, Loss};
+use crate::loss_reports::{Refused, refused_losses};
 use crate::open_files::{FileHandle, OpenReference};
 use crate::settings::MountSettings;
 use crate::snapshots::SnapshotTree;
-
-pub use super::handover::replay::{has_abandoned_changes, save_abandoned_changes};
 
 /// The number of files that are recovered concurrently.
 const FILES_AT_ONCE: usize = 64;
@@ -115,9 +114,26 @@ impl Filesystem {
         Ok(KernelLeftovers { cached, ..leftovers })
     }
 
-    /// Takes over the losses that the predecessor of a planned handover has not reported.
+    /// Takes over what only the journal has after a planned handover: the losses that are not reported or not saved, and
+    /// the users of the handles.
     pub fn inherit_losses(&self, journal: &Journal) {
-        self.shared.files.losses.restore(journal.losses());
+        let losses = &self.shared.files.losses;
+        for entry in journal.known_entries() {
+            match entry {
+                Entry::Lost(inode) if !Barrier::is_remnant(inode) => losses.restore([inode]),
+                Entry::Barrier(barrier) => losses.barriers.raise([barrier]),
+                Entry::Handle(saved) => self.handles.handle(saved.number).iter().for_each(|it| it.set_user(saved.user)),
+                _ => {}
+            }
+        }
+        if let Ok(Some(buffered)) = journal.buffered() {
+            cairn_runtime::task::spawn(self.save_refused(buffered.refused));
+        }
+    }
+
+    fn save_refused(&self, refused: Refused) -> impl Future<Output = ()> + Send + use<> {
+        let reason = "the data was lost earlier, and the client had not saved it yet";
+        self.shared.report_losses(reason.to_owned(), refused_losses(refused))
     }
 
     /// Continues the session of a client that was [suspended](Self::suspend). The backend must have resumed the same
@@ -147,6 +163,7 @@ impl Filesystem {
             self.first_leases().await;
         }
         let mut files = self.former_files(remains);
+        self.save_refused(remains.buffered.refused.clone()).await;
         let (lost_operations, holdings) = match is_resumed {
             true => (replay::store(self, remains).await?, Some(Holdings::fetch(self).await?)),
             false => (replay::give_up(self, remains).await, None),
@@ -154,7 +171,11 @@ impl Filesystem {
         if !lost_operations.is_empty() {
             self.fail_overtaken_writers(&files, holdings.as_ref());
         }
-        let lost_names = lost_operations.into_iter().filter_map(replay::assigned_name);
+        let affected = self.shared.files.losses.record_operations(lost_operations.iter());
+        let listings = remains.tables.directories.iter().filter(|open| affected.contains(&open.inode));
+        let listings = listings.map(|open| Barrier { subject: Subject::DirectoryHandle(open.number), user: None });
+        self.shared.files.losses.barriers.raise(listings);
+        let lost_names = lost_operations.into_iter().filter_map(|lost| replay::assigned_name(lost.mutation));
         self.shared.files.losses.record_names(lost_names.chain(remains.buffered.lost_names.iter().cloned()));
         let _registrations = holdings.as_ref().map(|holdings| holdings.adopt_registrations(self));
         for inode in holdings.iter().flat_map(Holdings::locked) {
@@ -167,12 +188,8 @@ impl Filesystem {
             fates.iter().filter(move |(_, fate)| is_wanted(fate)).map(|(inode, _)| *inode)
         };
         let usable: BTreeSet<InodeId> = with(|fate| matches!(fate, Fate::Usable)).collect();
-        let lost_locks: Vec<Loss> =
-            with(|fate| matches!(fate, Fate::LostLocks)).map(|inode| Loss::Locks { inode }).collect();
-        if !lost_locks.is_empty() {
-            let reason = "the client was unresponsive, and another client may have locked the file";
-            loss_reports::report(self.backend(), self.settings(), reason, lost_locks).await;
-        }
+        let unusable = with(|fate| !matches!(fate, Fate::Usable)).collect();
+        lost_locks::record(self, remains, &unusable, with(|fate| matches!(fate, Fate::LostLocks)).collect()).await;
         self.handles.table().continue_at(remains.tables.next_handle);
         self.directories.restore(&remains.tables);
         if let Some(journal) = remains.progress.journal.detach() {
@@ -237,6 +254,7 @@ impl Filesystem {
             files.entry(locks.inode).and_modify(|file| file.locks.push(locks.clone()));
         }
         self.shared.files.losses.restore(remains.losses.iter().copied());
+        self.shared.files.losses.barriers.raise(remains.barriers.iter().copied());
         let unstored = remains.changes.iter().filter(|(_, changes)| changes.is_unstored).map(|(inode, _)| *inode);
         let missing: Vec<InodeId> = unstored.filter(|inode| !remains.buffered.files.contains_key(inode)).collect();
         for inode in &missing {
@@ -244,6 +262,7 @@ impl Filesystem {
         }
         // A client that has not kept its buffers in the journal may also have lost namespace operations.
         if remains.lacks_buffers || !missing.is_empty() {
+            self.shared.files.losses.barriers.raise([Barrier { subject: Subject::Mount, user: None }]);
             self.shared.files.record_loss(missing, &error);
         }
         files
@@ -332,6 +351,12 @@ impl Filesystem {
 
     /// Releases the handles that applications closed during the recovery. These handles are no longer in `lost`.
     pub fn release_what_was_closed(&self, lost: &Self) {
+        let was_stale = |handle| lost.shared.files.losses.barriers.any_lock(|lock, _| lock.handle == handle);
+        self.shared
+            .files
+            .losses
+            .barriers
+            .end_locks(|it| lost.handles.handle(it.handle).is_err() && !was_stale(it.handle));
         for (number, _) in self.handles.table().all() {
             if lost.handles.table().get(number).is_err() {
                 self.handles.release(number);

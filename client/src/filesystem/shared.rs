@@ -13,7 +13,8 @@ use crate::detached_call::{Bound, check_deadline};
 use crate::handover::JournalLink;
 use crate::kernel_caches::{KernelCaches, NoKernel};
 use crate::lease_manager::LeaseManager;
-use crate::lock_table::LockTable;
+use crate::lock_table::{LockTable, RecentUnlocks};
+use crate::loss_reports::{self, Loss, SAVE_TIMEOUT, Unsaved};
 use crate::open_files::OpenFiles;
 use crate::settings::MountSettings;
 
@@ -28,6 +29,8 @@ pub(super) struct Shared {
     pub(super) leases: Arc<LeaseManager>,
     pub(super) files: Arc<OpenFiles>,
     pub(super) locks: Arc<LockTable>,
+    pub(super) unlocks: RecentUnlocks,
+    pub(super) unsaved: Unsaved,
     pub(super) journal: JournalLink,
     /// Whether a handover or a recovery is in progress, so that the kernel cannot be notified. Recalls and idle
     /// leases wait.
@@ -42,9 +45,11 @@ impl Shared {
         let journal = JournalLink::default();
         Arc::new(Self {
             backend,
-            settings,
             runtime: Handle::current(),
-            files: Arc::new(OpenFiles::new(leases.clone(), journal.clone())),
+            files: Arc::new(OpenFiles::new(leases.clone(), journal.clone(), !settings.idmap)),
+            settings,
+            unlocks: RecentUnlocks::default(),
+            unsaved: Unsaved::new(journal.clone()),
             leases,
             locks: Arc::new(LockTable::new(journal.clone())),
             journal,
@@ -73,6 +78,36 @@ impl Shared {
     pub(super) async fn wait_for_end_of_claim(&self, what: &'static str) -> Result<(), ClientError> {
         tokio::time::sleep(CLAIM_CHECK_INTERVAL).await;
         check_deadline(what)
+    }
+
+    /// Returns the work that saves and reports losses. From this call on, the client keeps their data until it is saved.
+    pub(super) fn report_losses(
+        self: &Arc<Self>,
+        reason: String,
+        losses: Vec<Loss>,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let (shared, report) = (self.clone(), self.unsaved.keep(&losses));
+        async move {
+            let Some(saving) =
+                loss_reports::report(&*shared.backend, &shared.settings, &reason, losses, SAVE_TIMEOUT).await
+            else {
+                return shared.unsaved.saved(report);
+            };
+            if shared.unsaved.bytes_besides(report) >= shared.settings.dirty_limit_bytes {
+                tracing::error!(
+                    "too much lost data is waiting to be saved, so there is no further attempt for this part"
+                );
+                return shared.unsaved.saved(report);
+            }
+            let (mut fenced, weak) = (shared.backend.metadata().fenced(), Arc::downgrade(&shared));
+            cairn_runtime::task::spawn_on(&shared.runtime, async move {
+                tokio::select! {
+                    () = saving => weak.upgrade().into_iter().for_each(|shared| shared.unsaved.saved(report)),
+                    // The next `Filesystem` takes the data over.
+                    () = async { drop(fenced.wait_for(|is_fenced| *is_fenced).await) } => {}
+                }
+            });
+        }
     }
 
     /// Returns the error for a call that fails because the session has ended.

@@ -15,7 +15,7 @@ use super::registrations::release_idle::release_idle;
 use super::writeback::loss_of;
 use crate::cluster::ClientError;
 use crate::detached_call::{Bound, keep, run_detached};
-use crate::loss_reports::{self, Loss};
+use crate::loss_reports::{self, LAST_SAVE_TIMEOUT, Loss, refused_losses};
 use crate::open_files::WHOLE_MOUNT;
 
 /// How long an unmount waits to store pending changes while the cluster makes no progress. This timeout is longer than
@@ -34,23 +34,18 @@ impl Filesystem {
     /// Returns whether any namespace operations, data or attributes were acknowledged to applications but are not
     /// stored in the cluster yet.
     pub fn has_unstored(&self) -> bool {
-        self.has_unstored_names()
+        self.delegations.has_unstored_names()
             || self.shared.files.dirty_files().iter().any(|file| file.lock().changes().is_unstored)
     }
 
     /// Returns true whenever [`Self::has_unstored`] does, and possibly in other cases. It runs in constant time.
     pub fn may_have_unstored(&self) -> bool {
-        self.shared.files.any_dirty() || self.has_unstored_names()
+        self.shared.files.any_dirty() || self.delegations.has_unstored_names()
     }
 
     /// Returns whether changes were lost since the last fsync of a directory.
     pub fn has_unreported_losses(&self) -> bool {
         self.shared.files.losses.has(WHOLE_MOUNT)
-    }
-
-    fn has_unstored_names(&self) -> bool {
-        let position = self.delegations.log_position();
-        position.made > position.stored
     }
 
     /// Stores everything that was acknowledged to applications. Time in which data is being transferred does not count
@@ -68,11 +63,13 @@ impl Filesystem {
     /// Stores all pending changes, and then shuts the file system down within `settings.shutdown_timeout`. Time in
     /// which data is being transferred does not count towards the timeout.
     pub fn shut_down(self: &Arc<Self>) -> BoxFuture<'_, Result<(), Unstored>> {
-        Box::pin(self.store_and_close())
+        Box::pin(async {
+            self.close(if self.has_unstored() { self.store_within(STORE_TIMEOUT).await } else { Ok(()) }).await
+        })
     }
 
-    async fn store_and_close(self: &Arc<Self>) -> Result<(), Unstored> {
-        let stored = if self.has_unstored() { self.store_within(STORE_TIMEOUT).await } else { Ok(()) };
+    /// Shuts the file system down after the last flush, whose result is `stored`.
+    pub(crate) async fn close(self: &Arc<Self>, stored: Result<(), ClientError>) -> Result<(), Unstored> {
         if let Err(error) = &stored {
             tracing::error!(%error, "the last flush failed");
         }
@@ -109,8 +106,8 @@ impl Filesystem {
 
     /// Reports the changes that are not stored as lost, and returns the number of written bytes in those changes.
     async fn report_losses(&self) -> u64 {
-        let (mut losses, mut bytes) = (Vec::new(), 0);
-        if self.has_unstored_names() {
+        let (mut losses, mut bytes) = (refused_losses(self.shared.unsaved.all()), 0);
+        if self.delegations.has_unstored_names() {
             // A batch that is in flight returns to the log when the session is no longer used.
             self.shared.backend.metadata().abandon();
             let log = tokio::time::timeout(ATTEMPT_TIMEOUT, self.delegations.stop_log()).await.unwrap_or_default();
@@ -123,7 +120,14 @@ impl Filesystem {
             losses.extend(loss_of(file.inode, &inner));
         }
         if !losses.is_empty() {
-            loss_reports::report(self.backend(), self.settings(), "the client is shutting down", losses).await;
+            loss_reports::report(
+                self.backend(),
+                self.settings(),
+                "the client is shutting down",
+                losses,
+                LAST_SAVE_TIMEOUT,
+            )
+            .await;
         }
         bytes
     }

@@ -30,6 +30,7 @@ use super::writeback::background_flush::Scope;
 use crate::blocks::upload::{Refusal, Upload};
 use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::detached_call::check_deadline;
+use crate::handover::WatchedWrite;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState};
 
@@ -298,9 +299,11 @@ impl Writer {
                 Requires::NoPages => !inner.pages.may_have(&(offset..end)),
                 Requires::CurrentPages => inner.pages.is_current(&(offset..end)),
             };
-            if !is_allowed || !inner.kept.add_write(&self.shared.journal, file.inode, offset, data) {
+            let add = || inner.kept.add_write(&self.shared.journal, file.inode, offset, data);
+            if !is_allowed || !WatchedWrite::buffer(file.inode, add) {
                 return None;
             }
+            inner.changed_by(caller.user());
             // The flag is reset if the dirty data that set it no longer exists, for example after a truncation.
             inner.clear_suid_sgid &= !inner.dirty.is_empty();
             inner.clear_suid_sgid |= !caller.keeps_suid_sgid;
@@ -309,7 +312,11 @@ impl Writer {
             } else if offset.next_multiple_of(tunables().block_bytes) < end {
                 inner.last_block_since = Some(Instant::now());
             }
+            let without_overlap = inner.dirty.bytes() + data.len() as u64;
             inner.dirty.write(offset, data, charge);
+            if let overwritten @ 1.. = without_overlap - inner.dirty.bytes() {
+                inner.kept.charge_overwritten(|| self.reservation.charge_acknowledged(overwritten));
+            }
             inner.dirty_since.get_or_insert_with(Instant::now);
             inner.turn.wrote(time.now);
             let now = self.shared.leases.clock().time_of_day();
@@ -395,7 +402,7 @@ impl Writer {
                 mtime,
                 clear_suid_sgid
             });
-            match self.router.apply(request, commit).await {
+            match self.router.commit_write(request, commit).await {
                 Ok((attributes, _)) => {
                     pieces.iter().for_each(|(_, upload)| upload.committed());
                     self.writeback.learn(&mut file.lock(), written, attributes);

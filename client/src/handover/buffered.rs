@@ -14,12 +14,16 @@ use serde::{Deserialize, Serialize};
 
 use super::change_store::Head;
 use super::record::SavedLocks;
+use crate::loss_reports::Refused;
 
 const WRITE: u64 = 1;
 const ATTRIBUTES: u64 = 2;
 const OPERATION: u64 = 3;
 const LOCKS: u64 = 4;
 const LOST_NAME: u64 = 5;
+/// The bit in the inode number of a write that must be saved instead of stored. Release 0.4.0 takes it for a write to a
+/// file that does not exist, and so saves it too.
+const REFUSED: u64 = 1 << 63;
 
 /// A name that a lost operation would have assigned, after its directory.
 pub(crate) type LostName = (InodeId, Name);
@@ -34,6 +38,8 @@ pub(crate) struct Buffered {
     pub(crate) locks: BTreeMap<(InodeId, LockOwner), SavedLocks>,
     /// The names from an earlier loss that have not been looked up yet.
     pub(crate) lost_names: Vec<LostName>,
+    /// Lost data that is not in the recovery directory yet.
+    pub(crate) refused: Refused,
 }
 
 /// The buffered changes of one file.
@@ -42,6 +48,8 @@ pub(crate) struct BufferedFile {
     /// The data, each piece after its offset. A later piece replaces the bytes of earlier ones.
     pub(crate) writes: Vec<(u64, Bytes)>,
     pub(crate) attributes: BufferedAttributes,
+    /// The users who have made the changes. After a crash, a user is known only if there was no other.
+    pub(crate) writers: Vec<Option<u32>>,
 }
 
 /// What the flush of a file stores besides the data.
@@ -52,7 +60,7 @@ pub(crate) struct BufferedAttributes {
     /// Whether all of the data was written by callers whose writes keep the setuid and setgid bits.
     pub(crate) keeps_suid_sgid: bool,
     pub(crate) pending: Option<AttributeChanges>,
-    /// The owner of the file, who may read its data in the recovery directory.
+    /// The user who has made all of the changes, and who may read them in the recovery directory.
     pub(crate) owner: Option<u32>,
 }
 
@@ -93,12 +101,21 @@ pub(super) fn write_head(inode: InodeId, offset: u64) -> Head {
     [WRITE, inode.0, offset]
 }
 
+/// Returns the head of the record for a write that is lost. It names no user, so a successor saves it for root.
+pub(super) fn refused_head(inode: InodeId, offset: u64) -> Head {
+    [WRITE, inode.0 | REFUSED, offset]
+}
+
 impl Buffered {
     /// Reads records in the order in which they were added. Returns `None` if a record is unreadable.
     pub(super) fn decode(records: Vec<(Head, Vec<u8>)>) -> Option<Self> {
         let mut buffered = Self::default();
         for ([kind, inode, offset], bytes) in records {
             match kind {
+                WRITE if inode & REFUSED != 0 => {
+                    offset.checked_add(bytes.len() as u64)?;
+                    buffered.refused.entry((InodeId(inode ^ REFUSED), None)).or_default().push((offset, bytes.into()));
+                }
                 WRITE => {
                     offset.checked_add(bytes.len() as u64)?;
                     buffered.files.entry(InodeId(inode)).or_default().writes.push((offset, bytes.into()));
@@ -116,6 +133,7 @@ impl Buffered {
                 _ => return None,
             }
         }
+        buffered.files.values_mut().for_each(|file| file.writers = vec![file.attributes.owner]);
         Some(buffered)
     }
 }

@@ -185,9 +185,19 @@ impl ChangeStore {
         }
     }
 
+    /// Returns the sequence number of the newest record.
+    pub(super) fn last(&self) -> u64 {
+        self.words[LAST].load(Acquire)
+    }
+
     /// Returns all records in the order in which they were added, or `None` if the store is damaged.
     pub(super) fn records(&self) -> Option<Vec<(Head, Vec<u8>)>> {
-        let first = self.words[FIRST].load(Acquire).max(1);
+        self.records_after(0)
+    }
+
+    /// Works like [`Self::records`] for those that are newer than a sequence number.
+    pub(super) fn records_after(&self, sequence: u64) -> Option<Vec<(Head, Vec<u8>)>> {
+        let first = self.words[FIRST].load(Acquire).max(sequence.saturating_add(1));
         let mut records = Vec::new();
         for slab in 0..SLABS {
             let (size, used) = (self.slot_words(slab).load(Acquire), self.used(slab).load(Acquire));

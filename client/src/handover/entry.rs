@@ -2,6 +2,7 @@
 
 use cairn_proto::ids::{DataVersion, InodeId, SnapshotId};
 
+use super::barrier::{BARRIER_BIT, Barrier, user_of_word, user_word};
 use super::saved::{Changes, KernelPages, SavedHandle, SavedSnapshotFile};
 
 /// The number of words in an entry.
@@ -39,6 +40,10 @@ impl Key {
         Self(LOCKED, inode.0)
     }
 
+    pub(crate) fn barrier(barrier: Barrier) -> Self {
+        Self(LOST, barrier.encode().0)
+    }
+
     pub(crate) fn lost(inode: InodeId) -> Self {
         Self(LOST, inode.0)
     }
@@ -68,6 +73,7 @@ pub(crate) enum Entry {
     SnapshotFile(SavedSnapshotFile),
     SnapshotDirectory(u64, InodeId),
     Lost(InodeId),
+    Barrier(Barrier),
 }
 
 impl Entry {
@@ -84,9 +90,11 @@ impl Entry {
                 synchronous,
                 pages,
                 reported_failures,
+                user,
             }) => {
                 let bits = [write, append, no_atime, synchronous].into_iter().enumerate();
-                let flags = bits.map(|(bit, is_set)| u64::from(is_set) << bit).sum();
+                // Release 0.4.0 ignores the user.
+                let flags = bits.map(|(bit, is_set)| u64::from(is_set) << bit).sum::<u64>() | (user_word(user) << 8);
                 let pages = match pages {
                     KernelPages::Keep => 0,
                     KernelPages::Renew => 1,
@@ -107,6 +115,7 @@ impl Entry {
             }
             Self::SnapshotDirectory(number, inode) => (Key::snapshot_directory(number), [inode.0, 0, 0, 0]),
             Self::Lost(inode) => (Key::lost(inode), [0; 4]),
+            Self::Barrier(barrier) => (Key::barrier(barrier), barrier.encode().1),
         }
     }
 
@@ -123,6 +132,7 @@ impl Entry {
                 pages: *[KernelPages::Keep, KernelPages::Renew, KernelPages::Bypass]
                     .get(usize::try_from(third).ok()?)?,
                 reported_failures: fourth,
+                user: user_of_word(second >> 8),
             }),
             DIRECTORY => Self::Directory(id, InodeId(first)),
             CHANGES => {
@@ -139,6 +149,9 @@ impl Entry {
                 version: DataVersion(fourth),
             }),
             SNAPSHOT_DIRECTORY => Self::SnapshotDirectory(id, InodeId(first)),
+            LOST if id & BARRIER_BIT != 0 && first != 0 => {
+                Self::Barrier(Barrier::decode([first, second, third, fourth])?)
+            }
             LOST => Self::Lost(InodeId(id)),
             _ => return None,
         })

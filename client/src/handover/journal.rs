@@ -12,13 +12,14 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use cairn_proto::ids::{ClusterId, InodeId, SessionEpoch, SessionId};
 use parking_lot::{Mutex, RwLock};
 
-use super::buffered::{Buffered, Change, write_head};
+use super::buffered::{Buffered, Change, refused_head, write_head};
 use super::change_store::{ChangeStore, Kept, STORE_WORDS};
 use super::entry::{Entry, FREE, Key, WORDS};
 use super::error::HandoverError;
 use super::log_position::{Position, SentBatch};
 use super::mapped_words::MappedWords;
 use super::saved::{SavedSnapshots, SessionKey};
+use super::write_outcomes::{OUTCOME_WORDS, Outcome, SentWrite, WriteOutcomes};
 
 /// The number of entries that a journal can hold. Only the entries in use take memory.
 const CAPACITY: usize = 1 << 22;
@@ -29,6 +30,10 @@ const VERSION: u64 = 2;
 const TABLE_ONLY: u64 = 1;
 /// The offset of the buffered changes in the file, which lies beyond the largest table.
 const CHANGES_OFFSET: u64 = 256 << 20;
+/// The offset of the outcomes of writes, which lie between the largest table and the buffered changes.
+const OUTCOMES_OFFSET: u64 = CHANGES_OFFSET - (OUTCOME_WORDS * size_of::<u64>()) as u64;
+/// The entry by which a client says that it records the outcomes of writes. Release 0.4.0 removes it when it takes over.
+pub(super) const WATCHES_WRITES: Entry = Entry::Locked(InodeId(0));
 /// The number of low bits of the word `SentStamp` that hold the sequence number. The others hold the slot.
 const SEQUENCE_BITS: u32 = 48;
 const WHAT: &str = "journal of open files";
@@ -69,6 +74,7 @@ pub struct Journal {
     capacity: usize,
     index: Mutex<Index>,
     changes: ChangeStore,
+    writes: WriteOutcomes,
 }
 
 /// The places of the entries. Each process builds the index from the table.
@@ -114,7 +120,8 @@ impl Journal {
         file.set_len(CHANGES_OFFSET + (STORE_WORDS * size_of::<u64>()) as u64)?;
         let words = MappedWords::of(file, 0, HEADER_WORDS + capacity * WORDS)?;
         let changes = ChangeStore::new(MappedWords::of(file, CHANGES_OFFSET, STORE_WORDS)?);
-        Ok(Arc::new(Self { words, capacity, index: Mutex::default(), changes }))
+        let writes = WriteOutcomes::new(MappedWords::of(file, OUTCOMES_OFFSET, OUTCOME_WORDS)?);
+        Ok(Arc::new(Self { words, capacity, index: Mutex::default(), changes, writes }))
     }
 
     fn get(&self, word: Word) -> u64 {
@@ -179,7 +186,7 @@ impl Journal {
     }
 
     /// Returns the buffered changes, or `None` if the client was too old to keep them in the journal.
-    pub(super) fn buffered(&self) -> Result<Option<Buffered>, HandoverError> {
+    pub(crate) fn buffered(&self) -> Result<Option<Buffered>, HandoverError> {
         if self.get(Word::Version) == TABLE_ONLY {
             return Ok(None);
         }
@@ -187,10 +194,27 @@ impl Journal {
         buffered.map(Some).ok_or_else(|| unusable("it has an unreadable change"))
     }
 
-    /// Returns the losses that no fsync has reported yet.
-    pub(crate) fn losses(&self) -> Vec<InodeId> {
-        let entries = (0..self.used()).filter_map(|place| Entry::decode(self.read(place)));
-        entries.filter_map(|entry| if let Entry::Lost(inode) = entry { Some(inode) } else { None }).collect()
+    /// Returns the entries that this release can read.
+    pub(crate) fn known_entries(&self) -> impl Iterator<Item = Entry> {
+        (0..self.used()).filter_map(|place| Entry::decode(self.read(place)))
+    }
+
+    pub(super) fn writes(&self) -> &WriteOutcomes {
+        &self.writes
+    }
+
+    pub(super) fn last_change(&self) -> u64 {
+        self.changes.last()
+    }
+
+    /// Decides the outcomes of the writes that a client was buffering when it died. Must precede the recovery.
+    pub fn settle_writes(&self) {
+        self.writes.settle_buffered(&self.changes, self.known_entries().any(|entry| entry == WATCHES_WRITES));
+    }
+
+    /// Prepares for [`WatchedWrite`](super::WatchedWrite)s. No other process may serve the mount any more.
+    pub fn watch_writes(&self) {
+        self.writes.take_over();
     }
 
     pub(super) fn position(&self) -> Position {
@@ -241,7 +265,7 @@ impl Journal {
             Entry::SnapshotFile(_) | Entry::SnapshotDirectory(..) => {
                 self.raise(Word::OpenedInSnapshots, SavedSnapshots::opened_until(key.1));
             }
-            Entry::Changes(..) | Entry::Locked(_) | Entry::Tag(..) | Entry::Lost(_) => {}
+            Entry::Changes(..) | Entry::Locked(_) | Entry::Tag(..) | Entry::Lost(_) | Entry::Barrier(_) => {}
         }
         let words = self.place(place);
         words[1].store(key.1, Release);
@@ -315,7 +339,7 @@ impl JournalLink {
         keep_records: impl FnOnce(),
     ) {
         journal.changes.start_over(|| {
-            self.attach(journal, false, entries);
+            self.attach(journal, false, || [entries(), vec![WATCHES_WRITES]].concat());
             keep_records();
         });
         journal.set_position(Position::default());
@@ -362,6 +386,18 @@ impl JournalLink {
             .as_ref()
             .map(|journal| journal.changes.add(write_head(inode, offset), data, true).ok_or(NoRoom))
             .transpose()
+    }
+
+    /// Adds the record of lost data that is not saved yet, if the journal has room for it.
+    pub(crate) fn keep_refused(&self, inode: InodeId, offset: u64, data: &[u8]) -> Option<Kept> {
+        self.0.read().as_ref()?.changes.add(refused_head(inode, offset), data, true)
+    }
+
+    /// Records what the cluster has done with a predecessor's write.
+    pub(crate) fn settle_write(&self, write: SentWrite, outcome: Outcome) {
+        if let Some(journal) = &*self.0.read() {
+            journal.writes.set(write.record, outcome);
+        }
     }
 
     /// Adds the record of another change. `change` is called only if there is a journal.
@@ -427,11 +463,12 @@ mod tests {
     const KEY: SessionKey = SessionKey { id: SessionId(3), epoch: SessionEpoch(1), root: InodeId(9) };
     const FILE: InodeId = InodeId(7);
 
-    /// Returns a journal with room for `capacity` entries, which a session keeps.
+    /// Returns a journal with room for `capacity` entries, as a session of release 0.4.0 keeps it.
     fn kept(capacity: usize) -> (File, JournalLink) {
         let file = File::from(memfd_create("journal", MemfdFlags::CLOEXEC).unwrap());
         let link = JournalLink::default();
         link.attach_session(&Journal::with_capacity(&file, capacity).unwrap(), KEY, Vec::new, || {});
+        link.remove(Key::locked(InodeId(0)));
         (file, link)
     }
 
@@ -452,6 +489,7 @@ mod tests {
                 synchronous,
                 pages,
                 reported_failures: 1,
+                user: None,
             }),
             Entry::Directory(8, InodeId::ROOT),
             Entry::Changes(inode, Changes { is_unstored: true, failures: 2, pages: None }),
@@ -524,8 +562,10 @@ mod tests {
         assert_eq!(read((1 << 16) + 2 * 64, 6), [3, 6, 5, 0, 0, u64::from_ne_bytes(*b"\x07\x04name\0\0")]);
         let Remains { buffered, losses, .. } = journal.remains().unwrap();
         assert_eq!(buffered.lost_names, [name]);
-        assert_eq!(buffered.files[&FILE], BufferedFile { writes: vec![(100, b"data"[..].into())], attributes });
-        assert_eq!((losses, journal.losses(), journal.position()), (vec![FILE], vec![FILE], position));
+        let writes = vec![(100, b"data"[..].into())];
+        assert_eq!(buffered.files[&FILE], BufferedFile { writes, attributes, writers: vec![Some(9)] });
+        assert_eq!((losses, journal.position()), (vec![FILE], position));
+        assert!(journal.known_entries().any(|entry| entry == Entry::Lost(FILE)));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! date all the time, and lets a successor take over the open files and the buffered changes after a crash. This module
 //! sends no requests.
 
+mod barrier;
 mod buffered;
 mod change_store;
 mod entry;
@@ -14,7 +15,9 @@ mod mapped_words;
 mod record;
 mod remains;
 mod saved;
+mod write_outcomes;
 
+pub(crate) use barrier::{Barrier, LostLock, Subject};
 pub(crate) use buffered::{Buffered, BufferedAttributes, BufferedFile, BufferedOperation, Change, LostName};
 pub(crate) use change_store::Kept;
 pub(crate) use entry::{Entry, Key};
@@ -30,3 +33,5 @@ pub use saved::KernelPages;
 pub(crate) use saved::{
     Changes, OpenTables, SavedDirectory, SavedHandle, SavedSnapshotFile, SavedSnapshots, SavedTag, SessionKey,
 };
+pub(crate) use write_outcomes::Outcome;
+pub use write_outcomes::WatchedWrite;

@@ -207,6 +207,7 @@ mod tests {
             synchronous: number == 3,
             pages,
             reported_failures: 1,
+            user: None,
         };
         let (snapshot, number) = (SnapshotId(40), SavedSnapshots::handle_number);
         Record {

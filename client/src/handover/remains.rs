@@ -5,12 +5,14 @@ use std::sync::Arc;
 use cairn_proto::ids::InodeId;
 use tokio::time::Instant;
 
+use super::barrier::Barrier;
 use super::buffered::Buffered;
 use super::entry::Entry;
 use super::error::HandoverError;
-use super::journal::{Journal, JournalLink, unusable};
+use super::journal::{Journal, JournalLink, WATCHES_WRITES, unusable};
 use super::log_progress::LogProgress;
 use super::saved::{Changes, OpenTables, SavedDirectory, SavedSnapshots, SavedTag, SessionKey};
+use super::write_outcomes::SentWrite;
 
 /// The number of users that a tag has after a crash. The kernel's references are unknown then, so the tag must keep its
 /// meaning for as long as the mount exists.
@@ -29,6 +31,9 @@ pub struct Remains {
     pub(crate) progress: Arc<LogProgress>,
     /// The losses that no fsync has reported yet.
     pub(crate) losses: Vec<InodeId>,
+    pub(crate) barriers: Vec<Barrier>,
+    /// The unbuffered writes whose responses the client has not seen.
+    pub(crate) sent_writes: Vec<SentWrite>,
     /// Whether `buffered` is empty only because the client was too old to keep its changes in the journal.
     pub(crate) lacks_buffers: bool,
     /// The time until which the kernel may use what it has cached under the session's leases.
@@ -37,15 +42,18 @@ pub struct Remains {
 
 impl Remains {
     fn add(&mut self, entry: Entry) {
-        let Self { tables, changes, locked, losses, snapshots, .. } = self;
+        let Self { tables, changes, locked, losses, barriers, snapshots, .. } = self;
         match entry {
             Entry::Handle(handle) => tables.handles.push(handle),
             Entry::Directory(number, inode) => {
                 tables.directories.push(SavedDirectory { number, inode, up_to: 0, parent: None });
             }
             Entry::Changes(inode, of_file) => changes.push((inode, of_file)),
+            WATCHES_WRITES => {}
             Entry::Locked(inode) => locked.push(inode),
+            Entry::Lost(inode) if Barrier::is_remnant(inode) => {}
             Entry::Lost(inode) => losses.push(inode),
+            Entry::Barrier(barrier) => barriers.push(barrier),
             Entry::Tag(value, snapshot, top) => {
                 snapshots.tags.push(SavedTag { value, snapshot, top, users: USERS_AFTER_CRASH });
             }
@@ -62,6 +70,7 @@ impl Journal {
         let mut remains = Remains { session: self.session()?, ..Remains::default() };
         entries.into_iter().for_each(|entry| remains.add(entry));
         [remains.tables.next_handle, remains.tables.next_directory, remains.snapshots.opened] = self.handle_counters();
+        remains.sent_writes = self.writes().sent(remains.session);
         let buffered = self.buffered()?;
         remains.lacks_buffers = buffered.is_none();
         remains.buffered = buffered.unwrap_or_default();

@@ -47,6 +47,9 @@ pub(crate) struct SavedHandle {
     pub(crate) pages: KernelPages,
     /// The number of the file's failures that this handle does not have to report any more.
     pub(crate) reported_failures: u64,
+    /// See [`FileHandle::user`](crate::open_files::FileHandle::user). Only the journal has this field.
+    #[serde(skip)]
+    pub(crate) user: Option<u32>,
 }
 
 /// The handle of an open directory. The kernel knows the position of the listing.

@@ -7,7 +7,7 @@ use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, Mutation, MutationResult, NewNode, RenameMode};
-use cairn_proto::protocol::publication::{Content, DELETED_LABEL, IMPLICIT_LABEL, LABEL_XATTR};
+use cairn_proto::protocol::publication::{DELETED_LABEL, IMPLICIT_LABEL, LABEL_XATTR};
 
 use super::cached_inode::{CachedInode, KnownName};
 use super::in_flight_requests::InFlightRequest;
@@ -77,48 +77,8 @@ impl MutationScope {
     /// Resolving a name to the wrong inode costs at most one extra message.
     pub fn of(mutation: &Mutation, cache: &LeaseCache) -> Self {
         let mut scope = Self::default();
-        match mutation {
-            Mutation::Create { parent, name, .. }
-            | Mutation::Unlink { parent, name }
-            | Mutation::RemoveIf { parent, name, .. }
-            | Mutation::RemoveDirectory { parent, name } => scope.name(*parent, name, cache),
-            Mutation::Publish(new) => {
-                if let Content::Unnamed(inode) = new.content {
-                    scope.inodes.push(inode);
-                }
-                scope.name(new.parent, &new.name, cache);
-            }
-            Mutation::Link { inode, parent, name } => {
-                scope.inodes.push(*inode);
-                scope.name(*parent, name, cache);
-            }
-            Mutation::Rename { parent, name, new_parent, new_name, .. } => {
-                scope.name(*parent, name, cache);
-                scope.name(*new_parent, new_name, cache);
-            }
-            Mutation::Open { inode, .. }
-            | Mutation::AcquireExclusive { inode }
-            | Mutation::SetAttributes { inode, .. }
-            | Mutation::Commit { inode, .. }
-            | Mutation::CommitStored { inode, .. }
-            | Mutation::SetXattr { inode, .. }
-            | Mutation::RemoveXattr { inode, .. }
-            | Mutation::SetAcl { inode, .. }
-            | Mutation::Allocate { inode, .. }
-            | Mutation::CopyRange { inode, .. }
-            | Mutation::CopyFromSnapshot { inode, .. } => scope.inodes.push(*inode),
-            // These mutations change only registrations, leases and locks, or state that no client can have cached.
-            Mutation::CreateUnnamed { .. }
-            | Mutation::GiveUpExclusive { .. }
-            | Mutation::Release { .. }
-            | Mutation::SetLock { .. }
-            | Mutation::Unlock { .. }
-            | Mutation::Accessed { .. }
-            | Mutation::AccessedStrictly { .. }
-            | Mutation::Batch { .. }
-            | Mutation::ReserveInodes { .. }
-            | Mutation::Hold { .. } => {}
-        }
+        scope.inodes.extend(mutation.inode());
+        mutation.entries().for_each(|(parent, name)| scope.name(parent, name, cache));
         scope.flushes = match mutation {
             Mutation::Commit { .. }
             | Mutation::CommitStored { .. }

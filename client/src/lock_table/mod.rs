@@ -4,6 +4,7 @@
 //! cluster's state.
 
 mod kept;
+mod recent_unlocks;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 
 use self::kept::Keeper;
 pub use self::kept::{Decision, LockReport, ToReport};
+pub(crate) use self::recent_unlocks::{RecentUnlocks, Unlocks};
 use crate::handover::{Change, Entry, JournalLink, Kept, Key, SavedLocks};
 
 /// Stands for this client's session where the cluster's conflict rule is applied to its own locks.

@@ -14,12 +14,12 @@ use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, NewNode, Rename
 /// Changes that applications have made and that the cluster will not receive.
 pub(crate) enum Loss {
     /// The buffered data or attribute changes of one file. `data` is in ascending order of offsets and may be empty.
-    /// `owner` is the file's user ID, if it is known.
+    /// `owner` is the user who has made all of the changes, if there is one.
     File { inode: InodeId, owner: Option<u32>, data: Vec<(u64, Bytes)> },
     /// Logged namespace operations and inline commits, in their order.
     Operations(Vec<LoggedOperation>),
     /// The locks on a file.
-    Locks { inode: InodeId },
+    Locks { inode: InodeId, owner: Option<u32> },
 }
 
 /// The lost changes of one file, or one lost operation.
@@ -94,13 +94,13 @@ pub(super) fn list(losses: Vec<Loss>) -> Vec<Item> {
         match loss {
             Loss::Operations(operations) => operations.into_iter().for_each(|operation| inventory.add(operation)),
             Loss::File { inode, owner, data } => buffers.push((inode, owner, data)),
-            Loss::Locks { inode } => inventory.locks.push(inode),
+            Loss::Locks { inode, owner } => inventory.locks.push((inode, owner)),
         }
     }
     // Buffered data is newer than the commits in the log.
     for (inode, owner, data) in buffers {
         inventory.files.entry(inode).or_default().writes.extend(data);
-        inventory.owners.extend(owner.map(|owner| (inode, owner)));
+        inventory.writers.entry(inode).and_modify(|only| *only = owner.filter(|_| *only == owner)).or_insert(owner);
     }
     inventory.into_items()
 }
@@ -120,8 +120,9 @@ struct Operation {
 struct Inventory {
     files: BTreeMap<InodeId, Content>,
     operations: Vec<Operation>,
-    locks: Vec<InodeId>,
-    owners: BTreeMap<InodeId, u32>,
+    locks: Vec<(InodeId, Option<u32>)>,
+    /// The only user who has changed each file. A file's owner may be unable to reach it, and so does not count.
+    writers: BTreeMap<InodeId, Option<u32>>,
     /// The directory entries that the lost operations have created and not removed again.
     entries: BTreeMap<(InodeId, Name), InodeId>,
     /// The latest name that the lost operations have given to each inode.
@@ -129,13 +130,13 @@ struct Inventory {
 }
 
 impl Inventory {
-    fn add(&mut self, LoggedOperation { inode: created, user, mutation, .. }: LoggedOperation) {
+    fn add(&mut self, LoggedOperation { inode: created, mut user, mutation, .. }: LoggedOperation) {
         let (text, subject, target, inode) = match mutation {
             Mutation::Commit { inode, extents, append, .. } | Mutation::CommitStored { inode, extents, append, .. } => {
                 return self.files.entry(inode).or_default().commit(extents, append);
             }
             Mutation::Create { parent, name, node, mode, uid, .. } => {
-                self.owners.extend(created.map(|inode| (inode, uid)));
+                user = Some(uid);
                 self.name(created, (parent, name.clone()));
                 let text = match node {
                     NewNode::File => format!("create a file with mode {:o}", mode & 0o7777),
@@ -163,7 +164,6 @@ impl Inventory {
                 (text.to_owned(), (parent, Some(name)), Some((new_parent, Some(new_name))), moved)
             }
             Mutation::SetAttributes { inode, changes } => {
-                self.owners.extend(changes.uid.map(|uid| (inode, uid)));
                 if let Some((content, size)) = self.files.get_mut(&inode).zip(changes.size) {
                     content.truncate(size);
                 }
@@ -187,7 +187,6 @@ impl Inventory {
             | Mutation::CopyFromSnapshot { inode, offset, length, .. } => {
                 (format!("allocate or replace {length} bytes at offset {offset}"), (inode, None), None, Some(inode))
             }
-            Mutation::CreateUnnamed { uid, .. } => return self.owners.extend(created.map(|inode| (inode, uid))),
             // The other mutations concern leases, registrations and access times, or are never buffered.
             _ => return,
         };
@@ -213,26 +212,32 @@ impl Inventory {
         Place { inode, below }
     }
 
-    fn file_item(&self, kind: LossKind, inode: InodeId, content: Content) -> Item {
-        let (place, owner) = (self.place(&(inode, None)), self.owners.get(&inode).copied());
+    fn file_item(&self, kind: LossKind, inode: InodeId, owner: Option<u32>, content: Content) -> Item {
+        let place = self.place(&(inode, None));
         Item { kind, inode: Some(inode), place, owner, operation: String::new(), target: None, content }
     }
 
     fn into_items(mut self) -> Vec<Item> {
         let files = std::mem::take(&mut self.files).into_iter().map(|(inode, content)| {
             let has_data = content.unsaved_bytes > 0 || content.writes.iter().any(|(_, bytes)| !bytes.is_empty());
-            self.file_item(if has_data { LossKind::Data } else { LossKind::Attributes }, inode, content)
+            self.file_item(
+                if has_data { LossKind::Data } else { LossKind::Attributes },
+                inode,
+                self.writers.get(&inode).copied().flatten(),
+                content,
+            )
         });
         let operations = self.operations.iter().map(|operation| Item {
             kind: LossKind::Operation,
             inode: operation.inode,
             place: self.place(&operation.subject),
-            owner: operation.inode.and_then(|inode| self.owners.get(&inode).copied()).or(operation.user),
+            owner: operation.user,
             operation: operation.text.clone(),
             target: operation.target.as_ref().map(|target| self.place(target)),
             content: Content::default(),
         });
-        let locks = self.locks.iter().map(|inode| self.file_item(LossKind::Locks, *inode, Content::default()));
+        let locks =
+            self.locks.iter().map(|(inode, user)| self.file_item(LossKind::Locks, *inode, *user, Content::default()));
         files.chain(operations).chain(locks).collect()
     }
 }

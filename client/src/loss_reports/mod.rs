@@ -6,6 +6,7 @@ mod inventory;
 mod manifest;
 mod paths;
 mod recovery;
+mod unsaved;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,31 +17,44 @@ use cairn_proto::printable::Printable;
 use cairn_proto::protocol::losses::{LossKind, Place};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
 use cairn_proto::typed;
-use cairn_runtime::blocking;
-use cairn_runtime::boxed;
 use cairn_runtime::telemetry::metric_names::MOUNT_LOSSES;
-
-use crate::backend::Backend;
-use crate::cluster::ClientError;
-use crate::settings::MountSettings;
+use cairn_runtime::{blocking, boxed};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use inventory::Item;
 pub(crate) use inventory::Loss;
 use manifest::{KnownPaths, Manifest};
 use recovery::{Outcome, Recovery};
 
+pub(crate) use self::unsaved::{Refused, Unsaved, refused_losses};
+use crate::backend::Backend;
+use crate::cluster::ClientError;
+use crate::settings::MountSettings;
+
 /// The longest wait for the local disk to save the data. After this time, saving continues in the background.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same wait in a process that is about to end, and cannot continue in the background.
+pub(crate) const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest wait for the paths from the leader, and then for the local disk to add them to the manifests.
 const PATHS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay before data that could not be saved is tried again.
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The maximum number of losses that one report logs individually.
 const MAX_LOGGED: usize = 100;
 
-/// Saves the losses in the recovery directory, reports them to the leader, logs them and counts them. The call returns
-/// within seconds, even if the disk or the cluster does not respond.
+/// Saves the losses in the recovery directory, reports them to the leader, logs them and counts them. The call waits for
+/// the disk for at most `patience`, and for the cluster for seconds. If the data is not durable by then, the call returns
+/// the work that continues until it is.
 #[boxed]
-pub(crate) async fn report(backend: &dyn Backend, settings: &MountSettings, reason: &str, losses: Vec<Loss>) {
+pub(crate) async fn report(
+    backend: &dyn Backend,
+    settings: &MountSettings,
+    reason: &str,
+    losses: Vec<Loss>,
+    patience: Duration,
+) -> Option<BoxFuture<'static, ()>> {
     let ask = |message| backend.metadata().ask(RequestId::random(), "report losses", message);
-    report_through(ask, backend.session(), settings, reason, losses).await;
+    report_through(ask, backend.session(), settings, reason, losses, patience).await
 }
 
 /// Works like [`report`] for a session that has no client any more. The leader is not informed.
@@ -51,7 +65,7 @@ pub(crate) async fn report_without_session(
     losses: Vec<Loss>,
 ) {
     let ask = |_| std::future::ready(Err(ClientError::SessionFenced { session }));
-    report_through(ask, session, settings, reason, losses).await;
+    report_through(ask, session, settings, reason, losses, LAST_SAVE_TIMEOUT).await;
 }
 
 /// Tells the log and the leader that this client writes a file through a mapping, in turn with another client.
@@ -74,23 +88,21 @@ async fn report_through<F: Future<Output = Result<MetadataReply, ClientError>>>(
     settings: &MountSettings,
     reason: &str,
     losses: Vec<Loss>,
-) {
+    patience: Duration,
+) -> Option<BoxFuture<'static, ()>> {
     let items = Arc::new(inventory::list(losses));
     if items.is_empty() {
-        return;
+        return None;
     }
     metrics::counter!(MOUNT_LOSSES).increment(items.len() as u64);
     let manifest = Manifest { time: SystemClock.wall(), session, reason: reason.to_owned() };
     let root = settings.recovery_directory.clone();
     let recovery = root.map(|root| Arc::new(Recovery::new(root, manifest, items.clone())));
-    let mut outcome = Outcome::default();
-    if let Some(recovery) = recovery.clone() {
-        outcome = match tokio::time::timeout(SAVE_TIMEOUT, blocking::run(move || recovery.save())).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(panic)) => Outcome::failed(&items, &panic.to_string()),
-            Err(_) => Outcome { is_pending: true, ..Outcome::default() },
-        };
-    }
+    let mut saving = recovery.clone().map(save);
+    let outcome = match &mut saving {
+        Some(saving) => tokio::time::timeout(patience, saving).await.unwrap_or(Outcome::PENDING),
+        None => Outcome::default(),
+    };
     let location = recovery.as_ref().and_then(|recovery| recovery.location(&outcome));
     let mut known = KnownPaths::new();
     let asking = paths::tell_leader(ask, session, (reason, location.clone()), &items, &mut known);
@@ -118,10 +130,34 @@ async fn report_through<F: Future<Output = Result<MetadataReply, ClientError>>>(
             "further changes are lost; the manifests in the recovery directory list all of them"
         );
     }
-    if let Some(recovery) = recovery.filter(|_| !known.is_empty() && location.is_some() && !outcome.is_pending) {
-        let adding = blocking::run(move || recovery.add_paths(&known, &outcome));
+    let (recovery, is_saved) = (recovery?, outcome.is_complete());
+    let rest = saving.filter(|_| outcome.is_pending);
+    if !known.is_empty() && location.is_some() && !outcome.is_pending {
+        let (recovery, known) = (recovery.clone(), known.clone());
         // The work continues after a timeout, and logs its own errors.
-        let _ = tokio::time::timeout(PATHS_TIMEOUT, adding).await;
+        let _ = tokio::time::timeout(PATHS_TIMEOUT, blocking::run(move || recovery.add_paths(&known, &outcome))).await;
+    }
+    (!is_saved).then(|| finish_saving(recovery, rest, known).boxed())
+}
+
+fn save(recovery: Arc<Recovery>) -> BoxFuture<'static, Outcome> {
+    let saving = recovery.clone();
+    let outcome = blocking::run(move || saving.save());
+    outcome.map(move |outcome| outcome.unwrap_or_else(|panic| recovery.failed(&panic.to_string()))).boxed()
+}
+
+/// Waits for an attempt that is still running, and makes further attempts until everything is saved.
+async fn finish_saving(recovery: Arc<Recovery>, mut running: Option<BoxFuture<'static, Outcome>>, known: KnownPaths) {
+    loop {
+        if let Some(running) = running
+            && let outcome = running.await
+            && outcome.is_complete()
+        {
+            tracing::info!(recovery = recovery.location(&outcome), "lost changes are saved now");
+            return drop(blocking::run(move || recovery.add_paths(&known, &outcome)).await);
+        }
+        tokio::time::sleep(SAVE_RETRY_DELAY).await;
+        running = Some(save(recovery.clone()));
     }
 }
 
@@ -140,7 +176,8 @@ fn log(item: &Item, known: &KnownPaths, reason: &str, recovery: &str) {
         ),
         LossKind::Operation => tracing::error!(
             %path, inode, operation = %manifest::operation(item, known), %reason, %recovery,
-            "a namespace operation could not be stored and is lost; `sync DIRECTORY` acknowledges the loss"
+            "a namespace operation could not be stored and is lost; its user can change the directory again after \
+             `sync DIRECTORY`, and all users can after `cairn-mount --clear-losses MOUNT_POINT`"
         ),
         LossKind::Locks => tracing::error!(
             %path, inode, %reason, %recovery,

@@ -35,9 +35,11 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    /// Returns the outcome in which nothing was saved.
-    pub(super) fn failed(items: &[Item], reason: &str) -> Self {
-        Self { is_pending: false, failures: (0..items.len()).map(|index| (index, reason.to_owned())).collect() }
+    pub(super) const PENDING: Self = Self { is_pending: true, failures: BTreeMap::new() };
+
+    /// Returns whether everything is durable.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.is_pending && self.failures.is_empty()
     }
 }
 
@@ -61,6 +63,11 @@ impl Recovery {
             by_user.entry(user_of(item)).or_default().push(index);
         }
         Self { root, name, manifest, items, by_user }
+    }
+
+    /// Returns the outcome in which nothing was saved.
+    pub(super) fn failed(&self, reason: &str) -> Outcome {
+        Outcome { is_pending: false, failures: (0..self.items.len()).map(|index| (index, reason.to_owned())).collect() }
     }
 
     /// Returns the report's directory for display, with `*` in place of several users. Returns `None` if nothing was
@@ -189,6 +196,8 @@ fn give_to(file: &File, user: u32) {
 
 /// Creates a sparse file. After an error the file is removed, because its holes could be mistaken for data.
 fn write_file(directory: &File, name: &str, user: u32, writes: &[(u64, Bytes)], syncs: bool) -> io::Result<()> {
+    // An earlier attempt may have left the file.
+    let _ = unlinkat(directory, name, AtFlags::empty());
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = File::from(openat(directory, name, flags, Mode::RUSR | Mode::WUSR)?);
     let written = writes.iter().try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset));

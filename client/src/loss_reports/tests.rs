@@ -54,7 +54,9 @@ async fn reported(root: Option<&Path>, losses: Vec<Loss>) -> (String, Vec<LossRe
         std::future::ready(Ok(MetadataReply::Losses(LossReceipt { paths })))
     };
     let settings = MountSettings { recovery_directory: root.map(Path::to_owned), ..MountSettings::default() };
-    report_through(ask, SessionId(7), &settings, "a conflict", losses).with_subscriber(log.subscriber()).await;
+    report_through(ask, SessionId(7), &settings, "a conflict", losses, super::SAVE_TIMEOUT)
+        .with_subscriber(log.subscriber())
+        .await;
     (log.text(), received.into_inner())
 }
 
@@ -131,21 +133,22 @@ async fn data_is_saved_at_its_offsets_and_only_for_its_owner() {
 }
 
 #[tokio::test]
-async fn a_file_that_was_never_created_gets_its_name_owner_and_data_from_the_operations() {
+async fn a_file_that_was_never_created_gets_its_name_and_data_from_the_operations() {
     let root = tempfile::tempdir().unwrap();
     let (parent, new_parent, mode) = (InodeId(20), InodeId(20), RenameMode::Replace);
     let changes = AttributeChanges { size: Some(4), ..AttributeChanges::default() };
+    let rename = Mutation::Rename { parent, name: name("draft"), new_parent, new_name: name("final"), mode };
     let operations = vec![
         create(20, 9, "new", NewNode::Directory),
         create(21, 20, "draft", NewNode::File),
         commit(21, "old text"),
         logged(None, Mutation::SetAttributes { inode: InodeId(21), changes }),
-        logged(None, Mutation::Rename { parent, name: name("draft"), new_parent, new_name: name("final"), mode }),
+        LoggedOperation { user: Some(USER), ..logged(None, rename) },
         logged(None, Mutation::Unlink { parent: InodeId(9), name: name("stored") }),
         logged(None, Mutation::GiveUpExclusive { inodes: vec![InodeId(9)] }),
     ];
-    let buffer = Loss::File { inode: InodeId(21), owner: None, data: vec![(0, "n".into())] };
-    let losses = vec![buffer, Loss::Operations(operations), Loss::Locks { inode: InodeId(3) }];
+    let buffer = Loss::File { inode: InodeId(21), owner: Some(USER), data: vec![(0, "n".into())] };
+    let losses = vec![buffer, Loss::Operations(operations), Loss::Locks { inode: InodeId(3), owner: None }];
     let (log, received) = reported(Some(root.path()), losses).await;
     assert_eq!(fs::read(report_of(root.path(), USER).join("21.data")).unwrap(), b"nld ");
     let manifest = manifest_of(root.path(), USER);
@@ -178,7 +181,9 @@ async fn data_is_saved_before_the_leader_is_asked_and_even_if_it_refuses() {
         std::future::ready(Err(ClientError::TooOld { reason: "the leader is too old".to_owned() }))
     };
     let log = Log::default();
-    report_through(ask, SessionId(7), &settings, "evicted", files(1)).with_subscriber(log.subscriber()).await;
+    report_through(ask, SessionId(7), &settings, "evicted", files(1), super::SAVE_TIMEOUT)
+        .with_subscriber(log.subscriber())
+        .await;
     assert!(manifest_of(root.path(), USER).contains("path: <inode 2>\n"));
     assert!(log.text().contains("the leader is too old") && log.text().contains(PHRASE), "{}", log.text());
 }
@@ -186,7 +191,8 @@ async fn data_is_saved_before_the_leader_is_asked_and_even_if_it_refuses() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_leader_delays_the_report_only_briefly() {
     let (log, begun, settings) = (Log::default(), tokio::time::Instant::now(), MountSettings::default());
-    let reporting = report_through(|_| std::future::pending(), SessionId(7), &settings, "evicted", files(1));
+    let reporting =
+        report_through(|_| std::future::pending(), SessionId(7), &settings, "evicted", files(1), super::SAVE_TIMEOUT);
     reporting.with_subscriber(log.subscriber()).await;
     assert_eq!(begun.elapsed(), PATHS_TIMEOUT);
     assert!(log.text().contains(PHRASE) && log.text().contains("recovery=none"), "{}", log.text());

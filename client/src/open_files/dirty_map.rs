@@ -13,13 +13,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::cluster::Charge;
 use bytes::{Bytes, BytesMut};
 use cairn_proto::extent::NewExtent;
 use cairn_proto::ids::Generation;
 use cairn_proto::tunables::tunables;
 
 use crate::blocks::upload::{Upload, inline_extent};
+use crate::cluster::Charge;
 
 /// If a write of at least this length begins at a multiple of the block size, further writes are likely to fill the
 /// block. The map therefore allocates the buffer for the whole block at once.
@@ -36,6 +36,8 @@ pub struct DirtyMap {
     bytes: u64,
     /// The number of dirty bytes that are already on stable storage.
     synced_bytes: u64,
+    /// All dirty bytes before this offset are on stable storage, even if an upload has merged them with others.
+    owed_from: u64,
     /// The number of segments that do not belong to an upload yet. `open_bytes` is their total length.
     open_segments: u64,
     open_bytes: u64,
@@ -194,6 +196,7 @@ impl DirtyMap {
     /// Adds written bytes. `charge` must cover at least [`Self::cost`].
     pub fn write(&mut self, mut offset: u64, mut data: &[u8], charge: Charge) {
         self.charge.absorb(charge);
+        self.owed_from = if self.owed_bytes() == 0 { offset } else { self.owed_from.min(offset) };
         self.is_reordered |= self.end().is_some_and(|end| offset < end);
         let begin = offset;
         while !data.is_empty() {
@@ -314,7 +317,19 @@ impl DirtyMap {
     /// Returns the bytes that are not on stable storage, in ascending order.
     pub fn owed(&self) -> Vec<(u64, Bytes)> {
         let owed = self.segments.iter().filter(|(_, segment)| !segment.is_synced());
-        owed.map(|(start, segment)| (*start, segment.copy(0, segment.len()))).collect()
+        let part = |(start, segment): (&u64, &Segment)| {
+            let skipped = self.owed_from.saturating_sub(*start);
+            (skipped < segment.len()).then(|| (start + skipped, segment.copy(skipped, segment.len())))
+        };
+        owed.filter_map(part).collect()
+    }
+
+    /// Removes the synced bytes at the start, which a flush only rewrites as a block. Returns whether there were any.
+    pub fn drop_synced_start(&mut self) -> bool {
+        let (before, end) = (self.bytes, if self.owed_bytes() == 0 { u64::MAX } else { self.owed_from });
+        self.cut(0, end);
+        self.give_back();
+        self.bytes < before
     }
 
     /// Turns the block-sized window at `offset` into an upload, if the window is full and is not part of an upload yet.
@@ -358,6 +373,8 @@ impl DirtyMap {
             let segment = if is_stored { Segment::Synced { bytes, is_stored } } else { Segment::Open(bytes) };
             self.insert(start, segment);
         }
+        let first_owed = self.segments.iter().find(|(_, segment)| !segment.is_synced());
+        self.owed_from = first_owed.map_or(0, |(start, _)| self.owed_from.max(*start));
     }
 
     /// Turns all remaining segments into uploads. Each run of contiguous bytes becomes one upload, except that short
@@ -541,12 +558,12 @@ impl DirtyMap {
 mod tests {
     use std::time::Duration;
 
-    use crate::cluster::SpaceReservation;
     use cairn_proto::extent::{Extent, ExtentContent};
     use cairn_proto::protocol::write_reserve::ReserveShare;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::cluster::SpaceReservation;
 
     fn ample() -> Arc<SpaceReservation> {
         let grant = Arc::new(SpaceReservation::default());

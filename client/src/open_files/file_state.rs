@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{ClientError, LeaseClock};
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId, PoolId};
@@ -18,6 +17,7 @@ use super::file_guard::{FileGuard, Interruptible};
 use super::kept_changes::KeptChanges;
 use super::page_origins::{PageOrigins, WHOLE_FILE};
 use super::page_races::PageRaces;
+use crate::cluster::{ClientError, LeaseClock};
 use crate::handover::{BufferedAttributes, BufferedFile, Changes, Failure, SavedFile};
 use crate::lease::{ExclusiveLease, Turn};
 use crate::open_files::PendingChanges;
@@ -101,6 +101,8 @@ pub struct FileInner {
     /// Whether some of the dirty data was written by a caller whose writes clear the setuid and setgid bits. This flag
     /// has no meaning while `dirty` is empty.
     pub clear_suid_sgid: bool,
+    /// The users who have made the unstored changes, or the last ones that were buffered. `None` is an unknown user.
+    pub(crate) writers: Vec<Option<u32>>,
     /// The directory in which the file was created, if this client created it.
     pub made_in: Option<InodeId>,
     /// The known extents of one data version.
@@ -187,6 +189,7 @@ impl FileState {
                 stale_marks: 0,
                 dirty: DirtyMap::default(),
                 discarded: None,
+                writers: Vec::new(),
                 made_in: None,
                 pending: None,
                 is_sending_pending: false,
@@ -413,6 +416,16 @@ impl FileInner {
         }
     }
 
+    /// Records the user of a change that is about to be buffered, or that has been refused.
+    pub(crate) fn changed_by(&mut self, user: Option<u32>) {
+        if self.dirty.owed_bytes() == 0 && self.pending.is_none() {
+            self.writers.clear();
+        }
+        if !self.writers.contains(&user) {
+            self.writers.push(user);
+        }
+    }
+
     /// Returns whether nothing is waiting to be committed.
     pub fn is_clean(&self) -> bool {
         self.dirty.is_empty() && self.pending.is_none()
@@ -491,13 +504,14 @@ impl FileInner {
             mtime: self.local_mtime,
             keeps_suid_sgid: !self.clear_suid_sgid,
             pending: self.pending.as_ref().map(PendingChanges::to_send),
-            owner: self.known.map(|known| self.pending.map_or(known, |pending| pending.shown(known)).uid),
+            owner: if let [user] = self.writers[..] { user } else { None },
         })
     }
 
     /// Returns the unstored changes, if there are any.
     pub(crate) fn buffered(&self) -> Option<BufferedFile> {
-        self.buffered_attributes().map(|attributes| BufferedFile { writes: self.dirty.owed(), attributes })
+        let attributes = self.buffered_attributes()?;
+        Some(BufferedFile { writes: self.dirty.owed(), attributes, writers: self.writers.clone() })
     }
 
     /// Prepares the flush of a predecessor's data. The attribute changes follow the last part of the data.

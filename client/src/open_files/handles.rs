@@ -2,9 +2,8 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-use crate::cluster::ClientError;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::OpenMode;
 use parking_lot::RwLock;
@@ -13,7 +12,9 @@ use super::file_state::FileState;
 use super::open_options::OpenOptions;
 use super::references::{OpenFiles, OpenReference};
 use super::unreported_losses::is_loss;
+use crate::cluster::ClientError;
 use crate::handover::{Entry, KernelPages, SavedHandle};
+use crate::on_behalf_of::{self, UNKNOWN_ID};
 use crate::open_files::read_ahead::Streams;
 
 /// A file that an application has open.
@@ -34,6 +35,7 @@ pub struct FileHandle {
     /// The handle's recent reads, which control read-ahead.
     pub streams: Streams,
     reported_failures: AtomicU64,
+    user: AtomicU32,
     /// Whether an application has closed a descriptor of this open file.
     has_seen_close: AtomicBool,
     /// The number under which the journal has this handle.
@@ -42,8 +44,10 @@ pub struct FileHandle {
 
 impl FileHandle {
     /// Creates a handle that reports only failures that occur from now on.
-    pub fn new(reference: OpenReference, options: OpenOptions, pages: KernelPages) -> Self {
-        Self::with(reference, options, pages, pages == KernelPages::Keep)
+    pub fn new(reference: OpenReference, options: OpenOptions, pages: KernelPages, user: Option<u32>) -> Self {
+        let handle = Self::with(reference, options, pages, pages == KernelPages::Keep);
+        handle.set_user(user);
+        handle
     }
 
     fn with(reference: OpenReference, options: OpenOptions, pages: KernelPages, keeps_pages: bool) -> Self {
@@ -62,6 +66,7 @@ impl FileHandle {
             synchronous: options.synchronous,
             streams: Streams::default(),
             reported_failures,
+            user: AtomicU32::new(UNKNOWN_ID),
             has_seen_close: AtomicBool::new(false),
             number: AtomicU64::new(0),
         }
@@ -69,10 +74,12 @@ impl FileHandle {
 
     /// Recreates a handle that an earlier session or an earlier process has given to the kernel.
     pub(crate) fn restore(files: &Arc<OpenFiles>, saved: &SavedHandle) -> Self {
-        let SavedHandle { number, inode, write, append, no_atime, synchronous, pages, reported_failures } = *saved;
+        let SavedHandle { number, inode, write, append, no_atime, synchronous, pages, reported_failures, user } =
+            *saved;
         let options = OpenOptions { write, append, no_atime, synchronous, ..OpenOptions::default() };
         let mut handle = Self::with(files.reference(inode, options.mode()), options, pages, true);
         (handle.number, handle.reported_failures) = (number.into(), reported_failures.into());
+        handle.set_user(user);
         // The predecessor may have seen a close.
         handle.note_close();
         handle
@@ -89,7 +96,29 @@ impl FileHandle {
             synchronous: self.synchronous,
             pages: self.pages,
             reported_failures: self.reported_failures.load(Ordering::Acquire),
+            user: self.user(),
         }
+    }
+
+    /// Returns the user who has opened the file. It is unknown if another user has requested a lock through the handle.
+    pub(crate) fn user(&self) -> Option<u32> {
+        Some(self.user.load(Ordering::Relaxed)).filter(|user| *user != UNKNOWN_ID)
+    }
+
+    pub(crate) fn set_user(&self, user: Option<u32>) {
+        self.user.store(user.unwrap_or(UNKNOWN_ID), Ordering::Relaxed);
+    }
+
+    /// Records that a user requests a lock through this handle.
+    pub(crate) fn note_locker(&self, user: Option<u32>) {
+        if self.user().is_some_and(|opener| Some(opener) != user) {
+            self.set_user(None);
+            self.update_journal();
+        }
+    }
+
+    fn update_journal(&self) {
+        self.reference.journal().update(Entry::Handle(self.save(self.number.load(Ordering::Relaxed))));
     }
 
     /// Adds this new handle to the journal.
@@ -129,9 +158,9 @@ impl FileHandle {
     }
 
     /// Returns a failure that no fsync of this handle has reported yet. If the failure is older than the handle, it
-    /// counts until an fsync of any handle has reported it.
+    /// counts until an fsync of any handle has reported it, and for an affected user until an fsync of that user has.
     pub(crate) fn pending_failure(&self) -> Option<ClientError> {
-        let is_unreported = self.reference.losses().has(self.file().inode);
+        let is_unreported = self.reference.losses().concerns(self.file().inode, self.user());
         let inner = self.file().lock();
         let is_pending = is_unreported || inner.failures > self.reported_failures.load(Ordering::Acquire);
         is_pending.then(|| inner.last_failure.clone().unwrap_or(FsError::Io.into()))
@@ -144,16 +173,18 @@ impl FileHandle {
     }
 
     /// Fails if changes were lost while this handle was open, and no fsync of the handle has reported that. An
-    /// application that gets a lock assumes that its own earlier changes are in place.
-    pub(crate) fn check_before_locking(&self) -> Result<(), ClientError> {
+    /// application that locks or empties a file assumes that its own earlier changes are in place.
+    pub(crate) fn check_own_losses(&self) -> Result<(), ClientError> {
         let inner = self.file().lock();
         let is_pending = inner.failures > self.reported_failures.load(Ordering::Acquire);
         inner.last_failure.clone().filter(|error| is_pending && is_loss(error)).map_or(Ok(()), Err)
     }
 
-    /// Works like [`Self::pending_failure`], and records that the failure has been reported.
+    /// Works like [`Self::pending_failure`], and records that the failure has been reported to the caller.
     pub(crate) fn take_failure(&self) -> Option<ClientError> {
-        let is_unreported = self.reference.losses().take(self.file().inode);
+        // Whoever syncs through a descriptor also acts for its opener, whose loss would otherwise stop every write.
+        let take = |user| self.reference.losses().take(self.file().inode, user);
+        let is_unreported = take(self.user()) | on_behalf_of::user().is_some_and(|caller| take(Some(caller)));
         let inner = self.file().lock();
         let is_pending = inner.failures > self.reported_failures.swap(inner.failures, Ordering::AcqRel);
         (is_unreported || is_pending).then(|| inner.last_failure.clone().unwrap_or(FsError::Io.into()))
@@ -161,7 +192,7 @@ impl FileHandle {
 
     /// Records in the journal which failures this handle has reported, so that a successor does not report them again.
     pub fn note_reported_failures(&self) {
-        self.reference.journal().update(Entry::Handle(self.save(self.number.load(Ordering::Relaxed))));
+        self.update_journal();
         self.reference.losses().note_reported(self.file().inode);
     }
 }

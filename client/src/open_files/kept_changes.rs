@@ -8,12 +8,14 @@ use std::ops::Range;
 use cairn_proto::ids::InodeId;
 
 use super::dirty_map::DirtyMap;
+use crate::cluster::Charge;
 use crate::handover::{BufferedAttributes, Change, JournalLink, Kept};
 
 /// The records of one file. Without a journal, there are none.
 #[derive(Debug, Default)]
 pub(crate) struct KeptChanges {
-    writes: VecDeque<(Range<u64>, Kept)>,
+    /// Each record with its range, and with the charge for the memory of the bytes that it has overwritten.
+    writes: VecDeque<(Range<u64>, Kept, Charge)>,
     /// The number of writes whose records have been removed.
     removed: u64,
     attributes: Option<(BufferedAttributes, Kept)>,
@@ -27,7 +29,15 @@ impl KeptChanges {
     /// Records a write. Returns false if the journal has no room for it, in which case it must not be buffered.
     pub(crate) fn add_write(&mut self, journal: &JournalLink, inode: InodeId, offset: u64, data: &[u8]) -> bool {
         let added = journal.keep_write(inode, offset, data);
-        added.map(|kept| self.writes.extend(kept.map(|kept| (offset..offset + data.len() as u64, kept)))).is_ok()
+        let record = |kept| (offset..offset + data.len() as u64, kept, Charge::default());
+        added.map(|kept| self.writes.extend(kept.map(record))).is_ok()
+    }
+
+    /// Charges the newest write for the bytes that it has overwritten, which only the journal still has.
+    pub(crate) fn charge_overwritten(&mut self, charge: impl FnOnce() -> Charge) {
+        if let Some((.., charged)) = self.writes.back_mut() {
+            *charged = charge();
+        }
     }
 
     /// Returns the mark of all writes so far.
@@ -41,7 +51,7 @@ impl KeptChanges {
     }
 
     fn remove_oldest(&mut self, journal: &JournalLink) -> bool {
-        let Some((_, kept)) = self.writes.pop_front() else { return false };
+        let Some((_, kept, _)) = self.writes.pop_front() else { return false };
         journal.forget(kept);
         self.removed += 1;
         true
@@ -56,7 +66,7 @@ impl KeptChanges {
         dirty: &DirtyMap,
         attributes: Option<BufferedAttributes>,
     ) {
-        while self.writes.front().is_some_and(|(range, _)| !dirty.owes(range.start, range.end)) {
+        while self.writes.front().is_some_and(|(range, ..)| !dirty.owes(range.start, range.end)) {
             self.remove_oldest(journal);
         }
         if self.attributes.map(|(known, _)| known) != attributes {

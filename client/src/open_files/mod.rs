@@ -1,6 +1,7 @@
 //! The files that this client has open or has recently closed: the applications' handles, the registrations with the
 //! cluster, and each file's cached state and dirty data.
 
+mod barriers;
 pub(crate) mod data_reader;
 pub mod dirty_map;
 pub mod extent_map;
@@ -18,10 +19,11 @@ mod read_pattern;
 pub mod references;
 mod unreported_losses;
 
-pub use crate::handover::KernelPages;
 pub use file_state::{AccessIsSent, FileInner, FileState};
 pub use handles::{FileHandle, HandleTable};
 pub use open_options::OpenOptions;
 pub use pending_changes::PendingChanges;
 pub use references::{OpenFiles, OpenReference};
 pub(crate) use unreported_losses::{WHOLE_MOUNT, is_loss};
+
+pub use crate::handover::KernelPages;

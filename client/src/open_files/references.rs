@@ -38,8 +38,8 @@ pub struct OpenReference {
 
 impl OpenFiles {
     /// Creates an empty table. Files in use are pinned in the cache of `leases`.
-    pub(crate) fn new(leases: Arc<LeaseManager>, journal: JournalLink) -> Self {
-        let losses = UnreportedLosses::new(journal.clone());
+    pub(crate) fn new(leases: Arc<LeaseManager>, journal: JournalLink, knows_users: bool) -> Self {
+        let losses = UnreportedLosses::new(journal.clone(), knows_users);
         Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default(), journal, losses }
     }
 
@@ -118,9 +118,10 @@ impl OpenFiles {
     pub(crate) fn note_changes(&self, file: &FileState) {
         let mut inner = file.lock();
         let (changes, attributes) = (inner.changes(), inner.buffered_attributes());
-        let FileInner { in_journal, kept, noted_failures, dirty, last_failure, .. } = &mut *inner;
+        let FileInner { in_journal, kept, noted_failures, dirty, last_failure, writers, .. } = &mut *inner;
         let has_failed = std::mem::replace(noted_failures, changes.failures) != changes.failures;
         if has_failed && last_failure.as_ref().is_none_or(is_loss) {
+            self.losses.record_writers(file.inode, writers);
             self.losses.record([file.inode]);
         }
         if changes.is_unstored {
@@ -145,6 +146,11 @@ impl OpenFiles {
             file.lock().record_failure(error.clone());
             self.note_changes(&file);
         }
+    }
+
+    /// Returns whether any file but this one has buffered changes.
+    pub(crate) fn any_dirty_besides(&self, inode: InodeId) -> bool {
+        self.dirty.lock().keys().any(|other| *other != inode)
     }
 
     /// Records that a file has buffered changes. Must be called before the changes are acknowledged.
@@ -245,10 +251,10 @@ impl Drop for OpenReference {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::lease_clock::LeaseClock;
     use cairn_proto::clock::SystemClock;
 
     use super::*;
+    use crate::cluster::lease_clock::LeaseClock;
     use crate::settings::MountSettings;
 
     /// If one file had two state objects, neither object would see the dirty bytes of the other.
@@ -256,7 +262,7 @@ mod tests {
     fn a_state_that_was_forgotten_does_not_take_its_successor_with_it() {
         let clock = Arc::new(LeaseClock::new(Arc::new(SystemClock)));
         let leases = Arc::new(LeaseManager::new(clock, MountSettings::default().cache));
-        let files = Arc::new(OpenFiles::new(leases, JournalLink::default()));
+        let files = Arc::new(OpenFiles::new(leases, JournalLink::default(), true));
         let old = files.reference(InodeId(7), OpenMode::Write).file().clone();
         assert!(files.get(InodeId(7)).is_none(), "nobody uses it, and the cluster does not know of it");
         let reference = files.reference(InodeId(7), OpenMode::Read);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cairn_client::cluster::MetadataClientSettings;
 use cairn_client::filesystem::Filesystem;
+use cairn_client::serving::Serving;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::checker::Life;
 use cairn_net::transport::Transport;
@@ -14,6 +15,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::cache_disks::with_cache;
+use crate::contender::Contender;
 use crate::counted_requests::counted;
 use crate::handovers::Handovers;
 use crate::inode_locks::InodeLocks;
@@ -28,6 +30,7 @@ use crate::sim_kernel::SimKernel;
 use crate::slow_commits::slow_commits;
 use crate::snapshot_reader::SnapshotProgram;
 use crate::successor::Client;
+use crate::user_calls::User;
 use crate::worker::Worker;
 use crate::workload::{CALL_TIMEOUT, Workload};
 
@@ -78,9 +81,15 @@ pub(crate) async fn run(
         workload.reached("kernel with locked pages");
     }
     let client = Client { transport, metadata, settings, kernel, life, workload, planted };
-    if let Some(filesystem) = client.start().await {
-        let mount = start_programs(&client, &filesystem, seeds, chance);
-        keep_serving(&client, &mount, filesystem, chance).await;
+    match client.start().await {
+        Some(filesystem) if client.workload.has_contenders.load(Ordering::Relaxed) => {
+            serve_contenders(&client, filesystem, seeds).await;
+        }
+        Some(filesystem) => {
+            let mount = start_programs(&client, &filesystem, seeds, chance);
+            keep_serving(&client, &mount, filesystem, chance).await;
+        }
+        None => {}
     }
     client.workload.fenced(life);
     // The programs wait until the run restarts the client.
@@ -104,6 +113,21 @@ fn start_programs(client: &Client, filesystem: &Arc<Filesystem>, seeds: Vec<u64>
     }
     cairn_runtime::task::spawn(Reader::new(mount.clone(), *life, workload.clone(), chance).run());
     mount
+}
+
+/// Runs a contender for each seed, each as another user. Returns when the session is over.
+async fn serve_contenders(client: &Client, filesystem: Arc<Filesystem>, seeds: Vec<u64>) -> Option<()> {
+    let (serving, locks) = (Arc::new(Serving::new(filesystem)), Arc::new(InodeLocks::default()));
+    let skips_gate = client.planted == Some(Planted::GateSkipped);
+    for (uid, seed) in (1000..).zip(seeds) {
+        let user = User { uid, serving: serving.clone(), locks: locks.clone(), skips_gate };
+        cairn_runtime::task::spawn(Contender::new(user, client.life, client.workload.clone(), seed).run());
+    }
+    loop {
+        let lost = serving.core();
+        let _ = lost.backend().metadata().fenced().wait_for(|fenced| *fenced).await;
+        serving.replace(client.succeed(&lost).await?);
+    }
 }
 
 /// Resumes the session whenever it was lost. Returns when the session is over.

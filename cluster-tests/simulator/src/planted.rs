@@ -62,6 +62,8 @@ pub(crate) enum Planted {
     DefragWithoutComparison,
     /// The leader recalls no shared leases for a writer that waits for its turn.
     TurnWithoutRecalls,
+    /// A client serves requests although their user has lost a lock or a name.
+    GateSkipped,
 }
 
 impl Planted {
@@ -78,6 +80,7 @@ impl Planted {
             Self::TurnWithoutRecalls => Story::StreamingWriters,
             Self::DefragWithoutComparison => Story::Defragmentation,
             Self::FencedFlushAccepted => Story::SilentClient,
+            Self::GateSkipped => Story::ContestedFiles,
             Self::PastForgotten => Story::WipedMetadata,
             Self::ClocksNotCompared => Story::WrongClocks,
             Self::LeaseEndsSilently | Self::RemovedUnderHolder => Story::WatchedNames,

@@ -24,7 +24,7 @@ use crate::world::World;
 /// A second, in nanoseconds.
 pub(crate) const SECOND: u64 = 1_000_000_000;
 /// The number of operations that the clients perform before the inspection.
-pub(crate) const OPERATIONS: u64 = 520;
+const OPERATIONS: u64 = 520;
 /// The deadline for those operations, in nanoseconds since the start of the run.
 const WORK_BOUND: u64 = 120 * SECOND;
 /// How long an administrator waits for a response.
@@ -37,6 +37,8 @@ pub(crate) struct Run {
     pub(crate) violations: Vec<String>,
     /// The administrator who creates and deletes snapshots, if the run has one.
     pub(crate) snapshot_admin: Option<SnapshotAdmin>,
+    /// The number of operations that the history must reach.
+    pub(crate) operations: u64,
     agenda: BTreeMap<(u64, usize), Next>,
     renewing: BTreeSet<Node>,
     bound: u64,
@@ -60,8 +62,8 @@ impl Run {
             agenda.insert((planned.at, agenda.len()), Next::Strike(index));
             agenda.insert((planned.until, agenda.len()), Next::EndFault(index));
         }
-        let (violations, renewing) = (Vec::new(), BTreeSet::new());
-        Self { world, dice, faults, violations, snapshot_admin: None, agenda, renewing, bound: WORK_BOUND }
+        let (violations, renewing, operations) = (Vec::new(), BTreeSet::new(), OPERATIONS);
+        Self { world, dice, faults, violations, snapshot_admin: None, operations, agenda, renewing, bound: WORK_BOUND }
     }
 
     /// Runs the workload with the planned faults and the story.
@@ -71,7 +73,7 @@ impl Run {
             self.bound *= 3;
         }
         let played = story.map_or(Ok(()), |play| play(self));
-        let has_work = |run: &Self| !run.agenda.is_empty() || run.world.workload.history.settled() < OPERATIONS;
+        let has_work = |run: &Self| !run.agenda.is_empty() || run.world.workload.history.settled() < run.operations;
         while played.is_ok() && has_work(self) && self.step().is_ok() {}
     }
 

@@ -22,7 +22,7 @@ use crate::metadata_host::service_timings;
 use crate::planted::Planted;
 use crate::process;
 use crate::report::Report;
-use crate::run::{OPERATIONS, Run, SECOND};
+use crate::run::{Run, SECOND};
 use crate::snapshot_admin::SnapshotAdmin;
 use crate::story::{self, kind::Story};
 use crate::tell::forbidden_waits;
@@ -89,8 +89,10 @@ pub(crate) fn run(options: Options) -> Report {
     };
     let mut run = Run::new(world, dice, faults);
     // The other runs cover clusters without snapshots. A snapshot would keep the single replicas of `FolderReplicas`,
-    // which that story destroys, and would pin the blocks whose deletion `FewContents` is about.
-    let suits_snapshots = !is_alone && !matches!(story, Story::FolderReplicas | Story::FewContents);
+    // which that story destroys, and would pin the blocks whose deletion `FewContents` is about. The programs of
+    // `ContestedFiles` leave no history with which a snapshot could be compared.
+    let suits_snapshots =
+        !is_alone && !matches!(story, Story::FolderReplicas | Story::FewContents | Story::ContestedFiles);
     if suits_snapshots && options.planted.is_none() && !options.seed.is_multiple_of(2) {
         run.snapshot_admin = Some(SnapshotAdmin::new(&run.world, options.seed));
     }
@@ -114,7 +116,7 @@ impl Run {
         if !self.world.observer.violations().is_empty() || !self.violations.is_empty() {
             return;
         }
-        if self.world.workload.history.settled() < OPERATIONS {
+        if self.world.workload.history.settled() < self.operations {
             let settled = self.world.workload.history.settled();
             self.violations.push(format!("progress: only {settled} operations after {} s", self.world.now / SECOND));
         }

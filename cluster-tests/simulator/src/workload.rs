@@ -17,6 +17,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
+use crate::contender::Contest;
 use crate::invariants::exclusive_locks::Holders;
 use crate::invariants::prompt_recalls::Recalls;
 use crate::layout::WORKERS;
@@ -94,6 +95,9 @@ pub(crate) struct Workload {
     /// Whether programs lock files. It must be set before the first session is opened.
     pub(crate) locks_files: AtomicBool,
     pub(crate) lock_holders: Holders,
+    /// Whether contenders run instead of the other programs. It must be set before the first session is opened.
+    pub(crate) has_contenders: AtomicBool,
+    pub(crate) contest: Contest,
     state: Mutex<State>,
 }
 
@@ -158,6 +162,8 @@ impl Workload {
             hands_over: AtomicBool::new(false),
             locks_files: AtomicBool::new(false),
             lock_holders: Holders::default(),
+            has_contenders: AtomicBool::new(false),
+            contest: Contest::default(),
             state: Mutex::new(state),
         })
     }

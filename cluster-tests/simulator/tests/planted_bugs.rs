@@ -29,6 +29,11 @@ fn a_fenced_flush_that_is_accepted_is_found() {
 }
 
 #[test]
+fn a_request_that_builds_on_a_loss_is_found() {
+    is_found("gate-skipped", "20");
+}
+
+#[test]
 fn a_grant_between_check_and_apply_is_found() {
     is_found("grant-between-check-and-apply", "10");
 }

@@ -95,6 +95,11 @@ fn a_file_lock_has_one_holder_while_clients_and_leaders_fail() {
 }
 
 #[test]
+fn a_client_that_returns_overrules_nobody() {
+    is_survived("contested-files", &["synced update under a lock", "published directory", "loss that a program saw"]);
+}
+
+#[test]
 fn a_full_quota_discards_nothing() {
     is_survived("quotas", &["full quota", "publish"]);
 }

@@ -5,8 +5,10 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::sync::Arc;
 
-use fuser::{Config, InitFlags, Request, Session, WriteFlags};
+use cairn_client::handover::{Journal, WatchedWrite};
+use fuser::{Config, InitFlags, Request, Session};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
 use super::abilities::Agreement;
@@ -60,15 +62,15 @@ pub(super) fn resend_requests(device: BorrowedFd<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Works like [`may_be_done_already`] for a WRITE. The writeback of a mapping is repeated, because it stores the current
-/// contents of its pages. No application could repeat it, so a failure would lose those contents.
-pub(super) fn may_be_written_already(request: &Request, flags: WriteFlags) -> bool {
-    request.request_id().0 & UNIQUE_RESEND != 0 && !flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+/// Starts to record the outcome of a WRITE, or takes over what a dead client has recorded. Returns `None` if that client
+/// may or may not have performed the write.
+pub(super) fn watch_write(journal: &Arc<Journal>, request: &Request) -> Option<WatchedWrite> {
+    let number = request.request_id().0;
+    WatchedWrite::begin(journal, number & !UNIQUE_RESEND, number & UNIQUE_RESEND != 0)
 }
 
 /// Returns whether a request makes a change that a dead client may already have made. Such a request must fail, because
-/// an append, for example, must not happen twice. Lock requests can be repeated. A WRITE is judged by
-/// [`may_be_written_already`].
+/// a rename, for example, must not happen twice. Lock requests can be repeated, and a WRITE has [`watch_write`].
 pub(super) fn may_be_done_already(request: &Request, operation: &str) -> bool {
     request.request_id().0 & UNIQUE_RESEND != 0
         && matches!(

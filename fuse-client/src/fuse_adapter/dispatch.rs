@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use cairn_client::cluster::ClientError;
+use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
+use cairn_client::errno::errno;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::gate::Access;
 use cairn_proto::ids::RequestId;
 use fuser::Errno;
 use futures::FutureExt;
 
 use super::{FuseAdapter, load, meters};
-use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
-use cairn_client::errno::errno;
-use cairn_client::filesystem::Filesystem;
 
 impl FuseAdapter {
     /// Returns the work of a call that changes nothing. If the session ends during the call, the call is repeated on
@@ -61,14 +62,15 @@ impl FuseAdapter {
     ) {
         // The future is several kilobytes in size. Without the box, each wrapping future would copy those bytes,
         // and would be compiled again for each kind of work.
-        let work = work.boxed();
+        let work = Access::during(work).boxed();
         self.begin(
             operation,
             answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), undo),
         );
     }
 
-    /// Like `run`, for work that enforces its own timeout and sends its own reply.
+    /// Like `run`, for work that enforces its own timeout and sends its own reply. The caller wraps the part that needs
+    /// the `Filesystem` in [`Access::during`].
     pub(super) fn begin(&self, operation: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         // Timers and tasks that the work starts must belong to the runtime.
         let _runtime = self.runtime.enter();
@@ -86,7 +88,7 @@ impl FuseAdapter {
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) {
         self.cpu_affinity.waits();
-        let work = work.boxed();
+        let work = Access::during(work).boxed();
         let work = answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), keep);
         cairn_runtime::task::spawn_on(&self.runtime, self.in_flight.during(work));
     }

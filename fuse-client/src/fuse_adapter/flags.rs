@@ -52,6 +52,11 @@ impl Form {
     }
 }
 
+/// Returns whether an IOCTL changes the flags of its inode.
+pub(super) fn sets_flags(command: u32) -> bool {
+    matches!(command as Opcode, SET_FLAGS | SET_FSXATTR)
+}
+
 impl FuseAdapter {
     /// Handles IOCTL.
     pub(super) fn control(&self, request: &Request, inode: InodeId, command: u32, input: &[u8], reply: ReplyIoctl) {

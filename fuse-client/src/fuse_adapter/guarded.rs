@@ -1,9 +1,10 @@
 //! Wraps the adapter so that a panic in a request handler returns EIO and affects nothing else. Otherwise the panic
 //! would terminate the thread that read the request, and the mount would fail once all such threads had terminated.
 //!
-//! Every request passes through the table in this module. The table therefore also diverts the requests about
-//! snapshots, so that the handlers for live files never see an inode number of a snapshot. The only exception is
-//! the source of a copy. The table diverts the requests about virtual extended attributes, too.
+//! Every request passes through the table in this module, and must say there what the
+//! [gate](cairn_client::filesystem::gate) has to check. The table also diverts the requests about snapshots, so that the
+//! handlers for live files never see an inode number of a snapshot. The only exception is the source of a copy. The
+//! table diverts the requests about virtual extended attributes, too.
 
 use std::ffi::OsStr;
 use std::io;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
+use cairn_client::filesystem::gate::{Access, Need};
 use cairn_client::snapshots::is_tagged;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode};
@@ -25,14 +27,15 @@ use fuser::{
 };
 
 use super::FuseAdapter;
-use super::adoption::{may_be_done_already, may_be_written_already};
-use super::convert::{bytes, new_node, time_change};
+use super::adoption::may_be_done_already;
+use super::convert::{self, bytes, inode, new_node, time_change};
+use super::flags::sets_flags;
 use super::late_lookups::request_arrived;
 use super::lock_request::KernelLockRequest;
 use super::readers::Readers;
 use super::replies::checked;
 use super::snapshot_reads::lock_in_snapshot;
-use super::virtual_xattrs::is_virtual;
+use super::virtual_xattrs::{LOSSES, is_virtual};
 
 /// The adapter with protection against panics.
 pub struct Guarded {
@@ -71,13 +74,14 @@ impl Guarded {
 ///
 /// A request that meets a condition after `if` is handled by the expression after the first such condition instead.
 /// Other requests are handled by the expression after `else`, or without one by the adapter's method of the same name.
+/// They pass the gate with the need after `needs`.
 macro_rules! guarded {
     (@first $first:expr $(, $second:expr)?) => { $first };
     (
         |$adapter:ident, $request:ident|
         $(
-            $name:ident($ino:ident: INodeNo, $($argument:ident: $kind:ty),*)
-            $(if $condition:expr => $diverted:expr),* $(, else $handler:expr)?;
+            $name:ident($ino:ident: INodeNo, $($argument:ident: $kind:ty),*) needs $need:expr
+            $(, if $condition:expr => $diverted:expr)* $(, else $handler:expr)?;
         )*
     ) => {
         $(fn $name(&self, $request: &Request, $ino: INodeNo, $($argument: $kind),*) {
@@ -85,7 +89,8 @@ macro_rules! guarded {
                 $(if $condition {
                     return $diverted;
                 })*
-                guarded!(@first $($handler,)? $adapter.$name($request, $ino, $($argument),*))
+                let access = Access { user: $request.uid(), need: $need };
+                access.during_call(|| guarded!(@first $($handler,)? $adapter.$name($request, $ino, $($argument),*)))
             });
         })*
     };
@@ -93,6 +98,27 @@ macro_rules! guarded {
 
 fn in_snapshot(ino: INodeNo) -> bool {
     is_tagged(InodeId(ino.0))
+}
+
+/// Returns the need of a request that moves or replaces these entries. The handler rejects an invalid name.
+fn trees(entries: [(INodeNo, &OsStr); 2]) -> Need {
+    Need::Trees(
+        entries.into_iter().filter_map(|(parent, name)| Some((inode(parent), convert::name(name).ok()?))).collect(),
+    )
+}
+
+/// Returns the need of SETATTR. The kernel passes a handle only for `ftruncate`.
+fn attributes(ino: INodeNo, size: Option<u64>, fh: Option<FileHandle>) -> Need {
+    match size {
+        None => Need::Change(inode(ino)),
+        Some(0) => Need::Emptying(inode(ino), fh.map(|fh| fh.0)),
+        Some(_) => Need::Data(inode(ino), fh.map(|fh| fh.0)),
+    }
+}
+
+/// Returns the need of a lock request. An unlock must reach a stale handle, because it ends the barrier of a lost lock.
+fn locking(fh: FileHandle, kind: i32) -> Need {
+    if kind == libc::F_UNLCK { Need::Nothing } else { Need::Lock(fh.0) }
 }
 
 impl fuser::Filesystem for Guarded {
@@ -111,24 +137,26 @@ impl fuser::Filesystem for Guarded {
 
     guarded! {
         |adapter, request|
-        lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry)
+        lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry) needs Need::Nothing,
             if in_snapshot(parent) || name == SNAPSHOTS_DIRECTORY
             => adapter.look_up_in_snapshots(request, parent, name, reply);
-        forget(ino: INodeNo, lookups: u64) if in_snapshot(ino) => adapter.snapshots.forget(InodeId(ino.0), lookups);
-        getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr)
+        forget(ino: INodeNo, lookups: u64) needs Need::Nothing,
+            if in_snapshot(ino) => adapter.snapshots.forget(InodeId(ino.0), lookups);
+        getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) needs Need::Nothing,
             if in_snapshot(ino) => adapter.snapshot_attributes(request, ino, reply),
             // The kernel passes a file handle for reads, but not for fstat(2).
             else adapter.reply_attributes(request, ino, fh.is_some(), reply);
         statx(ino: INodeNo, _fh: Option<FileHandle>, _flags: u32, _mask: StatxMask, reply: ReplyStatx)
+            needs Need::Nothing,
             if !adapter.abilities.requests_birth => reply.error(Errno::ENOSYS),
             if in_snapshot(ino) => adapter.snapshot_attributes(request, ino, reply),
             else adapter.reply_attributes(request, ino, false, reply);
         setattr(
             ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>, size: Option<u64>,
-            atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, _ctime: Option<SystemTime>, _fh: Option<FileHandle>,
+            atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, _ctime: Option<SystemTime>, fh: Option<FileHandle>,
             _crtime: Option<SystemTime>, _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>,
             _flags: Option<BsdFileFlags>, clear_suid_sgid: bool, reply: ReplyAttr
-        )
+        ) needs attributes(ino, size, fh),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
             else {
                 let mode = mode.map(|mode| mode & 0o7777);
@@ -136,19 +164,25 @@ impl fuser::Filesystem for Guarded {
                 let asked = AttributeChanges { mode, uid, gid, size, atime, mtime, clear_suid_sgid, ctime: None };
                 adapter.change_attributes(request, ino, asked, reply)
             };
-        readlink(ino: INodeNo, reply: ReplyData) if in_snapshot(ino) => adapter.read_snapshot_link(ino, reply);
+        readlink(ino: INodeNo, reply: ReplyData) needs Need::Nothing,
+            if in_snapshot(ino) => adapter.read_snapshot_link(ino, reply);
         mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner, reply: ReplyEntry)
+            needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = checked!(new_node(mode, rdev), reply);
                 adapter.make("mknod", adapter.creator(owner, umask), (parent, name), node, mode, reply)
             };
         mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry)
+            needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else adapter.make("mkdir", adapter.creator(owner, umask), (parent, name), NewNode::Directory, mode, reply);
-        unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) if in_snapshot(parent) => reply.error(Errno::EROFS);
-        rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) if in_snapshot(parent) => reply.error(Errno::EROFS);
+        unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
+            if in_snapshot(parent) => reply.error(Errno::EROFS);
+        rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
+            if in_snapshot(parent) => reply.error(Errno::EROFS);
         symlink(parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry)
+            needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = NewNode::Symlink(bytes(target.as_os_str()));
@@ -157,109 +191,116 @@ impl fuser::Filesystem for Guarded {
         rename(
             parent: INodeNo, name: &OsStr, newparent: INodeNo, newname: &OsStr, flags: RenameFlags,
             owner: Option<Owner>, reply: ReplyEmpty
-        )
+        ) needs trees([(parent, name), (newparent, newname)]),
             if in_snapshot(parent) || in_snapshot(newparent)
             => reply.error(if in_snapshot(parent) == in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV });
-        link(ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry)
+        link(ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) needs Need::Change(inode(newparent)),
             if in_snapshot(ino) || in_snapshot(newparent)
             => reply.error(if in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV });
-        open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen)
+        open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen) needs Need::Nothing,
             if in_snapshot(ino) => adapter.open_snapshot_file(ino, flags, reply);
         read(
             ino: INodeNo, fh: FileHandle, offset: u64, size: u32, flags: OpenFlags, lock_owner: Option<LockOwner>,
             reply: ReplyData
-        ) if in_snapshot(ino) => adapter.read_snapshot_file(fh, offset, size, reply);
+        ) needs Need::Handle(fh.0),
+            if in_snapshot(ino) => adapter.read_snapshot_file(fh, offset, size, reply);
+        // The gate checks a WRITE later, because a refused one must drop or save its pages.
         write(
             ino: INodeNo, fh: FileHandle, offset: u64, data: &[u8], write_flags: WriteFlags, flags: OpenFlags,
             lock_owner: Option<LockOwner>, reply: ReplyWrite
-        )
-            if in_snapshot(ino) => reply.error(Errno::EROFS),
-            if may_be_written_already(request, write_flags) => {
-                tracing::warn!(operation = "write", "the previous client died during this change; responding with EIO");
-                reply.error(Errno::EIO)
-            };
-        flush(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
+        ) needs Need::Nothing,
+            if in_snapshot(ino) => reply.error(Errno::EROFS);
+        flush(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) needs Need::Nothing,
+            if in_snapshot(ino) => reply.ok();
         release(
             ino: INodeNo, fh: FileHandle, _flags: OpenFlags, _lock_owner: Option<LockOwner>, _flush: bool,
             reply: ReplyEmpty
-        )
+        ) needs Need::Nothing,
             if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply),
             else {
                 adapter.serving.release(fh.0);
                 reply.ok()
             };
-        fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
-        opendir(ino: INodeNo, flags: OpenFlags, reply: ReplyOpen)
+        fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) needs Need::Handle(fh.0),
+            if in_snapshot(ino) => reply.ok();
+        opendir(ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) needs Need::Nothing,
             if in_snapshot(ino) => adapter.open_snapshot_directory(ino, reply);
-        readdir(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory)
+        readdir(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) needs Need::Nothing,
             if in_snapshot(ino) => adapter.list_in_snapshots(fh, offset, reply);
-        readdirplus(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus)
+        readdirplus(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) needs Need::Nothing,
             if in_snapshot(ino) => adapter.list_in_snapshots(fh, offset, reply);
-        releasedir(ino: INodeNo, fh: FileHandle, flags: OpenFlags, reply: ReplyEmpty)
+        releasedir(ino: INodeNo, fh: FileHandle, flags: OpenFlags, reply: ReplyEmpty) needs Need::Nothing,
             if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply);
-        fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
-        statfs(ino: INodeNo, reply: ReplyStatfs);
+        fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) needs Need::Nothing,
+            if in_snapshot(ino) => reply.ok();
+        statfs(ino: INodeNo, reply: ReplyStatfs) needs Need::Nothing;
         setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, reply: ReplyEmpty)
+            needs Need::Change(inode(ino)),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
             if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);
-        getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr)
+        getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) needs Need::Nothing,
             if is_virtual(name) => adapter.virtual_xattr(request, ino, name, size, reply),
             if in_snapshot(ino) => adapter.snapshot_xattr(ino, name, size, reply);
-        listxattr(ino: INodeNo, size: u32, reply: ReplyXattr)
+        listxattr(ino: INodeNo, size: u32, reply: ReplyXattr) needs Need::Nothing,
             if in_snapshot(ino) => adapter.snapshot_xattr_names(request, ino, size, reply);
-        removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty)
+        removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(ino)),
+            if name == LOSSES => adapter.clear_losses(reply),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
             if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);
-        access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);
+        access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) needs Need::Nothing;
         create(
             parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, _kill_suid_gid: bool, owner: Owner,
             reply: ReplyCreate
-        )
+        ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else adapter.make_file(adapter.creator(owner, umask), (parent, name), mode, flags, reply);
         getlk(
             ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, reply: ReplyLock
-        )
+        ) needs Need::Handle(fh.0),
             if in_snapshot(ino) => reply.locked(start, end, libc::F_UNLCK, 0),
             else adapter.get_lock(KernelLockRequest::fcntl(request, (ino, fh), owner, (start, end), pid), kind, reply);
         setlk(
             ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, sleep: bool,
             reply: ReplyEmpty
-        )
+        ) needs locking(fh, kind),
             if in_snapshot(ino) => lock_in_snapshot(kind, reply),
             else {
                 let asked = KernelLockRequest::fcntl(request, (ino, fh), owner, (start, end), pid);
                 adapter.set_lock(request, asked, kind, sleep, reply)
             };
         flock(ino: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32, sleep: bool, reply: ReplyEmpty)
+            needs locking(fh, kind),
             if in_snapshot(ino) => lock_in_snapshot(kind, reply),
             else {
                 let asked = KernelLockRequest::flock(request, (ino, fh), owner, pid);
                 adapter.set_lock(request, asked, kind, sleep, reply)
             };
-        bmap(ino: INodeNo, blocksize: u32, idx: u64, reply: ReplyBmap);
+        bmap(ino: INodeNo, blocksize: u32, idx: u64, reply: ReplyBmap) needs Need::Nothing;
         ioctl(
             ino: INodeNo, _fh: FileHandle, _flags: IoctlFlags, command: u32, data: &[u8], _out_size: u32,
             reply: ReplyIoctl
-        ), else adapter.control(request, InodeId(ino.0), command, data, reply);
+        ) needs if sets_flags(command) { Need::Change(inode(ino)) } else { Need::Nothing },
+            else adapter.control(request, InodeId(ino.0), command, data, reply);
         poll(
             ino: INodeNo, fh: FileHandle, notifier: PollNotifier, events: PollEvents, flags: PollFlags,
             reply: ReplyPoll
-        );
+        ) needs Need::Nothing;
         fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32, reply: ReplyEmpty)
+            needs Need::Data(inode(ino), Some(fh.0)),
             if in_snapshot(ino) => reply.error(Errno::EROFS);
-        lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek)
+        lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) needs Need::Handle(fh.0),
             if in_snapshot(ino) => adapter.seek_in_snapshot_file(fh, offset, whence, reply);
         copy_file_range(
             ino_in: INodeNo, fh_in: FileHandle, offset_in: u64, ino_out: INodeNo, fh_out: FileHandle,
             offset_out: u64, length: u64, flags: CopyFileRangeFlags, reply: ReplyWrite
-        ) if in_snapshot(ino_out) => reply.error(Errno::EROFS);
+        ) needs Need::Data(inode(ino_out), Some(fh_out.0)),
+            if in_snapshot(ino_out) => reply.error(Errno::EROFS);
         tmpfile(
             parent: INodeNo, mode: u32, umask: u32, flags: i32, _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate
-        )
+        ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             if !adapter.abilities.makes_unnamed => reply.error(Errno::ENOSYS),
             else adapter.make_unnamed(adapter.creator(owner, umask), parent, mode, flags, reply);
-        syncfs(ino: INodeNo, reply: ReplyEmpty);
+        syncfs(ino: INodeNo, reply: ReplyEmpty) needs Need::Nothing;
     }
 }

@@ -47,11 +47,14 @@ impl KernelLockRequest {
     /// otherwise believe that it has held its lock throughout, and closing the file would not release a new lock.
     pub(super) async fn owner(&self, filesystem: &Filesystem, unlocks: bool) -> Result<LockOwner, ClientError> {
         filesystem.handle(self.handle)?;
+        Ok(filesystem.lock_owner(self.origin(unlocks), self.task.lock_kind()).await)
+    }
+
+    pub(super) fn origin(&self, unlocks: bool) -> LockOrigin {
         let Self { inode, handle, kernel_owner, pid, .. } = *self;
         // A `flock` always covers the whole file.
         let call = if self.range == LockRange::WHOLE { self.call } else { LockCall::Fcntl };
-        let origin = LockOrigin { call, inode, handle, kernel_owner, pid: (!unlocks).then_some(pid) };
-        Ok(filesystem.lock_owner(origin, self.task.lock_kind()).await)
+        LockOrigin { call, inode, handle, kernel_owner, pid: (!unlocks).then_some(pid) }
     }
 
     pub(super) async fn lock(&self, filesystem: &Filesystem, write: bool) -> Result<LockRequest, ClientError> {

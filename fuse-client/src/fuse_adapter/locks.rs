@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use cairn_client::filesystem::gate::Access;
 use cairn_proto::ids::RequestId;
 use fuser::{Errno, ReplyEmpty, ReplyLock, Request};
 
@@ -22,17 +23,15 @@ impl FuseAdapter {
         };
         if wait {
             let waiting = WaitingLock { unique: req.request_id().0, asked, write };
-            return self.begin("setlk", self.lock_queue.clone().wait(waiting, Some(reply)));
+            return self.begin("setlk", Access::during(self.lock_queue.clone().wait(waiting, Some(reply))));
         }
         let (serving, request, begun) = (self.serving.clone(), RequestId::random(), Instant::now());
         // The `Filesystem` applies the timeout, and releases the lock if it is granted after that timeout.
-        self.begin("setlk", async move {
-            let locking = async {
-                let filesystem = serving.ready().await?;
-                filesystem.lock(request, asked.handle, asked.lock(&filesystem, write).await?).await
-            };
-            reply_empty(reply, finish("setlk", request, begun, locking.await));
+        let locking = Access::during(async move {
+            let filesystem = serving.ready().await?;
+            filesystem.lock(request, asked.handle, asked.lock(&filesystem, write).await?).await
         });
+        self.begin("setlk", async move { reply_empty(reply, finish("setlk", request, begun, locking.await)) });
     }
 
     fn unlock(&self, asked: KernelLockRequest, reply: ReplyEmpty) {
@@ -43,6 +42,7 @@ impl FuseAdapter {
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {
             let filesystem = serving.eventually_ready().await;
+            filesystem.unlock_lost(asked.origin(true), asked.range);
             filesystem.unlock(request, asked.inode, asked.owner(&filesystem, true).await?, asked.range).await
         };
         self.run("setlk", request, work, |result| reply_empty(reply, result));

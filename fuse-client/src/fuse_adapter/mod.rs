@@ -58,12 +58,17 @@ mod snapshot_reads;
 mod space;
 mod task_status;
 mod unmounting;
-mod virtual_xattrs;
+pub mod virtual_xattrs;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use cairn_client::detached_call::Bound;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::handover::Journal;
+use cairn_client::serving::Serving;
+use cairn_client::snapshots::SnapshotTree;
 use fuser::Request;
 
 use self::abilities::Abilities;
@@ -77,10 +82,6 @@ use self::no_replace::NoReplaceThreads;
 use self::overlays::UpperLayers;
 use self::space::Space;
 use self::unmounting::UnmountGuard;
-use cairn_client::detached_call::Bound;
-use cairn_client::filesystem::Filesystem;
-use cairn_client::serving::Serving;
-use cairn_client::snapshots::SnapshotTree;
 
 /// The FUSE interface of a mounted file system.
 pub struct FuseAdapter {
@@ -98,6 +99,8 @@ pub struct FuseAdapter {
     cache_jobs: CacheJobs,
     in_flight: InFlight,
     lock_queue: Arc<LockQueue>,
+    /// The journal that records the outcomes of writes, if the mount can outlive this process.
+    journal: Option<Arc<Journal>>,
     abilities: Abilities,
     /// Whether ID-mapped mounts are allowed. This cannot change while the file system is mounted.
     maps_ids: bool,
@@ -127,11 +130,18 @@ impl FuseAdapter {
             upper_layers: UpperLayers::default(),
             cache_jobs: CacheJobs::default(),
             in_flight,
+            journal: None,
             abilities: Abilities::default(),
             maps_ids,
             refuses_handles,
             ended: Arc::default(),
         }
+    }
+
+    /// Records the outcomes of writes in a journal, which no other process may change any more.
+    fn watch_writes(&mut self, journal: &Arc<Journal>) {
+        journal.watch_writes();
+        self.journal = Some(journal.clone());
     }
 
     /// Returns the current `Filesystem`, for requests that are served from memory.

@@ -9,6 +9,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Caller;
+use cairn_client::filesystem::kernel_writes::KernelWrite;
+use cairn_client::filesystem::writeback::SyncScope;
+use cairn_client::handover::WatchedWrite;
+use cairn_client::on_behalf_of::on_behalf_of;
+use cairn_client::snapshots::is_tagged;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode};
@@ -20,6 +26,7 @@ use fuser::{
 use futures::FutureExt;
 
 use super::abilities::Abilities;
+use super::adoption::watch_write;
 use super::attributes::as_if_modified;
 use super::caller_groups::groups_of;
 use super::caller_ids::process_of;
@@ -37,11 +44,6 @@ use super::snapshot_names::check_is_live;
 use super::space::{reply_space, reported_inode};
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, load, meters};
-use cairn_client::filesystem::Caller;
-use cairn_client::filesystem::kernel_writes::KernelWrite;
-use cairn_client::filesystem::writeback::SyncScope;
-use cairn_client::on_behalf_of::on_behalf_of;
-use cairn_client::snapshots::is_tagged;
 
 /// The maximum number of bytes that one copy_file_range request copies. The value is below 4 GiB, and is a multiple of
 /// every block size.
@@ -150,16 +152,18 @@ impl fuser::Filesystem for FuseAdapter {
         let (parent, child) = (inode(newparent), checked!(name(newname), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
         let work = async move { serving.ready().await?.link(caller, inode(ino), parent, made).await };
+        let work = on_behalf_of(caller.uid, work);
         self.run("link", caller.request, work, move |result| reply_made(reply, &ttls, parent, &child, result));
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let (begun, ino, options) = (self.begun(req), inode(ino), open_options(flags.0));
-        if let Some((number, handle)) = self.core().try_open(ino, options) {
+        let caller = caller(req);
+        if let Some((number, handle)) = self.core().try_open(caller, ino, options) {
             meters::count("open", true, begun.elapsed());
             return reply.opened(FileHandle(number), self.abilities.fopen_flags(&handle));
         }
-        let (closing, caller, abilities) = (self.serving.clone(), caller(req), self.abilities);
+        let (closing, abilities) = (self.serving.clone(), self.abilities);
         let work = self.query(move |filesystem| async move {
             let number = filesystem.open(caller, ino, options).await?;
             let handle = filesystem.handle(number)?;
@@ -234,9 +238,18 @@ impl fuser::Filesystem for FuseAdapter {
     ) {
         self.cpu_affinity.waits();
         let (begun, measured) = (Instant::now(), load::take());
+        // The writeback of a mapping is simply repeated after a crash, because it stores the current contents of its pages.
+        let journal = self.journal.as_ref().filter(|_| !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE));
+        let watched = journal.and_then(|journal| watch_write(journal, req));
+        if journal.is_some() && watched.is_none() {
+            tracing::warn!(operation = "write", "the previous client died during this change; responding with EIO");
+            return reply.error(Errno::EIO);
+        }
+        let answered = watched.clone();
         let reply = move |result: Result<u32, Errno>| {
             measured.transferred(0, result.unwrap_or(0) as usize);
             reply_written(reply, result);
+            answered.iter().for_each(WatchedWrite::end);
         };
         let (serving, caller) = (self.serving.clone(), self.writer(req, write_flags));
         let write = KernelWrite {
@@ -256,7 +269,8 @@ impl fuser::Filesystem for FuseAdapter {
         // If the write fits into the buffer, it is handled here without a handoff to the runtime.
         let core = self.core();
         if (write.stores_mapping || !core.may_lose_setgid(caller, write.inode))
-            && let Some(result) = core.try_write_for_kernel(caller, &write, data)
+            && let Some(result) =
+                WatchedWrite::during_call(watched.clone(), || core.try_write_for_kernel(caller, &write, data))
         {
             drop(change);
             return reply(finish("write", caller.request, begun, result));
@@ -273,7 +287,7 @@ impl fuser::Filesystem for FuseAdapter {
             }
             Ok(written)
         };
-        self.run("write", caller.request, work, reply);
+        self.run("write", caller.request, WatchedWrite::during(watched, work), reply);
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) {
@@ -304,8 +318,8 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn fsync(&self, req: &Request, _ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
         let wanted = if datasync { SyncScope::Bytes } else { SyncScope::Everything };
-        let (serving, request) = (self.serving.clone(), caller(req).request);
-        let work = async move { serving.sync(request, fh.0, wanted).await };
+        let (serving, Caller { request, uid, .. }) = (self.serving.clone(), caller(req));
+        let work = on_behalf_of(uid, async move { serving.sync(request, fh.0, wanted).await });
         let serving = self.serving.clone();
         self.run_on_runtime("fsync", request, work, move |result| {
             reply_empty(reply, result);
@@ -353,9 +367,9 @@ impl fuser::Filesystem for FuseAdapter {
         reply.ok();
     }
 
-    fn fsyncdir(&self, req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+    fn fsyncdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let (syncing, serving, caller) = (self.serving.clone(), self.serving.clone(), caller(req));
-        let work = async move { syncing.sync_mount(caller).await };
+        let work = async move { syncing.sync_directory(caller, (inode(ino), fh.0)).await };
         self.run_on_runtime("fsyncdir", caller.request, work, move |result| {
             reply_empty(reply, result);
             if result.is_err() {

@@ -6,11 +6,14 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use cairn_client::cache_attributes;
-use cairn_proto::ids::InodeId;
-use fuser::{Errno, INodeNo, ReplyXattr, Request};
+use cairn_proto::ids::{InodeId, RequestId};
+use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
 
-use super::replies::reply_xattr;
+use super::replies::{reply_empty, reply_xattr};
 use super::{FuseAdapter, locations, no_replace};
+
+/// The attribute whose removal clears the losses of the mount. The kernel allows that only with CAP_SYS_ADMIN.
+pub const LOSSES: &str = "trusted.cairn.losses";
 
 /// Returns whether the name belongs to a virtual attribute.
 pub(super) fn is_virtual(name: &OsStr) -> bool {
@@ -21,6 +24,13 @@ pub(super) fn is_virtual(name: &OsStr) -> bool {
 }
 
 impl FuseAdapter {
+    /// Handles the removal of [`LOSSES`].
+    pub(super) fn clear_losses(&self, reply: ReplyEmpty) {
+        let serving = self.serving.clone();
+        let work = async move { serving.ready().await.map(|filesystem| filesystem.clear_losses()) };
+        self.run("removexattr", RequestId::random(), work, |result| reply_empty(reply, result));
+    }
+
     /// Handles GETXATTR for a name for which [`is_virtual`] holds.
     pub(super) fn virtual_xattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         if let Some(rest) = name.as_bytes().strip_prefix(cache_attributes::PREFIX.as_bytes()) {

@@ -9,11 +9,12 @@ use cairn_proto::ids::{InodeId, SessionId, SlotId};
 use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::protocol::resumption::Holding;
 
+use super::command::Use;
 use super::fault::corrupt;
-use super::keys;
-use super::locks;
+use super::keys::{self, ClaimKind, KeyFields};
 use super::read::{self, Direction};
 use super::records::{Claim, Inode, Lapse, Open, Session, Slot};
+use super::{ancestry, locks};
 use crate::storage::{ReadView, StorageError};
 
 /// Returns whether a session has claims. This costs one read.
@@ -40,21 +41,91 @@ pub(super) fn lapse(view: &dyn ReadView, session: SessionId) -> Result<Option<La
     read::plain(view, &keys::lapse(session))
 }
 
+/// Returns a session's claim, which can outlast its inode.
+pub(super) fn claim(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<Option<Claim>, StorageError> {
+    read::plain(view, &keys::claim(session, id))
+}
+
+/// Returns the claims of all sessions but one on an inode.
+pub(super) fn of_others(
+    view: &dyn ReadView,
+    session: Option<SessionId>,
+    id: InodeId,
+) -> Result<Vec<(SessionId, Claim)>, StorageError> {
+    let mut found = Vec::new();
+    for other in read::claimants(view, id)?.into_iter().filter(|other| Some(*other) != session) {
+        found.extend(claim(view, other, id)?.map(|claim| (other, claim)));
+    }
+    Ok(found)
+}
+
+/// Returns those of a session's uses that the claim of another session has not recorded yet.
+pub fn unrecorded(
+    view: &dyn ReadView,
+    session: SessionId,
+    uses: impl IntoIterator<Item = (InodeId, Use)>,
+) -> Result<Vec<(InodeId, Use)>, StorageError> {
+    let mut new = Vec::new();
+    for (id, used) in uses {
+        let is_new = |(_, before): &(SessionId, Claim)| {
+            let mut after = before.clone();
+            after.note(&used);
+            after != *before
+        };
+        if of_others(view, Some(session), id)?.iter().any(is_new) {
+            new.push((id, used));
+        }
+    }
+    Ok(new)
+}
+
+/// Returns the claimed inodes that lie within a directory. The cost grows with the number of claims in the cluster.
+pub fn within(view: &dyn ReadView, directory: InodeId) -> Result<Vec<InodeId>, StorageError> {
+    let mut found = Vec::new();
+    for key in read::keys_of(view, keys::claim_records(ClaimKind::Claimants))? {
+        let mut fields = KeyFields::of(&key);
+        fields.u8()?;
+        let id = InodeId(fields.u64()?);
+        found.extend(ancestry::lies_within(view, id, directory)?.then_some(id));
+    }
+    Ok(found)
+}
+
+/// Returns the exclusive leases of other sessions that may hide a conflict with a session's claims, with their holders.
+/// Only an expired session can have such claims, so their recall never waits for the resumption of another session.
+pub fn leased_to_others(view: &dyn ReadView, session: SessionId) -> Result<Vec<(InodeId, SessionId)>, StorageError> {
+    let mut found = Vec::new();
+    for id in of_session(view, session)? {
+        let holder = read::exclusive_holder(view, id)?.filter(|holder| *holder != session);
+        if let Some((holder, (claim, inode))) = holder.zip(claimed(view, session, id)?)
+            && (claim.is_intact(&inode) || (inode.is_file() && claim.may_have_locks()))
+        {
+            found.push((id, holder));
+        }
+    }
+    Ok(found)
+}
+
 /// Returns a session's claim together with the inode, if both exist.
 pub(super) fn claimed(
     view: &dyn ReadView,
     session: SessionId,
     id: InodeId,
 ) -> Result<Option<(Claim, Inode)>, StorageError> {
-    let Some(claim) = read::plain::<Claim>(view, &keys::claim(session, id))? else { return Ok(None) };
+    let Some(claim) = claim(view, session, id)? else { return Ok(None) };
     Ok(read::inode(view, id)?.map(|inode| (claim, inode)))
 }
 
 /// Returns whether a session has a claim on an inode, and another session has changed, removed or locked the inode
-/// since, or may be buffering changes to it now.
+/// since, or may be buffering changes to it now. A read of a file counts too if the session has lost a lock, or if
+/// another session has taken any lock on that file.
 pub(super) fn is_broken(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
     let Some((claim, inode)) = claimed(view, session, id)? else { return Ok(false) };
-    Ok(!claim.is_intact(&inode) || read::exclusive_holder(view, id)?.is_some_and(|holder| holder != session))
+    Ok(!claim.is_intact(&inode)
+        || read::exclusive_holder(view, id)?.is_some_and(|holder| holder != session)
+        || (claim.details.was_read
+            && inode.is_file()
+            && (claim.details.has_other_lock || lapse(view, session)?.is_some_and(|lapse| lapse.has_lost_lock))))
 }
 
 /// Returns whether a mutation stores buffered data, attributes or locks that conflict with another session's changes.

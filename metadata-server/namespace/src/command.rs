@@ -13,6 +13,7 @@ use cairn_proto::ids::{
     BackupId, ChunkNodeId, ClusterId, DiskId, Generation, InodeId, MetadataNodeId, PartitionId, PoolId, RequestId,
     SessionEpoch, SessionId, SnapshotId, SnapshotUuid, TableEpoch, TokenId,
 };
+use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::FsError;
@@ -439,6 +440,29 @@ pub enum Action {
         /// Whether the session is idle.
         is_idle: bool,
     },
+    // The following actions require feature level 8. Below that level they change nothing.
+    /// Records in the claims of other sessions how a session has used inodes without a mutation. Outcome: `Done`.
+    UseClaimed {
+        /// The session.
+        session: SessionId,
+        /// The inodes, each with its use.
+        uses: Vec<(InodeId, Use)>,
+    },
+}
+
+/// A use of an inode that can conflict with the changes that another session has buffered for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Use {
+    /// The attributes or the data of a file were read, or a directory was listed.
+    Read,
+    /// A name was looked up in a directory.
+    Lookup(Name),
+    /// The contents were set, even if they have stayed the same.
+    Overwrite,
+    /// The mode, the owner or the group was set, even if it has stayed the same.
+    SetPermissions,
+    /// A name was removed from a directory.
+    Remove(Name),
 }
 
 /// The extents in the first part of a range that is copied out of a snapshot.

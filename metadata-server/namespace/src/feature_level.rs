@@ -5,9 +5,8 @@
 //! version `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 7 are released and must not change. A
 //! new command or record, or a change to a command's behaviour, needs level 8.
 
-use super::keys;
-use super::read;
 use super::records::Cluster;
+use super::{keys, read};
 use crate::storage::{ReadView, StorageError};
 
 /// The level at which every cluster starts. The level does not depend on the software version, because members with
@@ -15,9 +14,9 @@ use crate::storage::{ReadView, StorageError};
 /// support a higher level.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The newest feature level that this software version supports.
-pub const NEWEST_FEATURE_LEVEL: u32 = 7;
+pub const NEWEST_FEATURE_LEVEL: u32 = 8;
 /// The newest level that a leader raises a cluster to.
-pub const OFFERED_FEATURE_LEVEL: u32 = 7;
+pub const OFFERED_FEATURE_LEVEL: u32 = 8;
 
 /// A behaviour of the state machine that is enabled from a certain level on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +87,9 @@ pub enum Feature {
     Whiteouts,
     /// Files and directories may be immutable or append-only.
     InodeFlags,
+    /// Operations break claims even if they change nothing, and leases break none. Claims record reads and locks, and a
+    /// session may retain a lock until it has stored its changes.
+    DetailedClaims,
 }
 
 impl Feature {
@@ -118,6 +120,7 @@ impl Feature {
             | Self::Whiteouts
             | Self::InodeFlags
             | Self::StorageClasses => 7,
+            Self::DetailedClaims => 8,
         }
     }
 }

@@ -56,11 +56,11 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Query, QueryResult};
 use cairn_proto::tunables::tunables;
-
-use crate::storage::{ReadView, StorageError, Transaction};
 use command::{Action, Appointment, Command, Outcome};
 use ops::Conditions;
 use state::State;
+
+use crate::storage::{ReadView, StorageError, Transaction};
 
 /// Applies a command and writes its changes to `tx`. An error means that the state is inconsistent or the engine
 /// failed. The server must then stop and must not use `tx`.
@@ -155,6 +155,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::CountUsage { limit } => ops::count_usage(state, *limit as usize).map(|()| Outcome::Done),
         Action::AppointManager { certificate } => ops::appoint_manager(state, certificate),
         Action::SetIdle { session, epoch, is_idle } => ops::set_idle(state, *session, *epoch, *is_idle),
+        Action::UseClaimed { session, uses } => ops::use_claimed(state, *session, uses).map(|()| Outcome::Done),
         Action::ChangeRestore(change) => ops::change_restore(state, change),
         Action::ChangeCatalog(change) => ops::change_catalog(state, change),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),

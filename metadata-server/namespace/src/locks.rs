@@ -4,11 +4,12 @@
 use std::ops::ControlFlow;
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
 
+use super::claims;
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
-use super::records::{self, Claim, Lock};
+use super::records::{self, Lock};
 use crate::storage::{ReadView, StorageError};
 
 /// Returns all locks on a file, grouped by owner.
@@ -26,18 +27,20 @@ pub fn in_effect(
 ) -> Result<Vec<HeldLock>, StorageError> {
     let (mut locks, silent) = (held(view, inode)?, possible_lock_holders(view, inode)?);
     if requester.is_none_or(|requester| !silent.contains(&requester)) {
-        let (owner, range) = (LockOwner { kind: LockKind::Unseen, id: u64::MAX }, LockRange::WHOLE);
-        locks.extend(silent.into_iter().map(|session| HeldLock { session, owner, range, write: true, pid: 0 }));
+        locks.extend(silent.into_iter().map(any_lock_of));
     }
     Ok(locks)
+}
+
+fn any_lock_of(session: SessionId) -> HeldLock {
+    HeldLock { session, owner: LockOwner::UNKNOWN, range: LockRange::WHOLE, write: true, pid: 0 }
 }
 
 /// Returns the live sessions that may have granted locks on a file under a lease that is now a claim.
 fn possible_lock_holders(view: &dyn ReadView, id: InodeId) -> Result<Vec<SessionId>, StorageError> {
     let mut holders = Vec::new();
-    for session in read::claimants(view, id)? {
-        let claim = read::plain::<Claim>(view, &keys::claim(session, id))?;
-        if claim.is_some_and(|claim| claim.covers_locks()) && view.get(&keys::session(session))?.is_some() {
+    for (session, claim) in claims::of_others(view, None, id)? {
+        if claim.may_have_locks() && view.get(&keys::session(session))?.is_some() {
             holders.push(session);
         }
     }
@@ -68,7 +71,12 @@ pub(crate) fn conflicting_lock(
     session: SessionId,
     lock: &LockRequest,
 ) -> Result<Option<HeldLock>, StorageError> {
-    let held = in_effect(view, lock.inode, Some(session))?;
+    let mut held = in_effect(view, lock.inode, Some(session))?;
+    if lock.owner == LockOwner::UNKNOWN {
+        // The client wants to grant locks locally. The claim of an expired session would not learn of those locks.
+        let claims = claims::of_others(view, Some(session), lock.inode)?;
+        held.extend(claims.iter().filter(|(_, claim)| claim.may_have_locks()).map(|(other, _)| any_lock_of(*other)));
+    }
     Ok(held.into_iter().filter(|other| other.blocks(session, lock)).min_by_key(|other| other.range.start))
 }
 

@@ -11,9 +11,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode};
 use cairn_proto::protocol::publication::{Condition, Content};
 
-use super::keys;
-use super::ops;
-use super::read;
+use super::{keys, ops, read};
 use crate::storage::{ReadView, StorageError};
 
 /// How a mutation affects one inode.
@@ -45,7 +43,7 @@ pub fn plan(view: &dyn ReadView, mutation: &Mutation) -> Result<Vec<AffectedInod
             // The directories are included even if the mutation appears to fail, so that their delegations are
             // recalled. Only the holder of a directory delegation knows the current entries, so the stored entries may
             // be outdated.
-            for directory in directories(mutation).into_iter().flatten() {
+            for (directory, _) in mutation.entries() {
                 if !plan.known.contains_key(&directory) {
                     plan.show(directory, false)?;
                 }
@@ -54,20 +52,6 @@ pub fn plan(view: &dyn ReadView, mutation: &Mutation) -> Result<Vec<AffectedInod
         _ => {}
     }
     Ok(plan.affected)
-}
-
-/// Returns the directories whose entries a mutation concerns.
-pub(super) fn directories(mutation: &Mutation) -> [Option<InodeId>; 2] {
-    match mutation {
-        Mutation::Create { parent, .. }
-        | Mutation::Link { parent, .. }
-        | Mutation::Unlink { parent, .. }
-        | Mutation::RemoveIf { parent, .. }
-        | Mutation::RemoveDirectory { parent, .. } => [Some(*parent), None],
-        Mutation::Publish(publication) => [Some(publication.parent), None],
-        Mutation::Rename { parent, new_parent, .. } => [Some(*parent), Some(*new_parent)],
-        _ => [None, None],
-    }
 }
 
 /// Returns whether a mutation affects anything on which clients may hold leases. For example, closing a file does not.
@@ -169,6 +153,7 @@ impl Plan<'_> {
             | Mutation::GiveUpExclusive { .. }
             | Mutation::SetLock { .. }
             | Mutation::Unlock { .. }
+            | Mutation::RetainLocks { .. }
             | Mutation::Accessed { .. }
             | Mutation::AccessedStrictly { .. }
             | Mutation::ReserveInodes { .. } => {}

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use cairn_proto::protocol::metadata::Mutation;
-
 use cairn_meta_namespace::command::{Action, Outcome};
+use cairn_proto::protocol::metadata::Mutation;
 
 /// The number of commands for each operation and outcome.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -54,6 +53,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::ChangeRestore(_) => "change_restore",
         Action::SetIdle { .. } => "set_idle",
         Action::ResumeSession { .. } => "resume_session",
+        Action::UseClaimed { .. } => "use_claimed",
         Action::RevokeLeases { .. } => "revoke_leases",
         Action::Mutate { mutation, .. } | Action::CopyFromSnapshot { mutation, .. } => mutation_word(mutation),
         Action::RegisterChunkServer(_) => "register_chunk_server",
@@ -132,7 +132,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::ReserveInodes { .. } => "reserve_inodes",
         Mutation::Hold { .. } => "hold",
         Mutation::SetLock { .. } => "set_lock",
-        Mutation::Unlock { .. } => "unlock",
+        Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => "unlock",
         Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } => "accessed",
         Mutation::CreateUnnamed { .. } => "create_unnamed",
     }
@@ -140,12 +140,12 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use cairn_meta_namespace::test_kit::builders::STAMP;
     use cairn_proto::ids::InodeId;
     use cairn_proto::protocol::FsError;
     use cairn_proto::protocol::metadata::MutationResult;
 
     use super::*;
-    use cairn_meta_namespace::test_kit::builders::STAMP;
 
     #[test]
     fn changes_are_told_apart_by_what_they_do_and_how_they_end() {

@@ -8,7 +8,7 @@ use cairn_proto::protocol::locks::{LockRequest, LockWait};
 use cairn_proto::protocol::metadata::MetadataReply;
 use tokio::time::Instant;
 
-use super::lock_releases::expire_silent_holders;
+use super::lock_releases::{await_retained, expire_silent_holders};
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::lock_queue::{TURN_TIMEOUT, Ticket};
@@ -27,15 +27,18 @@ pub(super) async fn wait(
     tokio::pin!(ended);
     loop {
         let state = poll.check(context, lock)?;
-        if state == LockWait::Busy {
-            // The expiry of a holder notifies this poll.
-            expire_silent_holders(context, leader, ticket.0, lock).await?;
-        }
+        // The expiry of a holder notifies this poll.
+        let held = if state == LockWait::Busy {
+            expire_silent_holders(context, leader, ticket.0, lock).await?
+        } else {
+            Vec::new()
+        };
         if state != LockWait::Busy || Instant::now() >= deadline {
             return Ok(MetadataReply::LockWait(state));
         }
         tokio::select! {
             () = poll.notified() => {}
+            () = await_retained(context, leader, &held, ticket.0, lock) => {}
             // Check again periodically, because another waiter may have let its turn expire without taking the lock.
             () = tokio::time::sleep_until(deadline.min(Instant::now() + TURN_TIMEOUT / 2)) => {}
             () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),

@@ -16,28 +16,17 @@ use cairn_runtime::telemetry::metric_names::{CLIENT_REQUESTS, LOAD_REPORTS};
 use tokio::time::Instant;
 
 use super::audit::Author;
-use super::checks;
-use super::compat;
-use super::events;
-use super::folder_replicas;
-use super::gateways;
-use super::holds;
 use super::inspection::{self, Viewer};
 use super::lock_releases::await_releases;
-use super::lock_wait;
-use super::loss_reports;
-use super::management;
-use super::moved_directories;
 use super::mutations::{self, MutationRequest};
-use super::operation_log;
 use super::queries::{self, QueryRequest};
-use super::restores;
-use super::resumption;
-use super::scope;
 use super::sessions::{self, KeepAlive};
 use super::snapshot_reads::{self, read_for};
 use super::tables::{self, Form};
-use super::turns;
+use super::{
+    checks, compat, events, folder_replicas, gateways, holds, lock_wait, loss_reports, management, moved_directories,
+    operation_log, restores, resumption, scope, turns,
+};
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken, require_session};
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -189,6 +178,12 @@ async fn answer(
             if matches!(mutation, Mutation::Rename { mode: RenameMode::Whiteout { .. }, .. }) {
                 context.require(Feature::Whiteouts)?;
             }
+            let mutation = match mutation {
+                Mutation::RetainLocks { .. } if !context.features()?.has(Feature::DetailedClaims) => {
+                    mutation.without_retention()
+                }
+                other => other,
+            };
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;
             // A lock request waits for its turn before the locks and the other waiters are examined.
@@ -330,7 +325,7 @@ async fn answer(
             restores::handle(context, (peer, grant), request, session, message).await.map(MetadataReply::Restore)
         }
         MetadataRequest::ResumeSession { session, epoch } => {
-            resumption::resume(context, leader, request, session, epoch).await
+            resumption::resume(context, leader, wait_limit, request, session, epoch).await
         }
         MetadataRequest::Holdings { session, after } => resumption::holdings(context, session, after).await,
         MetadataRequest::ReportLosses { session, report } => {

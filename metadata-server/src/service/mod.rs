@@ -11,6 +11,7 @@ mod audit;
 mod block_report;
 mod checks;
 mod chunk_control;
+mod claim_uses;
 mod classes;
 mod compat;
 mod events;
@@ -52,10 +53,11 @@ mod tokens;
 mod turns;
 mod unsent_inodes;
 
+pub use router::MetadataService;
+
 pub use crate::leader::access::joining_authority::JoiningAuthority;
 pub use crate::leader::cluster::data_directory::DataDirectory;
 pub use crate::leader::configured_timeouts::TimeoutError;
 pub use crate::leader::options::{ServiceOptions, ServiceTimings};
 pub use crate::leader::test_timeouts::{TEST_TIMEOUTS, TestTimeoutsError};
 pub use crate::leader::workers::start_worker_thread;
-pub use router::MetadataService;

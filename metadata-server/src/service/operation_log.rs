@@ -17,6 +17,9 @@ pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), 
         return Err(invalid(format!("this operation requires feature level {}", Feature::OperationLog.level())));
     }
     if let Mutation::Batch { operations } = mutation {
+        if operations.iter().any(|operation| matches!(operation.mutation, Mutation::RetainLocks { .. })) {
+            return Err(invalid("a batch cannot retain locks"));
+        }
         // A client takes timestamps from its own clock, which may be ahead of cluster time. A timestamp advances the
         // group's clock only if the timestamp is at most one second ahead of cluster time.
         let latest = context.group.agreed_time().await.plus(2 * MAX_STAMP_AHEAD);

@@ -13,6 +13,7 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
+use super::claim_uses;
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken, read_state, require_session};
 use crate::leader::leadership::Leader;
@@ -61,6 +62,9 @@ pub(super) async fn answer(
         };
         match read(context, &mut grants, view, listed).map_err(broken)? {
             Read::Answer { answer, view } => {
+                if claim_uses::record(context, &*view, sent.session, claim_uses::of_query(sent.query, &answer)).await? {
+                    continue;
+                }
                 let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
                 let grant = grants.finish(&answer);
                 return Ok(MetadataReply::Answered { answer: complete(context, leader, answer), sequence, grant });

@@ -8,12 +8,12 @@ use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::tunables::tunables;
 
-use super::checks;
 use super::snapshot_reads::read_for;
+use super::{checks, claim_uses};
 use crate::leader::context::{Context, broken};
-use crate::namespace::command::{Action, Outcome, RestoreChange};
+use crate::namespace::command::{Action, Outcome, RestoreChange, Use};
 use crate::namespace::feature_level::Feature;
-use crate::namespace::restores;
+use crate::namespace::{claims, restores};
 use crate::storage::ReadView;
 
 pub(super) async fn handle(
@@ -49,6 +49,13 @@ pub(super) async fn handle(
             RestoreChange::AddSettings { directory: copy, granted, settings }
         }
     };
+    let begun = if let RestoreChange::Begin { directory, .. } = change { Some(directory) } else { None };
     let outcome = context.group.propose(request, Action::ChangeRestore(change)).await?;
+    if let Some(directory) = begun.filter(|_| outcome == Outcome::Done) {
+        // A restore sets all contents of the directory, although it writes only what differs from the stored state.
+        let read = move |view: &dyn ReadView| claims::within(view, directory).map_err(broken);
+        let uses = read_for(context, session, read).await?.into_iter().map(|inode| (inode, Use::Overwrite));
+        claim_uses::record(context, &*context.group.view(), session, uses.collect()).await?;
+    }
     Ok(if outcome == Outcome::Done { Ok(RestoreReply::Done) } else { Err(FsError::NotFound) })
 }

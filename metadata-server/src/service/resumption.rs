@@ -1,6 +1,8 @@
 //! Continues a session in its next epoch, after a crash of its client, an expiry or a conflict. The caller has checked
 //! that the session belongs to the client's certificate.
 
+use std::sync::Arc;
+
 use cairn_proto::ids::{InodeId, RequestId, SessionEpoch, SessionId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::metadata::MetadataReply;
@@ -8,9 +10,11 @@ use cairn_proto::protocol::resumption::Resumed;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 
+use super::queries::recall_exclusive;
 use crate::leader::access::enforcement;
 use crate::leader::context::{Context, broken, read_state, require_session, unexpected};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::leader::sessions::session_end;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
@@ -19,7 +23,8 @@ use crate::namespace::{claims, cluster};
 /// Resumes a session that exists or has expired.
 pub(super) async fn resume(
     context: &Context,
-    leader: &Leader,
+    leader: &Arc<Leader>,
+    wait_limit: &WaitLimit,
     request: RequestId,
     session: SessionId,
     epoch: SessionEpoch,
@@ -31,6 +36,10 @@ pub(super) async fn resume(
         session_end::evict(context, leader, request, session).await?;
         return Err(ServiceError::SessionFenced { session });
     }
+    // Only a recall shows whether the holders have changed anything. The claims prevent new leases from now on.
+    let leased = claims::leased_to_others(&*context.group.view(), session).map_err(broken)?;
+    let recall = |(inode, holder)| recall_exclusive(context, leader, wait_limit, session, inode, holder);
+    futures::future::try_join_all(leased.into_iter().map(recall)).await?;
     let view = context.group.view();
     let sequences = claims::sequences(&*view, session).map_err(broken)?;
     let has_conflict = claims::has_conflict(&*view, session).map_err(broken)?;

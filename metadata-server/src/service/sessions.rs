@@ -15,7 +15,7 @@ use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
-use super::mutations;
+use super::{claim_uses, mutations};
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken, require_session, unexpected};
 use crate::leader::leadership::Leader;
@@ -272,6 +272,8 @@ pub(super) async fn reclaim(
             held.extend(mutations::attributes(&*view, inode).map_err(broken)?);
         }
     }
+    // The client continues to read the files from its cache.
+    claim_uses::record(context, &*view, session, claim_uses::of_files(&held)).await?;
     metrics::counter!(names::LEASE_GRANTS).increment(held.len() as u64);
     let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
     Ok(MetadataReply::Reclaimed { held, sequence, generation: epoch })

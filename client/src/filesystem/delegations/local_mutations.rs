@@ -85,7 +85,8 @@ impl Delegations {
         if made.is_some() {
             log.take_number();
         }
-        let user = user().filter(|_| mutation.is_audited());
+        // If the operation is lost, its user must learn of that.
+        let user = if let Mutation::Create { uid, .. } = mutation { Some(*uid) } else { user() };
         let operation = LoggedOperation { time: now, inode: made, user, mutation: mutation.clone() };
         let (_, first) = log.append(Waiting { operation, touches, answer_to: None });
         // Pin the inodes, so that the cache does not evict changes that the cluster has not stored yet.

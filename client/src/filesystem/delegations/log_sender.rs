@@ -16,7 +16,7 @@ use super::Delegations;
 use super::operation_log::{Next, Sending, Waiting};
 use super::replay::{BatchOutcome, send_batch, subjects};
 use crate::cluster::{Changed, ClientError};
-use crate::loss_reports::{self, Loss};
+use crate::loss_reports::Loss;
 use crate::on_behalf_of::user;
 
 tokio::task_local! {
@@ -215,12 +215,10 @@ impl Delegations {
         let refused: Vec<_> = refused.into_iter().filter(|(operation, ..)| operation.is_acknowledged()).collect();
         let Some(error) = refused.first().map(|(.., error)| ClientError::from(*error)) else { return };
         let inodes = refused.iter().flat_map(|(operation, touches, _)| subjects(operation, touches));
+        self.shared.files.losses.record_operations(refused.iter().map(|(operation, ..)| operation));
         self.shared.files.record_loss(inodes, &error);
-        let (shared, losses) =
-            (self.shared.clone(), Loss::Operations(refused.into_iter().map(|lost| lost.0).collect()));
-        cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
-            loss_reports::report(&*shared.backend, &shared.settings, &error.to_string(), vec![losses]).await;
-        });
+        let losses = vec![Loss::Operations(refused.into_iter().map(|lost| lost.0).collect())];
+        cairn_runtime::task::spawn_on(&self.shared.runtime, self.shared.report_losses(error.to_string(), losses));
     }
 
     /// Abandons the session because the state that applications have seen differs from the state in the cluster. Only a

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::tunables::tunables;
+pub(super) use log_sender::signal_when_logged;
+pub use operation_log::LogPosition;
 
 use self::operation_log::{OperationLog, Settling};
 use super::cache::MetadataCache;
@@ -20,9 +22,6 @@ use super::shared::Shared;
 use crate::handover::{BufferedOperation, LogProgress};
 use crate::lease::{DelegatedInodes, InFlightRequest};
 use crate::lease_manager::LeaseRelease;
-
-pub(super) use log_sender::signal_when_logged;
-pub use operation_log::LogPosition;
 
 component! {
     /// The delegations that this client holds, and the locally performed operations that the cluster has not stored
@@ -44,6 +43,12 @@ impl Delegations {
     /// Returns how many of the locally performed operations have been sent and stored.
     pub fn log_position(&self) -> LogPosition {
         self.log.lock().position()
+    }
+
+    /// Returns whether applications have seen namespace operations that the cluster has not stored yet.
+    pub(super) fn has_unstored_names(&self) -> bool {
+        let position = self.log_position();
+        position.made > position.stored
     }
 
     /// Returns the number of logged operations that the cluster has not stored yet.

@@ -117,13 +117,6 @@ pub(crate) fn acknowledged(log: &[BufferedOperation]) -> Vec<BufferedOperation> 
 
 /// Returns the inodes that an operation changes, other than the directories in which it changes entries.
 pub(crate) fn subjects(operation: &LoggedOperation, touches: &[InodeId]) -> Vec<InodeId> {
-    let directories = match operation.mutation {
-        Mutation::Create { parent, .. }
-        | Mutation::Link { parent, .. }
-        | Mutation::Unlink { parent, .. }
-        | Mutation::RemoveDirectory { parent, .. } => vec![parent],
-        Mutation::Rename { parent, new_parent, .. } => vec![parent, new_parent],
-        _ => Vec::new(),
-    };
-    touches.iter().copied().filter(|inode| !directories.contains(inode)).collect()
+    let is_directory = |inode: &InodeId| operation.mutation.entries().any(|(directory, _)| directory == *inode);
+    touches.iter().copied().filter(|inode| !is_directory(inode)).collect()
 }

@@ -24,7 +24,7 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use crate::cluster::ClientError;
-use crate::handover::{Entry, Key, OpenTables, SavedDirectory};
+use crate::handover::{Entry, Key, OpenTables, SavedDirectory, Subject};
 use crate::lease::{ListingEntries, ListingEntry, WholeListing, by_name_hash};
 use crate::open_files::HandleTable;
 
@@ -586,6 +586,7 @@ impl Directories {
     /// Closes a directory.
     pub fn release_directory(&self, handle: u64) {
         self.handles.remove(handle);
+        self.shared.files.losses.barriers.remove(|barrier| barrier.subject == Subject::DirectoryHandle(handle));
         self.shared.journal.remove(Key::directory(handle));
     }
 

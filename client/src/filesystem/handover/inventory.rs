@@ -29,6 +29,7 @@ pub(crate) fn remains(core: &Filesystem) -> Remains {
         locked: core.shared.locks.files(),
         progress: core.delegations.replay_progress(),
         losses: core.shared.files.losses.all(),
+        barriers: core.shared.files.losses.barriers.all(),
         cached_until: core.shared.backend.metadata().abandoned_leases_end(),
         ..Remains::default()
     }
@@ -44,14 +45,16 @@ pub(crate) async fn buffered(core: &Filesystem) -> Buffered {
         operations,
         locks: locks.collect(),
         lost_names: core.shared.files.losses.names(),
+        refused: core.shared.unsaved.all(),
     }
 }
 
 /// Makes the journal describe this `Filesystem` from now on. The `Filesystem` must not be serving requests.
 pub(crate) fn keep_journal(core: &Filesystem, journal: &Arc<Journal>) {
     let entries = || {
-        let Remains { tables, changes, locked, losses, .. } = remains(core);
+        let Remains { tables, changes, locked, losses, barriers, .. } = remains(core);
         let mut entries: Vec<Entry> = losses.into_iter().map(Entry::Lost).collect();
+        entries.extend(barriers.into_iter().map(Entry::Barrier));
         entries.extend(tables.handles.into_iter().map(Entry::Handle));
         entries.extend(tables.directories.iter().map(|open| Entry::Directory(open.number, open.inode)));
         entries.extend(changes.into_iter().map(|(inode, changes)| Entry::Changes(inode, changes)));
@@ -62,6 +65,7 @@ pub(crate) fn keep_journal(core: &Filesystem, journal: &Arc<Journal>) {
     core.shared.journal.attach_session(journal, key, entries, || {
         core.shared.locks.keep_all();
         core.shared.files.losses.keep_names();
+        core.shared.unsaved.keep_all();
     });
     core.shared.files.all().iter().for_each(|file| core.shared.files.note_changes(file));
 }

@@ -5,6 +5,7 @@
 
 pub(super) mod holdings;
 pub(super) mod inventory;
+pub(super) mod lost_locks;
 pub(super) mod replay;
 pub(super) mod resumption;
 pub(super) mod suspension;

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode, Query, QueryResult};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, OpenMode, Query, QueryResult};
 use cairn_runtime::backoff::Backoff;
 use cairn_runtime::telemetry::metric_names::MOUNT_REPLAYED_CHANGES;
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
 
 use crate::cluster::{Charge, ClientError};
 use crate::filesystem::Filesystem;
 use crate::filesystem::delegations::replay;
-use crate::handover::{BufferedFile, BufferedOperation, LostName, Remains};
+use crate::handover::{Barrier, BufferedFile, BufferedOperation, LostName, Remains, Subject};
 use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::DirtyMap;
 use crate::settings::MountSettings;
@@ -24,13 +26,15 @@ use crate::settings::MountSettings;
 const FILES_AT_ONCE: usize = 64;
 /// The delays before a lookup that has failed is repeated.
 const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+/// How long a replay waits for space. It ends well before a supervisor gives its successor up.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Stores the operation log and then the files. What the cluster refuses is reported as lost. Returns the namespace
 /// operations that are lost.
 ///
 /// # Errors
 /// Fails if the session has ended again.
-pub(crate) async fn store(core: &Filesystem, remains: &Remains) -> Result<Vec<Mutation>, ClientError> {
+pub(crate) async fn store(core: &Filesystem, remains: &Remains) -> Result<Vec<LoggedOperation>, ClientError> {
     let (buffered, progress) = (&remains.buffered, &remains.progress);
     let mut replayed = replay::unstored(progress, &buffered.operations).len();
     let mut files: BTreeMap<InodeId, &BufferedFile> = buffered.files.iter().map(|(id, file)| (*id, file)).collect();
@@ -39,10 +43,13 @@ pub(crate) async fn store(core: &Filesystem, remains: &Remains) -> Result<Vec<Mu
         let created = refused.iter().filter_map(|refused| refused.operation.inode);
         let never_created = created.filter_map(|inode| files.remove_entry(&inode)).collect();
         replayed -= refused.len();
-        lost = mutations(&refused);
+        lost = logged(&refused);
         report(core, refused, never_created, &error).await;
     }
-    let stores: Vec<_> = files.into_iter().map(|(inode, file)| store_file(core, inode, file)).collect();
+    let open: BTreeSet<InodeId> = remains.tables.handles.iter().map(|handle| handle.inode).collect();
+    let deadline = Instant::now() + SPACE_TIMEOUT;
+    let stores: Vec<_> =
+        files.into_iter().map(|(inode, file)| store_file(core, inode, file, open.contains(&inode), deadline)).collect();
     let stored: Vec<bool> = stream::iter(stores).buffer_unordered(FILES_AT_ONCE).try_collect().await?;
     replayed += stored.into_iter().filter(|is_stored| *is_stored).count();
     metrics::counter!(MOUNT_REPLAYED_CHANGES).increment(replayed as u64);
@@ -51,9 +58,9 @@ pub(crate) async fn store(core: &Filesystem, remains: &Remains) -> Result<Vec<Mu
 
 /// Reports all buffered changes as lost, because their session cannot be continued. Returns the namespace operations
 /// among them.
-pub(crate) async fn give_up(core: &Filesystem, remains: &Remains) -> Vec<Mutation> {
+pub(crate) async fn give_up(core: &Filesystem, remains: &Remains) -> Vec<LoggedOperation> {
     let (operations, files) = unstored(remains);
-    let lost = mutations(&operations);
+    let lost = logged(&operations);
     report(core, operations, files, &ClientError::SessionFenced { session: remains.session.id }).await;
     lost
 }
@@ -63,14 +70,20 @@ pub(crate) async fn give_up(core: &Filesystem, remains: &Remains) -> Vec<Mutatio
 pub async fn save_abandoned_changes(remains: &Remains, settings: &MountSettings) {
     let (operations, files) = unstored(remains);
     let reason = "the client has died, and no other client has taken its mount over";
-    loss_reports::report_without_session(remains.session.id, settings, reason, losses(operations, files)).await;
+    let mut losses = losses(operations, files);
+    losses.splice(..0, loss_reports::refused_losses(remains.buffered.refused.clone()));
+    loss_reports::report_without_session(remains.session.id, settings, reason, losses).await;
 }
 
 /// Returns whether a client has left changes that are not stored, or losses that no fsync has reported.
 pub fn has_abandoned_changes(remains: &Remains) -> bool {
     let (operations, files) = unstored(remains);
     let is_marked = remains.changes.iter().any(|(_, changes)| changes.is_unstored);
-    is_marked || !(operations.is_empty() && files.is_empty() && remains.losses.is_empty())
+    is_marked
+        || !(operations.is_empty()
+            && files.is_empty()
+            && remains.losses.is_empty()
+            && remains.buffered.refused.is_empty())
 }
 
 /// Returns the name that a namespace operation assigns.
@@ -83,8 +96,8 @@ pub(crate) fn assigned_name(mutation: Mutation) -> Option<LostName> {
     }
 }
 
-/// Extends the loss of namespace operations to the files that now have the names which those operations would have
-/// assigned. An application would otherwise take such a file for its own. The lookups can wait for other clients, so
+/// Extends the loss of namespace operations to the files and directories that now have the names which those
+/// operations would have assigned. An application would otherwise take such a file for its own. The lookups can wait for other clients, so
 /// the session must have released its exclusive leases. If the session ends, the remaining names stay recorded for its
 /// successor.
 pub(crate) async fn mark_files_in_their_place(core: &Filesystem) {
@@ -96,9 +109,9 @@ async fn mark_file_at(core: &Filesystem, name: LostName) {
     let mut delays = RETRY_DELAYS;
     while !core.has_lost_its_session() {
         let query = Query::Lookup { parent: name.0, name: name.1.clone() };
-        let file = match core.shared.backend.query(RequestId::random(), query, false).await.map(|answer| answer.result)
+        let found = match core.shared.backend.query(RequestId::random(), query, false).await.map(|answer| answer.result)
         {
-            Ok(Ok(QueryResult::Attributes(found))) if found.kind == NodeKind::File => Some(found.inode),
+            Ok(Ok(QueryResult::Attributes(found))) => Some(found),
             // Applications cannot reach a file through a name that the cluster refuses to look up.
             Ok(_) | Err(ClientError::Fs(_) | ClientError::Refused { .. }) => None,
             Err(error) => {
@@ -107,7 +120,7 @@ async fn mark_file_at(core: &Filesystem, name: LostName) {
                 continue;
             }
         };
-        return core.shared.files.losses.resolve_name(&name, file);
+        return core.shared.files.losses.resolve_name(&name, found);
     }
 }
 
@@ -116,12 +129,18 @@ fn unstored(remains: &Remains) -> (Vec<BufferedOperation>, Vec<(InodeId, &Buffer
     (operations, remains.buffered.files.iter().map(|(inode, file)| (*inode, file)).collect())
 }
 
-fn mutations(operations: &[BufferedOperation]) -> Vec<Mutation> {
-    operations.iter().map(|buffered| buffered.operation.mutation.clone()).collect()
+fn logged(operations: &[BufferedOperation]) -> Vec<LoggedOperation> {
+    operations.iter().map(|buffered| buffered.operation.clone()).collect()
 }
 
 /// Passes a file's changes through the ordinary flush. Returns whether they are stored.
-async fn store_file(core: &Filesystem, inode: InodeId, buffered: &BufferedFile) -> Result<bool, ClientError> {
+async fn store_file(
+    core: &Filesystem,
+    inode: InodeId,
+    buffered: &BufferedFile,
+    is_open: bool,
+    deadline: Instant,
+) -> Result<bool, ClientError> {
     let reference = core.shared.files.reference(inode, OpenMode::Read);
     let (file, reservation) = (reference.file(), core.shared.backend.space_reservation());
     let mut writes = buffered.writes.iter().peekable();
@@ -129,21 +148,21 @@ async fn store_file(core: &Filesystem, inode: InodeId, buffered: &BufferedFile) 
         let is_last = {
             let mut inner = file.lock();
             while let Some((offset, data)) = writes.next_if(|(_, data)| inner.has_room(data.len())) {
-                inner.dirty.write(
-                    *offset,
-                    data,
-                    reservation.try_charge(DirtyMap::cost(data.len())).unwrap_or_default(),
-                );
+                // The charge lets the data use the write reserve, as it could before the crash.
+                inner.dirty.write(*offset, data, reservation.charge_acknowledged(DirtyMap::cost(data.len())));
             }
             let is_last = writes.peek().is_none();
             inner.restore_attributes(buffered.attributes, is_last);
             is_last
         };
-        match core.writeback.flush_replayed(RequestId::random(), file).await {
+        match core.writeback.flush_replayed(RequestId::random(), file, deadline).await {
             Ok(()) if is_last => return Ok(true),
             Ok(()) => {}
             Err(error) if core.has_lost_its_session() => return Err(error),
+            // The session itself had removed the file's last name, and no application can read the data.
+            Err(ClientError::Fs(FsError::NotFound)) if !is_open => return Ok(false),
             Err(error) => {
+                let error = if error == FsError::NotFound.into() { FsError::Stale.into() } else { error };
                 report(core, Vec::new(), vec![(inode, buffered)], &error).await;
                 return Ok(false);
             }
@@ -163,9 +182,17 @@ async fn report(
     }
     let subjects = operations.iter().flat_map(|lost| replay::subjects(&lost.operation, &lost.touches));
     let inodes: BTreeSet<InodeId> = subjects.chain(files.iter().map(|(inode, _)| *inode)).collect();
+    // No user could acknowledge the loss of a file that does not exist.
+    let never_created: BTreeSet<InodeId> = operations.iter().filter_map(|lost| lost.operation.inode).collect();
+    for (inode, file) in &files {
+        let users = Vec::from_iter(file.writers.iter().map(|user| Barrier { subject: Subject::Mount, user: *user }));
+        match never_created.contains(inode) {
+            true => core.shared.files.losses.barriers.raise(users),
+            false => core.shared.files.losses.record_writers(*inode, &file.writers),
+        }
+    }
     core.shared.files.record_loss(inodes, error);
-    let losses = losses(operations, files);
-    loss_reports::report(&*core.shared.backend, &core.shared.settings, &error.to_string(), losses).await;
+    core.shared.report_losses(error.to_string(), losses(operations, files)).await;
 }
 
 fn losses(operations: Vec<BufferedOperation>, files: Vec<(InodeId, &BufferedFile)>) -> Vec<Loss> {

@@ -114,6 +114,7 @@ async fn store(core: Arc<Filesystem>) -> Result<(), ClientError> {
 
 /// Releases the exclusive leases and the places among the lock waiters, so that other clients never wait long for a successor.
 async fn release(core: Arc<Filesystem>) -> Result<(), ClientError> {
+    core.locks.pass_all_on(RequestId::random()).await;
     tokio::join!(core.recalls.release_all_exclusive(RequestId::random()), core.locks.left_queue());
     if core.has_lost_its_session() { Err(core.shared.session_is_over()) } else { Ok(()) }
 }
@@ -139,7 +140,7 @@ fn save(core: &Filesystem, session: SavedSession, pages: &PageVersions, snapshot
     let (locks, lock_tickets) = core.shared.locks.save()?;
     // The operation log is checked last. It still contains any release that has changed a file during the loop above,
     // because a frozen session stores nothing.
-    if core.has_unstored() || core.unsent_operations() > 0 {
+    if core.has_unstored() || core.unsent_operations() > 0 || !core.shared.unlocks.files().is_empty() {
         return None;
     }
     let cache = core.shared.leases.lock().save();

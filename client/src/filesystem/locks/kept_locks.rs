@@ -2,7 +2,7 @@
 
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::locks::{LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, OpenMode, Query};
 use cairn_proto::typed;
 use futures::future::join_all;
@@ -113,8 +113,7 @@ impl Locks {
     /// Returns whether the cluster has no locks on a file. The caller ensures that no application on this client holds
     /// a lock on the file.
     async fn is_unlocked(&self, request: RequestId, inode: InodeId) -> Result<bool, ClientError> {
-        let owner = LockOwner { kind: LockKind::Unseen, id: u64::MAX };
-        let lock = LockRequest { inode, owner, range: LockRange::WHOLE, write: true, pid: 0 };
+        let lock = LockRequest { inode, owner: LockOwner::UNKNOWN, range: LockRange::WHOLE, write: true, pid: 0 };
         let query = typed!(Query::LockInTheWay { session: self.shared.backend.session(), lock });
         Ok(self.router.ask(request, query).await?.is_none())
     }

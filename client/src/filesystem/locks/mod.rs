@@ -2,6 +2,7 @@
 //! that file itself (`kept_locks`), so a writer's lock request first requests that lease. Otherwise the cluster grants
 //! the locks. A waiting request joins the leader's queue and retries when it is the first.
 
+mod carried_changes;
 mod kept_locks;
 pub mod owners;
 
@@ -15,22 +16,24 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
 use cairn_proto::typed;
-use cairn_runtime::boxed;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use self::kept_locks::Attempt;
+use self::owners::{LockCall, LockOrigin};
 use super::delegations::Delegations;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
 use super::turns::Call;
+use super::writeback::Writeback;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::detached_call::run_detached;
 use crate::lock_table::{OWN_SESSION, Using};
 use crate::open_files::{FileHandle, FileState};
+use crate::release_task::as_release;
 
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
 /// detects a failed leader.
@@ -67,7 +70,7 @@ pub(super) struct LockingHandle {
 impl LockingHandle {
     /// Fails if the handle has a loss to report.
     pub(super) fn check(&self) -> Result<(), ClientError> {
-        self.open.as_ref().map_or(Ok(()), |open| open.check_before_locking())
+        self.open.as_ref().map_or(Ok(()), |open| open.check_own_losses())
     }
 }
 
@@ -78,6 +81,7 @@ component! {
         delegations: Arc<Delegations>,
         router: Arc<Router>,
         registrations: Arc<Registrations>,
+        writeback: Arc<Writeback>,
     } with {
         /// Each attempt, and each request that ends a wait in the leader's queue, has a receiver of this channel.
         leaving: watch::Sender<()> = watch::Sender::new(()),
@@ -235,47 +239,59 @@ impl Locks {
 
     /// Requests a lock. Returns `None` if a lock of another owner conflicts, if the caller has to join the queue, or if
     /// the caller has stopped waiting.
-    #[boxed]
-    async fn request_lock(
-        &self,
+    fn request_lock(
+        self: &Arc<Self>,
         request: RequestId,
         handle: u64,
         lock: LockRequest,
         attempt: Attempt,
         caller: Weak<()>,
-    ) -> Result<Option<GivenLock>, ClientError> {
-        // The locks of files that were just closed may still be in the process of being released. A non-blocking
-        // request must finish those releases first. Otherwise the request would conflict with the locks that are being
-        // released. A waiting request can skip this step, because each release wakes the waiting requests.
-        //
-        // The kernel may also have given the ID of a closed file to this owner, which must not inherit that file's locks.
-        let matters =
-            |held: &HeldLock| held.owner == lock.owner || (attempt == Attempt::Once && held.blocks(OWN_SESSION, &lock));
-        self.finish_releases(request, lock.inode, Some(handle), matters).await;
-        let file = self.shared.files.get(lock.inode);
-        let owned = self.enter(file.as_deref(), &lock).await;
-        let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
-        if let Some(file) = &file
-            && !owned.holds_any(LockRange::WHOLE)
-            && self.wants_lease(file, &lock)
-        {
-            // The lease would let the request overtake those that wait for the same lock, so it queues behind them first.
-            if matches!(attempt, Attempt::BeforeWait(_)) {
+    ) -> BoxFuture<'_, Result<Option<GivenLock>, ClientError>> {
+        Box::pin(async move {
+            // The locks of files that were just closed may still be in the process of being released. A non-blocking
+            // request must finish those releases first. Otherwise the request would conflict with the locks that are being
+            // released. A waiting request can skip this step, because each release wakes the waiting requests.
+            //
+            // The kernel may also have given the ID of a closed file to this owner, which must not inherit that file's locks.
+            let matters = |held: &HeldLock| {
+                held.owner == lock.owner || (attempt == Attempt::Once && held.blocks(OWN_SESSION, &lock))
+            };
+            self.finish_releases(request, lock.inode, Some(handle), matters).await;
+            let file = self.shared.files.get(lock.inode);
+            let owned = self.enter(file.as_deref(), &lock).await;
+            let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
+            if let Some(file) = &file
+                && !owned.holds_any(LockRange::WHOLE)
+                && self.wants_lease(file, &lock)
+            {
+                // The lease would let the request overtake those that wait for the same lock, so it queues behind them first.
+                if matches!(attempt, Attempt::BeforeWait(_)) {
+                    return Ok(None);
+                }
+                self.registrations.acquire_exclusive(request, file).await?;
+            }
+            let changing = owned.changing().await;
+            // The owner may have acquired other locks since its call ended, and a late request must not change them.
+            if caller.strong_count() == 0 {
                 return Ok(None);
             }
-            self.registrations.acquire_exclusive(request, file).await?;
-        }
-        let changing = owned.changing().await;
-        // The owner may have acquired other locks since its call ended, and a late request must not change them.
-        if caller.strong_count() == 0 {
-            return Ok(None);
-        }
-        let replaced = owned.held_within(lock.range);
-        if !lock.write && replaced.iter().any(|span| span.write) {
-            self.shared.kernel().await_writebacks().await;
-        }
-        let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
-        Ok(is_given.then_some(GivenLock { owned, replaced, _changing: changing }))
+            let replaced = owned.held_within(lock.range);
+            let is_downgrade = !lock.write && replaced.iter().any(|span| span.write);
+            if is_downgrade {
+                self.shared.kernel().await_writebacks().await;
+            }
+            // The conversion of a `flock` lock releases the old lock if it is refused.
+            let is_conversion =
+                lock.owner.kind == LockKind::Flock && replaced.iter().any(|span| span.write != lock.write);
+            if (is_downgrade || is_conversion)
+                && let Some(carrying) = self.carry_changes(request, lock.inode, true).await
+                && !self.shared.locks.keeps_any(lock.inode)
+            {
+                self.router.submit(request, carrying.retain(lock.inode, lock.owner, lock.range, false)).await?;
+            }
+            let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
+            Ok(is_given.then_some(GivenLock { owned, replaced, _changing: changing }))
+        })
     }
 
     /// Returns an owner's locks. If this client's turn is over, an owner without a lock first waits for the release of the
@@ -347,29 +363,36 @@ impl Locks {
 
     /// Undoes a lock although it was granted, because the application's call fails. Restores the locks that the
     /// application previously held in the range, because the application still relies on them.
-    #[boxed]
-    async fn undo_lock(&self, request: RequestId, given: &GivenLock, handle: u64, lock: &LockRequest) {
-        let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
-        for &LockSpan { range, write, pid } in &given.replaced {
-            added = lock_spans::replace(&added, range, None);
-            if write != lock.write {
-                let before = LockRequest { range, write, pid, ..*lock };
-                let restored = self.lock_owned(request, &given.owned, handle, before, Attempt::Once).await;
-                if restored != Ok(true) {
-                    tracing::error!(%request, ?restored, "cannot restore the previous type of a lock");
+    fn undo_lock<'a>(
+        self: &'a Arc<Self>,
+        request: RequestId,
+        given: &'a GivenLock,
+        handle: u64,
+        lock: &'a LockRequest,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
+            for &LockSpan { range, write, pid } in &given.replaced {
+                added = lock_spans::replace(&added, range, None);
+                if write != lock.write {
+                    let before = LockRequest { range, write, pid, ..*lock };
+                    let restored = self.lock_owned(request, &given.owned, handle, before, Attempt::Once).await;
+                    if restored != Ok(true) {
+                        tracing::error!(%request, ?restored, "cannot restore the previous type of a lock");
+                    }
                 }
             }
-        }
-        for span in added {
-            if let Err(error) = self.unlock_owned(request, &given.owned, lock.inode, lock.owner, span.range).await {
-                tracing::error!(%request, %error, "cannot release a lock that was acquired too late");
+            for span in added {
+                if let Err(error) = self.unlock_owned(request, &given.owned, lock.inode, lock.owner, span.range).await {
+                    tracing::error!(%request, %error, "cannot release a lock that was acquired too late");
+                }
             }
-        }
+        })
     }
 
     /// Unlocks a range. This sends no request if the owner holds no lock in the range.
     pub async fn unlock(
-        &self,
+        self: &Arc<Self>,
         request: RequestId,
         inode: InodeId,
         owner: LockOwner,
@@ -381,7 +404,7 @@ impl Locks {
 
     /// Unlocks a range if `is_due` holds once the owner's earlier changes are complete.
     async fn unlock_if(
-        &self,
+        self: &Arc<Self>,
         request: RequestId,
         (inode, owner): (InodeId, LockOwner),
         range: LockRange,
@@ -402,7 +425,7 @@ impl Locks {
     }
 
     async fn unlock_owned(
-        &self,
+        self: &Arc<Self>,
         request: RequestId,
         owned: &Using,
         inode: InodeId,
@@ -410,10 +433,15 @@ impl Locks {
         range: LockRange,
     ) -> Result<(), ClientError> {
         let _reserved = owned.reserve(range, None)?;
+        let carrying = self.carry_changes(request, inode, !owned.is_closed()).await;
         if self.unlock_locally(request, owned, inode, range).await? {
             return Ok(());
         }
-        let result = self.router.submit(request, Mutation::Unlock { inode, owners: vec![owner], range }).await;
+        let unlock = match &carrying {
+            Some(carrying) => carrying.retain(inode, owner, range, true),
+            None => Mutation::Unlock { inode, owners: vec![owner], range },
+        };
+        let result = self.router.submit(request, unlock).await;
         // The range is recorded as unlocked even after an error. An error means that the session has ended, and the
         // recovery releases the locks that are not in the table.
         owned.gone(range);
@@ -422,7 +450,7 @@ impl Locks {
 
     /// Returns a lock that conflicts with `lock`, and whether an application on this client holds the conflicting lock.
     pub async fn lock_in_the_way(
-        &self,
+        self: &Arc<Self>,
         request: RequestId,
         lock: LockRequest,
     ) -> Result<Option<(HeldLock, bool)>, ClientError> {
@@ -435,18 +463,34 @@ impl Locks {
 
     /// Returns whether an application on this client holds or is requesting a lock on the file.
     pub fn concerns_locks(&self, inode: InodeId) -> bool {
-        self.shared.locks.concerns(inode)
+        self.shared.locks.concerns(inode) || self.shared.files.losses.barriers.any_lock(|lost, _| lost.inode == inode)
+    }
+
+    /// Records that an owner gives up a range in which it may have lost locks. The unlock itself fails with ESTALE, so the
+    /// owner learns of the loss even if it has unlocked only a part.
+    pub fn unlock_lost(&self, LockOrigin { call, inode, handle, kernel_owner, .. }: LockOrigin, range: LockRange) {
+        self.shared.files.losses.barriers.end_locks(|lost| {
+            let is_owner = match lost.owner.kind {
+                LockKind::Flock => call == LockCall::Flock && lost.handle == handle,
+                LockKind::Posix => call != LockCall::Flock && lost.owner.id == kernel_owner,
+                LockKind::Ofd | LockKind::Unseen => lost.handle == handle,
+            };
+            is_owner && lost.inode == inode && range.overlaps(lost.range)
+        });
     }
 
     /// Returns whether a process holds or is requesting locks that closing the file would release.
     pub fn closes_locks(&self, inode: InodeId, process: u64) -> bool {
-        owners_of(process).into_iter().any(|owner| self.shared.locks.has(inode, owner))
+        let owners = owners_of(process);
+        owners.into_iter().any(|owner| self.shared.locks.has(inode, owner))
+            || self.shared.files.losses.barriers.any_lock(|lost, _| lost.inode == inode && owners.contains(&lost.owner))
     }
 
     /// Releases the POSIX locks of a process that has closed a descriptor of the file. This includes locks that the
     /// process acquired through other descriptors.
-    pub async fn close_locks(&self, request: RequestId, inode: InodeId, process: u64) {
+    pub async fn close_locks(self: &Arc<Self>, request: RequestId, inode: InodeId, process: u64) {
         for owner in owners_of(process) {
+            self.shared.files.losses.barriers.end_locks(|lost| (lost.inode, lost.owner) == (inode, owner));
             if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
                 tracing::warn!(%request, %inode, %error, "cannot release the locks of a process that closed the file");
             }
@@ -475,7 +519,7 @@ impl Locks {
         }
     }
 
-    async fn unlock_closed(&self, request: RequestId, inode: InodeId, owner: LockOwner) {
+    async fn unlock_closed(self: &Arc<Self>, request: RequestId, inode: InodeId, owner: LockOwner) {
         // A new open file may have received the same ID from the kernel, and may have acquired locks by now.
         if let Err(error) = self.unlock_if(request, (inode, owner), LockRange::WHOLE, Using::is_closed).await {
             tracing::warn!(%request, %inode, %error, "cannot release the locks of an open file after its last close");
@@ -485,7 +529,7 @@ impl Locks {
     /// Waits until the client has released those locks that match `matters`, and whose handles applications have closed
     /// before this call. `own` is a handle that is known to be open.
     async fn finish_releases(
-        &self,
+        self: &Arc<Self>,
         request: RequestId,
         inode: InodeId,
         own: Option<u64>,
@@ -505,11 +549,13 @@ impl Locks {
         .await;
     }
 
-    /// Completes the pending releases of a file's locks. When another client's lock request conflicts with a lock of
-    /// this client, the leader asks for this step (`RELEASE_CHECK`) before refusing the request.
+    /// Completes the pending releases of a file's locks, and passes them on. When another client's lock request
+    /// conflicts with a lock of this client, the leader asks for this step (`RELEASE_CHECK`) before refusing the request.
     pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
         let request = RequestId::random();
+        self.shared.unlocks.want(inode);
         self.finish_releases(request, inode, None, |_| true).await;
+        as_release(self.pass_on(request, inode)).await;
         if let Err(error) = self.shared.backend.recall_done(ticket, false).await {
             tracing::debug!(%request, %inode, %error, "the response to a release check was not delivered");
         }

@@ -209,10 +209,11 @@ impl Recalls {
         }
     }
 
-    /// Stores the data and the locks that a file's exclusive lease covers.
+    /// Stores the data and the locks that a file's exclusive lease covers, and the changes that its locks carry.
     async fn store_for_release(&self, request: RequestId, file: &Arc<FileState>) {
         self.flush_until_done(request, file).await;
         self.locks.report_locks_until_done(request, file.inode).await;
+        self.locks.pass_on(request, file.inode).await;
     }
 
     /// Reports progress to the leader while file data is being transferred. Without these reports, a leader that is

@@ -108,9 +108,11 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
             // While this flag is set, a new open waits for the end of the release and then registers the file again.
             registration.registered = true;
         }
-        if released && *mode == OpenMode::Write && (is_needed || !registrations.shared.locks.end_keeping(file.inode)) {
+        let shared = &registrations.shared;
+        let has_locks = || !shared.locks.end_keeping(file.inode) || shared.unlocks.get(file.inode).is_some();
+        if released && *mode == OpenMode::Write && (is_needed || has_locks()) {
             // The registration is kept, because an application has just opened the file for reading, or has locked the
-            // file through a read-only descriptor.
+            // file through a read-only descriptor, or because the changes under a former lock are not stored yet.
             (released, registration.queued) = (false, true);
             locked.push((file.clone(), *mode));
         }

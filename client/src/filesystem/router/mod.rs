@@ -30,9 +30,15 @@ use super::shared::Shared;
 use crate::cluster::slot_pool::SlotClass;
 use crate::cluster::{Changed, ClientError};
 use crate::detached_call::check_deadline;
+use crate::handover::WatchedWrite;
 use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
 use crate::lease_manager::{LeaseManager, LeaseRelease};
 use crate::release_task::{forbid_in_release, is_release};
+
+tokio::task_local! {
+    /// The write that the current mutation commits.
+    static COMMITTED_WRITE: Option<WatchedWrite>;
+}
 
 component! {
     /// Decides how each query and mutation is carried out.
@@ -88,6 +94,15 @@ impl Router {
     /// Works like [`Self::submit`], and returns the contents of the result.
     pub(super) async fn apply<T>(&self, request: RequestId, mutation: Typed<Mutation, T>) -> Result<T, ClientError> {
         Ok(mutation.expected.of(self.submit(request, mutation.message).await?)?)
+    }
+
+    /// Works like [`Self::apply`] for the commit of the unbuffered write that the current task performs.
+    pub(super) async fn commit_write<T>(
+        &self,
+        request: RequestId,
+        commit: Typed<Mutation, T>,
+    ) -> Result<T, ClientError> {
+        COMMITTED_WRITE.scope(WatchedWrite::current(), self.apply(request, commit)).await
     }
 
     /// Returns the usage of an inode and the quotas that apply to it. The usage lacks what clients have buffered, so
@@ -200,12 +215,15 @@ impl Router {
             WritesBack::Changes(inode) => is_release() || self.has_buffered_changes(inode),
             WritesBack::Locks(inode) => self.shared.locks.keeps_any(inode),
         };
+        // A successor finds the outcome of a write by its stamp, so the write needs a request of its own.
+        let write = COMMITTED_WRITE.try_with(Clone::clone).ok().flatten();
         let suspended = Arc::new(SuspendedEntries::begin(
             &self.shared,
             mutation,
             is_visible_at_once,
             is_write_back,
             expected_dentries,
+            write.clone(),
         ));
         if SlotClass::of(mutation, &*suspended) == SlotClass::MayWait {
             forbid_in_release("an unreserved request slot");
@@ -215,7 +233,9 @@ impl Router {
         let mut settling = None;
         let outcome = match (&suspended.inodes()[..], properties.shortcut) {
             (&[inode], Shortcut::Log(file))
-                if self.delegations.performs_mutations_locally() && self.has_exclusive_lease(file) =>
+                if write.is_none()
+                    && self.delegations.performs_mutations_locally()
+                    && self.has_exclusive_lease(file) =>
             {
                 settling = Some(self.delegations.settling(inode));
                 self.delegations.send_with_log(inode, mutation.clone()).await

@@ -125,7 +125,9 @@ impl MutationProperties {
             Mutation::SetLock { lock, .. } => {
                 Self { follows: Follows::Inode(lock.inode), writes_back: WritesBack::Locks(lock.inode), ..base }
             }
-            Mutation::Unlock { inode, .. } => Self { follows: Follows::Inode(inode), after_timeout: Send, ..base },
+            Mutation::Unlock { inode, .. } | Mutation::RetainLocks { inode, .. } => {
+                Self { follows: Follows::Inode(inode), after_timeout: Send, ..base }
+            }
             Mutation::ReserveInodes { .. } | Mutation::Hold { .. } => Self { follows: Follows::Nothing, ..base },
             Mutation::CreateUnnamed { .. } | Mutation::Batch { .. } => base,
         }

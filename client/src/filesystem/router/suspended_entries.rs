@@ -4,15 +4,16 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{Changed, ClientError, LeaseTime, SenderMemory};
 use async_trait::async_trait;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Covered, Mutation, OpenMode, Query, QueryResult, TakenFor};
+use cairn_proto::protocol::metadata::{Covered, Mutation, OpenMode, Query, QueryResult, Stamp, TakenFor};
 use parking_lot::Mutex;
 
 use crate::backend::Backend;
+use crate::cluster::{Changed, ClientError, LeaseTime, SenderMemory};
 use crate::filesystem::shared::Shared;
+use crate::handover::{Outcome, WatchedWrite};
 use crate::kernel_caches::KernelCaches;
 use crate::lease::{KnownName, LeaseCache, LocalMutation, MutationScope};
 use crate::lease_manager::LeaseManager;
@@ -33,6 +34,8 @@ pub(super) struct SuspendedEntries {
     expected_dentries: Vec<TakenFor>,
     /// The user on whose behalf the mutation is made.
     user: Option<u32>,
+    /// The write of an application that the mutation commits.
+    write: Option<WatchedWrite>,
     inner: Mutex<Inner>,
 }
 
@@ -55,6 +58,7 @@ impl SuspendedEntries {
         is_visible_at_once: bool,
         is_write_back: bool,
         expected_dentries: Vec<TakenFor>,
+        write: Option<WatchedWrite>,
     ) -> Self {
         let (Shared { leases, files, .. }, kernel) = (shared, shared.kernel());
         let (change, inodes) = {
@@ -70,6 +74,7 @@ impl SuspendedEntries {
             kernel,
             is_visible_at_once,
             is_write_back,
+            write,
             removes: matches!(
                 mutation,
                 Mutation::Unlink { .. } | Mutation::Rename { .. } | Mutation::Publish(_) | Mutation::RemoveIf { .. }
@@ -152,6 +157,15 @@ impl SenderMemory for SuspendedEntries {
 
     fn is_write_back(&self) -> bool {
         self.is_write_back
+    }
+
+    fn is_stamped(&self, stamp: Stamp) {
+        self.write.iter().for_each(|write| write.set(Outcome::Sent(stamp)));
+    }
+
+    fn is_settled(&self, has_succeeded: Option<bool>) {
+        let outcome = has_succeeded.map_or(Outcome::Unknown, |yes| if yes { Outcome::Done } else { Outcome::NotDone });
+        self.write.iter().for_each(|write| write.set(outcome));
     }
 
     async fn suspend(&self, mut inodes: Vec<InodeId>) {

@@ -94,7 +94,7 @@ impl Updates {
             return Err(FsError::FileTooBig.into());
         }
         let request = caller.request;
-        if let Some(shown) = self.set_in_memory(inode, &changes) {
+        if let Some(shown) = self.set_in_memory(caller, inode, &changes) {
             return Ok(shown);
         }
         if changes.atime.is_some() {
@@ -108,7 +108,7 @@ impl Updates {
                 .ok_or(FsError::Stale.into()),
             Ok(emptied) if changes.size == Some(0) => {
                 // Nothing can build on the lost changes of a file that an application has emptied.
-                if self.shared.files.losses.take(inode) {
+                if self.shared.files.losses.take(inode, caller.user()) {
                     self.shared.files.losses.note_reported(inode);
                 }
                 Ok(emptied)
@@ -205,7 +205,7 @@ impl Updates {
 
     /// Buffers attribute changes under the exclusive lease until the next flush. Returns `None` if the changes cannot
     /// be buffered. A change of the file's length is never buffered.
-    fn set_in_memory(&self, inode: InodeId, changes: &AttributeChanges) -> Option<Attributes> {
+    fn set_in_memory(&self, caller: Caller, inode: InodeId, changes: &AttributeChanges) -> Option<Attributes> {
         let file = self.shared.files.get(inode)?;
         let shown = {
             let mut inner = file.lock();
@@ -219,6 +219,7 @@ impl Updates {
                 inner.access_time_is_set();
             }
             let before = inner.shown(known).ctime;
+            inner.changed_by(caller.user());
             inner.pending.get_or_insert_default().add(changes, self.shared.leases.clock().time_of_day(), before);
             inner.dirty_since.get_or_insert_with(Instant::now);
             inner.shown(known)

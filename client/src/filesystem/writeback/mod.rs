@@ -19,6 +19,7 @@ use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 use futures::future::try_join_all;
+pub use synced_writes::SyncScope;
 use tokio::time::Instant;
 
 use self::flush_queue::{FlushPermits, FlushQueue};
@@ -31,15 +32,16 @@ use crate::blocks::discards::Discards;
 use crate::blocks::upload::{Refusal, Upload};
 use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
-use crate::loss_reports::{self, Loss};
+use crate::loss_reports::Loss;
 use crate::open_files::dirty_map::Committing;
 use crate::open_files::extent_map::ExtentChange;
 use crate::open_files::{FileInner, FileState};
 
-pub use synced_writes::SyncScope;
-
 /// The time for which the client caches the pool that the leader has chosen for a file's new blocks.
 const POOL_TTL: Duration = Duration::from_secs(2);
+
+/// The delay before a replay that has failed is repeated.
+const REPLAY_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The maximum size of a written block that is added to the read cache. An application that streams large amounts of
 /// data rarely reads that data back soon.
@@ -129,20 +131,33 @@ impl Writeback {
         spared: Duration,
         permits: FlushPermits<'a>,
     ) -> Result<(), ClientError> {
-        let result = self.store_and_commit(request, file, spared, permits).await;
+        let mut result = self.store_and_commit(request, file, spared, permits).await;
+        // An append-only file refuses the rewrite of synced bytes, which must not cost the appends after them.
+        if result == Err(FsError::NotPermitted.into()) && file.lock().dirty.drop_synced_start() {
+            self.shared.files.unmark_if_clean(file);
+            result = self.store_and_commit(request, file, Duration::ZERO, FlushPermits::default()).await;
+        }
         if let Err(error) = &result {
             self.flush_failed(file, error).await;
         }
         result
     }
 
-    /// Flushes changes that a predecessor had buffered, for however long the servers take. After an error, the changes
-    /// are discarded, and the caller reports them.
-    pub(super) async fn flush_replayed(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+    /// Flushes changes that a predecessor had buffered, for however long the servers take. Only applications can free
+    /// space, and they wait meanwhile, so a lack of space counts as temporary only until the deadline. After an error,
+    /// the changes are discarded, and the caller reports them.
+    pub(super) async fn flush_replayed(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        deadline: Instant,
+    ) -> Result<(), ClientError> {
+        let may_wait = |error: &ClientError| matches!(error, ClientError::TimedOut { .. }) || Instant::now() < deadline;
         loop {
             match self.store_and_commit(request, file, Duration::ZERO, FlushPermits::default()).await {
-                Err(error @ ClientError::TimedOut { .. }) if !self.shared.backend.is_fenced() => {
+                Err(error) if error.is_temporary() && may_wait(&error) && !self.shared.backend.is_fenced() => {
                     tracing::warn!(%request, inode = %file.inode, %error, "the recovery waits for the chunk servers");
+                    tokio::time::sleep(REPLAY_RETRY_DELAY).await;
                 }
                 result => {
                     file.lock().discard_changes();
@@ -153,16 +168,47 @@ impl Writeback {
         }
     }
 
-    async fn store_and_commit(
-        &self,
+    /// Stores all changes that applications have made so far, before a lock passes to another client. If that client
+    /// `is_waiting`, a change that cannot be stored now is lost, because it would later overwrite that client's work.
+    /// Otherwise the change stays, and the result is false.
+    #[boxed]
+    pub(super) async fn store_for_lock(&self, request: RequestId, is_waiting: bool) -> bool {
+        let store = |file: Arc<FileState>| async move {
+            let file = &file;
+            let _changing = self.delegations.hurry(&file.changing).await;
+            while file.lock().changes().is_unstored {
+                // Data has outlasted its lease only for lack of space. Its commit could wait for the other client.
+                let is_leased = file.lock().exclusive_lease.owns_memory();
+                match if is_leased { self.flush_locked(request, file).await } else { Err(FsError::NoSpace.into()) } {
+                    Err(error) if self.shared.backend.is_fenced() || (is_leased && !error.is_temporary()) => break,
+                    Err(_) if !is_waiting => return false,
+                    Err(ClientError::TimedOut { .. }) => {}
+                    Err(error) => self.discard_changes(file, &error).await,
+                    Ok(()) => break,
+                }
+            }
+            true
+        };
+        let mut files = self.shared.files.dirty_files();
+        files.retain(|file| file.lock().changes().is_unstored);
+        let stored = futures::future::join_all(Vec::from_iter(files.into_iter().map(store))).await;
+        // This fails only if the session has ended, and the lock then stays until a successor has stored the log.
+        let _ = self.delegations.store_local_changes().await;
+        !stored.contains(&false)
+    }
+
+    #[boxed]
+    async fn store_and_commit<'a>(
+        &'a self,
         request: RequestId,
         file: &Arc<FileState>,
         spared: Duration,
-        mut permits: FlushPermits<'_>,
+        permits: FlushPermits<'a>,
     ) -> Result<(), ClientError> {
         if file.lock().is_clean() {
             return Ok(());
         }
+        let mut permits = permits;
         // Yield so that CPU-intensive work runs on the runtime instead of on the thread that read the request.
         tokio::task::yield_now().await;
         let (uploads, owed, all_writes) = {
@@ -203,23 +249,16 @@ impl Writeback {
     /// Handles a failed flush. Keeps the data if the flush can be retried, and discards it otherwise.
     #[boxed]
     async fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
-        match error {
-            // A quota can refuse only data that outlasted its lease, because the write reserve was exhausted at the
-            // time of the recall. After the end of the session, the next `Filesystem` makes the next attempt.
-            ClientError::TimedOut { .. }
-            | ClientError::NoSpace { .. }
-            | ClientError::Fs(FsError::QuotaExceeded)
-            | ClientError::SessionFenced { .. } => {
-                // Nothing is lost, because the data stays buffered for the next attempt.
-                if matches!(error, ClientError::NoSpace { .. }) {
-                    self.reservation.mark_full(self.shared.leases.time().now);
-                }
-                let mut inner = file.lock();
-                inner.dirty.flush_failed();
-                inner.dirty_since.get_or_insert_with(Instant::now);
-            }
-            error => self.discard_changes(file, error).await,
+        if !error.is_temporary() {
+            return self.discard_changes(file, error).await;
         }
+        if matches!(error, ClientError::NoSpace { .. }) {
+            self.reservation.mark_full(self.shared.leases.time().now);
+        }
+        // Nothing is lost. After the end of the session, the next `Filesystem` makes the next attempt.
+        let mut inner = file.lock();
+        inner.dirty.flush_failed();
+        inner.dirty_since.get_or_insert_with(Instant::now);
     }
 
     /// Commits the data that is already stored on chunk servers, starting at the file's first dirty byte, and keeps the
@@ -373,22 +412,21 @@ impl Writeback {
 
     /// Moves a file's uncommitted changes to the recovery directory after a permanent failure.
     async fn discard_changes(&self, file: &Arc<FileState>, error: &ClientError) {
-        let lost = {
+        let report = {
             let mut inner = file.lock();
-            let lost = loss_of(file.inode, &inner);
+            // The report takes its copy of the data before the journal's records of the writes are removed.
+            let report =
+                loss_of(file.inode, &inner).map(|lost| self.shared.report_losses(error.to_string(), vec![lost]));
             inner.discard_changes();
-            if lost.is_some() {
+            if report.is_some() {
                 inner.record_failure(error.clone());
                 self.shared.leases.lock().lost_bytes(file.inode);
             }
-            lost
+            report
         };
         self.shared.files.unmark_if_clean(file);
-        match lost {
-            Some(lost) => {
-                loss_reports::report(&*self.shared.backend, &self.shared.settings, &error.to_string(), vec![lost])
-                    .await;
-            }
+        match report {
+            Some(report) => report.await,
             None => tracing::debug!(inode = %file.inode, %error, "a flush failed, but it had nothing left to write"),
         }
     }

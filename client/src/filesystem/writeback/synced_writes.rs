@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cairn_proto::extent::NewExtent;
-use cairn_proto::ids::{Generation, RequestId};
+use cairn_proto::ids::{Generation, InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 use tokio::sync::oneshot;
@@ -75,21 +75,27 @@ impl Writeback {
     }
 
     /// Implements fsync(2) on a directory. Stores all of this client's pending changes, because the kernel does not
-    /// forward sync(2) to the client. Fails once after any loss on this mount.
+    /// forward sync(2) to the client. Fails once after any loss of the caller on this mount.
     pub async fn sync_directory(&self, caller: Caller) -> Result<(), ClientError> {
-        self.sync_mount(caller)
+        self.sync_open_directory(caller, None)
             .await
             .ok_or_else(|| self.shared.session_is_over())?
             .inspect_err(|_| self.note_reported_losses())
     }
 
     /// Works like [`Self::sync_directory`], but returns `None` if the session has ended. After an error has reached the
-    /// application, the caller calls [`Self::note_reported_losses`].
-    pub async fn sync_mount(&self, caller: Caller) -> Option<Result<(), ClientError>> {
+    /// application, the caller calls [`Self::note_reported_losses`]. The call also reports and acknowledges the losses of
+    /// `directory`, which is an inode with its handle.
+    pub async fn sync_open_directory(
+        &self,
+        caller: Caller,
+        directory: Option<(InodeId, u64)>,
+    ) -> Option<Result<(), ClientError>> {
         let result = self.sync_all(caller.request).await;
         let report = || {
             check_deadline("fsync")?;
-            if self.shared.files.losses.take(WHOLE_MOUNT) { result.and(Err(FsError::Io.into())) } else { result }
+            let has_lost = self.shared.files.losses.take_for_directory(directory, caller.user());
+            if has_lost { result.and(Err(FsError::Io.into())) } else { result }
         };
         (!self.shared.backend.is_fenced()).then(report)
     }

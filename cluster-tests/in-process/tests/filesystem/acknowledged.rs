@@ -2,184 +2,23 @@
 //! another client's change, the application gets an error before it can build on it.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::memory_cluster::{
-    MemoryCluster, Mount, caller, impatient, mount_as, name, read, read_write, sync, until, write,
-};
 use bytes::Bytes;
-use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::locks::Locked;
-use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_cluster_tests::harness::Seed;
 use cairn_proto::ids::InodeId;
-use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
 use rand::Rng;
-use rustix::fs::{SeekFrom, seek};
-use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::handover_support::{
-    REQUEST, RecordingKernel, SECOND, is_stale, journal, list, lock, mapped_write, memory_file, open,
-};
-
-/// The ways in which a client can be away.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Absence {
-    /// It is silent for so long that its leases can be revoked.
-    Pause,
-    /// It is silent for so long that its session expires.
-    Expiry,
-    /// It dies, and a successor comes after the leases could be revoked.
-    Crash,
-}
-
-const ABSENCES: [Absence; 3] = [Absence::Pause, Absence::Expiry, Absence::Crash];
-
-/// A client with a journal and a recovery directory, which stores buffered changes only when it must.
-struct Client {
-    cluster: Arc<MemoryCluster>,
-    mount: Mount,
-    journal: File,
-    recovery: TempDir,
-}
-
-/// Copies the parts of a file that are not holes.
-fn sparse_copy(file: &File) -> File {
-    let (copy, mut offset) = (memory_file(), 0);
-    while let Ok(start) = seek(file, SeekFrom::Data(offset)) {
-        offset = seek(file, SeekFrom::Hole(start)).expect("a hole");
-        let mut bytes = vec![0; (offset - start) as usize];
-        file.read_exact_at(&mut bytes, start).and_then(|()| copy.write_all_at(&bytes, start)).expect("a copy");
-    }
-    copy
-}
-
-impl Client {
-    async fn start(cluster: &Arc<MemoryCluster>, flush_interval: Duration) -> Self {
-        let recovery = tempfile::tempdir().expect("a directory");
-        let recovery_directory = Some(recovery.path().to_owned());
-        let call_timeout = 60 * SECOND;
-        let mount =
-            mount_as(cluster, MountSettings { flush_interval, recovery_directory, call_timeout, ..impatient(true) })
-                .await;
-        let file = memory_file();
-        mount.filesystem.keep_journal(&journal(&file), &SnapshotTree::default());
-        Self { cluster: cluster.clone(), mount, journal: file, recovery }
-    }
-
-    fn core(&self) -> Arc<Filesystem> {
-        self.mount.filesystem.clone()
-    }
-
-    /// Stops the client. After a crash, the successor gets a copy of the journal, because the client's tasks still run.
-    async fn leave(&mut self, absence: Absence) {
-        if absence == Absence::Crash {
-            self.mount.kill();
-            self.journal = sparse_copy(&self.journal);
-        } else {
-            self.cluster.cut_off(self.mount.session, true);
-        }
-        sleep(if absence == Absence::Expiry { SESSION_TIMEOUT + 10 * SECOND } else { 12 * SECOND }).await;
-    }
-
-    /// Lets the client or its successor continue, as `Connector` does.
-    async fn come_back(&mut self, absence: Absence) {
-        if absence == Absence::Crash {
-            return self.recover().await;
-        }
-        self.cluster.cut_off(self.mount.session, false);
-        sleep(8 * SECOND).await;
-        assert!(absence == Absence::Pause || self.core().has_lost_its_session());
-        if self.core().has_lost_its_session() {
-            let successor = self.mount.reconnect(&self.core().remains()).await;
-            let leftovers = successor.filesystem.inherit(&self.core()).await.expect("a session");
-            successor.filesystem.drop_leftovers(leftovers).await;
-            self.mount = successor;
-        }
-    }
-
-    async fn recover(&mut self) {
-        let remains = journal(&self.journal).remains().expect("a readable journal");
-        self.mount = self.mount.reconnect(&remains).await;
-        let leftovers = self.core().recover(&remains, &SnapshotTree::default()).await.expect("a session");
-        self.core().drop_leftovers(leftovers).await;
-    }
-
-    /// Returns whether a file in the recovery directory contains these bytes.
-    fn has_recovered(&self, bytes: &[u8]) -> bool {
-        fn search(path: &Path, bytes: &[u8]) -> bool {
-            match std::fs::read_dir(path) {
-                Ok(mut entries) => entries.any(|entry| search(&entry.expect("an entry").path(), bytes)),
-                Err(_) => std::fs::read(path).expect("a file").windows(bytes.len()).any(|part| part == bytes),
-            }
-        }
-        search(self.recovery.path(), bytes)
-    }
-}
-
-/// A client that has a delegation on a directory and stored files there, and a second client.
-struct Scene {
-    client: Client,
-    other: Arc<Filesystem>,
-    directory: InodeId,
-}
-
-impl Scene {
-    async fn start(flush_interval: Duration) -> Self {
-        let cluster = MemoryCluster::start().await;
-        let client = Client::start(&cluster, flush_interval).await;
-        let other = Client::start(&cluster, SECOND).await.core();
-        let core = client.core();
-        let made = core.make_node(caller(), InodeId::ROOT, name("job"), NewNode::Directory, 0o755).await;
-        until("the client has inode numbers", || core.performs_mutations_locally()).await;
-        Self { client, other, directory: made.expect("mkdir").inode }
-    }
-
-    async fn lazy() -> Self {
-        Self::start(3600 * SECOND).await
-    }
-
-    /// Creates a file or opens it, and writes to its start.
-    async fn put(&self, core: &Arc<Filesystem>, text: &str, data: &[u8]) -> (InodeId, u64) {
-        let (made, handle) =
-            core.create(caller(), self.directory, name(text), 0o644, read_write()).await.expect("create");
-        write(core, handle, 0, data).await;
-        (made.inode, handle)
-    }
-
-    async fn rename(&self, from: &str, to: &str) -> Result<(), ClientError> {
-        let [from, to] = [from, to].map(|text| (self.directory, name(text)));
-        self.client.core().rename(caller(), from, to, RenameMode::Replace).await
-    }
-
-    /// Returns the files of the directory as the second client sees them.
-    async fn files(&self) -> BTreeMap<String, Vec<u8>> {
-        let (other, mut files) = (&self.other, BTreeMap::new());
-        let listing = other.open_directory(self.directory);
-        for text in list(other, listing, &mut 0, usize::MAX).await.into_iter().filter(|text| !text.starts_with('.')) {
-            let handle =
-                open(other, other.lookup(caller(), self.directory, name(&text)).await.expect("lookup").inode).await;
-            files.insert(text, read(other, handle).await);
-            other.release(handle);
-        }
-        other.release_directory(listing);
-        files
-    }
-}
-
-fn files<const N: usize>(files: [(&str, &[u8]); N]) -> BTreeMap<String, Vec<u8>> {
-    files.into_iter().map(|(text, bytes)| (text.to_owned(), bytes.to_vec())).collect()
-}
+use super::absence_support::{ABSENCES, Absence, Scene, files, sparse_copy};
+use super::handover_support::{REQUEST, RecordingKernel, SECOND, is_stale, journal, lock, mapped_write, open};
+use crate::memory_cluster::{caller, name, read, read_write, sync, until, write};
 
 #[tokio::test(start_paused = true)]
 async fn changes_and_locks_survive_a_client_that_only_reads() {

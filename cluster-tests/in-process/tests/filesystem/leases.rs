@@ -6,18 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::memory_cluster::{
-    MemoryCluster, append, caller, chmod, create, create_synced, create_written, mount, name, one_mount, read,
-    read_only, read_write, sync, truncate, two_mounts, until, write,
-};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::CallerGroups;
-use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
 use cairn_client::kernel_caches::KernelCaches;
-use cairn_client::open_files::KernelPages;
-use cairn_client::open_files::OpenOptions;
+use cairn_client::open_files::{KernelPages, OpenOptions};
 use cairn_client::settings::MountSettings;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
@@ -27,6 +21,11 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode, TimeChange, XattrMode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::memory_cluster::{
+    MemoryCluster, append, caller, chmod, create, create_synced, create_written, mount, name, one_mount, read,
+    read_only, read_write, sync, truncate, two_mounts, until, write,
+};
 
 async fn size(filesystem: &Arc<Filesystem>, inode: InodeId) -> u64 {
     filesystem.attributes(RequestId::random(), inode).await.unwrap().size
@@ -50,7 +49,7 @@ async fn what_one_mount_uses_alone_costs_no_query() {
     a.release(handle);
     assert!(cluster.contents(made.inode).is_empty(), "close does not flush");
     assert_eq!(a.lookup(caller(), directory, name("file")).await.unwrap().size, 5);
-    let (handle, _) = a.try_open(made.inode, read_only()).expect("from memory");
+    let (handle, _) = a.try_open(caller(), made.inode, read_only()).expect("from memory");
     assert_eq!(a.try_read(&a.handle(handle).unwrap(), 0, 100).expect("from memory"), b"bytes");
     assert_eq!(a.try_read_link(link).unwrap(), "where");
     assert!(matches!(a.try_xattr(made.inode, b"user.x"), Some(Err(ClientError::Fs(FsError::NoAttribute)))));
@@ -275,7 +274,7 @@ async fn a_mount_that_is_cut_off_tells_nothing_from_memory_and_holds_nobody_up_f
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     assert!(a.filesystem.try_attributes(inode).is_none(), "its lease was over before that");
     assert!(a.filesystem.try_lookup(InodeId::ROOT, &name("file")).is_none());
-    assert!(a.filesystem.try_open(inode, read_only()).is_none());
+    assert!(a.filesystem.try_open(caller(), inode, read_only()).is_none());
     assert_eq!(a.filesystem.attribute_ttl(inode), Duration::ZERO);
     cluster.cut_off(a.session, false);
     until("leases count again", || a.leases.read().shared_valid()).await;
@@ -732,7 +731,7 @@ async fn a_file_whose_bytes_went_with_its_name_is_not_opened_without_them() {
     a.release(handle);
     a.unlink(caller(), InodeId::ROOT, name("file")).await.unwrap();
     for options in [read_only(), append()] {
-        assert!(a.try_open(inode, options).is_none());
+        assert!(a.try_open(caller(), inode, options).is_none());
         assert_eq!(a.open(caller(), inode, options).await.unwrap_err(), FsError::Stale.into());
     }
 }

@@ -1,8 +1,11 @@
 //! Tests of the client without a kernel, against the real namespace and leader. They check what the client answers,
 //! caches, holds and releases when messages are late or lost and calls fail.
 
+mod absence_support;
 mod access_times;
 mod acknowledged;
+mod barriers;
+mod carried_changes;
 mod change_times;
 mod defects;
 mod disk_cache;
@@ -28,6 +31,7 @@ mod quota_bound;
 mod quotas;
 mod read_ahead;
 mod removed_directories;
+mod replay_rules;
 mod slow_kernel;
 mod slow_reads;
 mod small_files;

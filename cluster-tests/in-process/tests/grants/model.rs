@@ -278,7 +278,10 @@ impl Model {
                 self.remove_name(*parent, name.as_bytes()).max(self.remove_name(*new_parent, new_name.as_bytes()))
             }
             Mutation::SetLock { lock, .. } => self.lock(lock),
-            Mutation::GiveUpExclusive { .. } | Mutation::Release { .. } | Mutation::Unlock { .. } => Allowed,
+            Mutation::GiveUpExclusive { .. }
+            | Mutation::Release { .. }
+            | Mutation::Unlock { .. }
+            | Mutation::RetainLocks { .. } => Allowed,
             Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::Hold { .. } => {
                 only_if(!self.terms.read_only)
             }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::memory_cluster::name;
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
@@ -30,6 +29,7 @@ use serde_reflection::{ContainerFormat, Samples, Tracer, TracerConfig};
 
 use super::client::{chmod, create, open, rename};
 use super::model::ENTRY;
+use crate::memory_cluster::name;
 
 const XATTRS: [&str; 3] = ["user.note", "trusted.note", "security.capability"];
 const LATER: Timestamp = Timestamp { seconds: 4_000_000_000, nanos: 0 };
@@ -143,6 +143,7 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::SetAcl { inode, kind: AclKind::Access, acl: None, clear_sgid: false },
         Mutation::Link { inode: parent, parent: other.directory, name: name("link") },
         Mutation::Unlock { inode, owners: vec![owner], range: LockRange::WHOLE },
+        Mutation::RetainLocks { inode, owner, range: LockRange::WHOLE, unlock: true },
         Mutation::Accessed { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::AccessedStrictly { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::CopyFromSnapshot {

@@ -12,12 +12,11 @@ use cairn_proto::codec;
 use cairn_proto::extent::{ExtentContent, NewExtent};
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::INLINE_MAX_BYTES;
-use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::metadata::{
     MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult, SessionEvent,
 };
 use cairn_proto::protocol::write_reserve::ReserveShare;
+use cairn_proto::protocol::{FsError, WireVersion};
 use parking_lot::Mutex;
 
 use super::MemoryCluster;
@@ -199,7 +198,7 @@ impl MemoryCluster {
         match (message, reply) {
             (MetadataRequest::Mutate { mutation, .. }, MetadataReply::Mutated { .. }) => match mutation {
                 Mutation::Open { .. } => drop(self.traffic.opens.fetch_add(1, Ordering::SeqCst)),
-                Mutation::SetLock { .. } | Mutation::Unlock { .. } => {
+                Mutation::SetLock { .. } | Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => {
                     self.traffic.lock_changes.fetch_add(1, Ordering::SeqCst);
                 }
                 _ => {}

@@ -2,6 +2,7 @@
 //! (`observer`), and the others when the run is over.
 
 pub(crate) mod bounded_waiting;
+pub(crate) mod contested_files;
 pub(crate) mod copies;
 pub(crate) mod dependency_closure;
 pub(crate) mod durable_blocks;

@@ -60,6 +60,9 @@ pub(crate) enum Story {
     Handovers,
     /// Programs lock a file to which others write, while clients or leaders fail. No seed selects this story.
     FileLocks,
+    /// Programs take over the files, names and locks of an absent client, which then returns. No seed selects this
+    /// story.
+    ContestedFiles,
 }
 
 /// The stories that a seed can select without `--story`. The product must survive all of them.

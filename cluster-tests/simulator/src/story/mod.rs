@@ -3,6 +3,7 @@
 //! here describe the stories as sequential code.
 
 mod cloned_server;
+mod contested_files;
 mod defragmentation;
 mod failed_clients;
 mod failed_writeback;
@@ -48,6 +49,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::ThinLinks => thin_links::play(run),
         Story::FewContents => few_contents::play(run),
         Story::StreamingWriters => streaming_writers::play(run),
+        Story::ContestedFiles => contested_files::play(run),
         Story::FileLocks => file_locks::play(run),
         Story::SwappedFiles => swapped_files::play(run),
         Story::RemovalsAtFailover => removals_at_failover::play(run),

@@ -39,6 +39,15 @@ pub struct LockOwner {
     pub id: u64,
 }
 
+impl LockOwner {
+    /// Stands for an unknown owner. A client asks with it whether a file is free of locks, and the leader responds with
+    /// it for the locks that a silent client may have granted.
+    pub const UNKNOWN: Self = Self { kind: LockKind::Unseen, id: u64::MAX };
+    /// The owner of a lock that its application has released, and that the session retains until it has stored the
+    /// application's changes. Such a lock conflicts only with the locks of other sessions.
+    pub const RETAINED: Self = Self { kind: LockKind::Unseen, id: u64::MAX - 1 };
+}
+
 /// A byte range of a file. Both ends are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LockRange {
@@ -98,7 +107,7 @@ pub struct HeldLock {
 impl HeldLock {
     /// Returns whether this lock conflicts with the lock that `session` requests.
     pub fn blocks(&self, session: SessionId, wanted: &LockRequest) -> bool {
-        let is_own = (self.session, self.owner) == (session, wanted.owner);
+        let is_own = self.session == session && [wanted.owner, LockOwner::RETAINED].contains(&self.owner);
         !is_own
             && self.owner.kind.meets(wanted.owner.kind)
             && (self.write || wanted.write)
@@ -123,8 +132,9 @@ pub enum LockWait {
 
 /// A bit in the ticket of a `SessionEvent::Recall`. If the bit is set, the event is not a real recall, and the client
 /// keeps its leases. The event only asks the client to complete pending lock releases. Before it responds, the client
-/// releases every lock on the inode whose open file description has been closed. The tickets of real recalls never have
-/// this bit set. An older client handles the check as a recall of a shared lease, which is harmless.
+/// releases every lock on the inode whose open file description has been closed, and its retained lock. The tickets of
+/// real recalls never have this bit set. An older client handles the check as a recall of a shared lease, which is
+/// harmless.
 pub const RELEASE_CHECK: u64 = 1 << 63;
 
 /// A report of file locks.

@@ -11,7 +11,7 @@ use crate::name::Name;
 use crate::posix_acl::AclKind;
 use crate::protocol::attributes::Attributes;
 use crate::protocol::locks::{LockOwner, LockRange, LockRequest};
-use crate::protocol::publication::{Condition, Publication};
+use crate::protocol::publication::{Condition, Content, Publication};
 use crate::protocol::unnested::unnested;
 use crate::protocol::{FsError, Versioned, WireVersion};
 
@@ -374,6 +374,20 @@ pub enum Mutation {
         /// What the name must refer to.
         condition: Condition,
     },
+    // The following variants were added in cairn/5.
+    /// Keeps an owner's locks in a range from other sessions, because the sender has not stored the changes that were
+    /// made under them. The session's lock of [`LockOwner::RETAINED`] grows to cover them, until an `Unlock` ends it.
+    /// Below feature level 8, nothing is retained.
+    RetainLocks {
+        /// The file.
+        inode: InodeId,
+        /// The owner of the locks.
+        owner: LockOwner,
+        /// The range.
+        range: LockRange,
+        /// Whether the owner also unlocks the range.
+        unlock: bool,
+    },
 }
 
 crate::requests! {
@@ -398,6 +412,7 @@ crate::requests! {
     V3 AccessedStrictly | RemoveIf -> (): { Done => () }
     V3 CopyFromSnapshot -> u64: { Ranged { done, .. } => done }
     V3 Publish -> Attributes: { Node { attributes, .. } => attributes }
+    V5 RetainLocks -> (): { Done => () }
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -408,7 +423,7 @@ pub struct LoggedOperation {
     pub time: Timestamp,
     /// The number of the inode that the mutation creates, from a range that the session has reserved.
     pub inode: Option<InodeId>,
-    /// The user who performed the mutation, if the audit log may need it.
+    /// The user who performed the mutation, if that is known.
     pub user: Option<u32>,
     /// The mutation, which must not be a `Batch`.
     #[serde(deserialize_with = "unnested")]
@@ -427,6 +442,9 @@ impl LoggedOperation {
     }
 }
 
+/// A directory and a name in it.
+type Entry<'m> = (InodeId, &'m Name);
+
 impl Mutation {
     /// Returns whether the audit log records this mutation. The audit log records mutations that remove a directory
     /// entry or change permissions.
@@ -444,6 +462,66 @@ impl Mutation {
                 name.starts_with(b"security.") || name.starts_with(b"trusted.") || name == FLAGS_XATTR
             }
             _ => false,
+        }
+    }
+
+    /// Returns the directory entries that the mutation reads or changes, each as a directory and a name.
+    pub fn entries(&self) -> impl Iterator<Item = (InodeId, &Name)> {
+        self.subjects().0.into_iter().flatten()
+    }
+
+    /// Returns the existing inode that the mutation opens or changes, if it refers to one by its number.
+    pub fn inode(&self) -> Option<InodeId> {
+        self.subjects().1
+    }
+
+    fn subjects(&self) -> ([Option<Entry<'_>>; 2], Option<InodeId>) {
+        match self {
+            Self::Create { parent, name, .. }
+            | Self::Unlink { parent, name }
+            | Self::RemoveIf { parent, name, .. }
+            | Self::RemoveDirectory { parent, name } => ([Some((*parent, name)), None], None),
+            Self::Publish(new) => {
+                let unnamed = if let Content::Unnamed(inode) = new.content { Some(inode) } else { None };
+                ([Some((new.parent, &new.name)), None], unnamed)
+            }
+            Self::Link { inode, parent, name } => ([Some((*parent, name)), None], Some(*inode)),
+            Self::Rename { parent, name, new_parent, new_name, .. } => {
+                ([Some((*parent, name)), Some((*new_parent, new_name))], None)
+            }
+            Self::Open { inode, .. }
+            | Self::AcquireExclusive { inode }
+            | Self::SetAttributes { inode, .. }
+            | Self::Commit { inode, .. }
+            | Self::CommitStored { inode, .. }
+            | Self::SetXattr { inode, .. }
+            | Self::RemoveXattr { inode, .. }
+            | Self::SetAcl { inode, .. }
+            | Self::Allocate { inode, .. }
+            | Self::CopyRange { inode, .. }
+            | Self::CopyFromSnapshot { inode, .. } => ([None, None], Some(*inode)),
+            // These mutations change only registrations, leases and locks, or state that no client can have cached.
+            Self::CreateUnnamed { .. }
+            | Self::GiveUpExclusive { .. }
+            | Self::Release { .. }
+            | Self::SetLock { .. }
+            | Self::Unlock { .. }
+            | Self::RetainLocks { .. }
+            | Self::Accessed { .. }
+            | Self::AccessedStrictly { .. }
+            | Self::Batch { .. }
+            | Self::ReserveInodes { .. }
+            | Self::Hold { .. } => ([None, None], None),
+        }
+    }
+
+    /// Returns the equivalent mutation for a cluster that cannot retain locks.
+    pub fn without_retention(self) -> Self {
+        match self {
+            Self::RetainLocks { inode, owner, range, unlock } => {
+                Self::Unlock { inode, owners: Vec::from_iter(unlock.then_some(owner)), range }
+            }
+            other => other,
         }
     }
 

@@ -219,6 +219,7 @@ impl Offered {
         let mut adapter = FuseAdapter::new(core.clone(), tokio::runtime::Handle::current());
         (adapter.kernel, adapter.snapshots) = (kernel, snapshots);
         self.files.attach_threads(&mut adapter)?;
+        adapter.watch_writes(&self.journal);
         let lock_queue = adapter.lock_queue.clone();
         if has_crashed {
             resend_requests(self.device.as_fd())?;

@@ -38,6 +38,7 @@ pub async fn mount_transferable(
     let journal = Journal::new(files.journal.try_clone()?).map_err(io::Error::other)?;
     let mut adapter = FuseAdapter::new(filesystem.clone(), tokio::runtime::Handle::current());
     files.attach_threads(&mut adapter)?;
+    adapter.watch_writes(&journal);
     connector.keep_journal(&journal, &filesystem, &adapter.snapshots);
     let path = path.to_owned();
     let mounted = blocking::run(move || mount(adapter, &path, true)).await??;

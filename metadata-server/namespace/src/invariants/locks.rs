@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::locks::{HeldLock, LockRange, LockRequest};
+use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
 
 use super::{Findings, each};
 use crate::keys::{self, Table};
@@ -27,9 +27,12 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         for (place, lock) in locks.iter().enumerate() {
             let HeldLock { session, owner, range, write, pid } = *lock;
             *per_file.entry((session, *inode)).or_insert(0) += 1;
+            if owner == LockOwner::RETAINED {
+                continue;
+            }
             *per_session.entry(session).or_insert(0) += 1;
             let wanted = LockRequest { inode: *inode, owner, range, write, pid };
-            for other in &locks[place + 1..] {
+            for other in locks[place + 1..].iter().filter(|other| other.owner != LockOwner::RETAINED) {
                 let is_same = (other.session, other.owner) == (session, owner) && other.range.overlaps(range);
                 findings.expect(!is_same && !other.blocks(session, &wanted), || {
                     format!("two locks on inode {inode} conflict: {lock:?} and {other:?}")

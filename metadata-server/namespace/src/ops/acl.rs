@@ -13,10 +13,9 @@ use cairn_proto::protocol::metadata::{MutationResult, NodeKind};
 use super::usage;
 use super::xattr::{end_implicit_label, listed_bytes};
 use crate::fault::{Fault, corrupt};
-use crate::keys;
-use crate::read;
 use crate::records::{Inode, Opaque};
 use crate::state::State;
+use crate::{keys, read};
 
 const PERMISSION_BITS: u32 = 0o777;
 
@@ -63,14 +62,18 @@ pub(super) fn change_mode(state: &mut State<'_, '_>, id: InodeId, inode: &mut In
 }
 
 /// Applies what a new inode inherits from its parent directory. If the parent has a default ACL, that ACL determines
-/// the inode's ACLs and mode. Otherwise the umask is applied to the mode.
+/// the inode's ACLs and mode. Otherwise the umask is applied to the mode. `former` replaces the stored default ACL.
 pub(super) fn inherit(
     state: &mut State<'_, '_>,
     (parent_id, parent): (InodeId, &Inode),
     (id, inode): (InodeId, &mut Inode),
     umask: u32,
+    former: Option<&[u8]>,
 ) -> Result<(), Fault> {
-    let default = stored(state, parent_id, parent, AclKind::Default)?;
+    let default = match former {
+        Some(former) => PosixAcl::from_xattr(former).map_err(FsError::from)?,
+        None => stored(state, parent_id, parent, AclKind::Default)?,
+    };
     let (mode, acls) = name_rules::permissions(default, inode.kind, inode.mode, umask);
     inode.mode = mode;
     acls.iter().try_for_each(|(kind, acl)| keep(state, id, inode, *kind, Some(acl)))

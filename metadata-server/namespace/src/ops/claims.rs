@@ -8,25 +8,55 @@ use cairn_proto::protocol::metadata::{Mutation, MutationResult, OpenMode};
 
 use crate::claims::{self, claimed};
 use crate::fault::Fault;
+use crate::feature_level::Feature;
 use crate::records::{Claim, Claimants, Inode, Lapse, Marker, Open};
 use crate::state::State;
 use crate::storage::StorageError;
-use crate::{keys, plan, read};
+use crate::{keys, locks, read};
 
-/// Gives a session a claim on the current state of an inode, unless it has one already.
+/// The number of a session's locks on a file up to which its claim lists them. More locks count as any lock.
+const LISTED_LOCKS_MAX: usize = 64;
+
+/// Gives a session a claim on the current state of an inode, unless it has one already. Must be called while the session
+/// still has its exclusive lease, if it has one.
 pub(super) fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     let Some(inode) = read::inode(state.view(), id)? else { return Ok(()) };
     if claims::is_held(state.view(), session, id)? {
         return Ok(());
     }
     if !claims::has_any(state.view(), session)? {
-        state.put(keys::lapse(session), &Lapse { since: CommitSequence(state.sequence.0 - 1), has_conflict: false });
+        let since = CommitSequence(state.sequence.0 - 1);
+        state.put(keys::lapse(session), &Lapse { since, has_conflict: false, has_lost_lock: false });
+    }
+    let mut claim = Claim::on(&inode);
+    if state.features()?.has(Feature::DetailedClaims) && inode.is_file() {
+        // A client grants locks locally only under the exclusive lease, and only if no other session may have one.
+        let view = state.view();
+        let may_hide_locks = read::exclusive_holder(view, id)? == Some(session)
+            && locks::held(view, id)?.iter().all(|lock| lock.session == session)
+            && claims::of_others(view, Some(session), id)?.iter().all(|(_, other)| !other.may_have_locks());
+        claim.details.locks = (!may_hide_locks).then(Vec::new);
     }
     let mut sessions = read::claimants(state.view(), id)?;
     sessions.push(session);
     state.put(keys::claimants(id), &Claimants(sessions));
-    state.put(keys::claim(session, id), &Claim::on(&inode));
+    state.put(keys::claim(session, id), &claim);
     Ok(())
+}
+
+/// Gives a session a claim in place of its locks on a file, which are about to be removed.
+pub(super) fn add_locks(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
+    add(state, session, id)?;
+    let held = locks::held_by(state.view(), id, session)?;
+    update(state, vec![session], id, |claim| {
+        let mut locks = claim.details.locks.take();
+        if let Some(locks) = &mut locks {
+            locks.extend(held.iter().map(|lock| (lock.owner.kind, lock.range, lock.write)));
+            locks.sort_unstable();
+            locks.dedup();
+        }
+        claim.details.locks = locks.filter(|locks| locks.len() <= LISTED_LOCKS_MAX);
+    })
 }
 
 fn remove(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
@@ -58,48 +88,29 @@ pub(super) fn remove_all(state: &mut State<'_, '_>, session: SessionId) -> Resul
     Ok(())
 }
 
-/// Decides whether `session` may take the exclusive lease on an inode, and if so, records that in all claims on it.
+/// Decides whether `session` may take the exclusive lease on an inode.
 ///
 /// The claim of a live session prevents the lease while it is intact, because the changes of that session could
-/// otherwise be stored only after a recall. A claim on a file also does so while it stands for locks, because the new
-/// holder would grant locks locally. The claims of an expired session prevent nothing, because its client may never
-/// return.
+/// otherwise be stored only after a recall. A claim on a file also does so while it stands for locks, because the
+/// report of those locks would need a recall too. The claims of an expired session prevent nothing, because its client
+/// may never return. Feature level 7 takes a lease for a lock, because its leaders may allow local locks beside a claim.
 pub(super) fn admit_lease(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
     let sessions = read::claimants(state.view(), id)?;
     for claimant in &sessions {
         let is_live = state.view().get(&keys::session(*claimant))?.is_some();
         let claim = claimed(state.view(), *claimant, id)?;
-        let covers_locks = claim.is_some_and(|(claim, inode)| claim.covers_locks() && !inode.is_directory());
+        let covers_locks = claim.is_some_and(|(claim, inode)| claim.may_have_locks() && !inode.is_directory());
         if *claimant == session || (is_live && (covers_locks || !claims::is_broken(state.view(), *claimant, id)?)) {
             return Ok(false);
         }
     }
-    update(state, sessions, id, |claim| claim.was_leased = true).map(|()| true)
+    if !sessions.is_empty() && !state.features()?.has(Feature::DetailedClaims) {
+        update(state, sessions, id, |claim| claim.was_leased = true)?;
+    }
+    Ok(true)
 }
 
-/// Records in the claims of all other sessions that `session` has locked a file.
-pub(super) fn note_lock(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
-    update_others(state, session, id, |claim| claim.was_locked = true)
-}
-
-/// Records in the claims of all other sessions on a directory that a mutation of `session` has removed a name. The
-/// directory would otherwise look as if nobody had used that name.
-pub(super) fn note_removal(
-    state: &mut State<'_, '_>,
-    session: SessionId,
-    mutation: &Mutation,
-) -> Result<(), StorageError> {
-    let (Mutation::Unlink { parent, name }
-    | Mutation::RemoveDirectory { parent, name }
-    | Mutation::RemoveIf { parent, name, .. }
-    | Mutation::Rename { parent, name, .. }) = mutation
-    else {
-        return Ok(());
-    };
-    update_others(state, session, *parent, |claim| claim.note_removal(name))
-}
-
-fn update_others(
+pub(super) fn update_others(
     state: &mut State<'_, '_>,
     session: SessionId,
     id: InodeId,
@@ -110,14 +121,17 @@ fn update_others(
     update(state, others, id, change)
 }
 
-fn update(
+pub(super) fn update(
     state: &mut State<'_, '_>,
     sessions: Vec<SessionId>,
     id: InodeId,
     change: impl Fn(&mut Claim),
 ) -> Result<(), StorageError> {
     for session in sessions {
-        let Some((before, _)) = claimed(state.view(), session, id)? else { continue };
+        let Some(before) = claims::claim(state.view(), session, id)? else { continue };
+        if !state.features()?.has(Feature::DetailedClaims) && read::inode(state.view(), id)?.is_none() {
+            continue;
+        }
         let mut claim = before.clone();
         change(&mut claim);
         if claim != before {
@@ -138,15 +152,18 @@ pub(super) fn perform_under_claims(
     if claims::refuses(state.view(), session, mutation)? {
         return Err(FsError::Conflict.into());
     }
-    let before = target(mutation).map(|id| Ok::<_, StorageError>((id, claimed(state.view(), session, id)?)));
+    if is_own_deleted_file(state, session, mutation)? {
+        return Err(FsError::NotFound.into());
+    }
+    let before = mutation.inode().map(|id| Ok::<_, StorageError>((id, claimed(state.view(), session, id)?)));
     let before = before.transpose()?;
     let removed_before = state.affected.last_names.clone();
     let result = perform(state)?;
     for id in &state.affected.last_names - &removed_before {
         update(state, vec![session], id, |claim| claim.is_named = false)?;
     }
-    if let Some((id, Some((mut claim, old)))) = before
-        && let Some(new) = read::inode(state.view(), id)?
+    if let Some((id, Some((_, old)))) = before
+        && let Some((mut claim, new)) = claimed(state.view(), session, id)?
     {
         if claim.data_version == old.data_version {
             claim.data_version = new.data_version;
@@ -170,18 +187,18 @@ pub(super) fn perform_under_claims(
     Ok(result)
 }
 
-/// Returns the inode whose data or permissions a mutation may change.
-fn target(mutation: &Mutation) -> Option<InodeId> {
-    match mutation {
-        Mutation::Commit { inode, .. }
-        | Mutation::CommitStored { inode, .. }
-        | Mutation::SetAttributes { inode, .. }
-        | Mutation::SetAcl { inode, .. }
-        | Mutation::Allocate { inode, .. }
-        | Mutation::CopyRange { inode, .. }
-        | Mutation::CopyFromSnapshot { inode, .. } => Some(*inode),
-        _ => None,
-    }
+/// Returns whether a mutation stores buffered changes in a file that is gone because the session itself has removed it.
+fn is_own_deleted_file(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    mutation: &Mutation,
+) -> Result<bool, StorageError> {
+    let (Mutation::CommitStored { inode, .. } | Mutation::SetAttributes { inode, .. }) = mutation else {
+        return Ok(false);
+    };
+    Ok(claims::claim(state.view(), session, *inode)?.is_some_and(|claim| !claim.is_named)
+        && read::inode(state.view(), *inode)?.is_none()
+        && state.features()?.has(Feature::DetailedClaims))
 }
 
 /// Completes a command of a session that had claims when the command began. The lapse ends with the last claim. After a
@@ -203,23 +220,23 @@ pub(super) fn finish_command(
 }
 
 /// Returns whether a namespace operation from a session's log would affect anything that another session has changed
-/// during the lapse, or may be changing now. Other entries of the same directory do not count.
+/// or locked during the lapse, or may be changing now. Other entries of the same directory do not count.
 pub(super) fn conflicts(
-    state: &State<'_, '_>,
+    state: &mut State<'_, '_>,
     session: SessionId,
     lapse: Lapse,
     mutation: &Mutation,
 ) -> Result<bool, StorageError> {
+    let is_detailed = state.features()?.has(Feature::DetailedClaims);
     let view = state.view();
-    let is_held_by_another =
-        |id| Ok::<_, StorageError>(read::exclusive_holder(view, id)?.is_some_and(|by| by != session));
     let is_foreign = |id: InodeId| -> Result<bool, StorageError> {
         if let Some(holder) = read::exclusive_holder(view, id)? {
             return Ok(holder != session);
         }
         let Some((written, _)) = read::latest::<Inode>(view, &keys::inode(id))? else { return Ok(true) };
         let is_own = written == state.sequence || view.get(&keys::own_command(session, written))?.is_some();
-        Ok((written > lapse.since && !is_own) || claims::is_broken(view, session, id)?)
+        let is_locked = is_detailed && locks::held(view, id)?.iter().any(|lock| lock.session != session);
+        Ok((written > lapse.since && !is_own) || is_locked || claims::is_broken(view, session, id)?)
     };
     let entry = |parent: &InodeId, name: &Name| read::entry(view, *parent, name.as_bytes());
     let names_foreign = |parent, name| entry(parent, name)?.map_or(Ok(false), |entry| is_foreign(entry.inode));
@@ -227,8 +244,12 @@ pub(super) fn conflicts(
         let claim = claimed(view, session, *parent)?;
         Ok::<_, StorageError>(claim.is_some_and(|(claim, _)| claim.may_have_lost(name)))
     };
-    for directory in plan::directories(mutation).into_iter().flatten() {
-        if is_held_by_another(directory)? {
+    for (directory, name) in mutation.entries() {
+        let is_used =
+            |claim: Claim| claim.details.was_overwritten || (lapse.has_lost_lock && claim.may_have_shown(name));
+        if read::exclusive_holder(view, directory)?.is_some_and(|holder| holder != session)
+            || claims::claim(view, session, directory)?.is_some_and(is_used)
+        {
             return Ok(true);
         }
     }

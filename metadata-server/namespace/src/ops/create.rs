@@ -6,15 +6,14 @@ use cairn_proto::name_rules;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, NewNode, NodeKind, OpenMode};
 
-use super::acl;
 use super::directory::{self, NewEntry};
 use super::initialize::new_inode;
-use super::{inode_numbers, opens, reserved_names, usage};
+use super::{acl, inode_numbers, opens, reserved_names, usage};
 use crate::fault::Fault;
-use crate::keys;
-use crate::read;
+use crate::feature_level::Feature;
 use crate::records::{Inode, Opaque, Orphan};
 use crate::state::State;
+use crate::{claims, keys, read};
 
 /// The fields of `Mutation::Create`.
 pub(super) struct Create<'m> {
@@ -40,7 +39,14 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
         return Err(FsError::Invalid.into());
     }
     new.name.check()?;
-    let parent = read::directory(state.view(), new.parent)?;
+    let mut parent = read::directory(state.view(), new.parent)?;
+    // A logged creation keeps the permissions that its application has seen, even if the directory has changed since.
+    let is_logged = state.is_in_batch && state.features()?.has(Feature::DetailedClaims);
+    let claim = if is_logged { claims::claim(state.view(), session, new.parent)? } else { None };
+    if let Some(claim) = &claim {
+        [parent.mode, parent.uid, parent.gid] = claim.permissions;
+    }
+    let former_acl = claim.and_then(|claim| claim.details.default_acl);
     if let Some(existing) = read::entry(state.view(), new.parent, new.name.as_bytes())? {
         if new.exclusive || kind != NodeKind::File || existing.kind != NodeKind::File {
             return Err(FsError::Exists.into());
@@ -68,7 +74,7 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
         inode.size = target.len() as u64;
         state.put_versioned(keys::symlink(id), &Opaque(target.clone()))?;
     } else {
-        acl::inherit(state, (new.parent, &parent), (id, &mut inode), new.umask)?;
+        acl::inherit(state, (new.parent, &parent), (id, &mut inode), new.umask, former_acl.as_deref())?;
     }
     usage::created(state, id, &mut inode, new.parent)?;
     state.put_inode(id, &inode)?;
@@ -103,7 +109,7 @@ pub(super) fn create_unnamed(
     let mut inode = new_inode(NodeKind::File, new.mode, new.uid, new.gid, state.time);
     inode.links = 0;
     inherit_group(&parent, &mut inode);
-    acl::inherit(state, (new.parent, &parent), (id, &mut inode), new.umask)?;
+    acl::inherit(state, (new.parent, &parent), (id, &mut inode), new.umask, None)?;
     usage::created(state, id, &mut inode, new.parent)?;
     state.put_inode(id, &inode)?;
     state.put(keys::orphan(id), &Orphan { may_be_named: new.may_be_named });

@@ -38,7 +38,10 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
             if !read::flags(view, *inode)?.any() {
                 return Ok(());
             }
-            change(view, *inode, *append || overwrites_nothing(view, *inode, extents)?)
+            // Only a client that had the exclusive lease before the flag was set stores appends at fixed offsets.
+            let may_be_buffered =
+                claims::is_held(view, session, *inode)? || !Features::read(view)?.has(Feature::DetailedClaims);
+            change(view, *inode, *append || (may_be_buffered && overwrites_nothing(view, *inode, extents)?))
         }
         Mutation::Create { parent, name, .. } => add_entry(view, *parent, name),
         Mutation::Link { inode, parent, name } => {
@@ -73,6 +76,7 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
         | Mutation::Release { .. }
         | Mutation::SetLock { .. }
         | Mutation::Unlock { .. }
+        | Mutation::RetainLocks { .. }
         | Mutation::Accessed { .. }
         | Mutation::AccessedStrictly { .. }
         | Mutation::ReserveInodes { .. } => Ok(()),

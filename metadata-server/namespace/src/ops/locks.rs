@@ -11,15 +11,14 @@ use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, Loc
 use cairn_proto::protocol::metadata::MutationResult;
 use cairn_proto::tunables::tunables;
 
-use super::claims;
+use super::claim_uses;
 use crate::fault::{Fault, corrupt};
 use crate::feature_level::Feature;
 use crate::keys::{self, KeyFields};
-use crate::locks;
-use crate::read;
 use crate::records::{Lock, Number};
 use crate::state::State;
 use crate::storage::StorageError;
+use crate::{locks, read};
 
 pub(super) fn set(
     state: &mut State<'_, '_>,
@@ -59,7 +58,7 @@ pub(super) fn set(
         }
     }
     write_spans(state, session, lock.inode, lock.owner, &own, &wanted)?;
-    claims::note_lock(state, session, lock.inode)?;
+    claim_uses::note_lock(state, session, lock)?;
     Ok(MutationResult::Done)
 }
 
@@ -85,6 +84,29 @@ pub(super) fn unlock(
         write_spans(state, session, inode, *owner, &own, &left)?;
     }
     Ok(MutationResult::Done)
+}
+
+/// Extends the session's retained lock on a file to an owner's locks in a range. A session has one such lock for each
+/// file, which may cover more than it has to. That only makes other sessions wait until the changes are stored.
+pub(super) fn retain(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    inode: InodeId,
+    owner: LockOwner,
+    range: LockRange,
+) -> Result<(), StorageError> {
+    if !state.features()?.has(Feature::DetailedClaims) {
+        return Ok(());
+    }
+    let held = locks::held_by(state.view(), inode, session)?;
+    let before = spans_of(&held, session, LockOwner::RETAINED);
+    let released = spans_of(&held, session, owner).into_iter().filter(|span| span.range.overlaps(range));
+    let hull = released.chain(before.iter().copied()).reduce(|one, other| LockSpan {
+        range: LockRange { start: one.range.start.min(other.range.start), end: one.range.end.max(other.range.end) },
+        write: one.write || other.write,
+        ..one
+    });
+    write_spans(state, session, inode, LockOwner::RETAINED, &before, hull.as_slice())
 }
 
 /// Removes all locks of a session that ends.
@@ -135,6 +157,10 @@ fn write_spans(
         state.put(keys::lock(inode, session, owner, span.range.start), &record);
     }
     count(state, keys::session_lock(session, inode), before.len(), after.len())?;
+    // The client enforces the limit of the session too, and counts only the locks of applications.
+    if owner == LockOwner::RETAINED {
+        return Ok(());
+    }
     count(state, keys::lock_count(session), before.len(), after.len())
 }
 

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use cairn_proto::codec;
 use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     AccessRule, LoggedOperation, Mutation, MutationResult, NodeKind, Stamp, TakenFor,
@@ -16,19 +17,16 @@ use super::create::{self, Create, CreateUnnamed};
 use super::ranges::{self, Range};
 use super::rename::{self, Place};
 use super::{
-    accessed, acl, claims, flags, inode_numbers, link, locks, opens, publish, restores, set_attributes, unlink,
-    uploads, xattr,
+    accessed, acl, claim_uses, claims, flags, inode_numbers, link, locks, opens, publish, restores, set_attributes,
+    unlink, uploads, xattr,
 };
-use crate::claims as claimed;
 use crate::command::Outcome;
 use crate::fault::{Fault, corrupt};
 use crate::feature_level::Feature;
-use crate::keys;
-use crate::plan;
-use crate::read;
 use crate::records::{Lapse, Session, Slot};
 use crate::state::State;
 use crate::storage::StorageError;
+use crate::{claims as claimed, keys, read};
 
 /// The preconditions of a mutation.
 pub(crate) struct Conditions<'c> {
@@ -79,7 +77,7 @@ pub(crate) fn mutate(
         // The first check is whether another session holds a delegation on one of the directories. Only that session
         // knows the directory's current entries. The stored entries may be outdated, so they must not be used even to
         // return an error.
-        for directory in plan::directories(mutation).into_iter().flatten() {
+        for (directory, _) in mutation.entries() {
             if read::exclusive_holder(own.view(), directory)?.is_some_and(|holder| holder != stamp.session) {
                 return Err(Fault::OutsideFence(vec![directory]));
             }
@@ -142,7 +140,7 @@ pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
         Mutation::Release { .. } | Mutation::GiveUpExclusive { .. } => false,
         // Locks need no fence, because no client caches the locks of other clients. `plan` handles the holder of an
         // exclusive lease separately.
-        Mutation::SetLock { .. } | Mutation::Unlock { .. } => false,
+        Mutation::SetLock { .. } | Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => false,
         // An access time update is not important enough to justify a lease recall.
         Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::ReserveInodes { .. } => false,
         _ => true,
@@ -233,6 +231,9 @@ pub(crate) fn perform(
         Mutation::SetXattr { inode, name, value, mode } => xattr::set(state, *inode, name, value, *mode),
         Mutation::RemoveXattr { inode, name } => xattr::remove(state, *inode, name),
         Mutation::SetAcl { inode, kind, acl, clear_sgid } => {
+            if *kind == AclKind::Default {
+                claim_uses::keep_default_acl(state, session, *inode)?;
+            }
             acl::set(state, *inode, *kind, acl.as_deref(), *clear_sgid)
         }
         Mutation::Allocate { inode, offset, length, mode, keep_size, clear_suid_sgid } => {
@@ -252,13 +253,17 @@ pub(crate) fn perform(
         }
         Mutation::SetLock { lock, ticket: _, behind } => locks::set(state, session, lock, *behind),
         Mutation::Unlock { inode, owners, range } => locks::unlock(state, session, *inode, owners, *range),
+        Mutation::RetainLocks { inode, owner, range, unlock } => {
+            locks::retain(state, session, *inode, *owner, *range)?;
+            locks::unlock(state, session, *inode, unlock.then_some(*owner).as_slice(), *range)
+        }
         Mutation::Accessed { accesses } => accessed::accessed(state, accesses, AccessRule::Relative),
         Mutation::AccessedStrictly { accesses } => accessed::accessed(state, accesses, AccessRule::Strict),
         Mutation::Batch { operations } => batch(state, session, operations, keep_open),
         Mutation::ReserveInodes { count } => inode_numbers::reserve(state, session, *count),
         Mutation::Hold { inodes } => opens::hold(state, session, inodes),
     }?;
-    claims::note_removal(state, session, mutation)?;
+    claim_uses::note_mutation(state, session, mutation)?;
     Ok(result)
 }
 

@@ -88,7 +88,7 @@ pub(crate) fn expire_session(state: &mut State<'_, '_>, session: SessionId) -> R
     let used = inodes(state.view(), keys::session_opens(session), None, usize::MAX)?;
     opens::revoke(state, session, &used)?;
     for inode in inodes(state.view(), keys::session_locks(session), None, usize::MAX)? {
-        claims::add(state, session, inode)?;
+        claims::add_locks(state, session, inode)?;
     }
     release_all(state, session)?;
     state.put(keys::expired_session(session), &ExpiredSession { expired: state.time, session: record });

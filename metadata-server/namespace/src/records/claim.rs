@@ -1,14 +1,19 @@
 //! The records that remain of revoked leases and expired sessions.
 
+use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, DataVersion, SessionId};
 use cairn_proto::name::Name;
+use cairn_proto::protocol::locks::{LockKind, LockRange, LockRequest};
 
 use super::wire::{Reader, Writer};
 use super::{Inode, Record, Session};
+use crate::command::Use;
 
-/// The number of removed names at which a claim stops telling them apart.
-const REMOVED_NAMES_MAX: usize = 1024;
+/// The number of names at which a claim stops telling them apart.
+const NAMES_MAX: usize = 1024;
+/// The kinds of locks, in the order of their stored numbers.
+const LOCK_KINDS: [LockKind; 4] = [LockKind::Posix, LockKind::Ofd, LockKind::Flock, LockKind::Unseen];
 
 /// The period in which a session has claims. It begins with the first revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +22,8 @@ pub(crate) struct Lapse {
     pub(crate) since: CommitSequence,
     /// Whether a logged namespace operation was refused, so that all later ones are refused too.
     pub(crate) has_conflict: bool,
+    /// Whether another session has taken a lock that this session may have had. Reads are then conflicts too.
+    pub(crate) has_lost_lock: bool,
 }
 
 /// The state of an inode on which the buffered changes of a session are based.
@@ -25,15 +32,35 @@ pub(crate) struct Claim {
     pub(crate) data_version: DataVersion,
     /// The mode, the owner and the group.
     pub(crate) permissions: [u32; 3],
-    /// Whether another session has locked the file since.
+    /// Whether another session has since taken a lock that may conflict with a lock of this session.
     pub(crate) was_locked: bool,
-    /// Whether another session has held the exclusive lease since, under which it may have granted locks.
+    /// Whether another session has held the exclusive lease since, under which it may have granted locks. It is set
+    /// only at feature level 7.
     pub(crate) was_leased: bool,
     /// Whether the inode has a name, as far as the session knows.
     pub(crate) is_named: bool,
     /// The hashes of the names that other sessions have since removed from the directory. A full list stands for all
     /// names.
     pub(crate) removed_names: Vec<u32>,
+    pub(crate) details: ClaimDetails,
+}
+
+/// What a claim records from feature level 8 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClaimDetails {
+    /// These fields say whether another session has since made the [`Use`] of the same name.
+    pub(crate) was_read: bool,
+    pub(crate) was_overwritten: bool,
+    pub(crate) had_permissions_set: bool,
+    /// Whether another session has since taken any lock on the file. Its reads of the file are then conflicts.
+    pub(crate) has_other_lock: bool,
+    /// Like [`Claim::removed_names`], for the names that other sessions have looked up.
+    pub(crate) read_names: Vec<u32>,
+    /// The kind, the range and the write flag of each lock that the session has lost with its expiry. `None` stands for
+    /// any lock, which the session may have granted locally.
+    pub(crate) locks: Option<Vec<(LockKind, LockRange, bool)>>,
+    /// The directory's default ACL before another session changed it. It is empty if there was none.
+    pub(crate) default_acl: Option<Bytes>,
 }
 
 /// The sessions that have a claim on one inode.
@@ -59,6 +86,7 @@ impl Claim {
             was_leased: false,
             is_named,
             removed_names: Vec::new(),
+            details: ClaimDetails::default(),
         }
     }
 
@@ -66,19 +94,44 @@ impl Claim {
     /// file without seeing that data, the data would vanish with the file.
     pub(crate) fn is_intact(&self, inode: &Inode) -> bool {
         let was_removed = self.is_named && inode.links == 0;
-        !self.was_locked && !was_removed && (!inode.is_file() || self.data_version == inode.data_version)
+        let has_other_data =
+            self.details.was_overwritten || (inode.is_file() && self.data_version != inode.data_version);
+        !self.was_locked && !was_removed && !has_other_data
     }
 
-    /// Records that another session has removed a name from the directory.
-    pub(crate) fn note_removal(&mut self, name: &Name) {
-        if !self.may_have_lost(name) {
-            self.removed_names.push(hash(name));
+    /// Records another session's use of the inode.
+    pub(crate) fn note(&mut self, used: &Use) {
+        match used {
+            Use::Read => self.details.was_read = true,
+            Use::Lookup(name) if !self.may_have_shown(name) => self.details.read_names.push(hash(name)),
+            Use::Overwrite => self.details.was_overwritten = true,
+            Use::SetPermissions => self.details.had_permissions_set = true,
+            Use::Remove(name) if !self.may_have_lost(name) => self.removed_names.push(hash(name)),
+            Use::Lookup(_) | Use::Remove(_) => {}
         }
     }
 
     /// Returns whether another session may have removed this name from the directory.
     pub(crate) fn may_have_lost(&self, name: &Name) -> bool {
-        self.removed_names.len() >= REMOVED_NAMES_MAX || self.removed_names.contains(&hash(name))
+        may_contain(&self.removed_names, name)
+    }
+
+    /// Returns whether another session may have seen what this name in the directory refers to.
+    pub(crate) fn may_have_shown(&self, name: &Name) -> bool {
+        self.details.was_read || may_contain(&self.details.read_names, name)
+    }
+
+    /// Returns whether the session may have locks on the file that the cluster has no other record of.
+    pub(crate) fn may_have_locks(&self) -> bool {
+        self.covers_locks() && self.details.locks.as_ref().is_none_or(|locks| !locks.is_empty())
+    }
+
+    /// Returns whether another session's lock may conflict with one of those locks.
+    pub(crate) fn may_block(&self, wanted: &LockRequest) -> bool {
+        let blocks = |&(kind, range, write): &(LockKind, LockRange, bool)| {
+            kind.meets(wanted.owner.kind) && (write || wanted.write) && range.overlaps(wanted.range)
+        };
+        self.details.locks.as_ref().is_none_or(|locks| locks.iter().any(blocks))
     }
 
     /// Returns whether the session may still report the locks that it has granted locally.
@@ -88,8 +141,21 @@ impl Claim {
 
     /// Returns whether the inode still has the mode, the owner and the group of the claim.
     pub(crate) fn has_permissions_of(&self, inode: &Inode) -> bool {
-        self.permissions == Self::on(inode).permissions
+        !self.details.had_permissions_set && self.permissions == Self::on(inode).permissions
     }
+}
+
+fn may_contain(hashes: &[u32], name: &Name) -> bool {
+    hashes.len() >= NAMES_MAX || hashes.contains(&hash(name))
+}
+
+fn write_hashes(hashes: &[u32], out: &mut Writer) {
+    out.u32(hashes.len() as u32);
+    hashes.iter().for_each(|hash| out.u32(*hash));
+}
+
+fn read_hashes(input: &mut Reader<'_>) -> Option<Vec<u32>> {
+    (0..input.u32()?).map(|_| input.u32()).collect()
 }
 
 fn hash(name: &Name) -> u32 {
@@ -101,9 +167,13 @@ fn flag(input: &mut Reader<'_>) -> Option<bool> {
     input.u8().filter(|byte| *byte <= 1).map(|byte| byte == 1)
 }
 
-/// `{since u64}{has conflict u8}`.
+/// `{since u64}{has conflict u8}`. Version 2 means that the session has lost a lock.
 impl Record for Lapse {
     const NAME: &'static str = "lapse";
+
+    fn version(&self) -> u8 {
+        1 + u8::from(self.has_lost_lock)
+    }
 
     fn write(&self, out: &mut Writer) {
         out.u64(self.since.0);
@@ -111,15 +181,21 @@ impl Record for Lapse {
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
-        let lapse = Self { since: CommitSequence(input.u64()?), has_conflict: flag(input)? };
-        (version == 1).then_some(lapse)
+        let lapse =
+            Self { since: CommitSequence(input.u64()?), has_conflict: flag(input)?, has_lost_lock: version == 2 };
+        matches!(version, 1 | 2).then_some(lapse)
     }
 }
 
 /// `{data version u64}{mode u32}{uid u32}{gid u32}{was locked u8}{was leased u8}{is named u8}`, followed by
-/// `{count u32}{hash of a removed name u32}…`. The hash is the start of the name's BLAKE3 hash.
+/// `{count u32}{hash of a removed name u32}…`. The hash is the start of the name's BLAKE3 hash. Version 2 continues
+/// with the details.
 impl Record for Claim {
     const NAME: &'static str = "claim";
+
+    fn version(&self) -> u8 {
+        1 + u8::from(self.details != ClaimDetails::default())
+    }
 
     fn write(&self, out: &mut Writer) {
         out.u64(self.data_version.0);
@@ -127,8 +203,10 @@ impl Record for Claim {
         out.u8(self.was_locked.into());
         out.u8(self.was_leased.into());
         out.u8(self.is_named.into());
-        out.u32(self.removed_names.len() as u32);
-        self.removed_names.iter().for_each(|hash| out.u32(*hash));
+        write_hashes(&self.removed_names, out);
+        if self.version() == 2 {
+            self.details.write(out);
+        }
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
@@ -138,9 +216,53 @@ impl Record for Claim {
             was_locked: flag(input)?,
             was_leased: flag(input)?,
             is_named: flag(input)?,
-            removed_names: (0..input.u32()?).map(|_| input.u32()).collect::<Option<_>>()?,
+            removed_names: read_hashes(input)?,
+            details: if version == 2 { ClaimDetails::read(input)? } else { ClaimDetails::default() },
         };
-        (version == 1).then_some(claim)
+        (version == claim.version()).then_some(claim)
+    }
+}
+
+/// `{was read u8}{was overwritten u8}{had permissions set u8}{has other lock u8}{count u32}{hash of a name u32}…`, then
+/// `{has locks u8}` with `{count u32}({kind u8}{start u64}{end u64}{write u8})…`, and `{has ACL u8}` with its bytes.
+impl ClaimDetails {
+    fn write(&self, out: &mut Writer) {
+        [self.was_read, self.was_overwritten, self.had_permissions_set, self.has_other_lock]
+            .iter()
+            .for_each(|is_set| out.u8((*is_set).into()));
+        write_hashes(&self.read_names, out);
+        out.u8(self.locks.is_some().into());
+        if let Some(locks) = &self.locks {
+            out.u32(locks.len() as u32);
+            for (kind, range, write) in locks {
+                out.u8(LOCK_KINDS.iter().take_while(|known| *known != kind).count() as u8);
+                out.u64(range.start);
+                out.u64(range.end);
+                out.u8((*write).into());
+            }
+        }
+        out.u8(self.default_acl.is_some().into());
+        out.raw(self.default_acl.as_deref().unwrap_or_default());
+    }
+
+    fn read(input: &mut Reader<'_>) -> Option<Self> {
+        let lock = |input: &mut Reader<'_>| {
+            let kind = *LOCK_KINDS.get(usize::from(input.u8()?))?;
+            Some((kind, LockRange { start: input.u64()?, end: input.u64()? }, flag(input)?))
+        };
+        Some(Self {
+            was_read: flag(input)?,
+            was_overwritten: flag(input)?,
+            had_permissions_set: flag(input)?,
+            has_other_lock: flag(input)?,
+            read_names: read_hashes(input)?,
+            locks: if flag(input)? {
+                Some((0..input.u32()?).map(|_| lock(input)).collect::<Option<_>>()?)
+            } else {
+                None
+            },
+            default_acl: flag(input)?.then(|| Bytes::copy_from_slice(input.rest())),
+        })
     }
 }
 

@@ -15,15 +15,15 @@ use crate::{claims, read, restored};
 const WEEK: i64 = 7 * 24 * 3600;
 
 /// Two sessions, of which the first holds the exclusive leases on the root directory and on the file `file`.
-struct Scene {
-    machine: Machine,
-    holder: SessionId,
-    other: SessionId,
-    file: InodeId,
+pub(super) struct Scene {
+    pub(super) machine: Machine,
+    pub(super) holder: SessionId,
+    pub(super) other: SessionId,
+    pub(super) file: InodeId,
 }
 
 impl Scene {
-    fn at_level(level: u32) -> Self {
+    pub(super) fn at_level(level: u32) -> Self {
         let mut machine = Machine::at_level(level);
         let (holder, other) = (machine.open_session(), machine.open_session());
         let file = machine.create(holder, ROOT, "file", NewNode::File, Some(OpenMode::Write)).inode;
@@ -40,41 +40,41 @@ impl Scene {
         scene
     }
 
-    fn write(&mut self, session: SessionId) -> Result<(), FsError> {
+    pub(super) fn write(&mut self, session: SessionId) -> Result<(), FsError> {
         let extents = vec![new_extent(inline_extent(0, b"x"), 0, &[])];
         let (inode, mtime) = (self.file, None);
         let commit = Mutation::Commit { inode, extents, append: false, minimum_size: 1, mtime, clear_suid_sgid: false };
         self.machine.mutate(session, commit).map(drop)
     }
 
-    fn lock(&mut self, session: SessionId) -> Result<MutationResult, FsError> {
+    pub(super) fn lock(&mut self, session: SessionId) -> Result<MutationResult, FsError> {
         let owner = LockOwner { kind: LockKind::Posix, id: 1 };
         let lock = LockRequest { inode: self.file, owner, range: LockRange::WHOLE, write: false, pid: 1 };
         self.machine.mutate(session, Mutation::SetLock { lock, ticket: 0, behind: false })
     }
 
-    fn chmod(&mut self, session: SessionId, mode: u32, is_buffered: bool) -> Result<(), FsError> {
+    pub(super) fn chmod(&mut self, session: SessionId, mode: u32, is_buffered: bool) -> Result<(), FsError> {
         let changes =
             AttributeChanges { mode: Some(mode), ctime: is_buffered.then(Timestamp::default), ..Default::default() };
         self.machine.mutate(session, Mutation::SetAttributes { inode: self.file, changes }).map(drop)
     }
 
     /// Opens the file in the other session, and returns whether that session gets the exclusive lease.
-    fn other_gets_lease(&mut self) -> bool {
+    pub(super) fn other_gets_lease(&mut self) -> bool {
         let open = Mutation::Open { inode: self.file, mode: OpenMode::Write, exclusive_lease: true };
         self.machine.mutate(self.other, open).unwrap();
         read::exclusive_holder(&self.machine.base, self.file).unwrap() == Some(self.other)
     }
 
     /// Sends a batch of the holder, and returns the refused operations.
-    fn replay(&mut self, mutations: Vec<Mutation>) -> Vec<(u32, FsError)> {
+    pub(super) fn replay(&mut self, mutations: Vec<Mutation>) -> Vec<(u32, FsError)> {
         match self.machine.mutate(self.holder, batch(Timestamp::default(), mutations)) {
             Ok(MutationResult::Batch { refused, .. }) => refused,
             other => panic!("{other:?}"),
         }
     }
 
-    fn resume(&mut self, epoch: u32) -> Option<u32> {
+    pub(super) fn resume(&mut self, epoch: u32) -> Option<u32> {
         match self.machine.act(Action::ResumeSession { session: self.holder, epoch: SessionEpoch(epoch) }) {
             Outcome::Session { epoch, .. } => Some(epoch.0),
             _ => None,

@@ -16,6 +16,7 @@ use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::catalog::{AccessKey, Credentials, KeyUser};
 use cairn_proto::protocol::joining::TokenTerms;
+use cairn_proto::protocol::locks::{LockKind, LockRange};
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
@@ -162,16 +163,24 @@ fn sessions_are_what_they_were() {
     plain(&session, "01 00000001 0080 0000000000000005 00000006 00000004 686f7374");
     let expired = ExpiredSession { expired: time(7, 8), session };
     plain(&expired, "01 0000000000000007 00000008 00000001 0080 0000000000000005 00000006 00000004 686f7374");
-    plain(&Lapse { since: CommitSequence(9), has_conflict: true }, "01 0000000000000009 01");
-    let claim = Claim {
+    let lapse = Lapse { since: CommitSequence(9), has_conflict: true, has_lost_lock: false };
+    plain(&lapse, "01 0000000000000009 01");
+    plain(&Lapse { has_lost_lock: true, ..lapse }, "02 0000000000000009 01");
+    let mut claim = Claim {
         data_version: DataVersion(3),
         permissions: [0o644, 4, 5],
         was_locked: true,
         was_leased: false,
         is_named: true,
         removed_names: vec![7],
+        details: Default::default(),
     };
-    plain(&claim, "01 0000000000000003 000001a4 00000004 00000005 01 00 01 00000001 00000007");
+    let fields = "0000000000000003 000001a4 00000004 00000005 01 00 01 00000001 00000007";
+    plain(&claim, &format!("01 {fields}"));
+    (claim.details.was_read, claim.details.read_names) = (true, vec![8]);
+    claim.details.locks = Some(vec![(LockKind::Flock, LockRange { start: 1, end: 2 }, true)]);
+    let details = "01 00 00 00 00000001 00000008 01 00000001 02 0000000000000001 0000000000000002 01 00";
+    plain(&claim, &format!("02 {fields} {details}"));
     plain(&Claimants(vec![SessionId(6)]), "01 00000001 0000000000000006");
     let reserved = ReservedInodes(vec![(5, 9), (16, 32)]);
     let bytes = records::encode(&reserved);

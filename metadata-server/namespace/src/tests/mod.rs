@@ -8,6 +8,7 @@ mod ancestry;
 mod backups;
 mod block_gc;
 mod catalog;
+mod claim_uses;
 mod claims;
 mod classes;
 mod cluster_state;

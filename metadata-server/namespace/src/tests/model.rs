@@ -261,7 +261,9 @@ impl Model {
             | Mutation::RemoveIf { .. } => {
                 panic!("the model runs below the feature level of this mutation")
             }
-            Mutation::SetLock { .. } | Mutation::Unlock { .. } => panic!("locks have a model of their own"),
+            Mutation::SetLock { .. } | Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => {
+                panic!("locks have a model of their own")
+            }
             Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::Hold { .. } => {
                 panic!("mounts make these, and are tested with them")
             }

@@ -1,7 +1,7 @@
 //! The leader's queue of waiting lock requests. The queue is checked when a lock is released, when a wait or a session
 //! ends, and whenever a waiting client polls.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, SessionId};
@@ -109,6 +109,15 @@ impl LockWaits {
                 self.check(context, lock.inode);
             }
             Mutation::Unlock { inode, .. } => self.check(context, *inode),
+            // The polls must ask for the retained lock.
+            Mutation::RetainLocks { inode, .. } => {
+                let state = self.state.lock();
+                let waiting: HashSet<SessionId> = state.queue.waiting(Some(*inode)).iter().map(|(by, _)| *by).collect();
+                if !waiting.is_empty() {
+                    let polls = state.polls.iter().filter(|((by, _), _)| waiting.contains(by));
+                    polls.for_each(|(_, poll)| poll.notify_one());
+                }
+            }
             _ => {}
         }
     }

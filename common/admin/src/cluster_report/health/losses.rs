@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use cairn_proto::protocol::losses::LossKind;
+
 use super::finding::{Finding, Severity};
 use crate::cluster_report::report::Report;
 use crate::cluster_report::text::{counted, some_of};
@@ -14,8 +16,17 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
     let clients = Vec::from_iter(clients);
     let count = losses.iter().fold(0, |sum: u64, loss| sum.saturating_add(loss.count));
     let text = format!("{} could not store {}.", some_of(&clients), counted(count, "acknowledged change"));
-    let action = "tell the owners of the files that are listed under losses; the recovery directory on the client's \
-                  machine has their data and a manifest";
+    let mut action =
+        "tell the owners of the files that are listed under losses; the recovery directory on the client's \
+                      machine has their data and a manifest. A user's changes of such a file or directory fail until \
+                      that user runs `sync PATH` there, or root runs `cairn-mount --clear-losses MOUNT_POINT`"
+            .to_owned();
+    if losses.iter().flat_map(|loss| &loss.paths).any(|path| path.lost == LossKind::Locks.as_str()) {
+        action.insert_str(
+            0,
+            "stop the programs that have lost locks, because their users cannot change files until then; ",
+        );
+    }
     findings.push(Finding::new("changes-lost", Severity::Notice, clients, text, action));
 }
 

@@ -1,0 +1,173 @@
+//! The one check that every request of the kernel passes. It refuses a stale handle, and any change that could build on
+//! a loss which the caller has not acknowledged (`docs/design/acknowledged-changes.md`).
+
+use std::sync::Arc;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{NodeKind, Query};
+use cairn_proto::typed;
+use cairn_runtime::boxed;
+
+use super::Caller;
+use super::handles::Handles;
+use super::kernel_writes::KernelWrite;
+use super::lookups::Lookups;
+use super::router::Router;
+use super::shared::Shared;
+use crate::cluster::ClientError;
+use crate::handover::Subject;
+use crate::on_behalf_of::UNKNOWN_ID;
+use crate::open_files::{FileHandle, is_loss};
+
+tokio::task_local! {
+    static CURRENT: Option<Access>;
+}
+
+/// What a request relies on.
+#[derive(Clone, Debug)]
+pub enum Need {
+    /// The request changes nothing, and works with a stale handle or without a handle.
+    Nothing,
+    /// The request uses an open file without changing it.
+    Handle(u64),
+    /// The request acquires a lock through an open file.
+    Lock(u64),
+    /// The request changes the attributes of an inode, or adds or removes an entry of a directory.
+    Change(InodeId),
+    /// The request changes the data or the size of a file, possibly through a handle.
+    Data(InodeId, Option<u64>),
+    /// The request empties a file. Nothing then builds on its lost changes, unless they were made through this handle.
+    Emptying(InodeId, Option<u64>),
+    /// The request moves or replaces these entries, which may be directories.
+    Trees(Vec<(InodeId, Name)>),
+}
+
+/// The user and the need of a request.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// The user, if the request names one.
+    pub user: Option<u32>,
+    /// What the request relies on.
+    pub need: Need,
+}
+
+impl Access {
+    /// Runs the handler of a request.
+    pub fn during_call<T>(self, handler: impl FnOnce() -> T) -> T {
+        CURRENT.sync_scope(Some(self), handler)
+    }
+
+    /// Makes work that the current handler starts belong to its request. [`Serving::ready`](crate::serving::Serving::ready)
+    /// then checks the request against the `Filesystem` that it returns, whose recovery may have found a loss.
+    pub fn during<F: Future>(work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(Self::current(), work)
+    }
+
+    pub(crate) fn current() -> Option<Self> {
+        CURRENT.try_with(Clone::clone).ok().flatten()
+    }
+}
+
+component! {
+    /// Decides whether a request may proceed.
+    pub struct Gate {
+        shared: Arc<Shared>,
+        router: Arc<Router>,
+        lookups: Arc<Lookups>,
+        handles: Arc<Handles>,
+    }
+}
+
+impl Gate {
+    /// Fails with `Stale` for a stale handle, and otherwise with the error of the loss that is in the way.
+    pub async fn admit(&self, access: &Access) -> Result<(), ClientError> {
+        self.check(access)?;
+        match &access.need {
+            Need::Trees(entries) if !self.shared.files.losses.barriers.is_empty() => {
+                self.check_trees(access.user, entries).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check(&self, &Access { user, ref need }: &Access) -> Result<(), ClientError> {
+        let losses = &self.shared.files.losses;
+        let is_barred = |directory: InodeId| losses.barriers.stops(Subject::Directory(directory), user);
+        let is_stopped = match *need {
+            Need::Nothing => return Ok(()),
+            Need::Handle(number) => return self.handles.handle(number).map(drop),
+            Need::Lock(number) => {
+                let handle = self.handles.handle(number)?;
+                handle.note_locker(user);
+                return handle.check_own_losses();
+            }
+            Need::Change(inode) => is_barred(inode),
+            Need::Trees(ref entries) => entries.iter().any(|(directory, _)| is_barred(*directory)),
+            Need::Data(inode, None) => losses.concerns(inode, user),
+            Need::Emptying(_, None) => false,
+            Need::Data(_, Some(number)) | Need::Emptying(_, Some(number)) => {
+                let handle = self.handles.handle(number)?;
+                if matches!(need, Need::Data(..)) { self.check_intact(&handle) } else { handle.check_own_losses() }?;
+                // A program may have given up its privileges since it opened its files.
+                handle.user().is_some_and(|opener| losses.barriers.has_lost_lock(Some(opener)))
+            }
+        };
+        if is_stopped || losses.barriers.has_lost_lock(user) { Err(FsError::Io.into()) } else { Ok(()) }
+    }
+
+    /// If a quota or a flag has refused mapped pages, no acknowledged change is lost, and other changes must still work.
+    fn check_intact(&self, handle: &FileHandle) -> Result<(), ClientError> {
+        let has_lost = |error: &ClientError| is_loss(error) || self.shared.files.losses.has(handle.file().inode);
+        handle.pending_failure().filter(has_lost).map_or(Ok(()), Err)
+    }
+
+    /// Fails if an entry is a directory that has lost changes of this user, or an ancestor of one.
+    #[boxed]
+    async fn check_trees(&self, user: Option<u32>, entries: &[(InodeId, Name)]) -> Result<(), ClientError> {
+        let (request, barred) = (RequestId::random(), self.shared.files.losses.barriers.directories(user));
+        let caller =
+            Caller { request, uid: user.unwrap_or(UNKNOWN_ID), gid: UNKNOWN_ID, umask: 0, keeps_suid_sgid: false };
+        for (parent, name) in entries.iter().filter(|_| !barred.is_empty()) {
+            let top = match self.lookups.lookup(caller, *parent, name.clone()).await {
+                Ok(found) if found.kind == NodeKind::Directory => found.inode,
+                Ok(_) | Err(ClientError::Fs(FsError::NotFound)) => continue,
+                Err(error) => return Err(error),
+            };
+            for &inode in &barred {
+                match self.router.ask(request, typed!(Query::LiesWithin { inode, top })).await {
+                    Ok(true) => return Err(FsError::Io.into()),
+                    Ok(false) => {}
+                    // Nobody could sync a directory that is gone.
+                    Err(ClientError::Fs(FsError::Stale | FsError::NotFound)) => {
+                        self.shared.files.losses.barriers.remove(|it| it.subject == Subject::Directory(inode));
+                    }
+                    // The directory has left the client's grant.
+                    Err(ClientError::Fs(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a WRITE, and returns its handle. A loss of data does not stop the writeback of a mapping, because the
+    /// application has already made those changes. The kernel sends it without a user, and through any writable handle.
+    pub(super) fn admit_write(&self, caller: Caller, write: &KernelWrite) -> Result<Arc<FileHandle>, ClientError> {
+        if !write.stores_mapping {
+            self.check(&Access { user: caller.user(), need: Need::Data(write.inode, Some(write.handle)) })?;
+            return self.handles.handle(write.handle);
+        }
+        let (handle, barriers) = (self.handles.handle(write.handle)?, &self.shared.files.losses.barriers);
+        let is_stopped =
+            barriers.has_lost_lock(handle.user()) || barriers.any_lock(|lost, _| lost.inode == write.inode);
+        if is_stopped { Err(FsError::Conflict.into()) } else { Ok(handle) }
+    }
+
+    /// Ends all losses, as if every user had acknowledged them.
+    pub fn clear_losses(&self) {
+        tracing::warn!("root has cleared the losses of this mount; all users can make changes again");
+        self.shared.files.losses.clear();
+    }
+}

@@ -1,0 +1,246 @@
+//! Records the outcome of each WRITE until the kernel has its reply. The kernel sends the request again after a crash,
+//! and the successor then knows whether to perform it or to report its success.
+//!
+//! The records have their own part of the journal's file, which release 0.4.0 neither reads nor changes. A record has four
+//! words: the kernel's number of the request, the state, and two values of that state. The state is written last.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::protocol::metadata::Stamp;
+use parking_lot::Mutex;
+
+use super::buffered::write_head;
+use super::change_store::ChangeStore;
+use super::journal::Journal;
+use super::mapped_words::MappedWords;
+use super::saved::SessionKey;
+
+/// The number of records, far more than the writes in progress that a client's memory could hold. Only those in
+/// use take memory.
+const RECORDS: usize = 1 << 20;
+const WORDS: usize = 4;
+/// The size of the part in words. The header takes the place of the first record.
+pub(super) const OUTCOME_WORDS: usize = RECORDS * WORDS;
+/// The word with the number of records that have ever been used.
+const USED: usize = 0;
+/// The word with the first request that has certainly reached a client that keeps these records.
+const WATCHED_FROM: usize = 1;
+
+const FREE: u64 = 0;
+const NOT_DONE: u64 = 1;
+const DONE: u64 = 2;
+const UNKNOWN: u64 = 3;
+const BUFFERING: u64 = 4;
+const SENT: u64 = 5;
+
+tokio::task_local! {
+    static CURRENT: Option<WatchedWrite>;
+}
+
+/// What has become of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    NotDone,
+    /// The write is buffered or stored.
+    Done,
+    Unknown,
+    /// The write is done if the journal has a write to this file whose record is newer than this sequence number.
+    Buffering(InodeId, u64),
+    /// The write is done if the mutation with this stamp has committed it.
+    Sent(Stamp),
+}
+
+/// A write whose outcome only the cluster knows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SentWrite {
+    pub(super) record: usize,
+    pub(crate) stamp: Stamp,
+}
+
+/// The records of a journal.
+#[derive(Debug)]
+pub(super) struct WriteOutcomes {
+    words: MappedWords,
+    index: Mutex<Index>,
+}
+
+#[derive(Debug, Default)]
+struct Index {
+    free: Vec<usize>,
+    /// The records that earlier clients have left, by the number of their request.
+    inherited: HashMap<u64, usize>,
+}
+
+impl WriteOutcomes {
+    pub(super) fn new(words: MappedWords) -> Self {
+        Self { words, index: Mutex::default() }
+    }
+
+    fn record(&self, record: usize) -> &[AtomicU64] {
+        &self.words[record * WORDS..][..WORDS]
+    }
+
+    fn get(&self, record: usize) -> Option<Outcome> {
+        let [_, state, first, second] = std::array::from_fn(|at| self.record(record)[at].load(Acquire));
+        Some(match state & 0xff {
+            FREE => return None,
+            NOT_DONE => Outcome::NotDone,
+            DONE => Outcome::Done,
+            BUFFERING => Outcome::Buffering(InodeId(first), second),
+            SENT => {
+                let (epoch, slot) = (SessionEpoch((state >> 32) as u32), SlotId((state >> 8) as u16));
+                Outcome::Sent(Stamp { session: SessionId(first), epoch, slot, sequence: second })
+            }
+            _ => Outcome::Unknown,
+        })
+    }
+
+    /// A state with values must follow one without.
+    pub(super) fn set(&self, record: usize, outcome: Outcome) {
+        let (state, values) = match outcome {
+            Outcome::NotDone => (NOT_DONE, None),
+            Outcome::Done => (DONE, None),
+            Outcome::Unknown => (UNKNOWN, None),
+            Outcome::Buffering(inode, after) => (BUFFERING, Some([inode.0, after])),
+            Outcome::Sent(Stamp { session, epoch, slot, sequence }) => {
+                ((u64::from(epoch.0) << 32) | (u64::from(slot.0) << 8) | SENT, Some([session.0, sequence]))
+            }
+        };
+        let words = self.record(record);
+        words[2..].iter().zip(values.into_iter().flatten()).for_each(|(word, value)| word.store(value, Release));
+        words[1].store(state, Release);
+    }
+
+    fn all(&self) -> impl Iterator<Item = (usize, Option<Outcome>)> {
+        (1..=self.words[USED].load(Acquire).min(RECORDS as u64 - 1) as usize).map(|record| (record, self.get(record)))
+    }
+
+    /// Returns the writes that were sent in this epoch of the session and have no response.
+    pub(super) fn sent(&self, session: SessionKey) -> Vec<SentWrite> {
+        let sent = self.all().filter_map(|(record, outcome)| match outcome? {
+            Outcome::Sent(stamp) => Some(SentWrite { record, stamp }),
+            _ => None,
+        });
+        sent.filter(|sent| (sent.stamp.session, sent.stamp.epoch) == (session.id, session.epoch)).collect()
+    }
+
+    /// Decides the writes that a client was buffering when it died. Their records in `changes` must still exist.
+    pub(super) fn settle_buffered(&self, changes: &ChangeStore, was_watched: bool) {
+        if !was_watched {
+            self.words[WATCHED_FROM].store(u64::MAX, Release);
+        }
+        for (record, outcome) in self.all() {
+            let Some(Outcome::Buffering(inode, after)) = outcome else { continue };
+            let settled = match changes.records_after(after) {
+                Some(newer) if newer.iter().any(|(head, _)| *head == write_head(inode, head[2])) => Outcome::Done,
+                Some(_) => Outcome::NotDone,
+                None => Outcome::Unknown,
+            };
+            self.set(record, settled);
+        }
+    }
+
+    /// Builds the index. No other process may change the records any more.
+    pub(super) fn take_over(&self) {
+        let mut index = Index::default();
+        for (record, outcome) in self.all() {
+            match outcome {
+                None => index.free.push(record),
+                Some(_) => drop(index.inherited.insert(self.record(record)[0].load(Acquire), record)),
+            }
+        }
+        *self.index.lock() = index;
+    }
+
+    fn free(&self, record: usize) {
+        self.record(record)[1].store(FREE, Release);
+        self.index.lock().free.push(record);
+    }
+
+    /// Returns the record of a request, or `None` if a dead client may or may not have performed it.
+    fn begin(&self, request: u64, is_resent: bool) -> Option<usize> {
+        if self.words[WATCHED_FROM].load(Acquire) > request {
+            if is_resent {
+                return None;
+            }
+            self.words[WATCHED_FROM].fetch_min(request, Release);
+        }
+        let mut index = self.index.lock();
+        if is_resent && let Some(record) = index.inherited.remove(&request) {
+            return matches!(self.get(record), Some(Outcome::NotDone | Outcome::Done)).then_some(record);
+        }
+        let unused = || Some(self.words[USED].fetch_add(1, Release) as usize + 1).filter(|record| *record < RECORDS);
+        let record = index.free.pop().or_else(unused)?;
+        self.record(record)[0].store(request, Release);
+        self.set(record, Outcome::NotDone);
+        Some(record)
+    }
+}
+
+/// A WRITE whose outcome the journal records.
+#[derive(Clone, Debug)]
+pub struct WatchedWrite(Arc<Watched>);
+
+#[derive(Debug)]
+struct Watched {
+    journal: Arc<Journal>,
+    /// The record, until the kernel has the reply. The write can continue after a timeout.
+    record: Mutex<Option<usize>>,
+}
+
+impl WatchedWrite {
+    /// Starts to watch the request with this number. Returns `None` if the kernel has sent the request again, and its
+    /// outcome is unknown. It must then fail, because an append must not happen twice.
+    pub fn begin(journal: &Arc<Journal>, request: u64, is_resent: bool) -> Option<Self> {
+        let record = Mutex::new(Some(journal.writes().begin(request, is_resent)?));
+        Some(Self(Arc::new(Watched { journal: journal.clone(), record })))
+    }
+
+    /// Removes the record. Must be called after the reply.
+    pub fn end(&self) {
+        if let Some(record) = self.0.record.lock().take() {
+            self.0.journal.writes().free(record);
+        }
+    }
+
+    /// Runs the work that performs a write.
+    pub fn during<F: Future>(write: Option<Self>, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(write, work)
+    }
+
+    /// Works like [`Self::during`] for work that does not wait.
+    pub fn during_call<T>(write: Option<Self>, work: impl FnOnce() -> T) -> T {
+        CURRENT.sync_scope(write, work)
+    }
+
+    /// Returns the write that the current task performs.
+    pub(crate) fn current() -> Option<Self> {
+        CURRENT.try_with(Clone::clone).ok().flatten()
+    }
+
+    /// Returns whether a predecessor has performed the write of the current task.
+    pub(crate) fn is_done() -> bool {
+        let outcome = |write: Self| write.0.record.lock().and_then(|record| write.0.journal.writes().get(record));
+        Self::current().and_then(outcome) == Some(Outcome::Done)
+    }
+
+    pub(crate) fn set(&self, outcome: Outcome) {
+        if let Some(record) = *self.0.record.lock() {
+            self.0.journal.writes().set(record, outcome);
+        }
+    }
+
+    /// Calls `add`, which adds the current task's write to the journal and returns whether it has done so. The caller
+    /// holds the file's lock, so no other record of that file is added or removed in the meantime.
+    pub(crate) fn buffer(inode: InodeId, add: impl FnOnce() -> bool) -> bool {
+        let Some(write) = Self::current() else { return add() };
+        write.set(Outcome::Buffering(inode, write.0.journal.last_change()));
+        let is_added = add();
+        write.set(if is_added { Outcome::Done } else { Outcome::NotDone });
+        is_added
+    }
+}

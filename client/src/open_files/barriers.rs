@@ -1,0 +1,138 @@
+//! The [barriers](Barrier) of a mount. They outlive the session and, through the journal, the process.
+
+use std::collections::BTreeSet;
+
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
+use parking_lot::{Mutex, RwLock};
+
+use crate::handover::{Barrier, Entry, JournalLink, Key, LostLock, Subject};
+
+/// Sorts before the barriers of all locks, and after all others.
+const FIRST_LOCK: Barrier = Barrier {
+    subject: Subject::Lock(LostLock {
+        inode: InodeId(0),
+        owner: LockOwner { kind: LockKind::Posix, id: 0 },
+        handle: 0,
+        range: LockRange::WHOLE,
+    }),
+    user: None,
+};
+
+/// The losses that users have not acknowledged.
+#[derive(Debug)]
+pub(crate) struct Barriers {
+    all: RwLock<BTreeSet<Barrier>>,
+    /// The barriers that an fsync has removed, and that are still in the journal.
+    taken: Mutex<Vec<Barrier>>,
+    /// Whether the kernel's requests name their users. Otherwise each barrier covers the mount.
+    knows_users: bool,
+    journal: JournalLink,
+}
+
+impl Barriers {
+    pub(super) fn new(journal: JournalLink, knows_users: bool) -> Self {
+        Self { all: RwLock::default(), taken: Mutex::default(), knows_users, journal }
+    }
+
+    /// Returns a user as barriers name it.
+    pub(crate) fn user(&self, user: Option<u32>) -> Option<u32> {
+        user.filter(|_| self.knows_users)
+    }
+
+    pub(crate) fn raise(&self, barriers: impl IntoIterator<Item = Barrier>) {
+        let mut all = self.all.write();
+        for Barrier { subject, user } in barriers {
+            let barrier = Barrier { subject, user: self.user(user) };
+            if all.insert(barrier) {
+                self.journal.put(Entry::Barrier(barrier));
+            }
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.read().is_empty()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Barrier> {
+        self.all.read().iter().copied().collect()
+    }
+
+    /// Returns the users who have a barrier on this subject.
+    pub(crate) fn users_of(&self, subject: Subject) -> Vec<Option<u32>> {
+        let (first, last) = (Barrier { subject, user: None }, Barrier { subject, user: Some(u32::MAX) });
+        self.all.read().range(first..=last).map(|barrier| barrier.user).collect()
+    }
+
+    /// Returns whether a barrier on this subject applies to a user.
+    pub(crate) fn stops(&self, subject: Subject, user: Option<u32>) -> bool {
+        let all = self.all.read();
+        [None, user].into_iter().any(|user| all.contains(&Barrier { subject, user }))
+    }
+
+    /// Returns the directories whose barriers apply to a user.
+    pub(crate) fn directories(&self, user: Option<u32>) -> Vec<InodeId> {
+        let of_user = |barrier: &Barrier| match barrier.subject {
+            Subject::Directory(inode) if [None, user].contains(&barrier.user) => Some(inode),
+            _ => None,
+        };
+        self.all.read().iter().filter_map(of_user).collect()
+    }
+
+    /// Returns whether any lost lock, with its user, satisfies `matches`.
+    pub(crate) fn any_lock(&self, matches: impl Fn(&LostLock, Option<u32>) -> bool) -> bool {
+        let all = self.all.read();
+        all.range(FIRST_LOCK..).any(|it| matches!(&it.subject, Subject::Lock(lock) if matches(lock, it.user)))
+    }
+
+    /// Returns whether a user has lost a lock. An unknown user may be the holder of any lock.
+    pub(crate) fn has_lost_lock(&self, user: Option<u32>) -> bool {
+        self.any_lock(|_, holder| holder.zip(user).is_none_or(|(holder, user)| holder == user))
+    }
+
+    /// Removes the barriers on a subject that apply to a user, and returns whether there were any. The journal keeps them
+    /// until [`Self::note_reported`] is called.
+    pub(super) fn take(&self, subject: Subject, user: Option<u32>) -> bool {
+        if !self.stops(subject, user) {
+            return false;
+        }
+        let mut all = self.all.write();
+        let taken =
+            Vec::from_iter([None, user].map(|user| Barrier { subject, user }).into_iter().filter(|it| all.remove(it)));
+        self.taken.lock().extend(&taken);
+        !taken.is_empty()
+    }
+
+    /// Removes the barriers that were taken and satisfy `matches` from the journal, unless they were raised again.
+    pub(super) fn note_reported(&self, matches: impl Fn(Subject) -> bool) {
+        let all = self.all.read();
+        let mut taken = self.taken.lock();
+        let reported = taken.extract_if(.., |barrier| matches(barrier.subject));
+        reported
+            .filter(|barrier| !all.contains(barrier))
+            .for_each(|barrier| self.journal.remove(Key::barrier(barrier)));
+    }
+
+    /// Removes the barriers that satisfy `matches`.
+    pub(crate) fn remove(&self, matches: impl Fn(&Barrier) -> bool) {
+        if self.is_empty() {
+            return;
+        }
+        let mut all = self.all.write();
+        let mut removed =
+            BTreeSet::from_iter(all.iter().filter(|barrier| matches(barrier)).map(|it| Key::barrier(*it)));
+        if !removed.is_empty() {
+            all.retain(|barrier| !matches(barrier));
+            // The ranges of one lock share an entry.
+            all.range(FIRST_LOCK..).for_each(|barrier| _ = removed.remove(&Key::barrier(*barrier)));
+            removed.into_iter().for_each(|key| self.journal.remove(key));
+        }
+    }
+
+    /// Removes the barriers of the lost locks that satisfy `matches`, because their owners have given them up.
+    pub(crate) fn end_locks(&self, matches: impl Fn(&LostLock) -> bool) {
+        if self.any_lock(|lock, _| matches(lock)) {
+            self.remove(|barrier| matches!(&barrier.subject, Subject::Lock(lock) if matches(lock)));
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! After the loss of a name or of an exclusive lock, the gate stops the affected user and nobody else.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_client::filesystem::gate::{Access, Need};
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::locks::LockRequest;
+use cairn_proto::protocol::metadata::NewNode;
+
+use super::absence_support::{ABSENCES, Absence, Scene};
+use super::handover_support::{REQUEST, is_stale, lock, mapped_write};
+use crate::memory_cluster::{caller, name, read_write, sync};
+
+const AFFECTED: u32 = 1000;
+const BYSTANDER: u32 = 1001;
+
+fn user(uid: u32) -> Caller {
+    Caller { uid, ..caller() }
+}
+
+async fn admits(core: &Filesystem, uid: u32, need: Need) -> bool {
+    core.admit(&Access { user: Some(uid), need }).await.is_ok()
+}
+
+async fn mkdir(core: &Filesystem, uid: u32, parent: InodeId, text: &str) -> InodeId {
+    core.make_node(user(uid), parent, name(text), NewNode::Directory, 0o777).await.expect("mkdir").inode
+}
+
+/// Returns whether an fsync succeeds, through the given handle or a new one.
+async fn syncs(core: &Arc<Filesystem>, uid: u32, directory: InodeId, handle: Option<u64>) -> bool {
+    let handle = handle.unwrap_or_else(|| core.open_directory(directory));
+    let synced = core.sync_open_directory(user(uid), Some((directory, handle))).await.expect("a session");
+    synced.inspect_err(|_| core.note_reported_losses()).is_ok()
+}
+
+/// Loses a user's `mkdir` in `staging`, behind another one that conflicts. Returns `staging` with a handle that was open
+/// at the loss, and a directory that has lost nothing.
+async fn lose_names(scene: &mut Scene, absence: Absence) -> (InodeId, u64, InodeId) {
+    let (core, top) = (scene.client.core(), scene.directory);
+    let [contested, staging, unaffected] = [
+        mkdir(&core, 0, top, "contested").await,
+        mkdir(&core, 0, top, "staging").await,
+        mkdir(&core, 0, top, "unaffected").await,
+    ];
+    core.sync_directory(caller()).await.expect("fsync");
+    let handle = core.open_directory(staging);
+    mkdir(&core, AFFECTED, contested, "lock.d").await;
+    mkdir(&core, AFFECTED, staging, "part").await;
+    scene.client.leave(absence).await;
+    mkdir(&scene.other, 0, contested, "lock.d").await;
+    scene.other.sync_directory(caller()).await.expect("fsync");
+    scene.client.come_back(absence).await;
+    (staging, handle, unaffected)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_name_stops_its_user_in_its_directory_until_that_user_has_synced_it() {
+    for absence in ABSENCES {
+        let mut scene = Scene::lazy().await;
+        let (staging, handle, unaffected) = lose_names(&mut scene, absence).await;
+        let (core, top) = (scene.client.core(), scene.directory);
+        let moves = |parent, text| Need::Trees(vec![(parent, name(text))]);
+        let stopped = [Need::Change(staging), moves(top, "staging"), moves(InodeId::ROOT, "job")];
+        assert!(syncs(&core, BYSTANDER, staging, None).await, "{absence:?}");
+        assert!(!syncs(&core, 0, top, None).await, "root learns of every loss");
+        let elsewhere = [syncs(&core, AFFECTED, unaffected, None).await, syncs(&core, AFFECTED, top, None).await];
+        assert_eq!(elsewhere, [false, true], "{absence:?}");
+        for need in stopped.clone() {
+            assert!(!admits(&core, AFFECTED, need.clone()).await, "{absence:?}: {need:?}");
+            assert!(admits(&core, BYSTANDER, need).await, "{absence:?}");
+        }
+        for need in [Need::Change(unaffected), Need::Change(top), moves(top, "unaffected")] {
+            assert!(admits(&core, AFFECTED, need).await, "{absence:?}");
+        }
+        assert!(!syncs(&core, AFFECTED, staging, None).await && syncs(&core, AFFECTED, staging, None).await);
+        assert!(admits(&core, AFFECTED, stopped[0].clone()).await && admits(&core, AFFECTED, stopped[1].clone()).await);
+        let own =
+            [syncs(&core, AFFECTED, staging, Some(handle)).await, syncs(&core, AFFECTED, staging, Some(handle)).await];
+        assert_eq!(own, [false, true], "{absence:?}: each handle that was open reports the loss");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_barrier_outlasts_a_crash_and_root_can_clear_it() {
+    let mut scene = Scene::lazy().await;
+    let (staging, ..) = lose_names(&mut scene, Absence::Expiry).await;
+    scene.client.leave(Absence::Crash).await;
+    scene.client.come_back(Absence::Crash).await;
+    assert!(!admits(&scene.client.core(), AFFECTED, Need::Change(staging)).await);
+    scene.client.core().clear_losses();
+    scene.client.leave(Absence::Crash).await;
+    scene.client.come_back(Absence::Crash).await;
+    let core = scene.client.core();
+    assert!(admits(&core, AFFECTED, Need::Change(staging)).await && syncs(&core, AFFECTED, staging, None).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_exclusive_lock_stops_its_user_until_the_owner_gives_it_up() {
+    for (ending, write) in [("close", true), ("release", true), ("clear", true), ("eviction", true), ("close", false)] {
+        let mut scene = Scene::lazy().await;
+        let (core, top) = (scene.client.core(), scene.directory);
+        let mut opened = Vec::new();
+        for text in ["lock", "data"] {
+            let (made, handle) =
+                core.create(user(AFFECTED), top, name(text), 0o666, read_write()).await.expect("create");
+            opened.push((made.inode, handle));
+        }
+        let [(locked, holding), (data, handle)] = opened[..] else { unreachable!() };
+        core.sync_directory(caller()).await.expect("fsync");
+        let wanted = LockRequest { write, ..lock(locked, 7, 0) };
+        core.lock(REQUEST, holding, wanted).await.expect("a free range");
+        if ending == "eviction" {
+            scene.client.cluster.end(scene.client.mount.session).await;
+        } else {
+            scene.client.leave(Absence::Expiry).await;
+            let theirs = scene.other.open(caller(), locked, read_write()).await.expect("open");
+            scene.other.lock(REQUEST, theirs, lock(locked, 8, 0)).await.expect("the holder has expired");
+        }
+        scene.client.come_back(Absence::Expiry).await;
+        scene.client.leave(Absence::Crash).await;
+        scene.client.come_back(Absence::Crash).await;
+
+        let core = scene.client.core();
+        let emptying = Access { user: Some(AFFECTED), need: Need::Emptying(locked, Some(holding)) };
+        assert!(is_stale(&core.admit(&emptying).await), "{ending}");
+        let later = core.open(user(AFFECTED), data, read_write()).await.expect("open");
+        let changes = [Need::Change(top), Need::Emptying(data, None), Need::Data(data, Some(later))];
+        for need in changes.clone() {
+            assert_eq!(admits(&core, AFFECTED, need.clone()).await, !write, "{ending}: {need:?}");
+        }
+        assert!(
+            admits(&core, AFFECTED, Need::Handle(later)).await && admits(&core, BYSTANDER, Need::Change(top)).await
+        );
+        if write && ending == "close" {
+            let page =
+                core.write_for_kernel(caller(), mapped_write(data, handle), Bytes::from_static(b"a mapped page"));
+            page.await.expect("no application waits for the reply");
+            assert!(scene.client.has_recovered(b"a mapped page") && scene.client.cluster.contents(data).is_empty());
+            sync(&core, later).await.expect_err("the page is lost");
+        }
+        match ending {
+            "close" => core.close_locks(REQUEST, locked, 7).await,
+            "clear" => core.clear_losses(),
+            _ => core.release(holding),
+        }
+        for need in changes {
+            assert!(admits(&core, AFFECTED, need.clone()).await, "{ending}: {need:?}");
+        }
+    }
+}

@@ -270,7 +270,8 @@ impl Refusal {
 async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
     let leases = backend.leases();
     let begun = leases.now();
-    while !leases.read().exclusive_valid() {
+    // A replay has no leases yet.
+    while !leases.read().exclusive_valid() && (leases.is_session_uncertain() || backend.is_fenced()) {
         if backend.is_fenced() {
             return Err(ClientError::SessionFenced { session: backend.session() });
         }

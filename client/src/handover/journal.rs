@@ -339,7 +339,8 @@ impl JournalLink {
         keep_records: impl FnOnce(),
     ) {
         journal.changes.start_over(|| {
-            self.attach(journal, false, || [entries(), vec![WATCHES_WRITES]].concat());
+            self.attach(journal, false, entries);
+            self.put(WATCHES_WRITES);
             keep_records();
         });
         journal.set_position(Position::default());

@@ -186,6 +186,7 @@ fn log_entries() -> Tracer {
         CatalogChange,
         HoldMode,
         cairn_meta::namespace::command::RestoreChange,
+        cairn_meta::namespace::command::Use,
         Action,
         Command,
         Content,

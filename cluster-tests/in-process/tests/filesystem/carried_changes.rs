@@ -63,12 +63,12 @@ async fn a_lock_that_nobody_else_wants_costs_no_further_request() {
         let counter = Counter::start(is_local).await;
         let cluster = &counter.scene.client.cluster;
         counter.update(b"new").await;
-        let before = cluster.requests();
+        let before = cluster.lock_changes();
         for _ in 0..20 {
             counter.update(b"new").await;
             sleep(SECOND / 10).await;
         }
-        assert!(cluster.requests() - before <= requests, "local: {is_local}: {}", cluster.requests() - before);
+        assert_eq!((cluster.lock_changes() - before, &counter.stored()[..]), (requests, &b"old"[..]));
         counter.scene.client.core().sync_directory(caller()).await.expect("fsync");
         sleep(SECOND).await;
         assert_eq!(cluster.held_locks(counter.locked.0), 0, "the lock is not retained any longer");

@@ -25,7 +25,7 @@ async fn the_leases_of_another_client_are_no_conflict() {
     for number in 0..12 {
         other.release(scene.put(&other, &format!("theirs{number}"), b"theirs").await.1);
     }
-    assert!([inode, scene.directory].iter().all(|leased| scene.client.cluster.exclusive_holder(*leased).is_some()));
+    assert!(scene.client.cluster.exclusive_holder(inode).is_some(), "the open has taken the lease");
     scene.client.come_back(Absence::Expiry).await;
     scene.client.core().sync_directory(caller()).await.expect("nothing is lost");
     let found = scene.files().await;

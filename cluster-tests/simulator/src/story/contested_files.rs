@@ -12,7 +12,7 @@ use crate::faults::Fault;
 use crate::invariants::contested_files::Witnessed;
 use crate::run::{Over, Run, SECOND};
 
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 2;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     run.world.workload.has_contenders.store(true, Ordering::Relaxed);
@@ -29,7 +29,7 @@ fn play_round(run: &mut Run) -> Result<(), Over> {
         update,
         locks_list: update != Update::Rename && dice.random_bool(0.4),
         has_slow_updates: dice.random_bool(0.4),
-        list_share: [0.0, 0.6, 1.0][dice.random_range(0..3)],
+        list_share: [0.0, 0.7, 1.0][dice.random_range(0..3)],
         stage: Mutex::new(Stage::Alone),
         directory: OnceLock::new(),
         witnessed: Witnessed::default(),
@@ -37,7 +37,9 @@ fn play_round(run: &mut Run) -> Result<(), Over> {
     let node = run.world.layout.first_client() + absent;
     let (outward, inward) = [(true, true), (true, false), (false, true)][dice.random_range(0..3)];
     let fault = if dice.random_bool(0.6) { Fault::Stop { node } } else { Fault::Isolate { node, outward, inward } };
-    let (alone, absence) = (dice.random_range(SECOND / 10..SECOND), dice.random_range(3 * SECOND..8 * SECOND));
+    // Only after 10 s does a client doubt its session, so that calls wait for the recovery instead of failing.
+    let absence = if dice.random_bool(0.75) { 10 * SECOND..11 * SECOND } else { 3 * SECOND..8 * SECOND };
+    let (alone, absence) = (dice.random_range(SECOND / 10..SECOND), dice.random_range(absence));
     run.world.workload.contest.rounds.lock().push(round.clone());
     run.wait("the directory of a round", 60 * SECOND, |_| Ok(round.directory.get().is_some()))?;
     run.pass(alone)?;

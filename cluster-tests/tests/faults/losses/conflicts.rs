@@ -3,12 +3,16 @@
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, errno, open, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Shape, errno, open, program, run, wait_until};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 
 use super::support::{
     BEYOND_SESSION, BOUND, LONG_SESSIONS, SHORT_SESSIONS, assert_contains, assert_still_locked, lock, sync,
@@ -121,4 +125,39 @@ fn a_conflicting_create_is_kept_aside_and_reported() {
     assert!(is_below(&there.join("later"), later) || is_kept_aside(&cluster, later), "the later file is nowhere");
     fs::write(here.join("new"), "new").and_then(|()| sync(&here)).expect("the client continues");
     assert_contains(&there.join("new"), b"new");
+}
+
+#[test]
+fn a_lost_lock_stops_its_user_until_it_is_closed_or_cleared() {
+    let cluster = DevCluster::with_shape(Shape::of(1).with_timeouts(SHORT_SESSIONS));
+    let (here, there) = (cluster.mount(1), cluster.add_mount());
+    let as_nobody = |script: &str| {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).current_dir(&here).uid(65534).gid(65534).status().expect("sh").success()
+    };
+    fs::set_permissions(&here, fs::Permissions::from_mode(0o777)).expect("chmod");
+    for is_cleared in [false, true] {
+        let (locked, mut data) = (lock(&here.join("lock")), open(&here.join("data")));
+        sync(&here).expect("fsync");
+        let frozen = cluster.freeze("mount1");
+        let mut taken = open(&there.join("lock"));
+        flock(&taken, FlockOperation::LockExclusive).expect("the holder expires");
+        taken.write_all(SECOND).and_then(|()| taken.sync_all()).expect("write");
+        drop((taken, frozen));
+
+        assert_eq!(errno(locked.set_len(0)), Some(libc::ESTALE), "ftruncate");
+        assert_eq!(errno(data.write_all(b"late")), Some(libc::EIO), "write");
+        assert_eq!(errno(fs::create_dir(here.join("late"))), Some(libc::EIO), "mkdir");
+        assert_eq!(errno(fs::write(here.join("data"), "late")), Some(libc::EIO), "a new descriptor");
+        assert!(as_nobody("echo works > other"), "another user is not stopped");
+        let status = String::from_utf8(cluster.output(&["status"]).stdout).expect("UTF-8");
+        assert!(["/lock", "user 0", "--clear-losses"].iter().all(|text| status.contains(text)), "{status}");
+        if is_cleared {
+            run(Command::new(program("cairn-mount")).arg("--clear-losses").arg(&here));
+        } else {
+            assert_eq!(flock(&locked, FlockOperation::Unlock), Err(Errno::STALE));
+        }
+        data.write_all(b"again").and_then(|()| data.sync_all()).expect("the user can continue");
+        assert_contains(&there.join("lock"), SECOND);
+    }
 }

@@ -2,14 +2,16 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Shape, names, open, require_sqlite};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Raise, Shape, names, open, require_sqlite, wait_until};
 
 use super::supervised::Supervised;
-use super::support::{assert_contains, assert_still_locked, lock, sync};
+use super::support::{BOUND, assert_contains, assert_still_locked, lock, sync};
 
 /// A case gets its directory on the supervised mount and on another mount.
 type Case = fn(&Supervised, &Path, &Path);
@@ -19,6 +21,7 @@ const CASES: &[(&str, Case)] = &[
     ("names are synced later", names_are_synced_later),
     ("a new version is renamed later", a_new_version_is_renamed_later),
     ("a stream continues", a_stream_continues),
+    ("an append returns its outcome", an_append_returns_its_outcome),
     ("a lock is kept", a_lock_is_kept),
     ("an SQLite connection continues", an_sqlite_connection_continues),
     ("many files are open", many_files_are_open),
@@ -85,6 +88,33 @@ fn a_stream_continues(mount: &Supervised, here: &Path, there: &Path) {
     log.write_all(b"later").expect("write");
     assert_contains(&there.join("log"), b"synced buffered again later");
     log.sync_all().expect("fsync");
+}
+
+/// A synchronous append is in progress nearly all the time, and a buffered one returns at once.
+fn an_append_returns_its_outcome(mount: &Supervised, here: &Path, there: &Path) {
+    let (count, done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let append = |name: &str, flags: i32| {
+        let mut file =
+            File::options().append(true).create(true).custom_flags(flags).open(here.join(name)).expect("open");
+        let lines = (0..usize::MAX).take_while(|_| !done.load(Ordering::SeqCst)).map(|number| format!("{number}\n"));
+        let written = lines.inspect(|line| {
+            file.write_all(line.as_bytes()).expect("no append fails");
+            count.fetch_add(usize::from(flags != 0), Ordering::SeqCst);
+        });
+        let written: String = written.collect();
+        assert_contains(&there.join(name), written.as_bytes());
+    };
+    let wait_for_appends = || {
+        let goal = count.load(Ordering::SeqCst) + 20;
+        wait_until("further appends", BOUND, || count.load(Ordering::SeqCst) >= goal);
+    };
+    std::thread::scope(|scope| {
+        let _finish = Raise(&done);
+        scope.spawn(|| append("buffered", 0));
+        scope.spawn(|| append("synchronous", libc::O_DSYNC));
+        (0..2).for_each(|_| mount.kill_after(wait_for_appends));
+        wait_for_appends();
+    });
 }
 
 fn a_lock_is_kept(mount: &Supervised, here: &Path, there: &Path) {

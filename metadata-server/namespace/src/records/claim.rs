@@ -167,7 +167,7 @@ fn flag(input: &mut Reader<'_>) -> Option<bool> {
     input.u8().filter(|byte| *byte <= 1).map(|byte| byte == 1)
 }
 
-/// `{since u64}{has conflict u8}`. Version 2 means that the session has lost a lock.
+/// `{since u64}{has conflict u8}`. Version 2 continues with `{has lost lock u8}`, which is 1.
 impl Record for Lapse {
     const NAME: &'static str = "lapse";
 
@@ -178,12 +178,18 @@ impl Record for Lapse {
     fn write(&self, out: &mut Writer) {
         out.u64(self.since.0);
         out.u8(self.has_conflict.into());
+        if self.has_lost_lock {
+            out.u8(1);
+        }
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
-        let lapse =
-            Self { since: CommitSequence(input.u64()?), has_conflict: flag(input)?, has_lost_lock: version == 2 };
-        matches!(version, 1 | 2).then_some(lapse)
+        let lapse = Self {
+            since: CommitSequence(input.u64()?),
+            has_conflict: flag(input)?,
+            has_lost_lock: version == 2 && flag(input)?,
+        };
+        (version == lapse.version()).then_some(lapse)
     }
 }
 

@@ -165,7 +165,7 @@ fn sessions_are_what_they_were() {
     plain(&expired, "01 0000000000000007 00000008 00000001 0080 0000000000000005 00000006 00000004 686f7374");
     let lapse = Lapse { since: CommitSequence(9), has_conflict: true, has_lost_lock: false };
     plain(&lapse, "01 0000000000000009 01");
-    plain(&Lapse { has_lost_lock: true, ..lapse }, "02 0000000000000009 01");
+    plain(&Lapse { has_lost_lock: true, ..lapse }, "02 0000000000000009 01 01");
     let mut claim = Claim {
         data_version: DataVersion(3),
         permissions: [0o644, 4, 5],

@@ -12,7 +12,6 @@ use cairn_runtime::boxed;
 
 use super::Caller;
 use super::handles::Handles;
-use super::kernel_writes::KernelWrite;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
@@ -154,14 +153,18 @@ impl Gate {
 
     /// Checks a WRITE, and returns its handle. A loss of data does not stop the writeback of a mapping, because the
     /// application has already made those changes. The kernel sends it without a user, and through any writable handle.
-    pub(super) fn admit_write(&self, caller: Caller, write: &KernelWrite) -> Result<Arc<FileHandle>, ClientError> {
-        if !write.stores_mapping {
-            self.check(&Access { user: caller.user(), need: Need::Data(write.inode, Some(write.handle)) })?;
-            return self.handles.handle(write.handle);
+    pub(super) fn admit_write(
+        &self,
+        caller: Caller,
+        (inode, number): (InodeId, u64),
+        stores_mapping: bool,
+    ) -> Result<Arc<FileHandle>, ClientError> {
+        if !stores_mapping {
+            self.check(&Access { user: caller.user(), need: Need::Data(inode, Some(number)) })?;
+            return self.handles.handle(number);
         }
-        let (handle, barriers) = (self.handles.handle(write.handle)?, &self.shared.files.losses.barriers);
-        let is_stopped =
-            barriers.has_lost_lock(handle.user()) || barriers.any_lock(|lost, _| lost.inode == write.inode);
+        let (handle, barriers) = (self.handles.handle(number)?, &self.shared.files.losses.barriers);
+        let is_stopped = barriers.has_lost_lock(handle.user()) || barriers.any_lock(|lost, _| lost.inode == inode);
         if is_stopped { Err(FsError::Conflict.into()) } else { Ok(handle) }
     }
 

@@ -121,7 +121,10 @@ impl KernelWrites {
         if write.must_sync() {
             return None;
         }
-        let (handle, range) = (self.gate.admit_write(caller, write).ok()?, write.range(data.len()));
+        let (handle, range) = (
+            self.gate.admit_write(caller, (write.inode, write.handle), write.stores_mapping).ok()?,
+            write.range(data.len()),
+        );
         let caller = writer_of(caller, write, &handle);
         let (file, pages) = (handle.file(), self.cache.pages());
         let mark = (!write.past_pages && !write.stores_mapping).then(|| file.lock().pages.begin_fill(&range));
@@ -232,7 +235,7 @@ impl KernelWrites {
     }
 
     async fn write_and_sync(&self, caller: Caller, write: &KernelWrite, data: Bytes) -> Result<u32, ClientError> {
-        let handle = self.gate.admit_write(caller, write)?;
+        let handle = self.gate.admit_write(caller, (write.inode, write.handle), write.stores_mapping)?;
         let caller = writer_of(caller, write, &handle);
         let (file, range, length) = (handle.file(), write.range(data.len()), data.len() as u32);
         let (place, pages) = (Place::new(write.offset, write.append), self.cache.pages());

@@ -15,6 +15,7 @@ mod mapped_words;
 mod record;
 mod remains;
 mod saved;
+mod watched_write;
 mod write_outcomes;
 
 pub(crate) use barrier::{Barrier, LostLock, Subject};
@@ -33,5 +34,5 @@ pub use saved::KernelPages;
 pub(crate) use saved::{
     Changes, OpenTables, SavedDirectory, SavedHandle, SavedSnapshotFile, SavedSnapshots, SavedTag, SessionKey,
 };
+pub use watched_write::WatchedWrite;
 pub(crate) use write_outcomes::Outcome;
-pub use write_outcomes::WatchedWrite;

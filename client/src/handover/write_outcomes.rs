@@ -5,7 +5,6 @@
 //! words: the kernel's number of the request, the state, and two values of that state. The state is written last.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -15,7 +14,6 @@ use parking_lot::Mutex;
 
 use super::buffered::write_head;
 use super::change_store::ChangeStore;
-use super::journal::Journal;
 use super::mapped_words::MappedWords;
 use super::saved::SessionKey;
 
@@ -36,10 +34,6 @@ const DONE: u64 = 2;
 const UNKNOWN: u64 = 3;
 const BUFFERING: u64 = 4;
 const SENT: u64 = 5;
-
-tokio::task_local! {
-    static CURRENT: Option<WatchedWrite>;
-}
 
 /// What has become of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +78,7 @@ impl WriteOutcomes {
         &self.words[record * WORDS..][..WORDS]
     }
 
-    fn get(&self, record: usize) -> Option<Outcome> {
+    pub(super) fn get(&self, record: usize) -> Option<Outcome> {
         let [_, state, first, second] = std::array::from_fn(|at| self.record(record)[at].load(Acquire));
         Some(match state & 0xff {
             FREE => return None,
@@ -156,13 +150,13 @@ impl WriteOutcomes {
         *self.index.lock() = index;
     }
 
-    fn free(&self, record: usize) {
+    pub(super) fn free(&self, record: usize) {
         self.record(record)[1].store(FREE, Release);
         self.index.lock().free.push(record);
     }
 
     /// Returns the record of a request, or `None` if a dead client may or may not have performed it.
-    fn begin(&self, request: u64, is_resent: bool) -> Option<usize> {
+    pub(super) fn begin(&self, request: u64, is_resent: bool) -> Option<usize> {
         if self.words[WATCHED_FROM].load(Acquire) > request {
             if is_resent {
                 return None;
@@ -178,69 +172,5 @@ impl WriteOutcomes {
         self.record(record)[0].store(request, Release);
         self.set(record, Outcome::NotDone);
         Some(record)
-    }
-}
-
-/// A WRITE whose outcome the journal records.
-#[derive(Clone, Debug)]
-pub struct WatchedWrite(Arc<Watched>);
-
-#[derive(Debug)]
-struct Watched {
-    journal: Arc<Journal>,
-    /// The record, until the kernel has the reply. The write can continue after a timeout.
-    record: Mutex<Option<usize>>,
-}
-
-impl WatchedWrite {
-    /// Starts to watch the request with this number. Returns `None` if the kernel has sent the request again, and its
-    /// outcome is unknown. It must then fail, because an append must not happen twice.
-    pub fn begin(journal: &Arc<Journal>, request: u64, is_resent: bool) -> Option<Self> {
-        let record = Mutex::new(Some(journal.writes().begin(request, is_resent)?));
-        Some(Self(Arc::new(Watched { journal: journal.clone(), record })))
-    }
-
-    /// Removes the record. Must be called after the reply.
-    pub fn end(&self) {
-        if let Some(record) = self.0.record.lock().take() {
-            self.0.journal.writes().free(record);
-        }
-    }
-
-    /// Runs the work that performs a write.
-    pub fn during<F: Future>(write: Option<Self>, work: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(write, work)
-    }
-
-    /// Works like [`Self::during`] for work that does not wait.
-    pub fn during_call<T>(write: Option<Self>, work: impl FnOnce() -> T) -> T {
-        CURRENT.sync_scope(write, work)
-    }
-
-    /// Returns the write that the current task performs.
-    pub(crate) fn current() -> Option<Self> {
-        CURRENT.try_with(Clone::clone).ok().flatten()
-    }
-
-    /// Returns whether a predecessor has performed the write of the current task.
-    pub(crate) fn is_done() -> bool {
-        let outcome = |write: Self| write.0.record.lock().and_then(|record| write.0.journal.writes().get(record));
-        Self::current().and_then(outcome) == Some(Outcome::Done)
-    }
-
-    pub(crate) fn set(&self, outcome: Outcome) {
-        if let Some(record) = *self.0.record.lock() {
-            self.0.journal.writes().set(record, outcome);
-        }
-    }
-
-    /// Calls `add`, which adds the current task's write to the journal and returns whether it has done so. The caller
-    /// holds the file's lock, so no other record of that file is added or removed in the meantime.
-    pub(crate) fn buffer(inode: InodeId, add: impl FnOnce() -> bool) -> bool {
-        let Some(write) = Self::current() else { return add() };
-        write.set(Outcome::Buffering(inode, write.0.journal.last_change()));
-        let is_added = add();
-        write.set(if is_added { Outcome::Done } else { Outcome::NotDone });
-        is_added
     }
 }

@@ -182,7 +182,7 @@ impl FileHandle {
 
     /// Works like [`Self::pending_failure`], and records that the failure has been reported to the caller.
     pub(crate) fn take_failure(&self) -> Option<ClientError> {
-        // Whoever syncs through a descriptor also acts for its opener, whose loss would otherwise stop every write.
+        // A user who syncs through a descriptor also acts for its opener, whose loss would otherwise stop every write.
         let take = |user| self.reference.losses().take(self.file().inode, user);
         let is_unreported = take(self.user()) | on_behalf_of::user().is_some_and(|caller| take(Some(caller)));
         let inner = self.file().lock();

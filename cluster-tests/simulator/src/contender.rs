@@ -2,20 +2,20 @@
 //! a lock file, with a directory as a lock, and by renaming a finished directory. After any error, a program gives its
 //! attempt up and syncs its directories, as the manual tells it to.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::checker::{Life, ROOT};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
-use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
-use crate::invariants::contested_files::{Token, Witnessed};
+use crate::contest::{Round, Stage, Update};
+use crate::invariants::contested_files::Token;
 use crate::user_calls::{Answer, Descriptor, User};
 use crate::workload::{Phase, Workload};
 
@@ -24,46 +24,6 @@ const LOCK: &str = "lock";
 const LOCK_DIRECTORY: &str = "lock.d";
 const PART: &str = "part";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The rounds of a run.
-#[derive(Default)]
-pub(crate) struct Contest {
-    pub(crate) rounds: Mutex<Vec<Arc<Round>>>,
-    last_token: AtomicU32,
-}
-
-/// How programs update the list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Update {
-    Overwrite,
-    Truncate,
-    Rename,
-}
-
-/// The stages of a round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
-    /// Only the client that will be absent works, so that it has leases and buffered changes.
-    Alone,
-    Absent,
-    Returned,
-    Over,
-}
-
-/// One absence of one client. Each round has a new directory.
-pub(crate) struct Round {
-    pub(crate) absent: u32,
-    pub(crate) update: Update,
-    /// Whether the list is its own lock file.
-    pub(crate) locks_list: bool,
-    /// Whether the others wait for the return between reading the list and writing it.
-    pub(crate) has_slow_updates: bool,
-    /// The share of the attempts that update the list. The others work with names.
-    pub(crate) list_share: f64,
-    pub(crate) stage: Mutex<Stage>,
-    pub(crate) directory: OnceLock<InodeId>,
-    pub(crate) witnessed: Witnessed,
-}
 
 /// One program.
 pub(crate) struct Contender {

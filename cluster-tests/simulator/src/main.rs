@@ -9,6 +9,7 @@ mod client_host;
 mod clock;
 mod commits;
 mod contender;
+mod contest;
 mod counted_requests;
 mod faults;
 mod handovers;

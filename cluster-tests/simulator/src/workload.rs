@@ -17,7 +17,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use crate::contender::Contest;
+use crate::contest::Contest;
 use crate::invariants::exclusive_locks::Holders;
 use crate::invariants::prompt_recalls::Recalls;
 use crate::layout::WORKERS;

@@ -9,27 +9,34 @@ use cairn_cluster_tests::harness::{
     DevCluster, Shape, SharedMapping, Stopped, open, wait_for, wait_until, write_synced,
 };
 use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::Uid;
+use rustix::thread::set_thread_res_uid;
 use serde_json::Value;
 
 const BOUND: Duration = Duration::from_secs(60);
 const PHRASE: &str = "written data could not be committed and is lost";
 
-/// Returns a file of user 1234 with buffered data, which cannot be stored while the chunk server is stopped.
+/// Returns a file with buffered data of user 1234, which cannot be stored while the chunk server is stopped.
 fn buffered(cluster: &DevCluster) -> (File, u64, Stopped) {
     fs::create_dir(cluster.mount(1).join("dir")).expect("mkdir");
     let file = File::create(cluster.mount(1).join("dir/result")).expect("create");
-    fchown(&file, Some(1234), None).expect("chown");
+    fchown(&file, Some(4321), None).expect("chown");
     file.write_all_at(b"stored", 0).and_then(|()| file.sync_all()).expect("a first write");
     let inode = file.metadata().expect("stat").ino();
     let stopped = cluster.freeze("chunk1");
-    file.write_all_at(&[7; 100_000], 4096).expect("a buffered write");
+    let write = || {
+        let writer = Uid::from_raw(1234);
+        set_thread_res_uid(writer, writer, writer).expect("setresuid");
+        file.write_all_at(&[7; 100_000], 4096).expect("a buffered write");
+    };
+    std::thread::scope(|scope| drop(scope.spawn(write)));
     (file, inode, stopped)
 }
 
 /// Waits for the loss, checks the saved data, and returns its directory.
 fn saved(cluster: &DevCluster, inode: u64) -> PathBuf {
     wait_until("the loss in the log", BOUND, || cluster.log("mount1").contains(PHRASE));
-    let mut reports = fs::read_dir(cluster.data().join("recovery/1234")).expect("the owner's directory");
+    let mut reports = fs::read_dir(cluster.data().join("recovery/1234")).expect("the writer's directory");
     let directory = reports.next().expect("a report").expect("an entry").path();
     assert!(fs::read(directory.join(format!("{inode}.data"))).expect("the data")[4096..] == [7; 100_000]);
     directory

@@ -91,7 +91,7 @@ fn change(mount: &Path) -> Changed {
 }
 
 /// The newest feature level of these programs.
-const NEWEST: u64 = 7;
+const NEWEST: u64 = 8;
 
 struct Release {
     commit: &'static str,

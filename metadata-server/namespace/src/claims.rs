@@ -46,19 +46,6 @@ pub(super) fn claim(view: &dyn ReadView, session: SessionId, id: InodeId) -> Res
     read::plain(view, &keys::claim(session, id))
 }
 
-/// Returns the claims of all sessions but one on an inode.
-pub(super) fn of_others(
-    view: &dyn ReadView,
-    session: Option<SessionId>,
-    id: InodeId,
-) -> Result<Vec<(SessionId, Claim)>, StorageError> {
-    let mut found = Vec::new();
-    for other in read::claimants(view, id)?.into_iter().filter(|other| Some(*other) != session) {
-        found.extend(claim(view, other, id)?.map(|claim| (other, claim)));
-    }
-    Ok(found)
-}
-
 /// Returns those of a session's uses that the claim of another session has not recorded yet.
 pub fn unrecorded(
     view: &dyn ReadView,
@@ -72,7 +59,7 @@ pub fn unrecorded(
             after.note(&used);
             after != *before
         };
-        if of_others(view, Some(session), id)?.iter().any(is_new) {
+        if read::claims_of_others(view, Some(session), id)?.iter().any(is_new) {
             new.push((id, used));
         }
     }

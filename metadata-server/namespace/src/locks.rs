@@ -6,7 +6,6 @@ use std::ops::ControlFlow;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
 
-use super::claims;
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
 use super::records::{self, Lock};
@@ -39,7 +38,7 @@ fn any_lock_of(session: SessionId) -> HeldLock {
 /// Returns the live sessions that may have granted locks on a file under a lease that is now a claim.
 fn possible_lock_holders(view: &dyn ReadView, id: InodeId) -> Result<Vec<SessionId>, StorageError> {
     let mut holders = Vec::new();
-    for (session, claim) in claims::of_others(view, None, id)? {
+    for (session, claim) in read::claims_of_others(view, None, id)? {
         if claim.may_have_locks() && view.get(&keys::session(session))?.is_some() {
             holders.push(session);
         }
@@ -74,7 +73,7 @@ pub(crate) fn conflicting_lock(
     let mut held = in_effect(view, lock.inode, Some(session))?;
     if lock.owner == LockOwner::UNKNOWN {
         // The client wants to grant locks locally. The claim of an expired session would not learn of those locks.
-        let claims = claims::of_others(view, Some(session), lock.inode)?;
+        let claims = read::claims_of_others(view, Some(session), lock.inode)?;
         held.extend(claims.iter().filter(|(_, claim)| claim.may_have_locks()).map(|(other, _)| any_lock_of(*other)));
     }
     Ok(held.into_iter().filter(|other| other.blocks(session, lock)).min_by_key(|other| other.range.start))

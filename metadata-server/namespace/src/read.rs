@@ -84,6 +84,19 @@ pub(crate) fn claimants(view: &dyn ReadView, id: InodeId) -> Result<Vec<SessionI
     Ok(plain::<records::Claimants>(view, &keys::claimants(id))?.unwrap_or_default().0)
 }
 
+/// Returns the claims of all sessions but one on an inode.
+pub(crate) fn claims_of_others(
+    view: &dyn ReadView,
+    session: Option<SessionId>,
+    id: InodeId,
+) -> Result<Vec<(SessionId, records::Claim)>, StorageError> {
+    let mut found = Vec::new();
+    for other in claimants(view, id)?.into_iter().filter(|other| Some(*other) != session) {
+        found.extend(plain(view, &keys::claim(other, id))?.map(|claim| (other, claim)));
+    }
+    Ok(found)
+}
+
 /// Returns the directory entry for a name, if it exists.
 pub(crate) fn entry(view: &dyn ReadView, parent: InodeId, name: &[u8]) -> Result<Option<Entry>, StorageError> {
     Ok(latest(view, &keys::entry(parent, name))?.map(|(_, entry)| entry))

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rand::Rng;
 
-use crate::contender::{Round, Stage, Update};
+use crate::contest::{Round, Stage, Update};
 use crate::faults::Fault;
 use crate::invariants::contested_files::Witnessed;
 use crate::run::{Over, Run, SECOND};

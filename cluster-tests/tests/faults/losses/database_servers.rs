@@ -160,12 +160,9 @@ fn push(socket: &Path, count: &AtomicUsize, done: &AtomicBool) -> Vec<usize> {
         stream.get_mut().write_all(format!("RPUSH list {number}\r\n").as_bytes()).expect("write");
         let mut reply = String::new();
         stream.read_line(&mut reply).expect("read");
-        // After an error of its file, Redis refuses changes until it has written the file again.
-        if !reply.starts_with("-MISCONF") {
-            assert!(reply.starts_with(':'), "Redis has answered {reply:?}");
-            acknowledged.push(number);
-            count.fetch_add(1, Ordering::SeqCst);
-        }
+        assert!(reply.starts_with(':'), "Redis has answered {reply:?}");
+        acknowledged.push(number);
+        count.fetch_add(1, Ordering::SeqCst);
     }
     acknowledged
 }

@@ -94,7 +94,7 @@ pub(crate) fn record(
 
 /// Records a lock that has been granted in the claims of other sessions. Those that may have had a conflicting lock lose it.
 pub(super) fn note_lock(state: &mut State<'_, '_>, session: SessionId, lock: &LockRequest) -> Result<(), StorageError> {
-    for (other, before) in claims::of_others(state.view(), Some(session), lock.inode)? {
+    for (other, before) in read::claims_of_others(state.view(), Some(session), lock.inode)? {
         let (is_detailed, mut claim) = (state.features()?.has(Feature::DetailedClaims), before.clone());
         claim.details.has_other_lock = is_detailed;
         claim.was_locked |= claim.may_block(lock);

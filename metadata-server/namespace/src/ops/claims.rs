@@ -34,7 +34,7 @@ pub(super) fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
         let view = state.view();
         let may_hide_locks = read::exclusive_holder(view, id)? == Some(session)
             && locks::held(view, id)?.iter().all(|lock| lock.session == session)
-            && claims::of_others(view, Some(session), id)?.iter().all(|(_, other)| !other.may_have_locks());
+            && read::claims_of_others(view, Some(session), id)?.iter().all(|(_, other)| !other.may_have_locks());
         claim.details.locks = (!may_hide_locks).then(Vec::new);
     }
     let mut sessions = read::claimants(state.view(), id)?;

@@ -18,16 +18,17 @@ struct Counter {
 }
 
 impl Counter {
-    /// With `is_local`, the client grants the lock under its lease. Otherwise the cluster grants it.
+    /// With `is_local`, the client grants the lock under its lease. Otherwise the cluster grants it, because
+    /// the other client has locked another range.
     async fn start(is_local: bool) -> Self {
         let scene = Scene::lazy().await;
         let core = scene.client.core();
-        let (mut locked, data) = (scene.put(&core, "lock", b"-").await, scene.put(&core, "counter", b"old").await);
+        let (locked, data) = (scene.put(&core, "lock", b"-").await, scene.put(&core, "counter", b"old").await);
         core.sync_directory(caller()).await.expect("fsync");
         if !is_local {
-            core.release(locked.1);
-            scene.other.attributes(REQUEST, locked.0).await.expect("stat");
-            locked.1 = open(&core, locked.0).await;
+            let theirs = scene.other.open(caller(), locked.0, read_write()).await.expect("open");
+            scene.other.lock(REQUEST, theirs, lock(locked.0, 9, 100)).await.expect("a free range");
+            scene.client.core().attributes(REQUEST, locked.0).await.expect("stat");
         }
         Self { scene, locked, data }
     }
@@ -71,7 +72,7 @@ async fn a_lock_that_nobody_else_wants_costs_no_further_request() {
         assert_eq!((cluster.lock_changes() - before, &counter.stored()[..]), (requests, &b"old"[..]));
         counter.scene.client.core().sync_directory(caller()).await.expect("fsync");
         sleep(SECOND).await;
-        assert_eq!(cluster.held_locks(counter.locked.0), 0, "the lock is not retained any longer");
+        assert_eq!(cluster.held_locks(counter.locked.0), usize::from(!is_local), "the lock is not retained any longer");
     }
 }
 

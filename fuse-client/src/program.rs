@@ -150,8 +150,9 @@ fn clear_losses(mount_point: &Path) -> ExitCode {
     let reason = match rustix::fs::removexattr(mount_point, LOSSES) {
         Ok(()) => return ExitCode::SUCCESS,
         Err(Errno::PERM | Errno::ACCESS) => {
-            "only root can do that; users acknowledge their own losses with `sync`".to_owned()
+            "only root can do that; users end the programs that have lost locks, and acknowledge other losses with `sync`".to_owned()
         }
+        Err(Errno::INVAL) => "this affects the whole mount, so specify its mount point".to_owned(),
         Err(Errno::NODATA | Errno::OPNOTSUPP) => "this is not a mount of Cairn 0.5.0 or later".to_owned(),
         Err(error) => error.to_string(),
     };

@@ -189,7 +189,10 @@ impl Filesystem {
         };
         let usable: BTreeSet<InodeId> = with(|fate| matches!(fate, Fate::Usable)).collect();
         let unusable = with(|fate| !matches!(fate, Fate::Usable)).collect();
-        lost_locks::record(self, remains, &unusable, with(|fate| matches!(fate, Fate::LostLocks)).collect()).await;
+        let taken: BTreeSet<InodeId> = with(|fate| matches!(fate, Fate::LostLocks)).collect();
+        // The former holder's mappings would otherwise keep showing and accepting data.
+        taken.iter().for_each(|inode| self.cache.pages().inherits(*inode));
+        lost_locks::record(self, remains, &unusable, taken).await;
         self.handles.table().continue_at(remains.tables.next_handle);
         self.directories.restore(&remains.tables);
         if let Some(journal) = remains.progress.journal.detach() {

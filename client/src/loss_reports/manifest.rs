@@ -28,7 +28,7 @@ Cairn acknowledged the following changes, but could not store them in the cluste
 Paths start at the mount point. A data file has the lost bytes at their original offsets.
 Only the listed ranges are valid, and their ends are exclusive. The rest of a data file is a hole.
 `sync FILE` acknowledges a loss, after which the file can be written and renamed again.
-`sync DIRECTORY` does the same for a directory that has lost an operation.
+`sync DIRECTORY` does the same for the directory that contains a lost name. After a lost lock, end its program.
 ";
 
 impl Manifest {

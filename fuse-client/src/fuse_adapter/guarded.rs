@@ -244,6 +244,7 @@ impl fuser::Filesystem for Guarded {
         listxattr(ino: INodeNo, size: u32, reply: ReplyXattr) needs Need::Nothing,
             if in_snapshot(ino) => adapter.snapshot_xattr_names(request, ino, size, reply);
         removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(ino)),
+            if name == LOSSES && ino != INodeNo::ROOT => reply.error(Errno::EINVAL),
             if name == LOSSES => adapter.clear_losses(reply),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
             if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);

@@ -37,7 +37,7 @@ pub(crate) async fn record(
         let users = user.map_or("all users".to_owned(), |user| format!("user {user}"));
         let reason = format!(
             "{CAUSE}; changes of {users} on this mount fail until the program that had the lock has unlocked the file or \
-             ended, or until root runs `cairn-mount --clear-losses MOUNT_POINT`"
+             ended. `cairn-mount --clear-losses MOUNT_POINT` would let it continue without its lock"
         );
         core.shared.report_losses(reason, losses(files, user)).await;
     }

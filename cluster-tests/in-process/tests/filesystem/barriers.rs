@@ -9,9 +9,9 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::locks::LockRequest;
 use cairn_proto::protocol::metadata::NewNode;
 
-use super::absence_support::{ABSENCES, Absence, Scene};
-use super::handover_support::{REQUEST, is_stale, lock, mapped_write};
-use crate::memory_cluster::{caller, name, read_write, sync};
+use super::absence_support::{ABSENCES, Absence, Client, Scene};
+use super::handover_support::{REQUEST, RecordingKernel, is_stale, lock, mapped_write};
+use crate::memory_cluster::{caller, name, read_write, sync, until};
 
 const AFFECTED: u32 = 1000;
 const BYSTANDER: u32 = 1001;
@@ -149,4 +149,19 @@ async fn a_lost_exclusive_lock_stops_its_user_until_the_owner_gives_it_up() {
             assert!(admits(&core, AFFECTED, need.clone()).await, "{ending}: {need:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pages_of_a_file_are_dropped_with_its_lock() {
+    let scene = Scene::lazy().await;
+    let (Client { cluster, mount, .. }, core) = (&scene.client, scene.client.core());
+    let (inode, handle) = scene.put(&core, "mapped", b"old").await;
+    core.sync_directory(caller()).await.expect("fsync");
+    core.lock(REQUEST, handle, lock(inode, 7, 0)).await.expect("a free range");
+    cluster.end(mount.session).await;
+    until("the client notices", || core.has_lost_its_session()).await;
+    let (now, kernel) = (mount.reconnect(&core.remains()).await.filesystem, Arc::new(RecordingKernel::default()));
+    now.set_kernel(kernel.clone());
+    now.drop_leftovers(now.inherit(&core).await.expect("a session")).await;
+    assert!(kernel.pages.lock().contains(&inode));
 }

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, errno, open, program, run, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Shape, errno, open, program, wait_until};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
@@ -153,7 +153,8 @@ fn a_lost_lock_stops_its_user_until_it_is_closed_or_cleared() {
         let status = String::from_utf8(cluster.output(&["status"]).stdout).expect("UTF-8");
         assert!(["/lock", "user 0", "--clear-losses"].iter().all(|text| status.contains(text)), "{status}");
         if is_cleared {
-            run(Command::new(program("cairn-mount")).arg("--clear-losses").arg(&here));
+            let clear = |path: &Path| Command::new(program("cairn-mount")).arg("--clear-losses").arg(path).status();
+            assert!(!clear(&here.join("data")).expect("run").success() && clear(&here).expect("run").success());
         } else {
             assert_eq!(flock(&locked, FlockOperation::Unlock), Err(Errno::STALE));
         }

@@ -16,15 +16,15 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
     let clients = Vec::from_iter(clients);
     let count = losses.iter().fold(0, |sum: u64, loss| sum.saturating_add(loss.count));
     let text = format!("{} could not store {}.", some_of(&clients), counted(count, "acknowledged change"));
-    let mut action =
-        "tell the owners of the files that are listed under losses; the recovery directory on the client's \
-                      machine has their data and a manifest. A user's changes of such a file or directory fail until \
-                      that user runs `sync PATH` there, or root runs `cairn-mount --clear-losses MOUNT_POINT`"
-            .to_owned();
+    let mut action = String::from(
+        "tell the owners of the files that are listed under losses; the recovery directory on the client's machine has \
+         their data and a manifest. A user's changes there fail until that user runs `sync` on the file, or on the \
+         directory that contains a lost name, or until root runs `cairn-mount --clear-losses MOUNT_POINT`",
+    );
     if losses.iter().flat_map(|loss| &loss.paths).any(|path| path.lost == LossKind::Locks.as_str()) {
         action.insert_str(
             0,
-            "stop the programs that have lost locks, because their users cannot change files until then; ",
+            "first stop the programs that have lost locks, because they would overwrite the work of the new holders; ",
         );
     }
     findings.push(Finding::new("changes-lost", Severity::Notice, clients, text, action));

@@ -43,7 +43,7 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(30);
 const MAX_LOGGED: usize = 100;
 
 /// Saves the losses in the recovery directory, reports them to the leader, logs them and counts them. The call waits for
-/// the disk for at most `patience`, and for the cluster for seconds. If the data is not durable by then, the call returns
+/// the disk for at most `timeout`, and for the cluster for seconds. If the data is not durable by then, the call returns
 /// the work that continues until it is.
 #[boxed]
 pub(crate) async fn report(
@@ -51,10 +51,10 @@ pub(crate) async fn report(
     settings: &MountSettings,
     reason: &str,
     losses: Vec<Loss>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<BoxFuture<'static, ()>> {
     let ask = |message| backend.metadata().ask(RequestId::random(), "report losses", message);
-    report_through(ask, backend.session(), settings, reason, losses, patience).await
+    report_through(ask, backend.session(), settings, reason, losses, timeout).await
 }
 
 /// Works like [`report`] for a session that has no client any more. The leader is not informed.
@@ -88,7 +88,7 @@ async fn report_through<F: Future<Output = Result<MetadataReply, ClientError>>>(
     settings: &MountSettings,
     reason: &str,
     losses: Vec<Loss>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<BoxFuture<'static, ()>> {
     let items = Arc::new(inventory::list(losses));
     if items.is_empty() {
@@ -100,7 +100,7 @@ async fn report_through<F: Future<Output = Result<MetadataReply, ClientError>>>(
     let recovery = root.map(|root| Arc::new(Recovery::new(root, manifest, items.clone())));
     let mut saving = recovery.clone().map(save);
     let outcome = match &mut saving {
-        Some(saving) => tokio::time::timeout(patience, saving).await.unwrap_or(Outcome::PENDING),
+        Some(saving) => tokio::time::timeout(timeout, saving).await.unwrap_or(Outcome::PENDING),
         None => Outcome::default(),
     };
     let location = recovery.as_ref().and_then(|recovery| recovery.location(&outcome));

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use crate::inode_locks::InodeLocks;
 
 /// How long a program waits for a lock. A silent holder's session expires earlier.
-const LOCK_PATIENCE: Duration = Duration::from_secs(8);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(8);
 /// More than any file of these programs holds.
 const READ_BYTES: u32 = 1 << 16;
 
@@ -153,7 +153,7 @@ impl User {
     pub(crate) async fn lock(&self, file: &Descriptor) -> Answer<bool> {
         let lock = LockRequest { inode: file.inode, owner: file.owner(), range: LockRange::WHOLE, write: true, pid: 1 };
         let fs = self.enter(Need::Lock(file.handle)).await?;
-        Ok(fs.lock_waiting(RequestId::random(), file.handle, lock, sleep(LOCK_PATIENCE)).await? == Locked::Granted)
+        Ok(fs.lock_waiting(RequestId::random(), file.handle, lock, sleep(LOCK_TIMEOUT)).await? == Locked::Granted)
     }
 
     pub(crate) async fn unlock(&self, file: &Descriptor) -> Answer<()> {

@@ -1,5 +1,5 @@
-//! Records in the claims of absent clients what other clients do without a mutation: their reads, and the rollbacks that
-//! leave a file as it is. Only the first such use of a claimed inode or name costs a Raft entry.
+//! Records the uses of claimed inodes that involve no mutation: reads, and rollbacks that leave a file as it is. Only the
+//! first such use of a claimed inode or name costs a Raft entry.
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query, QueryResult};

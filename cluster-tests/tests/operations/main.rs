@@ -1,6 +1,7 @@
 //! What administrators do with a cluster of real processes: set-up, access, maintenance, monitoring and upgrades.
 
 mod authentication;
+mod background_space;
 mod backup_recipes;
 mod backups;
 mod block_locations;
@@ -31,6 +32,7 @@ mod join_units;
 mod joining;
 mod journal;
 mod kubernetes;
+mod local_clusters;
 mod lost_changes;
 mod machines;
 mod metadata_group;
@@ -42,6 +44,7 @@ mod next_authority;
 mod nfs_and_smb;
 #[cfg(target_arch = "x86_64")]
 mod old_processor;
+mod plans;
 mod program_version;
 mod quiet_logs;
 mod quotas;
@@ -58,4 +61,5 @@ mod space_returns;
 mod stalls;
 mod status_page;
 mod storage_classes;
+mod true_reports;
 mod unmounting;

@@ -2,6 +2,7 @@
 //! that both the client and the servers apply. This crate does not use the network or the disk.
 
 pub mod access_list;
+pub mod background_space;
 pub mod block;
 pub mod block_part;
 pub mod block_tree;

@@ -19,6 +19,7 @@ mod plan;
 mod rendezvous;
 mod shards;
 mod size_limit;
+mod tolerance;
 mod topology;
 
 pub use assignment::{assign, assign_and_count};
@@ -26,6 +27,7 @@ pub use eligibility::{may_drain, weighted_for};
 pub use plan::plan;
 pub use shards::plan_shards;
 pub use size_limit::{Plan, fit, lacks_owner};
+pub use tolerance::{spare_groups, tolerated};
 pub use topology::PlacementDisk;
 
 /// No disk owns more than this multiple of its fair share of replicas (rounded up).

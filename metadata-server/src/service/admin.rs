@@ -16,7 +16,7 @@ use super::expected_transfers::expect_transfers;
 use super::inspection::{self, Viewer};
 use super::{
     access_report, block_report, classes, folder_replicas, gateways, identities, lease_report, lock_report, management,
-    parity_check, quota_admin, snapshot_admin, status, tokens,
+    parity_check, plan, quota_admin, snapshot_admin, status, tokens,
 };
 use crate::errors::{forbidden, invalid};
 use crate::leader::cluster::{backups, feature_level, members};
@@ -277,10 +277,13 @@ pub(super) async fn handle(
         AdminRequest::Inspect(message) => {
             inspection::handle(context, &leader, Viewer::ADMINISTRATOR, message).await.map(AdminReply::Inspect)
         }
+        AdminRequest::Plan(change) => Ok(AdminReply::Plan(plan::answer(context, &leader, change).await?)),
+        AdminRequest::StoredData => Ok(AdminReply::StoredData(classes::stored_data(context, &leader).await?)),
+        AdminRequest::WaitingWork => Ok(AdminReply::WaitingWork(Vec::new())),
         AdminRequest::Classes => Ok(AdminReply::Classes(classes::report(context, &leader).await?)),
         AdminRequest::LabelDisks { disks, label } => {
             tracing::warn!(request = incoming.request.0, by = peer.name, ?disks, ?label, "labelling disks");
-            classes::label_disks(context, &leader, incoming.request, (disks, label)).await.map(|()| AdminReply::Done)
+            plan::label_disks(context, &leader, incoming.request, (disks, label)).await.map(|()| AdminReply::Done)
         }
         AdminRequest::Compression => Ok(AdminReply::Compression(classes::compression(context, &leader).await)),
         AdminRequest::CheckParity { disk, after, repair } => {
@@ -317,6 +320,8 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::RepairOutlook
         | AdminRequest::Losses
         | AdminRequest::SharedMappings
+        | AdminRequest::StoredData
+        | AdminRequest::WaitingWork
         | AdminRequest::SnapshotHealth
         | AdminRequest::FailingWorkers
         | AdminRequest::Snapshot(SnapshotRequest::Summary)

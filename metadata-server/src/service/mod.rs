@@ -37,6 +37,7 @@ mod moved_directories;
 mod mutations;
 mod operation_log;
 mod parity_check;
+mod plan;
 mod queries;
 mod quota_admin;
 mod restores;

@@ -24,13 +24,14 @@ use crate::protocol::catalog::{
 };
 use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::chunk_control::DiskReport;
-use crate::protocol::classes::{ClassReport, Compression};
+use crate::protocol::classes::{ClassReport, Compression, StoredData};
 use crate::protocol::defrag::DefragStatus;
 use crate::protocol::inspection::{InspectReply, InspectRequest};
 use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
 pub use crate::protocol::locks::LockReport;
 use crate::protocol::losses::{RecordedLoss, SharedMapping};
+use crate::protocol::plan;
 use crate::protocol::programs::{DataRoom, Member, Program};
 use crate::protocol::quotas::{DirectoryUsage, QuotaReply, QuotaRequest, QuotaSummary};
 use crate::protocol::redundancy::Redundancy;
@@ -39,6 +40,7 @@ use crate::protocol::revocation::Revocation;
 use crate::protocol::slow_disks::SlowDisk;
 use crate::protocol::snapshot_health::{DirectoryHealth, SnapshotHealth};
 use crate::protocol::snapshots::{SnapshotDirectory, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotSummary};
+use crate::protocol::waiting_work::WaitingWork;
 use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::workers::{FailingWorker, WorkerStatus};
 use crate::protocol::write_reserve::ReserveStatus;
@@ -341,6 +343,12 @@ pub enum AdminRequest {
     // The following variants were added in cairn/5.
     /// Lists the files that clients have recently reported to this leader as mapped and shared (leader only).
     SharedMappings,
+    /// Computes what a change of labels, classes or weights would do, without making it (leader only).
+    Plan(plan::Change),
+    /// Asks which failures the stored data tolerates (leader only).
+    StoredData,
+    /// Lists the background work that cannot continue (leader only).
+    WaitingWork,
 }
 
 crate::requests! {
@@ -398,6 +406,9 @@ crate::requests! {
     V4 Compression -> Compression: { Compression(compression) => compression }
     V4 CheckParity -> CheckedPage: { Checked(page) => *page }
     V5 SharedMappings -> Vec<SharedMapping>: { SharedMappings(files) => files }
+    V5 Plan -> plan::Outcome: { Plan(outcome) => outcome }
+    V5 StoredData -> StoredData: { StoredData(stored) => stored }
+    V5 WaitingWork -> Vec<WaitingWork>: { WaitingWork(work) => work }
 }
 
 crate::requests! {
@@ -785,4 +796,10 @@ pub enum AdminReply {
     // The following variants were added in cairn/5.
     /// The mapped and shared files, newest first.
     SharedMappings(Vec<SharedMapping>),
+    /// What a change would do.
+    Plan(plan::Outcome),
+    /// The failures that the stored data tolerates.
+    StoredData(StoredData),
+    /// The background work that cannot continue.
+    WaitingWork(Vec<WaitingWork>),
 }

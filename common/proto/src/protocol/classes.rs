@@ -58,3 +58,7 @@ pub struct Compression {
     /// The additional space that they would occupy without compression, in bytes.
     pub saved_bytes: u64,
 }
+
+/// What the stored data tolerates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredData;

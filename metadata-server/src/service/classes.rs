@@ -27,7 +27,7 @@ const COMPRESSION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the failures that the stored data tolerates.
 pub(super) async fn stored_data(_context: &Arc<Context>, _leader: &Leader) -> Result<StoredData, ServiceError> {
-    Ok(StoredData)
+    Ok(StoredData::default())
 }
 
 /// Returns the classes of the directories, and the state of the pools and the labels.

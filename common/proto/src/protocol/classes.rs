@@ -28,8 +28,8 @@ pub struct ClassReport {
 pub struct PoolReport {
     /// The pool.
     pub pool: PoolId,
-    /// How many chunk servers and how many failure domains may fail without making a block of the pool unreadable,
-    /// given the present owners. This is `None` until disks have been assigned to the pool.
+    /// How many chunk servers and how many failure domains may fail without making a block unreadable that is in the
+    /// pool or awaits conversion to it. This is `None` until disks have been assigned to the pool, or if it is unknown.
     pub tolerated: Option<(u8, u8)>,
     /// The size of the blocks that will be converted to this pool when they are due.
     pub waiting_bytes: u64,
@@ -50,7 +50,7 @@ pub struct LabelReport {
     pub free_bytes: u64,
 }
 
-/// What compression saves on some disks.
+/// What compression saves on some disks. The leader's sum covers no blocks at all if a running server did not answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compression {
     /// The space that live blocks occupy, in bytes.
@@ -59,6 +59,34 @@ pub struct Compression {
     pub saved_bytes: u64,
 }
 
-/// What the stored data tolerates.
+/// What the stored data tolerates, whether files, snapshots or metadata backups use it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredData;
+pub struct StoredData {
+    /// The pools to which disks have been assigned.
+    pub pools: Vec<StoredPool>,
+    /// Whether every chunk server has just reported or is known to be down. If not, fewer failures may be tolerated.
+    pub have_reported: bool,
+    /// At least this many blocks that only metadata backups use cannot be read.
+    pub lost_backup_blocks: u64,
+}
+
+/// The data in one pool.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredPool {
+    /// The pool.
+    pub pool: PoolId,
+    /// Whether a file, a snapshot or a backup uses a block of the pool.
+    pub has_blocks: bool,
+    /// Whether the default class or the class of a directory stores data in the pool.
+    pub has_class: bool,
+    /// How many more chunk servers, or else failure domains, may fail without making a block unreadable. This is `None`
+    /// if too many blocks await repair to examine them all.
+    pub tolerated: Option<(u8, u8)>,
+    /// How many more working chunk servers the pool's code needs, so that each shard has its own.
+    pub missing_servers: u8,
+    /// How many more chunk servers need a working disk with the pool's label, so that no other disk has to stand in.
+    pub missing_labelled_servers: u8,
+    /// If the label confines the pool to few failure domains: how many of them may fail at best, and how many could
+    /// fail if every server had such a disk.
+    pub confined_domains: Option<(u8, u8)>,
+}

@@ -1,9 +1,13 @@
-//! Labels disks, and answers what a change of the placement would do.
+//! Lists and labels disks, and answers what a change of the placement would do.
+
+use std::collections::BTreeMap;
 
 use cairn_proto::ids::{DiskId, RequestId};
+use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::ServiceError;
-use cairn_proto::protocol::plan::{Change, Outcome};
+use cairn_proto::protocol::plan::{Change, DiskCondition, ListedDisk, Outcome};
+use cairn_proto::protocol::weights::FULL_WEIGHT;
 
 use crate::errors::invalid;
 use crate::leader::context::Context;
@@ -28,5 +32,36 @@ pub(super) async fn label_disks(
 
 /// Returns what a change would do.
 pub(super) async fn answer(_context: &Context, _leader: &Leader, _change: Change) -> Result<Outcome, ServiceError> {
-    Ok(Outcome)
+    Err(invalid("this leader cannot plan changes"))
+}
+
+/// Returns the disks of all chunk servers, in the order of their numbers.
+pub(super) async fn disks(context: &Context, leader: &Leader) -> Result<Vec<ListedDisk>, ServiceError> {
+    context.group.linearize().await?;
+    let (table, now) = (context.partition_table()?, context.clock.monotonic());
+    let (mut partitions, mut listed) = (BTreeMap::<DiskId, u32>::new(), Vec::new());
+    table.all_rows().flat_map(PartitionRow::write_set).for_each(|disk| *partitions.entry(disk).or_default() += 1);
+    for server in leader.chunk_servers.servers() {
+        for &(disk, uuid, _) in &server.record.disks {
+            let condition = match server.reports.iter().find(|report| report.disk == disk) {
+                _ if server.silence(now) > context.options.timings.chunk_timeout => DiskCondition::Down,
+                None => DiskCondition::Unreported,
+                Some(report) => report.failure.clone().map_or(
+                    DiskCondition::Working { capacity_bytes: report.capacity_bytes, free_bytes: report.free_bytes },
+                    DiskCondition::Failed,
+                ),
+            };
+            listed.push(ListedDisk {
+                disk,
+                uuid,
+                server: server.record.name.clone(),
+                label: server.record.labels.get(&disk).copied(),
+                percent: server.record.weights.get(&disk).copied().unwrap_or(FULL_WEIGHT),
+                partitions: partitions.get(&disk).copied().unwrap_or(0),
+                condition,
+            });
+        }
+    }
+    listed.sort_by_key(|disk| disk.disk);
+    Ok(listed)
 }

@@ -50,6 +50,7 @@ impl Need {
             | ChunkRequest::Compose { .. }
             | ChunkRequest::Encode { .. }
             | ChunkRequest::CheckParity { .. }
+            | ChunkRequest::VerifyShard { .. }
             | ChunkRequest::Compression
             | ChunkRequest::Describe => (None, None, Some(Self::Nothing)),
         };

@@ -180,6 +180,9 @@ impl ChunkService {
                 let is_wrong = self.check_parity(table, (shard, disk), repair).await?;
                 Answer::message(&ChunkReply::ParityChecked { is_wrong })
             }
+            ChunkRequest::VerifyShard { shard, disk } => {
+                Answer::message(&ChunkReply::ShardVerified(self.verify_shard(shard, disk).await?))
+            }
             ChunkRequest::Compression => Answer::message(&ChunkReply::Compression(self.compression().await?)),
             ChunkRequest::Has { disk, blocks } => {
                 check_count(blocks.len())?;

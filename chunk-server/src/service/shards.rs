@@ -11,7 +11,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::erasure::Shard;
 use cairn_proto::ids::{DiskId, Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::chunk::{ChunkRequest, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk::{ChunkRequest, PutBlock, PutOutcome, ShardState};
 use cairn_proto::protocol::{Service, ServiceError};
 use cairn_proto::typed;
 use cairn_runtime::blocking;
@@ -100,7 +100,23 @@ impl ChunkService {
         })
     }
 
-    /// Returns whether the disk has an intact record of a shard that differs from what the block's data yields.
+    /// Reads a shard from its disk.
+    pub(super) async fn verify_shard(&self, name: BlockId, disk: DiskId) -> Result<ShardState, ServiceError> {
+        if name.pool.shard().is_none() {
+            return Err(ServiceError::Invalid { reason: format!("{name} is not a shard") });
+        }
+        let failed = || unavailable(format!("disk {disk} cannot be read; see the log of its chunk server"));
+        let store = self.disks.store(disk).ok_or_else(failed)?;
+        let _turn = self.conversion_turn().await;
+        match blocking::run(move || store.read_shard(&name, 0, u32::MAX)).await.map_err(ending)? {
+            ReadOutcome::Found { .. } | ReadOutcome::Compressed { .. } => Ok(ShardState::Intact),
+            ReadOutcome::Damaged => Ok(ShardState::Damaged),
+            ReadOutcome::Missing => Ok(ShardState::Missing),
+            ReadOutcome::Failed => Err(failed()),
+        }
+    }
+
+    /// Returns whether a stored shard differs from what the block's data yields. Fails if either cannot be read.
     pub(super) async fn check_parity(
         &self,
         epoch: TableEpoch,
@@ -108,12 +124,17 @@ impl ChunkService {
         repair: bool,
     ) -> Result<bool, ServiceError> {
         let table = self.confirm_table(epoch).await?;
-        let Ok(store) = self.owning_store(&table, disk, &name) else { return Ok(false) };
+        let unreadable = || unavailable(format!("disk {disk} has no readable shard {name}"));
+        let store = self.owning_store(&table, disk, &name).map_err(|_| unreadable())?;
         let _turn = self.conversion_turn().await;
         let (right, reading) = (self.sources()?.rebuild(name).await.map_err(unavailable)?, store.clone());
         let stored = blocking::run(move || reading.read_shard(&name, 0, u32::MAX)).await.map_err(ending)?;
-        let is_wrong = matches!(&stored, ReadOutcome::Found { block_bytes, data, .. }
-            if (*block_bytes, data) != (right.logical_bytes(), right.data()));
+        let is_wrong = match &stored {
+            ReadOutcome::Found { block_bytes, data, .. } | ReadOutcome::Compressed { block_bytes, data, .. } => {
+                (*block_bytes, data) != (right.logical_bytes(), right.data())
+            }
+            ReadOutcome::Missing | ReadOutcome::Damaged | ReadOutcome::Failed => return Err(unreadable()),
+        };
         if is_wrong && repair {
             let outcome = store.put(vec![right.trusted().stamped(self.generations.floor(), Generation(0))]).await;
             if outcome != [PutOutcome::Durable] {

@@ -70,6 +70,7 @@ fn requests(server: &Running, data: &Bytes) -> Vec<(&'static str, ChunkRequest)>
         ("encode", ChunkRequest::Encode { table, block, at_least, from: PoolId::DEFAULT }),
         ("check-parity", ChunkRequest::CheckParity { table, shard: block, disk, repair: false }),
         ("compression", ChunkRequest::Compression),
+        ("verify-shard", ChunkRequest::VerifyShard { shard: block, disk }),
     ];
     // The first byte is the number of the variant. All zeros decode as any variant's fields.
     let numbers: Vec<u8> = all.iter().map(|(_, request)| codec::encode(request).unwrap()[0]).collect();
@@ -99,7 +100,7 @@ async fn each_role_and_grant_may_send_only_its_own_requests() {
         (
             Role::Metadata,
             "meta2",
-            "identify describe held collect inventory convert fetch compose encode check-parity compression",
+            "identify describe held collect inventory convert fetch compose encode check-parity compression verify-shard",
         ),
         (Role::Admin, "admin", ""),
     ];

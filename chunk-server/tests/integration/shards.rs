@@ -8,7 +8,7 @@ use cairn_proto::erasure::Shard;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::{Generation, PoolId, TableEpoch};
 use cairn_proto::pools::Code;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome, ShardState};
 use cairn_proto::protocol::chunk_control::RepairTask;
 
 use crate::support::cluster::{Cluster, Running};
@@ -103,6 +103,21 @@ async fn a_client_can_neither_store_wrong_data_shards_nor_replace_parity() {
     let replace = ChunkRequest::PutShard { table: TABLE, shard, at_least: Generation(0) };
     assert!(cluster.ask(&servers[2], replace, vec![wrong.groups, wrong.data]).await.is_err());
     assert_eq!(stored_shard(&cluster, &servers[2], names[2]).await.as_ref(), Some(&shards[2]));
+    for server in servers {
+        server.server.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_parity_is_not_reported_as_right() {
+    let ((cluster, servers), (_, names, shards)) = (start().await, shards_of(&data(1)));
+    for (at, state) in [ShardState::Intact, ShardState::Intact, ShardState::Missing].into_iter().enumerate() {
+        assert!(state == ShardState::Missing || put_shard(&cluster, &servers[at], names[at], &shards[at]).await);
+        let verify = ChunkRequest::VerifyShard { shard: names[at], disk: servers[at].disk };
+        assert_eq!(cluster.command(&servers[at], verify).await.unwrap(), ChunkReply::ShardVerified(state));
+    }
+    let check = ChunkRequest::CheckParity { table: TABLE, shard: names[2], disk: servers[2].disk, repair: false };
+    assert!(cluster.command(&servers[2], check).await.is_err());
     for server in servers {
         server.server.stop().await;
     }

@@ -286,6 +286,9 @@ pub(super) async fn handle(
             plan::label_disks(context, &leader, incoming.request, (disks, label)).await.map(|()| AdminReply::Done)
         }
         AdminRequest::Compression => Ok(AdminReply::Compression(classes::compression(context, &leader).await)),
+        AdminRequest::VerifyShards { disk, after } => {
+            Ok(AdminReply::Checked(Box::new(parity_check::verify(context, &leader, (disk, after)).await?)))
+        }
         AdminRequest::CheckParity { disk, after, repair } => {
             Ok(AdminReply::Checked(Box::new(parity_check::check(context, &leader, (disk, after), repair).await?)))
         }

@@ -349,6 +349,13 @@ pub enum AdminRequest {
     StoredData,
     /// Lists the background work that cannot continue (leader only).
     WaitingWork,
+    /// Like `Check`, but reads a page of the disk's shards. It skips the shards that are known to be damaged.
+    VerifyShards {
+        /// The disk.
+        disk: DiskId,
+        /// The page starts after this shard.
+        after: Option<BlockId>,
+    },
 }
 
 crate::requests! {
@@ -409,6 +416,7 @@ crate::requests! {
     V5 Plan -> plan::Outcome: { Plan(outcome) => outcome }
     V5 StoredData -> StoredData: { StoredData(stored) => stored }
     V5 WaitingWork -> Vec<WaitingWork>: { WaitingWork(work) => work }
+    V5 VerifyShards -> CheckedPage: { Checked(page) => *page }
 }
 
 crate::requests! {

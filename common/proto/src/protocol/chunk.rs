@@ -216,6 +216,14 @@ pub enum ChunkRequest {
     },
     /// Asks what compression saves on the server's working disks. Only the metadata leader sends this.
     Compression,
+    // The following variants were added in cairn/5.
+    /// Reads a shard from its disk, and verifies its checksum. Only the metadata leader sends this.
+    VerifyShard {
+        /// The name of the shard.
+        shard: BlockId,
+        /// The disk that stores it.
+        disk: DiskId,
+    },
 }
 
 crate::requests! {
@@ -240,6 +248,7 @@ crate::requests! {
     V4 Encode -> (): { Encoded => () }
     V4 CheckParity -> bool: { ParityChecked { is_wrong } => is_wrong }
     V4 Compression -> Compression: { Compression(compression) => compression }
+    V5 VerifyShard -> ShardState: { ShardVerified(state) => state }
 }
 
 /// Identifies a connection to a local socket. The client and the server each compute this value, and their results must
@@ -467,4 +476,18 @@ pub enum ChunkReply {
     },
     /// What compression saves.
     Compression(Compression),
+    // The following variants were added in cairn/5.
+    /// The result of a `VerifyShard` request.
+    ShardVerified(ShardState),
+}
+
+/// What reading a shard has shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ShardState {
+    /// The shard is as it was written.
+    Intact,
+    /// The shard is corrupt. The server has added it to its repair list.
+    Damaged,
+    /// The disk does not have the shard.
+    Missing,
 }

@@ -90,6 +90,11 @@ pub enum Feature {
     /// Operations break claims even if they change nothing, and leases break none. Claims record reads and locks, and a
     /// session may retain a lock until it has stored its changes.
     DetailedClaims,
+    /// The state records when each directory was last renamed.
+    RenameTimes,
+    /// A waiting block records the age of its data, follows a longer delay, may gain replicas while it waits, and may
+    /// stay in replicas for good.
+    RevisedWaiting,
 }
 
 impl Feature {
@@ -120,7 +125,7 @@ impl Feature {
             | Self::Whiteouts
             | Self::InodeFlags
             | Self::StorageClasses => 7,
-            Self::DetailedClaims => 8,
+            Self::DetailedClaims | Self::RenameTimes | Self::RevisedWaiting => 8,
         }
     }
 }

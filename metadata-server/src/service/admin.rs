@@ -278,6 +278,7 @@ pub(super) async fn handle(
             inspection::handle(context, &leader, Viewer::ADMINISTRATOR, message).await.map(AdminReply::Inspect)
         }
         AdminRequest::Plan(change) => Ok(AdminReply::Plan(plan::answer(context, &leader, change).await?)),
+        AdminRequest::Disks => Ok(AdminReply::Disks(plan::disks(context, &leader).await?)),
         AdminRequest::StoredData => Ok(AdminReply::StoredData(classes::stored_data(context, &leader).await?)),
         AdminRequest::WaitingWork => Ok(AdminReply::WaitingWork(Vec::new())),
         AdminRequest::Classes => Ok(AdminReply::Classes(classes::report(context, &leader).await?)),

@@ -349,6 +349,8 @@ pub enum AdminRequest {
     StoredData,
     /// Lists the background work that cannot continue (leader only).
     WaitingWork,
+    /// Lists the disks of all chunk servers (leader only).
+    Disks,
     /// Like `Check`, but reads a page of the disk's shards. It skips the shards that are known to be damaged.
     VerifyShards {
         /// The disk.
@@ -414,6 +416,7 @@ crate::requests! {
     V4 CheckParity -> CheckedPage: { Checked(page) => *page }
     V5 SharedMappings -> Vec<SharedMapping>: { SharedMappings(files) => files }
     V5 Plan -> plan::Outcome: { Plan(outcome) => outcome }
+    V5 Disks -> Vec<plan::ListedDisk>: { Disks(disks) => disks }
     V5 StoredData -> StoredData: { StoredData(stored) => stored }
     V5 WaitingWork -> Vec<WaitingWork>: { WaitingWork(work) => work }
     V5 VerifyShards -> CheckedPage: { Checked(page) => *page }
@@ -810,4 +813,6 @@ pub enum AdminReply {
     StoredData(StoredData),
     /// The background work that cannot continue.
     WaitingWork(Vec<WaitingWork>),
+    /// The disks of all chunk servers.
+    Disks(Vec<plan::ListedDisk>),
 }

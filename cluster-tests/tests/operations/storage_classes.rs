@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Seed, Shape, drop_cached_pages, random_bytes, size, sync, wait_for, wait_until, write_synced,
+    DevCluster, Flipper, OwnMount, Seed, Shape, drop_cached_pages, random_bytes, size, sync, wait_for, wait_until,
+    write_synced,
 };
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ fn with_servers(chunk: usize) -> DevCluster {
 }
 
 fn space(cluster: &DevCluster, field: &str) -> u64 {
-    cluster.json(&["status"])["space"][field].as_u64().expect("a number")
+    wait_for(field, BOUND, || cluster.json(&["status"])["space"][field].as_u64())
 }
 
 /// Waits until the blocks on the disks take between these multiples of `bytes`.
@@ -206,7 +207,7 @@ fn text_is_stored_compressed_unless_the_mount_declines_and_survives_a_restart() 
     assert_eq!(space(&cluster, "compression_saved_bytes"), 0);
     write(&cluster.mount(1), "small");
     until_space(&cluster, text("plain").len(), 3.3, 4.2);
-    // The third replica may come late, and the status leaves out a server that is slow to respond.
+    // The third replica may come late.
     cluster.wait_healthy();
     let saved = wait_for("the savings of all servers", BOUND, || {
         let of = |name| cluster.counter(name, "cairn_chunk_compression_saved_bytes", "") as u64;
@@ -234,7 +235,7 @@ fn a_code_that_lacks_a_server_does_not_block_the_repair_of_replicas() {
     wait_until("one absent server", BOUND, || {
         let repair = repair();
         repair["absent"].as_array().is_some_and(|absent| absent.len() == 1)
-            && (&repair["missing_servers"], &repair["missing_disks"]) == (&json!(0), &json!(1))
+            && (&repair["missing_servers"], &repair["missing_disks"]) == (&json!(0), &json!(0))
     });
     cluster.administer(&["repair"]);
 }
@@ -251,10 +252,63 @@ fn fsck_checks_each_parity_shard_once_on_both_sides_of_a_page() {
         set_class(&cluster, "/data", &["2+1"]);
         cluster.wait_healthy();
         let report = cluster.json(&["fsck", "--parity"]);
-        let checked =
-            report["disks"].as_array().expect("disks").iter().filter_map(|disk| disk["parity_checked"].as_u64());
-        assert_eq!(checked.sum::<u64>(), blocks, "{report}");
+        assert_eq!((total(&report, "parity_checked"), total(&report, "shards_read")), (blocks, 3 * blocks), "{report}");
     }
+}
+
+/// Adds up a field of all disks in a report of `fsck`.
+fn total(report: &Value, field: &str) -> u64 {
+    report["disks"].as_array().expect("disks").iter().map(|disk| disk[field].as_u64().expect("a number")).sum()
+}
+
+/// Runs a check that must find a problem, and returns its report.
+fn failed_fsck(cluster: &DevCluster, flags: &[&str]) -> Value {
+    let output = cluster.output(&[&["fsck", "--json"], flags].concat());
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+#[test]
+fn fsck_reports_rotten_data_and_parity_shards_until_they_are_repaired() {
+    const BLOCKS: u64 = 12;
+    let (cluster, mut rng) = (with_servers(3), Seed::new("rotten shards").rng(0));
+    cluster.switch_defragmentation_off();
+    let data = cluster.mount(1).join("data");
+    fs::create_dir(&data).expect("mkdir");
+    (0..BLOCKS).for_each(|number| write_synced(data.join(number.to_string()), random_bytes(&mut rng, MIB / 4)));
+    set_class(&cluster, "/data", &["2+1"]);
+    until_space(&cluster, BLOCKS as usize * MIB / 4, 1.5, 1.6);
+    cluster.wait_healthy();
+    let mut rot = |name: &str| drop(Flipper::flip(&cluster.data().join(name), 16 << 10, &mut rng).expect("flip"));
+
+    rot("chunk1");
+    let report = failed_fsck(&cluster, &["--parity"]);
+    assert_eq!(["damaged", "missing", "parity_wrong"].map(|field| total(&report, field)), [BLOCKS, 0, 0], "{report}");
+    assert_eq!(report["files"].as_array().map(Vec::len), Some(BLOCKS as usize), "{report}");
+    wait_until("the repair", BOUND, || cluster.try_json(&["fsck"]).is_some_and(|report| report["sound"] == true));
+    cluster.wait_healthy();
+    cluster.administer(&["fsck", "--parity"]);
+
+    // Two damaged shards of a block stay in the repair queue.
+    rot("chunk2");
+    rot("chunk3");
+    failed_fsck(&cluster, &["--parity"]);
+    wait_until("the loss", BOUND, || cluster.try_json(&["fsck"]).is_some_and(|report| report["lost_blocks"] == BLOCKS));
+    for flags in [&[][..], &["--repair"], &["--parity"]] {
+        assert_eq!(total(&failed_fsck(&cluster, flags), "damaged"), 2 * BLOCKS, "{flags:?}");
+    }
+}
+
+#[test]
+fn fsck_names_a_server_that_has_never_reported_to_the_leader() {
+    let cluster = DevCluster::start();
+    write_synced(cluster.mount(1).join("file"), vec![1; MIB]);
+    cluster.wait_healthy();
+    cluster.kill9_all(&["chunk1".to_owned(), cluster.leader()]);
+    wait_until("the new leader's count", BOUND, || {
+        cluster.try_json(&["status"]).is_some_and(|status| status["copies"]["counted"] == true)
+    });
+    assert_eq!(failed_fsck(&cluster, &[])["unchecked_servers"], json!(["chunk1"]));
 }
 
 #[test]
@@ -302,12 +356,14 @@ fn a_conversion_that_takes_space_leaves_room_for_applications_and_for_coding() {
     let (cluster, bytes, ballast) = crowded(4);
     set_class(&cluster, "/data", &["2+1"]);
     until_space(&cluster, bytes.len(), 1.5, 1.52);
-    cluster.administer(&["class", "unset", "/data"]);
+    cluster.assert_refused(&["class", "unset", "/data"], "does not fit");
+    fs::rename(cluster.mount(1).join("data/file"), cluster.mount(1).join("file")).expect("rename");
+    sync(cluster.mount(1));
     until_conversion_waits(&cluster, "chunk1 has less than 5% free");
     cluster.assert_prints(&["class", "list"], "still has its former class");
     fs::remove_file(ballast).expect("unlink");
     until_space(&cluster, bytes.len(), 3.0, 3.05);
-    assert_fresh(&cluster, "data/file", &bytes);
+    assert_fresh(&cluster, "file", &bytes);
 }
 
 #[test]

@@ -49,7 +49,10 @@ pub(super) fn unpack<Q: Request, T>(
 
 /// Returns whether a refusal is the leader's response to a request, and not a sign of trouble in the metadata group.
 pub(super) fn is_from_leader(request: &AdminRequest, refusal: &ServiceError) -> bool {
-    let needs_chunk_server = matches!(request, AdminRequest::Check { .. } | AdminRequest::CheckParity { .. });
+    let needs_chunk_server = matches!(
+        request,
+        AdminRequest::Check { .. } | AdminRequest::CheckParity { .. } | AdminRequest::VerifyShards { .. }
+    );
     match refusal {
         ServiceError::Unavailable { .. } => needs_chunk_server,
         other => matches!(other, ServiceError::Invalid { .. } | ServiceError::Forbidden { .. }),

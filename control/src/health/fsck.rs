@@ -9,10 +9,10 @@ use std::time::Duration;
 use cairn_admin::cluster_report::{QuotasView, SnapshotsView, bytes, counted};
 use cairn_proto::ids::{DiskId, InodeId};
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::admin::{AdminRequest, ClusterStatus};
-use cairn_proto::protocol::block_report::{CheckedPage, MAX_FINDINGS};
+use cairn_proto::protocol::admin::{AdminRequest, ChunkStatus, ClusterStatus, NodeState};
+use cairn_proto::protocol::block_report::{CheckedPage, MAX_FILES_OF_FINDING, MAX_FINDINGS};
 use cairn_proto::protocol::quotas::QuotaRequest;
-use cairn_proto::protocol::redundancy::Redundancy;
+use cairn_proto::protocol::redundancy::{MAX_LOST_BLOCK_FILES, Redundancy};
 use cairn_proto::protocol::snapshots::SnapshotRequest;
 use cairn_proto::typed;
 use clap::Args;
@@ -42,12 +42,42 @@ pub(crate) struct FsckArguments {
     /// Recreate missing and damaged replicas by copying intact replicas.
     #[arg(long)]
     repair: bool,
-    /// Also compute all parity shards again, and compare them with the stored ones. This reads all coded data.
+    /// Also read all shards to find damaged ones, and compare the stored parity with parity that is computed again.
     #[arg(long)]
     parity: bool,
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
+}
+
+/// One pass over all disks.
+#[derive(Clone, Copy)]
+enum Pass {
+    /// Compares each disk's list of blocks with the metadata.
+    Inventory,
+    /// Reads each shard on its own server.
+    Shards,
+    /// Computes the parity again.
+    Parity,
+}
+
+/// The files that reference missing, damaged or lost blocks.
+#[derive(Default)]
+struct Affected {
+    files: BTreeSet<InodeId>,
+    /// Whether one of the leader's lists has reached its limit.
+    is_partial: bool,
+}
+
+impl Affected {
+    /// Adds the files of the listed blocks, out of `blocks` in all. A list has at most `limit` files.
+    fn add<'a>(&mut self, blocks: u64, listed: impl ExactSizeIterator<Item = &'a Vec<InodeId>>, limit: usize) {
+        self.is_partial |= blocks > listed.len() as u64;
+        for files in listed {
+            self.files.extend(files);
+            self.is_partial |= files.len() >= limit || self.files.len() > MAX_FINDINGS;
+        }
+    }
 }
 
 /// The result of a check.
@@ -62,8 +92,12 @@ struct Findings {
     /// The number of blocks with too few replicas, including the lost blocks.
     under_replicated: u64,
     disks: Vec<DiskFindings>,
+    /// The chunk servers that store data and have not reported all their disks. Those disks are missing from `disks`.
+    unchecked_servers: Vec<String>,
     /// The paths of files with missing, damaged or lost replicas. The list is truncated if there are very many.
     files: Vec<String>,
+    /// Whether more files may be affected than are listed.
+    more_files: bool,
     /// Whether the damage to a listed file may affect a version in a snapshot instead of the current contents.
     may_affect_snapshots: bool,
     /// Whether missing and damaged replicas are being repaired.
@@ -83,13 +117,15 @@ struct DiskFindings {
     blocks: u64,
     /// The number of replicas that should be on the disk but are not.
     missing: u64,
-    /// The number of corrupt replicas.
+    /// The number of corrupt replicas and shards.
     damaged: u64,
+    /// The number of data and parity shards that were read, with `--parity`.
+    shards_read: u64,
     /// The number of parity shards that were computed again, with `--parity`.
     parity_checked: u64,
     /// How many of these shards were wrong. `--repair` has replaced them.
     parity_wrong: u64,
-    /// How many of these shards could not be compared, because their block could not be read.
+    /// How many of these shards could not be compared, because they or their block could not be read.
     parity_unverified: u64,
     /// The number of blocks that no file references. The cluster deletes them automatically.
     unreferenced: u64,
@@ -103,14 +139,17 @@ struct DiskFindings {
 }
 
 impl DiskFindings {
-    fn add(&mut self, page: &CheckedPage, is_of_parity: bool) {
-        if is_of_parity {
-            self.parity_checked += page.blocks;
-            self.parity_wrong += page.damaged;
-            self.parity_unverified += page.missing;
-            return;
+    fn add(&mut self, page: &CheckedPage, pass: Pass) {
+        match pass {
+            Pass::Inventory => self.blocks += page.blocks,
+            Pass::Shards => self.shards_read += page.blocks,
+            Pass::Parity => {
+                self.parity_checked += page.blocks;
+                self.parity_wrong += page.damaged;
+                self.parity_unverified += page.missing;
+                return;
+            }
         }
-        self.blocks += page.blocks;
         self.missing += page.missing;
         self.damaged += page.damaged;
         self.unreferenced += page.unreferenced;
@@ -119,8 +158,12 @@ impl DiskFindings {
         self.moved_bytes += page.moved_bytes;
     }
 
+    fn needs_repair(&self) -> bool {
+        self.missing + self.damaged + self.parity_wrong > 0
+    }
+
     fn is_intact(&self) -> bool {
-        self.missing + self.damaged + self.parity_wrong + self.parity_unverified == 0 && self.problem.is_none()
+        !self.needs_repair() && self.parity_unverified == 0 && self.problem.is_none()
     }
 }
 
@@ -128,16 +171,19 @@ impl fmt::Display for DiskFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "disk {} of {}: {}", self.disk, self.server, counted(self.blocks, "block"))?;
         if self.missing > 0 {
-            write!(f, ", {} MISSING", output::quantity(self.missing, "replica is", "replicas are"))?;
+            write!(f, ", {} MISSING", output::quantity(self.missing, "replica or shard is", "replicas or shards are"))?;
         }
         if self.damaged > 0 {
-            write!(f, ", {} DAMAGED", output::quantity(self.damaged, "replica is", "replicas are"))?;
+            write!(f, ", {} DAMAGED", output::quantity(self.damaged, "replica or shard is", "replicas or shards are"))?;
+        }
+        if self.shards_read > 0 {
+            write!(f, ", {} read", counted(self.shards_read, "shard"))?;
         }
         if self.parity_checked > 0 {
             write!(f, ", {} checked", counted(self.parity_checked, "parity shard"))?;
         }
         if self.parity_wrong + self.parity_unverified > 0 {
-            write!(f, " ({} WRONG, {} of unreadable blocks)", self.parity_wrong, self.parity_unverified)?;
+            write!(f, " ({} WRONG, {} NOT COMPARED)", self.parity_wrong, self.parity_unverified)?;
         }
         if self.unreferenced > 0 {
             write!(f, ", {} unreferenced ({})", self.unreferenced, bytes(self.unreferenced_bytes))?;
@@ -155,6 +201,9 @@ impl fmt::Display for DiskFindings {
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.disks.iter().try_for_each(|disk| writeln!(f, "{disk}"))?;
+        for server in &self.unchecked_servers {
+            writeln!(f, "{server}: NOT CHECKED completely: it has not reported all its disks to the leader")?;
+        }
         self.snapshots.iter().try_for_each(|snapshots| write!(f, "{snapshots}"))?;
         self.quotas.iter().try_for_each(|quotas| write!(f, "{quotas}"))?;
         if self.lost_blocks > 0 {
@@ -166,33 +215,51 @@ impl fmt::Display for Findings {
             )?;
         }
         self.files.iter().try_for_each(|file| writeln!(f, "  {}", Printable(file)))?;
+        if self.more_files {
+            writeln!(f, "more files may be affected than are listed")?;
+        }
         if self.may_affect_snapshots {
             writeln!(f, "a file is also listed if only an older version of it in a snapshot is affected")?;
         }
-        match (self.sound, self.repairing) {
-            (true, _) if self.under_replicated > 0 => {
-                writeln!(
-                    f,
-                    "repair is in progress for {} with too few replicas",
-                    counted(self.under_replicated, "block")
-                )
-            }
-            (true, _) => writeln!(f, "every file has all replicas of its data"),
-            (false, _) if !self.counted && self.disks.iter().all(DiskFindings::is_intact) => writeln!(
+        match (self.sound, self.under_replicated) {
+            (true, 0) => writeln!(f, "every file has all replicas of its data"),
+            (true, blocks) => writeln!(
                 f,
-                "the leader could not count all blocks, so more may be lost: wait until `cairnctl status` shows that \
-                 every block has all replicas, then run this check again"
+                "repair is pending for {} with too few replicas: follow it with `cairnctl status`",
+                counted(blocks, "block")
             ),
-            (false, _) if self.disks.iter().any(|disk| disk.problem.is_some()) => writeln!(
-                f,
-                "some disks could not be checked: start their chunk servers if `cairnctl status` shows that they are \
-                 down, then run this check again"
-            ),
-            (false, true) => {
-                writeln!(f, "repair is in progress: follow it with `cairnctl status`, then run this check again")
-            }
-            (false, false) => writeln!(f, "run this command with --repair to restore the missing and damaged replicas"),
+            (false, _) => self.remedies().try_for_each(|remedy| writeln!(f, "{remedy}")),
         }
+    }
+}
+
+impl Findings {
+    /// Returns a remedy for each kind of problem that was found, other than lost blocks.
+    fn remedies(&self) -> impl Iterator<Item = &'static str> {
+        let any = |has: fn(&DiskFindings) -> bool| self.disks.iter().any(has);
+        let repair = match self.repairing {
+            true => "repair is in progress: follow it with `cairnctl status`, then run this check again",
+            false => "run this command with --repair to restore what is missing, damaged or wrong",
+        };
+        let remedies = [
+            (
+                !self.counted,
+                "the leader could not count all blocks, so more may be lost: wait until `cairnctl status` shows that \
+                 every block has all replicas, then run this check again",
+            ),
+            (
+                any(|disk| disk.problem.is_some()) || !self.unchecked_servers.is_empty(),
+                "some disks could not be checked: start their chunk servers if `cairnctl status` shows that they are \
+                 down, then run this check again",
+            ),
+            (
+                any(|disk| disk.parity_unverified > 0),
+                "some parity could not be compared, because shards could not be read: resolve what `cairnctl status` \
+                 reports, then run this check again",
+            ),
+            (any(DiskFindings::needs_repair), repair),
+        ];
+        remedies.into_iter().filter_map(|(applies, remedy)| applies.then_some(remedy))
     }
 }
 
@@ -205,8 +272,25 @@ pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlEr
 }
 
 async fn check(client: &AdminClient, repair: bool, parity: bool) -> Result<Findings, ControlError> {
-    let (_, status) = client.status(BUSY_TIMEOUT).await?;
-    let redundancy = count_replicas(client).await;
+    let (_, mut status) = client.status(BUSY_TIMEOUT).await?;
+    let mut redundancy = count_replicas(client).await;
+    if status.chunk.iter().any(has_unreported_disks) {
+        // A new leader may have received the reports during the count.
+        (_, status) = client.status(BUSY_TIMEOUT).await?;
+    }
+    let (mut progress, mut affected, mut disks) = (Progress::new(), Affected::default(), disks(&status));
+    progress.step(format!("checking {}", counted(disks.len() as u64, "disk")));
+    check_disks(client, &mut progress, &mut disks, &mut affected, repair, Pass::Inventory).await;
+    if parity {
+        // Computing parity reads the shards of other disks, and has damaged ones repaired. They must be counted first.
+        for (step, pass) in [("reading shards", Pass::Shards), ("checking parity", Pass::Parity)] {
+            progress.step(step);
+            check_disks(client, &mut progress, &mut disks, &mut affected, repair, pass).await;
+        }
+        if !disks.iter().all(DiskFindings::is_intact) {
+            redundancy = count_replicas(client).await;
+        }
+    }
     let mut findings = Findings {
         counted: redundancy.is_complete,
         lost_blocks: redundancy.blocks_by_copies.first().copied().unwrap_or(0),
@@ -215,29 +299,23 @@ async fn check(client: &AdminClient, repair: bool, parity: bool) -> Result<Findi
         } else {
             status.under_replicated_blocks
         },
-        disks: disks(&status),
+        disks,
+        unchecked_servers: unchecked_servers(client, &status).await,
         repairing: repair,
         ..Findings::default()
     };
-    let mut progress = Progress::new();
-    let mut files = lost_files(&redundancy);
-    progress.step(format!("checking {}", counted(findings.disks.len() as u64, "disk")));
-    files.extend(check_disks(client, &mut progress, &mut findings.disks, repair, false).await);
-    if parity {
-        progress.step("checking parity");
-        files.extend(check_disks(client, &mut progress, &mut findings.disks, repair, true).await);
-    }
-    if !files.is_empty() {
+    affected.add(findings.lost_blocks, redundancy.lost.iter().map(|lost| &lost.files), MAX_LOST_BLOCK_FILES);
+    findings.more_files = affected.is_partial;
+    if !affected.files.is_empty() {
         progress.step("looking up the paths of the affected files");
-        findings.files = paths(client, &files).await?;
+        findings.files = paths(client, &affected.files).await?;
         findings.may_affect_snapshots = !matches!(snapshots::count(client).await, Ok(0));
     }
     progress.finish();
     add_summaries(client, &mut findings).await;
-    // The disk checks skip replicas that are in the repair queue, so they can miss a lost block. The result is
+    // The disk checks skip missing replicas in the repair queue, so they can miss a lost block. The result is
     // therefore sound only if the leader has also finished counting all blocks.
-    findings.sound =
-        findings.counted && findings.lost_blocks == 0 && findings.disks.iter().all(DiskFindings::is_intact);
+    findings.sound = findings.lost_blocks == 0 && findings.remedies().count() == 0;
     Ok(findings)
 }
 
@@ -255,8 +333,25 @@ async fn count_replicas(client: &AdminClient) -> Redundancy {
     repeat(STATUS_TIMEOUT, POLL_INTERVAL, count, |count| !count.is_complete).await
 }
 
-fn lost_files(redundancy: &Redundancy) -> BTreeSet<InodeId> {
-    redundancy.lost.iter().flat_map(|lost| &lost.files).copied().collect()
+/// A server is degraded either because of a disk that it reports, or because it is still opening a disk.
+fn has_unreported_disks(server: &ChunkStatus) -> bool {
+    match server.state {
+        NodeState::Down => server.disks.is_empty(),
+        NodeState::Degraded => server.disks.iter().all(|disk| disk.failure.is_none() && disk.damaged_blocks == 0),
+        _ => false,
+    }
+}
+
+/// Returns the servers with disks that the status does not list, unless they are known to store no data.
+async fn unchecked_servers(client: &AdminClient, status: &ClusterStatus) -> Vec<String> {
+    let mut servers = Vec::from_iter(status.chunk.iter().filter(|server| has_unreported_disks(server)));
+    let request = typed!(AdminRequest::Availability { without: Vec::new() });
+    if !servers.is_empty()
+        && let Ok(availability) = client.query("list the servers that store data", &request, PAGE_TIMEOUT).await
+    {
+        servers.retain(|server| availability.owners.contains(&server.node));
+    }
+    servers.into_iter().map(|server| server.name.clone()).collect()
 }
 
 /// Returns empty findings for all disks.
@@ -265,34 +360,38 @@ fn disks(status: &ClusterStatus) -> Vec<DiskFindings> {
     disks.map(|(disk, server)| DiskFindings { disk, server: server.clone(), ..DiskFindings::default() }).collect()
 }
 
-/// Checks the disks page by page, several disks at a time, and returns the affected files. An error ends the check of
+/// Checks the disks page by page, several disks at a time, and records the affected files. An error ends the check of
 /// one disk, but the other disks are still checked.
 async fn check_disks(
     client: &AdminClient,
     progress: &mut Progress,
     disks: &mut [DiskFindings],
+    affected: &mut Affected,
     repair: bool,
-    is_of_parity: bool,
-) -> BTreeSet<InodeId> {
+    pass: Pass,
+) {
     let ask = |index: usize, disk: u32, after| async move {
-        let request = match is_of_parity {
-            true => typed!(AdminRequest::CheckParity { disk: DiskId(disk), after, repair }),
-            false => typed!(AdminRequest::Check { disk: DiskId(disk), after, repair }),
+        let disk = DiskId(disk);
+        let request = match pass {
+            Pass::Inventory => typed!(AdminRequest::Check { disk, after, repair }),
+            Pass::Shards => typed!(AdminRequest::VerifyShards { disk, after }),
+            Pass::Parity => typed!(AdminRequest::CheckParity { disk, after, repair }),
         };
         (index, client.query("check a disk", &request, PAGE_TIMEOUT).await)
     };
     let (mut waiting, mut pages) = (0..disks.len(), FuturesUnordered::new());
-    let (mut files, mut steps) = (BTreeSet::new(), vec![0; disks.len()]);
+    let mut steps = vec![0; disks.len()];
     loop {
         for index in waiting.by_ref().take(DISKS_AT_ONCE - pages.len()) {
             pages.push(ask(index, disks[index].disk, None));
         }
-        let Some((index, page)) = pages.next().await else { return files };
+        let Some((index, page)) = pages.next().await else { return };
         steps[index] = STEPS_PER_DISK;
         match page {
             Ok(page) => {
-                disks[index].add(&page, is_of_parity);
-                files.extend(page.findings.iter().flat_map(|finding| &finding.files));
+                disks[index].add(&page, pass);
+                let listed = page.findings.iter().map(|finding| &finding.files);
+                affected.add(page.missing + page.damaged, listed, MAX_FILES_OF_FINDING);
                 if let Some(next) = page.next {
                     // Block hashes are uniformly distributed and are checked in order, so the next hash indicates how
                     // much of the disk has been checked.
@@ -372,7 +471,8 @@ mod tests {
         for (count, seconds) in [(9, 2), (10, 4), (41, 10)] {
             let mut disks: Vec<_> = (0..count).map(|disk| DiskFindings { disk, ..DiskFindings::default() }).collect();
             let begun = Instant::now();
-            check_disks(&client(Duration::ZERO), &mut Progress::new(), &mut disks, false, false).await;
+            let (client, mut affected) = (client(Duration::ZERO), Affected::default());
+            check_disks(&client, &mut Progress::new(), &mut disks, &mut affected, false, Pass::Inventory).await;
             assert_eq!(begun.elapsed().as_secs(), seconds);
             let text = Findings { counted: true, disks: vec![disks.remove(3)], ..Findings::default() }.to_string();
             assert!(text.contains("the server is down") && text.contains("start their chunk servers"), "{text}");
@@ -398,6 +498,27 @@ mod tests {
     }
 
     #[test]
+    fn a_list_of_files_that_may_be_incomplete_says_so() {
+        let is_partial = |blocks, files: usize, limit| {
+            let (mut affected, files) = (Affected::default(), Vec::from_iter((0..files as u64).map(InodeId)));
+            affected.add(blocks, std::iter::once(&files), limit);
+            affected.is_partial
+        };
+        assert!(!is_partial(1, 7, 8) && is_partial(1, 8, 8) && is_partial(2, 7, 8));
+        assert!(!is_partial(1, MAX_FINDINGS, usize::MAX) && is_partial(1, MAX_FINDINGS + 1, usize::MAX));
+    }
+
+    #[test]
+    fn repair_is_not_promised_for_lost_blocks_or_for_parity_that_was_not_compared() {
+        for repairing in [false, true] {
+            let disks = vec![DiskFindings { parity_checked: 3, parity_unverified: 2, ..DiskFindings::default() }];
+            let text = Findings { counted: true, lost_blocks: 1, disks, repairing, ..Findings::default() }.to_string();
+            assert!(text.contains("2 NOT COMPARED") && text.contains("could not be compared"), "{text}");
+            assert!(!text.contains("repair"), "{text}");
+        }
+    }
+
+    #[test]
     fn findings_are_said_in_plain_words() {
         let disk = DiskFindings { disk: 3, server: "chunk1".into(), blocks: 900, ..DiskFindings::default() };
         let well = Findings { sound: true, disks: vec![disk], ..Findings::default() };
@@ -405,9 +526,14 @@ mod tests {
         let disk = DiskFindings { missing: 2, damaged: 1, moved: 5, moved_bytes: 2048, ..DiskFindings::default() };
         let bad = Findings { lost_blocks: 1, disks: vec![disk], files: vec!["/a/b".into()], ..Findings::default() };
         let text = bad.to_string();
-        for part in
-            ["2 replicas are MISSING", "1 replica is DAMAGED", "(2.0 KiB)", "1 block is LOST", "  /a/b", "--repair"]
-        {
+        for part in [
+            "2 replicas or shards are MISSING",
+            "1 replica or shard is DAMAGED",
+            "(2.0 KiB)",
+            "1 block is LOST",
+            "  /a/b",
+            "--repair",
+        ] {
             assert!(text.contains(part), "{part} is missing in: {text}");
         }
         let json = serde_json::to_value(&bad).unwrap();

@@ -17,7 +17,7 @@ use crate::leader::gc::inventory;
 use crate::leader::leadership::Leader;
 use crate::leader::replication::repair;
 use crate::namespace::feature_level::Feature;
-use crate::namespace::{partition_blocks, paths};
+use crate::namespace::{condemned, partition_blocks, paths};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of directory entries that one request scans.
@@ -69,7 +69,13 @@ fn compare(
     (held, deleting): (&[HeldBlock], &BTreeSet<Generation>),
     (after, next): (Option<BlockId>, Option<BlockId>),
 ) -> Result<(CheckedPage, Vec<BlockId>), StorageError> {
-    let differences = inventory::differences(view, table, disk, (held, deleting), (after, next), usize::MAX)?;
+    let mut differences = inventory::differences(view, table, disk, (held, deleting), (after, next), usize::MAX)?;
+    // The differences omit the repair queue, which ordinary writes also use. Damage counts until it is repaired.
+    for HeldBlock { block, .. } in held.iter().filter(|held| held.is_damaged && table.owns(disk, &held.block)) {
+        if condemned::wanted(view, block, disk)?.is_some() && condemned::is_referenced(view, block)? {
+            differences.missing.push(*block);
+        }
+    }
     let by_name: BTreeMap<BlockId, &HeldBlock> = held.iter().map(|held| (held.block, held)).collect();
     let bytes = |blocks: &[&HeldBlock]| blocks.iter().map(|held| u64::from(held.stored_bytes)).sum();
     let is_moved =

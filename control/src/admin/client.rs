@@ -96,9 +96,12 @@ impl AdminClient {
     /// Fetches additional details about the cluster from the leader. Waits at most `timeout`.
     #[boxed(?Send)]
     pub(crate) async fn details(&self, leader: SocketAddr, timeout: Duration) -> Details {
-        let reason = |error| match error {
-            TransportError::NoAnswer { .. } | TransportError::Unreachable { .. } => MissingDetail::Unanswered,
-            _ => MissingDetail::Unsupported,
+        let reason = |error: TransportError| match error {
+            TransportError::Refused {
+                error: ServiceError::Invalid { .. } | ServiceError::Forbidden { .. }, ..
+            } => MissingDetail::Unsupported,
+            _ if error.is_unsupported() => MissingDetail::Unsupported,
+            _ => MissingDetail::Unanswered,
         };
         Details::ask(|message| async move { self.send(leader, &message, timeout).await.map_err(reason) }).await
     }

@@ -138,6 +138,22 @@ async fn the_status_and_its_details_share_one_wait_if_the_leader_is_listed() {
 }
 
 #[tokio::test]
+async fn a_detail_that_fails_makes_the_status_incomplete_unless_the_leader_is_too_old() {
+    for (error, is_incomplete) in [
+        (ServiceError::Internal { reason: "an I/O error".into() }, true),
+        (ServiceError::Unavailable { reason: "busy".into() }, true),
+        (ServiceError::NotLeader { leader: None }, true),
+        (ServiceError::Invalid { reason: "unknown request".into() }, false),
+    ] {
+        let details = client(vec![(1, Err(error))]).details(address(1), BUSY_TIMEOUT).await;
+        assert_eq!(details.unanswered > 0, is_incomplete);
+    }
+    let leader = FakeTransport::answering(|_, _: AdminRequest| Ok(status_reply()));
+    leader.set_fault(address(1), Fault::Speaks(WireVersion::V1));
+    assert_eq!(client_of(1, leader).details(address(1), BUSY_TIMEOUT).await.unanswered, 0);
+}
+
+#[tokio::test]
 async fn a_refused_change_says_who_refused() {
     let refused = Err(ServiceError::Forbidden { reason: "role mount".to_owned() });
     let error = client(vec![(1, refused)]).allocate(address(1)).await.unwrap_err();

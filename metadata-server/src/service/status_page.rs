@@ -12,7 +12,7 @@ use cairn_admin::may_stop::{Verdict, chunk_servers, server_names};
 use cairn_net::transport::{TransportError, ask, request};
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::admin::AdminRequest;
-use cairn_proto::protocol::{Service, Typed};
+use cairn_proto::protocol::{Service, ServiceError, Typed};
 use cairn_proto::typed;
 use cairn_runtime::telemetry::{Page, Pages};
 use futures::future::join_all;
@@ -62,10 +62,12 @@ impl StatusPage {
                     let response =
                         request(transport, leader.address, Service::Admin, id, REQUEST_TIMEOUT, &message, Vec::new());
                     response.await.map(|(reply, _)| reply).map_err(|error| match error {
-                        TransportError::NoAnswer { .. } | TransportError::Unreachable { .. } => {
-                            MissingDetail::Unanswered
-                        }
-                        _ => MissingDetail::Unsupported,
+                        TransportError::Refused {
+                            error: ServiceError::Invalid { .. } | ServiceError::Forbidden { .. },
+                            ..
+                        } => MissingDetail::Unsupported,
+                        _ if error.is_unsupported() => MissingDetail::Unsupported,
+                        _ => MissingDetail::Unanswered,
                     })
                 };
                 match tokio::join!(self.ask(leader.address, typed!(AdminRequest::Status)), Details::ask(detail)) {

@@ -9,7 +9,7 @@ use cairn_proto::protocol::snapshot_health::SnapshotHealth;
 use cairn_proto::protocol::snapshots::SnapshotSummary;
 use cairn_runtime::telemetry::metric_names as names;
 
-use crate::leader::context::{Context, read_state};
+use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::replica_count;
 use crate::leader::sessions::reserve::WriteReserve;
@@ -19,6 +19,7 @@ use crate::namespace::cluster;
 use crate::namespace::snapshots::catalog;
 use crate::namespace::usage::reports;
 use crate::raft::MemberRole;
+use crate::storage::{ReadView, StorageError};
 
 /// Updates the gauges periodically.
 #[derive(Default)]
@@ -32,9 +33,10 @@ impl Worker for Gauges {
     const INTERVAL: Duration = Duration::from_secs(2);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        set(context, leader);
+        set(leader);
         set_servers(context, leader, &mut self.counted);
         metrics::gauge!(names::WORKERS_FAILING).set(leader.workers.failing(context.clock.monotonic()).len() as f64);
+        set_stored(&*context.group.view()).map_err(broken)?;
         set_snapshot_health(&health::summary(context, leader).await?);
         let view = context.group.view();
         set_quotas(&read_state(move || reports::summary(&*view)).await?);
@@ -42,7 +44,7 @@ impl Worker for Gauges {
     }
 }
 
-fn set(context: &Context, leader: &Leader) {
+fn set(leader: &Leader) {
     let totals = leader.leases.with(|table| table.totals());
     metrics::gauge!(names::LEASES).set(totals.leases as f64);
     metrics::gauge!(names::SESSIONS_IDLE).set(totals.idle as f64);
@@ -54,22 +56,15 @@ fn set(context: &Context, leader: &Leader) {
         .map(|disk| disk.dead_bytes)
         .sum();
     metrics::gauge!(names::BLOCKS_DEAD_BYTES).set(dead as f64);
-    let view = context.group.view();
-    if let Ok(sessions) = cluster::sessions(&*view) {
-        metrics::gauge!(names::SESSIONS).set(sessions.len() as f64);
-    }
-    if let Ok(inodes) = cluster::inodes(&*view) {
-        metrics::gauge!(names::NAMESPACE_INODES).set(inodes as f64);
-    }
-    if let Ok(blocks) = cluster::under_replicated_blocks(&*view) {
-        metrics::gauge!(names::REPAIR_QUEUE_BLOCKS).set(blocks as f64);
-    }
-    if let Ok(summary) = catalog::summary(&*view) {
-        set_snapshots(&summary);
-    }
-    if let Ok(searches) = catalog::abandoned_searches(&*view) {
-        metrics::counter!(names::SNAPSHOT_SEARCHES_ABANDONED).absolute(searches);
-    }
+}
+
+fn set_stored(view: &dyn ReadView) -> Result<(), StorageError> {
+    metrics::gauge!(names::SESSIONS).set(cluster::sessions(view)?.len() as f64);
+    metrics::gauge!(names::NAMESPACE_INODES).set(cluster::inodes(view)? as f64);
+    metrics::gauge!(names::REPAIR_QUEUE_BLOCKS).set(cluster::under_replicated_blocks(view)? as f64);
+    set_snapshots(&catalog::summary(view)?);
+    metrics::counter!(names::SNAPSHOT_SEARCHES_ABANDONED).absolute(catalog::abandoned_searches(view)?);
+    Ok(())
 }
 
 fn set_snapshots(summary: &SnapshotSummary) {

@@ -33,6 +33,7 @@ impl Tree {
     pub(super) fn open(path: &Path) -> Result<Self, ControlError> {
         let root = path.canonicalize().doing("find", path)?;
         let found = root.metadata().doing("find", path)?;
+        let mounts = mount_table::all().doing("read", mount_table::PATH)?;
         let refuse = |reason| Err(ControlError::unusable(path, reason));
         if !is_cairn(found.dev()) {
             return refuse("it is not on a Cairn mount. Name a file or a directory of a mount that has a disk cache");
@@ -50,7 +51,6 @@ impl Tree {
             }
             Err(error) => return Err(io::Error::from(error)).doing("read", path),
         };
-        let mounts = mount_table::all().doing("read", mount_table::PATH)?;
         Ok(Self { root, state, mount_points: mounts.into_iter().map(|mount| mount.path).collect() })
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use cairn_proto::protocol::Role;
 
 use crate::error::ControlError;
+use crate::system::directories;
 
 /// The subdirectory of the configuration directory that contains the private key of the cluster's CA.
 pub(crate) const AUTHORITY: &str = "authority";
@@ -18,8 +19,9 @@ pub(crate) fn name_ending(role: Role) -> String {
 /// such file, or more than one, the error asks the user to select a file with `flag`.
 pub(crate) fn only_config(directory: &Path, role: Role, flag: &str) -> Result<PathBuf, ControlError> {
     let ending = format!("{}.toml", name_ending(role));
-    let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut found = files.filter(|path| path.to_string_lossy().ends_with(&ending));
+    let unreadable = |error| ControlError::failed(error, format!("specify the configuration with {flag}"));
+    let files = directories::entries(directory).map_err(unreadable)?;
+    let mut found = files.into_iter().filter(|path| path.to_string_lossy().ends_with(&ending));
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only),
         (one, _) => {
@@ -36,6 +38,16 @@ pub(crate) fn only_config(directory: &Path, role: Role, flag: &str) -> Result<Pa
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreadable_directory_is_not_reported_as_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("loop");
+        let error = || only_config(&path, Role::Admin, "--config").unwrap_err().to_string();
+        assert!(error().contains("no file named"), "{}", error());
+        std::os::unix::fs::symlink("loop", &path).unwrap();
+        assert!(error().starts_with("cannot read") && error().contains("--config"), "{}", error());
+    }
 
     #[test]
     fn a_configuration_is_found_only_if_there_is_no_choice() {

@@ -57,12 +57,17 @@ pub(crate) fn configurable(path: &Path) -> Result<PathBuf, ControlError> {
     Ok(path)
 }
 
+/// Returns the paths of a directory's entries. A missing directory has none.
+pub(crate) fn entries(directory: &Path) -> Result<Vec<PathBuf>, ControlError> {
+    match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        found => found.doing("read", directory)?.map(|entry| Ok(entry.doing("read", directory)?.path())).collect(),
+    }
+}
+
 /// Returns whether a directory is missing or empty.
 pub(crate) fn is_unused(directory: &Path) -> Result<bool, ControlError> {
-    match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        entries => Ok(entries.doing("read", directory)?.flatten().all(|entry| entry.file_name() == LOST_FOUND)),
-    }
+    Ok(entries(directory)?.iter().all(|path| path.ends_with(LOST_FOUND)))
 }
 
 /// Fails if the directory is not empty.

@@ -8,7 +8,7 @@ use cairn_proto::protocol::Role;
 use cairn_runtime::config::{self, NodeConfig};
 use clap::Args;
 
-use crate::error::ControlError;
+use crate::error::{ControlError, FileContext};
 use crate::files::locations::only_config;
 use crate::system::units::CONFIG_DIRECTORY;
 
@@ -43,7 +43,7 @@ impl ClientOptions {
     pub(super) fn load(&self) -> Result<Configs, ControlError> {
         let (admin, directory) = match (&self.config, &self.data) {
             (Some(file), _) => (Some(file.clone()), directory_of(file)),
-            (None, Some(data)) if !is_local_cluster(data) => {
+            (None, Some(data)) if !data.join("cluster.toml").try_exists().doing("read", data)? => {
                 return Err(ControlError::NoCluster { path: data.clone() });
             }
             (None, Some(data)) => (Some(data.join("config/admin.toml")), data.join("config")),

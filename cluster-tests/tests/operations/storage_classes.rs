@@ -4,11 +4,12 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Flipper, OwnMount, Seed, Shape, drop_cached_pages, random_bytes, size, sync, wait_for, wait_until,
-    write_synced,
+    DevCluster, Flipper, OwnMount, Running, Seed, Shape, drop_cached_pages, program, random_bytes, size, sync,
+    wait_for, wait_until, write_synced,
 };
 use serde_json::{Value, json};
 
@@ -272,21 +273,29 @@ fn failed_fsck(cluster: &DevCluster, flags: &[&str]) -> Value {
 fn fsck_reports_rotten_data_and_parity_shards_until_they_are_repaired() {
     const BLOCKS: u64 = 12;
     let (cluster, mut rng) = (with_servers(3), Seed::new("rotten shards").rng(0));
+    // A scrub would find the damage before the check does.
+    let _servers = ["chunk1", "chunk2", "chunk3"].map(|name| {
+        cluster.kill9(name);
+        let flags = ["--scrub-bytes-per-second=0", "--config"];
+        Running::start(Command::new(program("cairn-chunk")).args(flags).arg(cluster.config(name)))
+    });
+    let is_sound = |report: Value| report["sound"] == true && report["under_replicated"] == 0;
+    let until_sound = || wait_until("all shards", BOUND, || cluster.try_json(&["fsck"]).is_some_and(is_sound));
+    until_sound();
     cluster.switch_defragmentation_off();
     let data = cluster.mount(1).join("data");
     fs::create_dir(&data).expect("mkdir");
     (0..BLOCKS).for_each(|number| write_synced(data.join(number.to_string()), random_bytes(&mut rng, MIB / 4)));
     set_class(&cluster, "/data", &["2+1"]);
     until_space(&cluster, BLOCKS as usize * MIB / 4, 1.5, 1.6);
-    cluster.wait_healthy();
+    until_sound();
     let mut rot = |name: &str| drop(Flipper::flip(&cluster.data().join(name), 16 << 10, &mut rng).expect("flip"));
 
     rot("chunk1");
     let report = failed_fsck(&cluster, &["--parity"]);
     assert_eq!(["damaged", "missing", "parity_wrong"].map(|field| total(&report, field)), [BLOCKS, 0, 0], "{report}");
     assert_eq!(report["files"].as_array().map(Vec::len), Some(BLOCKS as usize), "{report}");
-    wait_until("the repair", BOUND, || cluster.try_json(&["fsck"]).is_some_and(|report| report["sound"] == true));
-    cluster.wait_healthy();
+    until_sound();
     cluster.administer(&["fsck", "--parity"]);
 
     // Two damaged shards of a block stay in the repair queue.

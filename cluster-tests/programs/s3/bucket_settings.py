@@ -302,16 +302,24 @@ class Expiry(SettingsTest):
         self.await_expiry("k")
         self.assertTrue(copy.exists())
 
-    def test_the_files_of_a_renamed_directory_are_new(self):
-        self.put("project/k")
+    def test_the_files_of_a_renamed_directory_are_new_and_expire_although_it_is_busy(self):
+        self.put("project/deep/k")
         self.put("trash/old")
         self.administer("allow-expiry", "--day-seconds", "1")
-        time.sleep(4)
+        time.sleep(7)
         moved = time.time()
         (self.directory / "project").rename(self.directory / "trash/project")
-        self.set_rules(rule("trash/", Expiration={"Days": 3}))
-        self.await_expiry("trash/project/k")
-        self.assertGreater(time.time() - moved, 3)
+
+        def is_gone(key):
+            for busy in ".", "trash", "trash/project":
+                (self.directory / busy / unique()).mkdir()
+            return not (self.directory / key).exists()
+
+        self.assertFalse(is_gone("trash/old"))
+        self.set_rules(rule("trash/", Expiration={"Days": 6}))
+        wait_until("the expiry of the moved file", lambda: is_gone("trash/project/deep/k"))
+        self.assertGreater(time.time() - moved, 6)
+        wait_until("the expiry of the other file", lambda: is_gone("trash/old"))
 
     def test_a_pass_ends_when_its_bucket_leaves_the_folder_of_the_key(self):
         folder, self.bucket = MOUNT / unique(), unique()

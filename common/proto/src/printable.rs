@@ -68,6 +68,13 @@ impl Display for ShellPath<'_> {
     }
 }
 
+/// Converts a path to text. Each byte that is not valid UTF-8 becomes `\xNN`, so that such names can be told apart.
+pub fn escape_invalid(path: &[u8]) -> String {
+    path.utf8_chunks()
+        .flat_map(|chunk| [chunk.valid().to_owned(), chunk.invalid().escape_ascii().to_string()])
+        .collect()
+}
+
 /// Returns true for control characters, line separators, direction marks, and the byte order mark.
 fn needs_escape(c: char) -> bool {
     c.is_control()

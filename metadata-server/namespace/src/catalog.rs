@@ -2,7 +2,11 @@
 
 use std::ops::ControlFlow;
 
+use cairn_proto::clock::Timestamp;
+use cairn_proto::grant_rules::Need;
 use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::catalog::{
     AccessKey, Bucket, BucketCreation, BucketList, BucketSettings, CatalogSummary, GatewayReply, KeyList, KeyStatus,
@@ -11,8 +15,8 @@ use cairn_proto::protocol::catalog::{
 
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::read::{self, Direction};
-use super::records::{self, Opaque, Record, StoredBucket, StoredKey, StoredSettings};
-use super::{access, ancestry, cluster, tokens};
+use super::records::{self, Entry, Number, Opaque, Record, StoredBucket, StoredKey, StoredSettings};
+use super::{access, ancestry, cluster, inspection, tokens};
 use crate::storage::{ReadView, StorageError};
 
 /// A bucket and the path of its directory.
@@ -126,6 +130,39 @@ pub fn settings_within(view: &dyn ReadView, grant: &Grant, directory: InodeId) -
     let mut settings = settings(view, directory)?;
     settings.anonymous.take_if(|anonymous| !anonymous.user.is_within(grant));
     Ok(settings)
+}
+
+/// Answers `GatewayRequest::LastMove`.
+pub fn last_move(
+    view: &dyn ReadView,
+    grant: &Grant,
+    bucket: InodeId,
+    path: &[Name],
+) -> Result<Result<Option<Timestamp>, FsError>, StorageError> {
+    if bucket_of(view, bucket)?.is_none() || !ancestry::lies_within(view, bucket, grant.folder)? {
+        return Ok(Err(FsError::NotFound));
+    }
+    let (mut steps, mut parent) = (Vec::new(), bucket);
+    for name in path {
+        let may_search = inspection::allows(view, grant, parent, Need::Search)?;
+        let found = read::latest::<Entry>(view, &keys::entry(parent, name.as_bytes()))?;
+        let Some((named, entry)) = found.filter(|_| may_search) else { return Ok(Err(FsError::NotFound)) };
+        steps.push((named, parent, entry.inode));
+        parent = entry.inode;
+    }
+    let Some((file_named, ..)) = steps.pop() else { return Ok(Err(FsError::NotFound)) };
+    let mut last = None;
+    for (named, parent, directory) in steps {
+        last = last.max(match read::plain::<Number>(view, &keys::rename_time(directory))? {
+            Some(Number(seconds)) if named >= file_named => Some(Timestamp { seconds: seconds as i64, nanos: 0 }),
+            // The rename preceded feature level 8. It has advanced the change times of both directories.
+            None if named > file_named => {
+                Some(read::named_inode(view, parent)?.ctime.min(read::named_inode(view, directory)?.ctime))
+            }
+            _ => None,
+        });
+    }
+    Ok(Ok(last))
 }
 
 /// Returns the buckets with settings whose names follow `after`. The page ends once it has about `page_bytes`.

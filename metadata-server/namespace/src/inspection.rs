@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use cairn_proto::grant_rules::Need;
 use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::name::Name;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::inspection::{HIDDEN_SESSION, MAX_LISTED, StoredDetails};
 use cairn_proto::protocol::quotas::DirectoryUsage;
@@ -18,6 +20,9 @@ use crate::storage::{ReadView, StorageError};
 
 /// A longer path is not shown, so that all paths of a response fit into one message.
 const PATH_MAX_BYTES: usize = 4096;
+
+/// The newest snapshots, each with the path of its directory if that is visible, and the number of all snapshots.
+type Listed = (Vec<(Option<Vec<u8>>, SnapshotStatus)>, u64);
 
 /// Returns whether the permissions of an inode allow an access under a grant.
 pub fn allows(view: &dyn ReadView, grant: &Grant, inode: InodeId, need: Need) -> Result<bool, StorageError> {
@@ -34,38 +39,79 @@ pub fn silent_holder(view: &dyn ReadView, inode: InodeId) -> Result<Option<Sessi
     Ok(None)
 }
 
-/// Returns the path of an inode from the granted directory, if a client could find it by listing directories.
+/// Returns a path of an inode from the granted directory, if a client could find it by listing directories. Only the
+/// first [`MAX_LISTED`] hard links are tried.
 pub fn visible_path(view: &dyn ReadView, grant: &Grant, inode: InodeId) -> Result<Option<Vec<u8>>, StorageError> {
+    if inode == grant.folder {
+        return Ok(Some(b"/".to_vec()));
+    }
+    for (parent, cookie) in ancestry::entries_of(view, inode, MAX_LISTED)? {
+        if let Some(path) = path_through(view, grant, inode, (parent, ancestry::name_at(view, parent, cookie)?))? {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the path of one directory entry of an inode, if it is visible.
+fn path_through(
+    view: &dyn ReadView,
+    grant: &Grant,
+    inode: InodeId,
+    link: (InodeId, Bytes),
+) -> Result<Option<Vec<u8>>, StorageError> {
     let mut bytes = 0;
     let (top, path) = ancestry::path(inode, usize::MAX, |at| {
-        let Some((parent, name)) = ancestry::indexed_entry(view, at)?.filter(|_| at != grant.folder) else {
-            return Ok(None);
-        };
+        let entry = if at == inode { Some(link.clone()) } else { ancestry::indexed_entry(view, at)? };
+        let Some((parent, name)) = entry.filter(|_| at != grant.folder) else { return Ok(None) };
         bytes += 1 + name.len();
         let is_shown = bytes <= PATH_MAX_BYTES
             && allows(view, grant, parent, Need::Read)?
             && allows(view, grant, parent, Need::Search)?;
         Ok::<_, StorageError>(is_shown.then_some((parent, name)))
     })?;
-    Ok((top == grant.folder).then(|| if path.is_empty() { b"/".to_vec() } else { path }))
+    Ok((top == grant.folder).then_some(path))
 }
 
 /// Describes an inode within the granted directory, if it exists.
 pub fn details(view: &dyn ReadView, grant: &Grant, id: InodeId) -> Result<Option<StoredDetails>, StorageError> {
     let Some((inode, usage)) = read::inode(view, id)?.zip(reports::of_inode(view, id)?) else { return Ok(None) };
     let directories = if inode.is_directory() { vec![id] } else { ancestry::parents_of(view, id, usize::MAX)? };
-    let all = snapshots_with(view, grant, id, directories)?;
-    let with_path =
-        |(owner, snapshot): &(InodeId, SnapshotStatus)| Ok((visible_path(view, grant, *owner)?, snapshot.clone()));
+    let (snapshots, snapshot_count) =
+        snapshots_where(view, grant, directories, |past| past.is_visible(id, grant.folder))?;
     Ok(Some(StoredDetails {
         attributes: inode.attributes(id),
         flags: read::flags(view, id)?,
         class: folder_pools::class_of(view, id)?,
         usage,
         quotas: rows::payer(id, &inode).map_or(Ok(Vec::new()), |payer| quotas(view, grant, payer))?,
-        snapshots: all.iter().take(MAX_LISTED).map(with_path).collect::<Result<_, StorageError>>()?,
-        snapshot_count: all.len() as u64,
+        snapshots,
+        snapshot_count,
     }))
+}
+
+/// Returns the snapshots that have an inode other than `id` at its path, as after an editor has saved a file. `steps`
+/// lead from the granted directory to `id`, and each consists of a directory and a name in it.
+pub fn replaced(
+    view: &dyn ReadView,
+    grant: &Grant,
+    steps: &[(InodeId, Name)],
+    id: InodeId,
+) -> Result<Listed, StorageError> {
+    snapshots_where(view, grant, Vec::from_iter(steps.last().map(|(parent, _)| *parent)), |past| {
+        let first = steps.iter().position(|(directory, _)| *directory == past.directory()).unwrap_or(0);
+        let mut at = steps[first].0;
+        if !past.is_visible(at, grant.folder)? {
+            return Ok(false);
+        }
+        for (_, name) in &steps[first..] {
+            match access::named_by(past, at, name)? {
+                Some(next) if allows(past, grant, at, Need::Search)? => at = next,
+                _ => return Ok(false),
+            }
+        }
+        Ok(at != id)
+    })
 }
 
 fn quotas(view: &dyn ReadView, grant: &Grant, payer: InodeId) -> Result<Vec<DirectoryUsage>, StorageError> {
@@ -81,13 +127,13 @@ fn quotas(view: &dyn ReadView, grant: &Grant, payer: InodeId) -> Result<Vec<Dire
     Ok(quotas)
 }
 
-/// Returns the snapshots on and above these directories that contain an inode, newest first, with their directories.
-fn snapshots_with(
+/// Returns the snapshots on and above these directories that `is_wanted` accepts.
+fn snapshots_where(
     view: &dyn ReadView,
     grant: &Grant,
-    id: InodeId,
     directories: Vec<InodeId>,
-) -> Result<Vec<(InodeId, SnapshotStatus)>, StorageError> {
+    is_wanted: impl Fn(&SnapshotView<'_>) -> Result<bool, StorageError>,
+) -> Result<Listed, StorageError> {
     let (mut owners, mut found) = (BTreeSet::new(), Vec::new());
     for directory in BTreeSet::from_iter(directories) {
         if ancestry::lies_within(view, directory, grant.folder)? {
@@ -101,12 +147,14 @@ fn snapshots_with(
         }
         for snapshot in catalog::snapshots_of(view, owner)? {
             if let Some(past) = SnapshotView::open(view, snapshot.id)?
-                && past.is_visible(id, grant.folder)?
+                && is_wanted(&past)?
             {
                 found.push((owner, snapshot));
             }
         }
     }
     found.sort_by_key(|(_, snapshot)| Reverse(snapshot.id));
-    Ok(found)
+    let with_path =
+        |(owner, snapshot): &(InodeId, SnapshotStatus)| Ok((visible_path(view, grant, *owner)?, snapshot.clone()));
+    Ok((found.iter().take(MAX_LISTED).map(with_path).collect::<Result<_, StorageError>>()?, found.len() as u64))
 }

@@ -53,6 +53,10 @@ pub(super) async fn serve(
             let settings = Box::new(catalog::settings_within(&*view, &grant, directory).map_err(broken)?);
             return Ok(Ok(GatewayReply::Settings { settings, now: context.group.clock().now() }));
         }
+        GatewayRequest::LastMove { directory, path } => {
+            let time = read_state(move || catalog::last_move(&*view, &grant, directory, &path)).await?;
+            return Ok(time.map(GatewayReply::LastMove));
+        }
         GatewayRequest::AddBucket { name, directory } => new_bucket(context, name, directory, grant.folder, None)?,
         GatewayRequest::CreateBucket { name, directory, key } => {
             let key = read_state(move || catalog::key_name_within(&*view, &grant, &key)).await?;

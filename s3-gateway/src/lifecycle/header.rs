@@ -11,6 +11,7 @@ use s3s::S3Error;
 use s3s::dto::{self, TimestampFormat};
 use s3s::path::S3Path;
 
+use super::age;
 use super::rules::first_expiry;
 use crate::accounts::Catalog;
 use crate::failure::Result;
@@ -72,8 +73,13 @@ impl Subject {
             return Ok(None);
         }
         let tags = self.files.xattr(&object.attributes, TAGS_XATTR).await?.unwrap_or_default();
+        let file = &object.attributes;
         // Test suites that shorten the day expect the date that real days would give.
-        let expiry = first_expiry(rules, &self.key, (&trail.directories[..], &object.attributes), &tags, DAY_SECONDS);
+        let from = |start: Timestamp| first_expiry(rules, &self.key, (file.size, start), &tags, DAY_SECONDS);
+        let mut expiry = from(age::last_change(file));
+        if expiry != from(age::latest_start(&trail, file)) {
+            expiry = from(age::start(&open, &key, &trail, file).await?);
+        }
         let Some((seconds, rule)) = expiry else { return Ok(None) };
         let mut value = b"expiry-date=\"".to_vec();
         let time = dto::Timestamp::from(date(Timestamp { seconds, nanos: 0 }));

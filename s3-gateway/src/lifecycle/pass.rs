@@ -12,7 +12,8 @@ use cairn_runtime::telemetry::metric_names::{S3_EXPIRED, S3_EXPIRY_FAILURES};
 use futures::{StreamExt, TryStreamExt, stream};
 use s3s::{S3Error, S3ErrorCode};
 
-use super::rules::{Rule, first_expiry, last_change, prefixes};
+use super::age::{self, last_change};
+use super::rules::{Rule, first_expiry, prefixes};
 use crate::accounts::{Bucket, Catalog, Lifecycle};
 use crate::failure::{Failure, Result, refuse};
 use crate::limits::{CALLS_AT_ONCE, PAGE_ENTRIES};
@@ -154,7 +155,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Evaluates everything but the tags, which a listing lacks.
+    /// Evaluates everything but the tags and the renames of directories, which a listing lacks.
     fn may_be_due(&self, Listed { key, object }: &Listed) -> bool {
         let file = &object.attributes;
         let expiry = |rule: &Rule| rule.object_expiry(key, file.size, last_change(file), self.lifecycle.day_s);
@@ -175,8 +176,14 @@ impl Pass<'_> {
         let found = files.lookup(directory.inode, &path.name).await?;
         let Some(file) = found.filter(|found| found.kind == NodeKind::File) else { return Ok(false) };
         let tags = files.xattr(&file, TAGS_XATTR).await?.unwrap_or_default();
-        let expiry = first_expiry(self.rules, key, (&trail.directories[..], &file), &tags, self.lifecycle.day_s);
-        let Some((_, rule)) = expiry.filter(|(time, _)| *time <= self.now) else { return Ok(false) };
+        let due = |start: Timestamp| {
+            let expiry = first_expiry(self.rules, key, (file.size, start), &tags, self.lifecycle.day_s);
+            expiry.filter(|(time, _)| *time <= self.now)
+        };
+        if due(last_change(&file)).is_none() {
+            return Ok(false);
+        }
+        let Some((_, rule)) = due(age::start(&open, &path, &trail, &file).await?) else { return Ok(false) };
         require_removal(files, directory, &file).await?;
         files.remove(directory.inode, &path.name, &file).await?;
         self.report("object", key, rule);

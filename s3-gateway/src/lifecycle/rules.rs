@@ -1,7 +1,6 @@
 //! Defines lifecycle rules, their stored form, and the time at which they delete something.
 
 use cairn_proto::clock::Timestamp;
-use cairn_proto::protocol::metadata::Attributes;
 use serde::{Deserialize, Serialize};
 
 /// Where a rule's document had its conditions. Some clients wait until they read back exactly what they have sent.
@@ -59,12 +58,6 @@ pub(crate) fn decode(stored: &str) -> Option<Vec<Rule>> {
     serde_json::from_str(stored).ok()
 }
 
-/// Returns the time from which a file's age counts. A file that `cp -p` or `tar` has just written has an old
-/// modification time, so the time of the inode's last change counts too.
-pub(crate) fn last_change(file: &Attributes) -> Timestamp {
-    file.mtime.max(file.ctime)
-}
-
 /// Returns the first midnight at which something is older than a number of days, in seconds since 1970.
 fn midnight_after(since: Timestamp, days: i32, day_s: u32) -> i64 {
     let day = i64::from(day_s.max(1));
@@ -105,19 +98,15 @@ impl Rule {
     }
 }
 
-/// Returns when a file expires, and the rule that deletes it first. `directories` lead from the bucket to the file.
+/// Returns when a file whose age counts from `changed` expires, and the rule that deletes it first.
 pub(crate) fn first_expiry<'r>(
     rules: &'r [Rule],
     key: &str,
-    (directories, file): (&[Attributes], &Attributes),
+    (size, changed): (u64, Timestamp),
     tags: &[u8],
     day_s: u32,
 ) -> Option<(i64, &'r Rule)> {
-    // A rename gives the files below a directory new keys. It advances only the change time of that directory, whereas
-    // a new entry advances both times.
-    let renamed = directories.iter().skip(1).filter(|directory| directory.ctime > directory.mtime);
-    let changed = renamed.map(|directory| directory.ctime).fold(last_change(file), Timestamp::max);
-    let timed = rules.iter().filter_map(|rule| Some((rule.object_expiry(key, file.size, changed, day_s)?, rule)));
+    let timed = rules.iter().filter_map(|rule| Some((rule.object_expiry(key, size, changed, day_s)?, rule)));
     timed.filter(|(_, rule)| rule.accepts_tags(tags)).min_by_key(|(time, _)| *time)
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Timestamp;
 use crate::ids::{InodeId, SessionId, TokenId};
+use crate::name::Name;
 use crate::protocol::access::Grant;
 use crate::protocol::join_token::JoinToken;
 
@@ -228,6 +229,14 @@ pub enum GatewayRequest {
         /// The new rules.
         lifecycle: Option<LifecycleRules>,
     },
+    /// Returns when a file last got a new key because a directory on its path was renamed. If that time was not
+    /// recorded, the result is the latest possible one. The error is `NotFound` if the sender cannot reach such a file.
+    LastMove {
+        /// The directory of the bucket.
+        directory: InodeId,
+        /// The names that lead from there to the file.
+        path: Vec<Name>,
+    },
 }
 
 crate::requests! {
@@ -239,6 +248,7 @@ crate::requests! {
     V4 FetchAll -> (Option<KeyList>, Option<BucketList>): { WholeCatalog { keys, buckets } => (keys, buckets) }
     V4 Settings -> (BucketSettings, Timestamp): { Settings { settings, now } => (*settings, now) }
     V4 CreateBucket | SetLifecycle -> (): { Done => () }
+    V5 LastMove -> Option<Timestamp>: { LastMove(time) => time }
 }
 
 /// The response to a [`GatewayRequest`].
@@ -268,6 +278,8 @@ pub enum GatewayReply {
         /// The cluster's time. Expiry goes by it, so that a gateway with a wrong clock deletes nothing early.
         now: Timestamp,
     },
+    /// The time, or `None` if the file has not moved with a directory.
+    LastMove(Option<Timestamp>),
 }
 
 /// A request from an administrator. Paths are slash-separated, and start at the root of the file system.

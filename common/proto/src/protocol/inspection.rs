@@ -36,6 +36,8 @@ pub enum InspectRequest {
         /// The offset at which the page begins.
         from: u64,
     },
+    /// Works like `Details`, and also describes the path.
+    Path(Vec<u8>),
 }
 
 crate::requests! {
@@ -43,6 +45,7 @@ crate::requests! {
     V4 Load -> LoadOverview: { Load(overview) => *overview }
     V4 Details -> Option<InodeDetails>: { Details(details) => Some(*details), NotFound => None }
     V4 Blocks -> Option<BlockPage>: { Blocks(page) => Some(page), NotFound => None }
+    V5 Path -> PathDetails: { Path(details) => *details }
 }
 
 /// The response to an [`InspectRequest`].
@@ -56,6 +59,21 @@ pub enum InspectReply {
     Blocks(BlockPage),
     /// The path or the file does not exist.
     NotFound,
+    /// The description of a path.
+    Path(Box<PathDetails>),
+}
+
+/// The description of a path.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathDetails {
+    /// The inode, or `None` if the leader knows of none at this path.
+    pub inode: Option<InodeDetails>,
+    /// The last holder on the path that has not sent its buffered changes in time, with the name of its client.
+    pub silent: Option<(SessionId, String)>,
+    /// The newest snapshots that have another inode at this path, in the form of [`StoredDetails::snapshots`].
+    pub replaced: Vec<(Option<Vec<u8>>, SnapshotStatus)>,
+    /// The number of all such snapshots.
+    pub replaced_count: u64,
 }
 
 /// What the replicated state says about an inode.

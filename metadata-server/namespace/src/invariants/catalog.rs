@@ -4,7 +4,7 @@ use cairn_proto::ids::InodeId;
 
 use super::{Findings, each};
 use crate::keys::{Counter, Table};
-use crate::records::{Opaque, StoredBucket, StoredKey, StoredSettings};
+use crate::records::{Number, Opaque, StoredBucket, StoredKey, StoredSettings};
 use crate::storage::{ReadView, StorageError};
 use crate::{access, catalog, read};
 
@@ -41,6 +41,12 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
             format!("the bucket of directory {directory} has lifecycle rules, but does not allow expiry")
         });
         Ok(())
+    })?;
+    each::<Number>(view, Table::RenameTime, &mut |mut key, _| {
+        let directory = InodeId(key.u64()?);
+        let exists = read::inode(view, directory)?.is_some_and(|inode| inode.is_directory());
+        findings.expect(exists, || format!("inode {directory} has the time of a rename, but is not a directory"));
+        key.end()
     })?;
     for (what, found, counter) in [("access keys", keys, Counter::AccessKeys), ("buckets", buckets, Counter::Buckets)] {
         let counted = read::counter(view, counter, 0)?;

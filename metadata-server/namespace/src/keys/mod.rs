@@ -358,6 +358,10 @@ pub(crate) fn bucket_settings(directory: InodeId) -> Vec<u8> {
     key(Table::BucketSettings, VOLUME, &[&directory.0.to_be_bytes()])
 }
 
+pub(crate) fn rename_time(directory: InodeId) -> Vec<u8> {
+    key(Table::RenameTime, VOLUME, &[&directory.0.to_be_bytes()])
+}
+
 pub(crate) fn bucket_by_directory(directory: InodeId) -> Vec<u8> {
     key(Table::BucketByDirectory, VOLUME, &[&directory.0.to_be_bytes()])
 }

@@ -150,11 +150,13 @@ pub(crate) enum Table {
     UploadHolder = 0xa0,
     /// `{directory}` → the settings of the directory's bucket.
     BucketSettings = 0xa8,
+    /// `{directory}` → when the directory was last renamed from feature level 8 on, in seconds since 1970.
+    RenameTime = 0xb0,
 }
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 69] = [
+    pub(crate) const ALL: [Self; 70] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -224,6 +226,7 @@ impl Table {
         Self::HoldByHolder,
         Self::UploadHolder,
         Self::BucketSettings,
+        Self::RenameTime,
     ];
 }
 

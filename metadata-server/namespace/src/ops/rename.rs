@@ -11,8 +11,10 @@ use super::unlink::drop_name;
 use super::{conversion, names, reserved_names, usage, xattr};
 use crate::ancestry::{self, Search};
 use crate::fault::{Fault, corrupt};
+use crate::feature_level::Feature;
+use crate::keys;
 use crate::read;
-use crate::records::Entry;
+use crate::records::{Entry, Number};
 use crate::state::State;
 use crate::storage::{ReadView, StorageError};
 
@@ -178,7 +180,7 @@ fn exchange(
     Ok(update_moved_inode(state, target, to.parent, from.parent)?)
 }
 
-/// Updates the ctime of a moved inode. For a directory, also updates the recorded parent.
+/// Updates the ctime of a moved inode. For a directory, also updates the recorded parent and the time of the rename.
 fn update_moved_inode(
     state: &mut State<'_, '_>,
     entry: &Entry,
@@ -195,6 +197,9 @@ fn update_moved_inode(
             )));
         }
         inode.parent = new_parent;
+        if state.features()?.has(Feature::RenameTimes) {
+            state.put(keys::rename_time(entry.inode), &Number(inode.ctime.seconds as u64));
+        }
         xattr::end_implicit_label(state, entry.inode, &mut inode)?;
     }
     usage::moved(state, entry.inode, &mut inode, (old_parent, new_parent))?;

@@ -74,6 +74,9 @@ pub(super) fn drop_name(
         folder_replicas::forget(state, id)?;
         catalog::forget_bucket(state, id)?;
         snapshots::forget_schedule(state, id)?;
+        if read::raw(state.view(), &keys::rename_time(id))?.is_some() {
+            state.delete(keys::rename_time(id));
+        }
         usage::directory_removed(state, id)?;
         return delete(state, id, inode, parent);
     }

@@ -8,12 +8,13 @@ use cairn_proto::protocol::catalog::{
     MAX_ACCESS_KEYS, MAX_BUCKETS,
 };
 use cairn_proto::protocol::joining::TokenTerms;
+use cairn_proto::protocol::metadata::RenameMode;
 use cairn_proto::protocol::{FsError, Role};
 
 use super::tree::Files;
 use crate::command::{Action, CatalogChange, Outcome};
 use crate::feature_level::Feature;
-use crate::test_kit::builders::{ROOT, move_to, remove_directory};
+use crate::test_kit::builders::{ROOT, chmod, move_to, named, remove_directory, rename, unlink};
 use crate::{access, catalog, invariants, keys};
 
 const USER: KeyUser = KeyUser { uid: 1000, gid: 1000, groups: Vec::new(), read_only: false };
@@ -344,4 +345,35 @@ fn settings_obey_the_grant_and_end_with_their_bucket() {
     files.add_bucket("kept", kept, ROOT).unwrap();
     assert_eq!([kept, removed].map(|directory| files.bucket_settings(directory)), <[BucketSettings; 2]>::default());
     files.machine.check();
+}
+
+#[test]
+fn a_file_has_moved_only_if_its_directory_was_renamed_and_never_earlier_than_that() {
+    let level = Feature::RenameTimes.level();
+    for (level, is_recorded) in [(level - 1, false), (level, true)] {
+        let mut files = Files::at_level(level);
+        let bucket = files.directory(ROOT, "bucket");
+        files.add_bucket("bucket", bucket, ROOT).unwrap();
+        let [a, b, c] = ["a", "b", "c"].map(|name| files.directory(bucket, name));
+        for directory in [a, b, c] {
+            files.file(directory, "old");
+        }
+        files.mutate(rename((bucket, "a"), (bucket, "b"), RenameMode::Exchange));
+        let renamed = files.machine.now();
+        files.mutate(chmod(bucket, 0o700));
+        let expected = Ok(Some(if is_recorded { renamed } else { files.machine.now() }));
+        for directory in [a, b, c] {
+            files.file(directory, "new");
+        }
+        let ask = |folder: InodeId, path: [&str; 2]| {
+            catalog::last_move(&files.machine.base, &Grant { folder, ..Grant::ALL }, bucket, &path.map(named)).unwrap()
+        };
+        assert_eq!([ask(ROOT, ["a", "old"]), ask(ROOT, ["b", "old"])], [expected; 2]);
+        assert_eq!([ask(ROOT, ["a", "new"]), ask(ROOT, ["c", "old"])], [Ok(None); 2]);
+        assert_eq!([ask(ROOT, ["a", "none"]), ask(c, ["a", "old"])], [Err(FsError::NotFound); 2]);
+        for removal in [unlink(a, "old"), unlink(a, "new"), remove_directory(bucket, "b")] {
+            files.mutate(removal);
+        }
+        files.check();
+    }
 }

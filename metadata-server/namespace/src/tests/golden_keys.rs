@@ -124,6 +124,7 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::access_key("a"), "70 00000000 61");
     assert_golden(&keys::bucket("a"), "71 00000000 61");
     assert_golden(&keys::bucket_by_directory(directory), &format!("72 {of}"));
+    assert_golden(&keys::rename_time(directory), &format!("b0 {of}"));
     assert_golden(&keys::bucket_settings(directory), &format!("a8 {of}"));
     assert_golden(&keys::upload_holder(directory), &format!("a0 {of}"));
     assert_golden(&keys::counter(Counter::AccessKeys), "02 00000000 1a");

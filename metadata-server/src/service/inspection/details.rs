@@ -9,7 +9,7 @@ use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::LockReport;
-use cairn_proto::protocol::inspection::{HIDDEN_SESSION, InodeDetails, MAX_LISTED};
+use cairn_proto::protocol::inspection::{HIDDEN_SESSION, InodeDetails, MAX_LISTED, PathDetails};
 use tokio::time::Instant;
 
 use super::viewer::Viewer;
@@ -20,32 +20,36 @@ use crate::leader::sessions::mutation_fence::recall_all;
 use crate::namespace::{access, cluster, inspection, locks};
 use crate::storage::{ReadView, StorageError};
 
-/// Returns `None` if the path does not exist. The request must also succeed while a holder hangs, because that is when
-/// users want to know its name.
+/// The request must also succeed while a holder hangs, because that is when users want to know its name.
 pub(super) async fn describe(
     context: &Context,
     leader: &Arc<Leader>,
     viewer: Viewer,
     path: &[u8],
-) -> Result<Option<InodeDetails>, ServiceError> {
-    let (deadline, mut is_current) = (Instant::now() + ATTEMPT_TIMEOUT / 2, true);
+) -> Result<PathDetails, ServiceError> {
+    let (deadline, mut found, mut steps) = (Instant::now() + ATTEMPT_TIMEOUT / 2, PathDetails::default(), Vec::new());
     let (mut inode, mut names) = (viewer.grant.folder, components(path).into_iter());
     let mut view = context.fresh_view().await?;
     let exclusive = loop {
         let holder = cluster::exclusive_holder(&*view, inode).map_err(broken)?;
+        let mut late = None;
         if let Some(holder) = holder {
-            is_current &= recall_all(context, leader, deadline, vec![(inode, holder)]).await.is_ok();
+            late = recall_all(context, leader, deadline, vec![(inode, holder)]).await.is_err().then_some(holder);
             view = context.fresh_view().await?;
         }
-        let silent = inspection::silent_holder(&*view, inode).map_err(broken)?;
-        is_current &= silent.is_none();
+        let silent = late.or(inspection::silent_holder(&*view, inode).map_err(broken)?);
+        if let Some(session) = silent {
+            let client = viewer.client(&*view, session).map_err(broken)?;
+            found.silent = Some(client.map_or((HIDDEN_SESSION, String::new()), |client| (session, client)));
+        }
         let Some(name) = names.next() else { break holder.or(silent) };
         if !inspection::allows(&*view, &viewer.grant, inode, Need::Search).map_err(broken)? {
             return Err(forbidden("the grant of this certificate does not allow searching a directory on the path"));
         }
-        let Ok(name) = Name::new(name.to_vec()) else { return Ok(None) };
-        let Some(found) = access::named_by(&*view, inode, &name).map_err(broken)? else { return Ok(None) };
-        inode = found;
+        let Ok(name) = Name::new(name.to_vec()) else { return Ok(PathDetails::default()) };
+        let Some(next) = access::named_by(&*view, inode, &name).map_err(broken)? else { return Ok(found) };
+        steps.push((inode, name));
+        inode = next;
     };
     let now = context.clock.monotonic();
     let (mut shared, is_uncached) =
@@ -53,15 +57,16 @@ pub(super) async fn describe(
     shared.retain(|holder| Some(*holder) != exclusive);
     let waiting = leader.locks.waiting(Some(inode));
     read_state(move || {
-        let Some(stored) = inspection::details(&*view, &viewer.grant, inode)? else { return Ok(None) };
+        let Some(stored) = inspection::details(&*view, &viewer.grant, inode)? else { return Ok(found) };
         let mut locks = LockReport::default();
         if inspection::allows(&*view, &viewer.grant, inode, Need::ReadOrWrite)? {
             locks.held = locks::held(&*view, inode)?.into_iter().map(|lock| (inode, lock)).collect();
             locks.waiting = waiting;
         }
-        let shared_count = shared.len() as u64;
+        let (shared_count, is_current) = (shared.len() as u64, found.silent.is_none());
         let details = InodeDetails { stored, is_current, exclusive, shared, shared_count, is_uncached, locks };
-        name_clients(&*view, &viewer, details).map(Some)
+        let (replaced, replaced_count) = inspection::replaced(&*view, &viewer.grant, &steps, inode)?;
+        Ok(PathDetails { inode: Some(name_clients(&*view, &viewer, details)?), replaced, replaced_count, ..found })
     })
     .await
 }

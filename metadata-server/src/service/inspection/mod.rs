@@ -26,7 +26,10 @@ pub(super) async fn handle(
             Some(InspectReply::Load(Box::new(overview)))
         }
         InspectRequest::Details(path) => {
-            details::describe(context, leader, viewer, &path).await?.map(Box::new).map(InspectReply::Details)
+            details::describe(context, leader, viewer, &path).await?.inode.map(Box::new).map(InspectReply::Details)
+        }
+        InspectRequest::Path(path) => {
+            Some(InspectReply::Path(Box::new(details::describe(context, leader, viewer, &path).await?)))
         }
         InspectRequest::Blocks { inode, from } => {
             blocks::page(context, leader, inode, from).await?.map(InspectReply::Blocks)

@@ -55,9 +55,10 @@ impl Check<'_> {
             MetadataRequest::Manage { .. } => self.ensure_writable(),
             // The same holds for the right of a gateway. The state machine checks where a bucket's directory is.
             MetadataRequest::Gateway { request, .. } => match request {
-                GatewayRequest::Fetch { .. } | GatewayRequest::FetchAll { .. } | GatewayRequest::Settings { .. } => {
-                    Ok(())
-                }
+                GatewayRequest::Fetch { .. }
+                | GatewayRequest::FetchAll { .. }
+                | GatewayRequest::Settings { .. }
+                | GatewayRequest::LastMove { .. } => Ok(()),
                 GatewayRequest::AddBucket { .. }
                 | GatewayRequest::CreateBucket { .. }
                 | GatewayRequest::SetLifecycle { .. } => self.ensure_writable(),
@@ -78,7 +79,7 @@ impl Check<'_> {
             MetadataRequest::Inspect { request, .. } => match request {
                 InspectRequest::Blocks { inode, .. } => self.require(inode, Need::Reach).map(drop),
                 // These responses are built from what the grant allows.
-                InspectRequest::Load { .. } | InspectRequest::Details(_) => Ok(()),
+                InspectRequest::Load { .. } | InspectRequest::Details(_) | InspectRequest::Path(_) => Ok(()),
             },
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => self.ensure_writable(),

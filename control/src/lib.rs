@@ -26,7 +26,6 @@ mod target;
 
 use std::process::ExitCode;
 
-use cairn_proto::printable::PrintableLines;
 use cairn_runtime::boxed;
 use cairn_runtime::help_text::{examples, section};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -193,8 +192,8 @@ enum Command {
     /// Check that every block that a file references is present on the disks. The cluster stays in use during the
     /// check.
     ///
-    /// The check does not read the blocks, so it reports only the damage that a read or a scrub has found. The exit
-    /// code is 4 if anything is missing or damaged.
+    /// Without --parity, the check does not read the blocks, so it reports only the damage that a read or a scrub has
+    /// found. The exit code is 4 if anything is missing or damaged, or could not be checked.
     #[command(after_help = examples(&[
         ("Check all disks", "cairnctl fsck"),
         ("Check all disks, and repair what is found", "cairnctl fsck --repair"),
@@ -226,13 +225,15 @@ pub fn run() -> anyhow::Result<ExitCode> {
     let outcome = check_token(&line, &arguments.command).and_then(|()| runtime.block_on(execute(&arguments.command)));
     // A thread may still be blocked in a probe of an unresponsive mount, so do not wait for it.
     runtime.shutdown_background();
-    match outcome {
-        Ok(code) => Ok(code),
-        Err(error) => {
-            eprintln!("cairnctl: {}", PrintableLines(line.redact(&error.to_string())));
-            Ok(ExitCode::FAILURE)
-        }
-    }
+    let code = outcome.unwrap_or_else(|error| {
+        output::remark(format!("cairnctl: {}", line.redact(&error.to_string())));
+        ExitCode::FAILURE
+    });
+    let Some(error) = output::failure() else { return Ok(code) };
+    output::remark(format!(
+        "cairnctl: cannot write the output: {error}; check its destination. Any changes by the command remain in effect"
+    ));
+    Ok(if code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code })
 }
 
 /// Ensures that files and directories that this program and its children create are writable only by their owner.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use cairn_admin::cluster_report::counted;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::printable::Printable;
+use cairn_proto::printable::{Printable, escape_invalid};
 use cairn_proto::protocol::access::{GrantStatus, SessionOrigin};
 use cairn_proto::protocol::admin::{AdminRequest, InodeLeaseStatus, LeaseReport, LeasesOf, SessionLeaseStatus};
 use cairn_proto::typed;
@@ -119,7 +119,7 @@ impl SessionLeases {
         let granted =
             origin.certificate.as_ref().and_then(|name| grants.iter().find(|grant| grant.certificate == *name));
         let path = granted.and_then(|grant| grant.path.as_deref()).filter(|path| !path.is_empty()).unwrap_or(b"/");
-        self.folder = Some(String::from_utf8_lossy(path).into_owned());
+        self.folder = Some(escape_invalid(path));
         self.certificate = origin.certificate.clone();
         self.address = origin.address;
         self.opened_s = Some(origin.opened.seconds);

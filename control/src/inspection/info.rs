@@ -1,14 +1,15 @@
 //! `cairnctl info`: explains one file or directory.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cairn_admin::cluster_report::{UsageView, bytes, counted};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::SessionId;
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::inspection::{InodeDetails, InspectRequest, StoredDetails};
+use cairn_proto::protocol::inspection::{HIDDEN_SESSION, InodeDetails, InspectRequest, PathDetails, StoredDetails};
 use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::protocol::snapshots::SnapshotStatus;
 use cairn_proto::storage_class::StorageClass;
 use cairn_proto::typed;
 use clap::Args;
@@ -20,6 +21,7 @@ use crate::clients::locks::Locks;
 use crate::error::ControlError;
 use crate::output::{self, directory_text};
 use crate::snapshots::connection::{Connection, Selection};
+use crate::snapshots::copies::interruption;
 use crate::snapshots::interval;
 
 const WHAT: &str = "describe the file";
@@ -55,6 +57,8 @@ struct InfoView {
     append_only: bool,
     /// False if a client has not sent its buffered changes and locks in time.
     current: bool,
+    /// That client, if the leader names it.
+    silent_client: Option<String>,
     class: Option<String>,
     /// Null unless the inode is a regular file.
     data: Option<DataView>,
@@ -67,6 +71,10 @@ struct InfoView {
     quotas: Vec<UsageView>,
     snapshots: Vec<Snapshot>,
     snapshot_count: u64,
+    /// The snapshots that have another inode at this path.
+    replaced_snapshots: Vec<Snapshot>,
+    /// Null if the leader is too old to tell.
+    replaced_snapshot_count: Option<u64>,
     leases: Vec<Lease>,
     lease_count: u64,
     /// Whether the leader has stopped granting leases.
@@ -93,20 +101,35 @@ struct Lease {
 
 /// Runs `cairnctl info`.
 pub(crate) async fn run(arguments: &InfoArguments) -> Result<(), ControlError> {
+    interruption::end_quietly();
     let view = arguments.selection.with(async |connection| fetch(connection, arguments).await).await?;
     output::show(&view, arguments.json);
     Ok(())
 }
 
 async fn fetch(connection: &mut Connection<'_>, arguments: &InfoArguments) -> Result<InfoView, ControlError> {
-    let path = arguments.path.to_string_lossy().into_owned();
+    let absolute = path_bytes(&PathBuf::from_iter(Path::new("/").join(&arguments.path).components()));
+    let path = directory_text(&absolute);
     let not_found = || {
         let remedy = "give the path from the root of the Cairn file system, without the mount point, `..`, `.snapshots` \
                       and symbolic links";
         ControlError::failed(format!("there is no file or directory {path:?}"), remedy)
     };
-    let details = connection.inspect(WHAT, typed!(InspectRequest::Details(path_bytes(&arguments.path)))).await?;
-    let details = details.ok_or_else(not_found)?;
+    let found = connection.inspect_if_supported(WHAT, typed!(InspectRequest::Path(absolute.clone()))).await?;
+    let replaced_snapshot_count = found.as_ref().map(|found| found.replaced_count);
+    let PathDetails { inode, silent, replaced, .. } = match found {
+        Some(found) => found,
+        None => {
+            let inode = connection.inspect(WHAT, typed!(InspectRequest::Details(absolute))).await?;
+            PathDetails { inode, ..PathDetails::default() }
+        }
+    };
+    let silent_client = silent.as_ref().filter(|(session, _)| *session != HIDDEN_SESSION).map(|(_, name)| name.clone());
+    if inode.is_none() && silent.is_some() {
+        let reason = format!("{}; check that client, and try again", out_of_date(silent_client.as_deref()));
+        return Err(ControlError::failed(format!("cannot find out whether {path:?} exists"), reason));
+    }
+    let details = inode.ok_or_else(not_found)?;
     let (inode, kind) = (details.stored.attributes.inode, details.stored.attributes.kind);
     let (mut data, mut next) = ((kind == NodeKind::File).then(|| DataView::new(arguments.blocks)), Some(0));
     while let Some((data, from)) = data.as_mut().zip(next) {
@@ -115,7 +138,25 @@ async fn fetch(connection: &mut Connection<'_>, arguments: &InfoArguments) -> Re
         next = page.next;
         data.add(page);
     }
-    Ok(InfoView::of(path, details, data))
+    let replaced_snapshots = replaced.into_iter().map(Snapshot::of).collect();
+    Ok(InfoView { silent_client, replaced_snapshots, replaced_snapshot_count, ..InfoView::of(path, details, data) })
+}
+
+fn out_of_date(client: Option<&str>) -> String {
+    let client = client.map_or_else(|| "a client".to_owned(), |name| format!("the client {}", Printable(name)));
+    format!("{client} has not released its lease in time, so its latest changes and locks are not shown")
+}
+
+impl Snapshot {
+    fn of((directory, snapshot): (Option<Vec<u8>>, SnapshotStatus)) -> Self {
+        let directory = directory.as_deref().map(directory_text);
+        Self { id: snapshot.id.0, name: snapshot.name, directory, created_s: snapshot.created.seconds }
+    }
+
+    fn text(&self) -> String {
+        let directory = Printable(self.directory.as_deref().unwrap_or("a parent directory"));
+        format!("{} of {directory}, {}", Printable(&self.name), Timestamp { seconds: self.created_s, nanos: 0 })
+    }
 }
 
 fn class_text(StorageClass { pool, after_s }: StorageClass) -> String {
@@ -134,10 +175,6 @@ impl InfoView {
         };
         let mut leases = Vec::from_iter(exclusive.map(|holder| lease("exclusive", holder)));
         leases.extend(shared.into_iter().map(|holder| lease("shared", holder)));
-        let snapshots = snapshots.into_iter().map(|(directory, snapshot)| {
-            let directory = directory.as_deref().map(directory_text);
-            Snapshot { id: snapshot.id.0, name: snapshot.name, directory, created_s: snapshot.created.seconds }
-        });
         Self {
             path,
             inode: attributes.inode.0,
@@ -157,6 +194,7 @@ impl InfoView {
             immutable: flags.immutable,
             append_only: flags.append_only,
             current: is_current,
+            silent_client: None,
             class: class.map(class_text),
             data,
             used_bytes: usage.used.map(|used| used.bytes),
@@ -164,8 +202,10 @@ impl InfoView {
             quota_free_bytes: usage.tightest.bytes.map(|limit| limit.free()),
             quota_free_inodes: usage.tightest.inodes.map(|limit| limit.free()),
             quotas: quotas.iter().map(UsageView::of).collect(),
-            snapshots: snapshots.collect(),
+            snapshots: snapshots.into_iter().map(Snapshot::of).collect(),
             snapshot_count,
+            replaced_snapshots: Vec::new(),
+            replaced_snapshot_count: None,
             leases,
             lease_count: shared_count + u64::from(exclusive.is_some()),
             uncached: is_uncached,
@@ -192,11 +232,10 @@ impl fmt::Display for InfoView {
         let free = [self.quota_free_bytes.map(bytes), self.quota_free_inodes.map(|free| counted(free, "inode"))];
         let free = free.into_iter().flatten().map(|free| format!("{free} left"));
         section(f, "quotas", self.quotas.iter().map(UsageView::to_string).chain(free))?;
-        let snapshots = self.snapshots.iter().map(|Snapshot { name, directory, created_s, .. }| {
-            let directory = Printable(directory.as_deref().unwrap_or("a parent directory"));
-            format!("{} of {directory}, {}", Printable(name), Timestamp { seconds: *created_s, nanos: 0 })
-        });
-        section(f, "snapshots", snapshots.chain(rest(self.snapshot_count, self.snapshots.len())))?;
+        let own = self.snapshots.iter().map(Snapshot::text).chain(rest(self.snapshot_count, self.snapshots.len()));
+        let more = self.replaced_snapshot_count.and_then(|count| rest(count, self.replaced_snapshots.len()));
+        let replaced = self.replaced_snapshots.iter().map(Snapshot::text).chain(more);
+        section(f, "snapshots", own.chain(replaced.map(|text| text + ", with an earlier file at this path")))?;
         let leases = self.leases.iter().map(|Lease { kind, session, client }| match session.zip(client.as_ref()) {
             Some((session, client)) => format!("{kind}  session {session}  {}", Printable(client)),
             None => format!("{kind}  another client"),
@@ -205,7 +244,7 @@ impl fmt::Display for InfoView {
         section(f, "leases", leases.chain(rest(self.lease_count, self.leases.len())).chain(uncached))?;
         section(f, "locks", self.locks.to_string().lines())?;
         if !self.current {
-            writeln!(f, "a client has not released its lease in time, so its latest changes and locks are not shown")?;
+            writeln!(f, "{}", out_of_date(self.silent_client.as_deref()))?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use cairn_admin::cluster_report::{bytes, counted};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::load::{ContendedInode, Load, LoadOverview, LoadRow};
-use console::measure_text_width;
+use console::{measure_text_width, truncate_str};
 use serde::Serialize;
 
 use crate::output::directory_text;
@@ -131,7 +131,9 @@ impl LoadView {
     pub(super) fn fitted(&self, (height, width): (u16, u16)) -> String {
         let (height, width) = (usize::from(height), usize::from(width));
         let fitting = (2..height).rev().map(|rows| self.lines(rows, width)).find(|lines| lines.len() < height);
-        fitting.unwrap_or_else(|| self.lines(1, width)).join("\n")
+        let lines = fitting.unwrap_or_else(|| self.lines(1, width));
+        let shown = lines.iter().take(height.saturating_sub(1).max(1));
+        Vec::from_iter(shown.map(|line| truncate_str(line, width, ""))).join("\n")
     }
 
     fn lines(&self, limit: usize, width: usize) -> Vec<String> {
@@ -219,8 +221,10 @@ mod tests {
         let (client, path) = (name.repeat(30), Some(name.repeat(30).into()));
         let rows = vec![LoadRow { session: SessionId(1), client, source, path, load: Load::default() }; 10];
         let view = LoadView::of(LoadOverview { clients: rows.clone(), paths: rows, ..LoadOverview::default() });
-        assert_eq!([26, 25, 2].map(|height| view.fitted((height, 80)).lines().count()), [25, 23, 7]);
-        assert_eq!(view.fitted((24, 80)).lines().map(measure_text_width).max(), Some(80));
+        assert_eq!([26, 25, 2].map(|height| view.fitted((height, 80)).lines().count()), [25, 23, 1]);
+        for width in [80_u16, 50, 10] {
+            assert_eq!(view.fitted((24, width)).lines().map(measure_text_width).max(), Some(usize::from(width)));
+        }
         assert!(!view.text().contains('\x1b') && view.text().lines().count() == 25);
     }
 }

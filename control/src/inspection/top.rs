@@ -1,6 +1,5 @@
 //! `cairnctl top`: asks the leader for the load once a second, and shows it.
 
-use std::io::Write;
 use std::time::Duration;
 
 use cairn_proto::printable::PrintableJson;
@@ -12,7 +11,9 @@ use console::Term;
 
 use super::load_view::LoadView;
 use crate::error::ControlError;
+use crate::output;
 use crate::snapshots::connection::{Connection, Selection};
+use crate::snapshots::copies::interruption;
 
 /// Moves the cursor to the top left corner of a terminal, and erases everything after it.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -45,6 +46,7 @@ enum Sort {
 
 /// Runs `cairnctl top`.
 pub(crate) async fn run(arguments: &TopArguments) -> Result<(), ControlError> {
+    interruption::end_quietly();
     arguments.selection.with(async |connection| watch(connection, arguments).await).await
 }
 
@@ -63,7 +65,7 @@ async fn watch(connection: &mut Connection<'_>, arguments: &TopArguments) -> Res
         let overview = match tokio::time::timeout(2 * REPORT_INTERVAL, &mut request).await {
             Ok(overview) => overview?,
             Err(_) => {
-                eprintln!("the figures are out of date: waiting for the metadata leader");
+                output::remark("the figures are out of date: waiting for the metadata leader");
                 request.await?
             }
         };
@@ -81,12 +83,8 @@ async fn watch(connection: &mut Connection<'_>, arguments: &TopArguments) -> Res
         };
         left -= 1;
         // The command also ends when the reader of a pipe has had enough.
-        match writeln!(std::io::stdout(), "{text}") {
-            Ok(()) if left > 0 => {}
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-                return Err(ControlError::failed(format!("cannot write the output: {error}"), "check its destination"));
-            }
-            _ => return Ok(()),
+        if !output::unescaped_line(text) || left == 0 {
+            return Ok(());
         }
         tokio::time::sleep(REPORT_INTERVAL).await;
     }

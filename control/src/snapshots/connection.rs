@@ -123,6 +123,20 @@ impl Connection<'_> {
         request.expected.of(reply).map_err(|_| ControlError::UnexpectedResponse { what })
     }
 
+    /// Works like [`Self::inspect`], but returns `None` if the leader predates the request.
+    pub(crate) async fn inspect_if_supported<T>(
+        &mut self,
+        what: &'static str,
+        request: Typed<InspectRequest, T>,
+    ) -> Result<Option<T>, ControlError> {
+        let Self::Client(session) = self else { return compat::if_supported(self.inspect(what, request).await) };
+        let reply = match session.0.inspect(what, request.message).await {
+            Err(error) if error.is_unsupported() => return Ok(None),
+            reply => reply.map_err(|error| cannot(what, error))?,
+        };
+        request.expected.of(reply).map(Some).map_err(|_| ControlError::UnexpectedResponse { what })
+    }
+
     pub(super) async fn create(&mut self, directory: &Path, name: String) -> Result<SnapshotStatus, ControlError> {
         let uuid = SnapshotUuid::random();
         match self {

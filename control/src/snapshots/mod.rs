@@ -2,7 +2,7 @@
 
 mod backup_health;
 pub(crate) mod connection;
-mod copies;
+pub(crate) mod copies;
 mod holds;
 pub(crate) mod interval;
 mod requests;

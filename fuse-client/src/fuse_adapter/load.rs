@@ -27,7 +27,9 @@ impl FuseAdapter {
         // The kernel sends these on its own, and no application waits for them.
         if !matches!(operation, "forget" | "release" | "releasedir") {
             let (thread, inode) = (request.pid(), (!is_tagged(inode)).then_some(inode));
-            let user = request.uid().filter(|_| !self.maps_ids);
+            let sender = request.uid().filter(|_| !self.maps_ids);
+            // overlayfs sends its requests as the user who has mounted it, so only the process reveals the caller.
+            let user = sender.filter(|_| thread == 0 || !self.upper_layers.exist());
             CURRENT.set(self.serving.measure((thread, user), inode, || identify(thread)));
         }
         handler(self);

@@ -1,6 +1,8 @@
 //! What `cairnctl info` says about files whose state the test knows.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 
 use cairn_cluster_tests::harness::{
@@ -48,6 +50,7 @@ fn replicas_and_shards_are_judged_by_the_servers_that_have_them() {
     cluster.assert_prints(&["info", "/plain"], &format!("0 healthy, {count} degraded, 0 unreadable"));
     let frozen = cluster.freeze("chunk3");
     assert_eq!(both().map(health), [["degraded"], ["unreadable"]]);
+    cluster.assert_prints(&["info", "/coded/file", "--blocks"], "unreadable (unconfirmed)");
     drop(frozen);
 
     fs::remove_dir_all(cluster.data().join("chunk2")).expect("wipe it");
@@ -116,4 +119,35 @@ fn a_client_that_hangs_is_named_and_a_file_name_stays_text() {
         assert!(info["current"] == false && info["leases"][0]["kind"] == "exclusive", "{info}");
         assert!(info["leases"][0]["client"].to_string().contains(second.to_str().expect("text")), "{info}");
     }
+}
+
+#[test]
+fn a_name_that_a_hanging_client_may_have_created_is_not_called_absent() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    // The loop keeps the directory delegated until the client stops.
+    let script =
+        "mkdir $M/d; for n in $(seq 300); do : >$M/d/$n; done; kill -STOP $0; \"$@\" 2>&1 || true; kill -CONT $0";
+    let (mut asker, command) = (shell(&cluster.outside(), script), cluster.command(&["info", "/d/301"]));
+    asker.env("M", cluster.mount(1)).arg(cluster.pid("mount1").expect("a client").to_string());
+    let text = run(asker.arg(command.get_program()).args(command.get_args()));
+    assert!(text.contains("cannot find out whether") && text.contains("(mount1)"), "{text}");
+    wait_until("the client's return", BOUND, || {
+        cluster.try_json(&["info", "/d"]).is_some_and(|d| d["current"] == true)
+    });
+    cluster.assert_refused(&["info", "/d/301"], "there is no file");
+}
+
+#[test]
+fn the_output_has_the_full_path_and_earlier_files_and_is_not_lost_silently() {
+    let (cluster, name) = (DevCluster::with_shape(Shape::of(1)), OsStr::from_bytes(b"./n\xff"));
+    write_synced(cluster.mount(1).join(name), "1");
+    cluster.administer(&["snapshot", "create", "/", "monday"]);
+    run(&mut shell(&cluster.mount(1), "sed -i s/1/2/ n*; sync ."));
+    let text = run(cluster.command(&["info"]).arg(name));
+    assert!(text.starts_with(r"/n\xff: file") && text.contains("monday of /") && text.contains("an earlier"), "{text}");
+
+    let (full, closed) = (File::create("/dev/full").expect("open"), std::io::pipe().expect("a pipe").1);
+    let info = || cluster.command(&["info", "/"]);
+    let results = [info().stdout(full).status(), info().stdout(closed).status()];
+    assert_eq!(results.map(|status| status.expect("cairnctl starts").code()), [Some(1), Some(0)]);
 }

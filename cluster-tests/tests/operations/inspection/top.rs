@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Running, Shape, program, run, shell, wait_for, wait_until};
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnMount, Running, Shape, program, repository, run, said, shell, wait_for, wait_until,
+};
 
 use super::{BOUND, column, guest, json_as};
 
@@ -99,4 +101,43 @@ fn a_short_burst_of_an_idle_client_is_seen_in_time() {
     samples.next().expect("a sample");
     run(&mut shell(mount.point(), "head -c 1000000 /dev/zero >burst; sync burst"));
     assert!(samples.any(|sample| sample.contains("/burst")));
+}
+
+#[test]
+fn a_viewer_leaves_quietly_and_does_not_degrade_the_cluster() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let config = cluster.issue("viewer");
+    let end = |hangup: &str, signals: &str| {
+        let mut top = Command::new("env");
+        top.arg(hangup).arg(program("cairnctl")).args(["top", "--count", "1000", "--client-config"]).arg(&config);
+        let mut top = Running::start(top.stdout(Stdio::piped()).stderr(Stdio::piped()));
+        let mut lines = BufReader::new(top.stdout.take().expect("a pipe")).lines();
+        lines.next().expect("a sample").expect("text");
+        run(&mut shell(&cluster.outside(), &format!("for s in {signals}; do kill -$s {}; sleep 0.3; done", top.pid())));
+        let code = top.exit(BOUND).code();
+        assert!(!std::io::read_to_string(top.stderr.take().expect("a pipe")).expect("text").contains("interrupted"));
+        (code, cluster.json(&["status"])["sessions"].to_string().contains("cairnctl-"))
+    };
+    assert_eq!(end("--default-signal=HUP", "HUP"), (Some(129), false));
+    assert_eq!(end("--ignore-signal=HUP", "HUP INT"), (Some(130), false));
+    assert_eq!(end("--default-signal=HUP", "KILL"), (None, true));
+    wait_until("a mere notice", BOUND, || {
+        let (code, text) = said(&mut cluster.command(&["status", "--check", "--json"]));
+        code == 0 && text.contains("mount-silent")
+    });
+}
+
+#[test]
+fn writes_through_an_overlay_count_for_the_writer() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let script = "\"$0\" \"$PWD\"; mkdir -m 777 lower upper work merged
+        mount -t overlay overlay -o lowerdir=lower,upperdir=upper,workdir=work merged
+        exec setpriv --reuid 1234 sh -c 'while echo x; do sleep 0.02 >&-; done' >merged/file";
+    let mut writer = Command::new("unshare");
+    writer.args(["--mount", "sh", "-ec", script]).arg(repository("cluster-tests/programs/drop-other-mounts"));
+    let _writer = Running::start(writer.current_dir(cluster.mount(1)));
+    wait_until("the writer's user", BOUND, || {
+        let user = &cluster.json(&["top", "--sort", "bytes"])["users"][0];
+        user["user"] == 1234 && user["written_bytes_per_s"] != 0
+    });
 }

@@ -4,7 +4,7 @@
 mod admin;
 mod configs;
 mod display;
-pub(super) mod interruption;
+pub(crate) mod interruption;
 mod local;
 mod location;
 mod send_input;

@@ -6,7 +6,7 @@ use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::printable::Printable;
 
 use super::finding::{Finding, Severity};
-use crate::cluster_report::report::Report;
+use crate::cluster_report::report::{Report, SessionReport};
 use crate::cluster_report::text::{duration, some_of};
 
 const DAY_S: i64 = 24 * 3600;
@@ -46,10 +46,16 @@ pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Returns whether a session belongs to `cairnctl` and has no open files. In its name, a label replaces the mount point.
+fn is_idle_command(session: &SessionReport) -> bool {
+    session.open_files == 0 && session.client.split_once(':').is_some_and(|(_, label)| label.starts_with("cairnctl-"))
+}
+
 /// Reports clients that are unresponsive or whose process has died.
 pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
     let is_silent = |silent_ms: Option<u64>| silent_ms.is_some_and(|silent| silent > UNRESPONSIVE_MS);
     let silent = report.sessions.iter().filter(|session| is_silent(session.silent_ms));
+    let severity = if silent.clone().all(is_idle_command) { Severity::Notice } else { Severity::Degraded };
     let silent: Vec<String> = silent.map(|session| Printable(&session.client).to_string()).collect();
     if !silent.is_empty() {
         let text = format!("the leader has lost contact with the client {}.", some_of(&silent));
@@ -59,7 +65,7 @@ pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
             "check that machine and its network. With the default timeout, the session expires in {left}; `cairnctl \
              session evict --session N` ends it now, but the client then loses its buffered changes"
         );
-        findings.push(Finding::new("mount-silent", Severity::Degraded, silent, text, action));
+        findings.push(Finding::new("mount-silent", severity, silent, text, action));
     }
     let dead = report.mounts.iter().flatten().filter(|mount| mount.state == "dead");
     for mount in dead {

@@ -3,9 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cairn_runtime::mount_table;
-
-use crate::lifetime;
+use cairn_runtime::{lifetime, mount_table};
 
 /// Returns the socket that the client of a user's mount has unless `--handover-socket` is given.
 pub fn default_path(user: u32, device: &str) -> PathBuf {

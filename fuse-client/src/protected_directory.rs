@@ -10,12 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use cairn_runtime::lifetime::Server;
 use cairn_runtime::mount_table::{self, Mount, real_path};
 use rustix::fs::{IFlags, StatVfsMountFlags, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
-
-use crate::lifetime::Server;
 
 /// A mount whose client has died reports that at once. If a mount without a client does not respond within this time,
 /// another process holds its connection for a successor.

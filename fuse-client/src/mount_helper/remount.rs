@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::path::Path;
 
+use cairn_runtime::lifetime::Server;
 use cairn_runtime::mount_table::{self, Mount};
 use cairn_runtime::telemetry;
 use rustix::io::Errno;
@@ -11,7 +12,6 @@ use rustix::mount::{MountFlags, mount_remount};
 
 use super::Failure;
 use super::options::Options;
-use crate::lifetime::Server;
 
 pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let shown = point.display();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use cairn_runtime::lifetime::{Ended, Server};
 use cairn_runtime::mount_table;
 use clap::Parser;
 use rustix::io::Errno;
@@ -12,7 +13,6 @@ use rustix::mount::{UnmountFlags, unmount as unmount_here};
 
 use super::options::Options;
 use super::{Failure, enter, remount};
-use crate::lifetime::{Ended, Server};
 
 /// The maximum time that the helper waits for a client that is still transferring data. A client that makes no progress
 /// stops trying after several seconds.

@@ -31,7 +31,7 @@ fn directories(user: u32) -> [PathBuf; 2] {
 
 /// Returns the path of the status file for the mount with this device number. Every user can create the second
 /// directory, so it counts only if it is private.
-pub(crate) fn path(user: u32, device: &str) -> PathBuf {
+pub fn path(user: u32, device: &str) -> PathBuf {
     let ([usual, second], name) = (directories(user), format!("mount-{device}"));
     let is_private = |found: Metadata| found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0;
     let is_second = symlink_metadata(&second).is_ok_and(is_private)
@@ -100,11 +100,11 @@ impl Lifetime {
 
 /// The client that serves a mount, as another process sees it.
 #[derive(Debug)]
-pub(crate) struct Server(File);
+pub struct Server(File);
 
 /// The outcome of waiting for a client to exit.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub enum Ended {
     /// The client has stored everything.
     Stored,
     /// The client has lost data, or has exited without recording an outcome.
@@ -117,7 +117,7 @@ pub(crate) enum Ended {
 
 impl Server {
     /// Finds the client of a user's mount, if it is running and has a status file. Must be called before the unmount.
-    pub(crate) fn find(user: u32, device: &str) -> Option<Self> {
+    pub fn find(user: u32, device: &str) -> Option<Self> {
         // The user owns the directory and could have put a symbolic link or a FIFO at this path. The open therefore
         // does not follow links and does not block.
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
@@ -126,9 +126,29 @@ impl Server {
         this.lives().then_some(this)
     }
 
+    /// Finds the status file that a client has open, and returns it with the device number of the client's mount. That
+    /// number is `None` if the file was removed, because another mount may then have the number.
+    pub fn of_process(pid: u32) -> io::Result<Option<(Self, Option<String>)>> {
+        for descriptor in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
+            let link = descriptor?.path();
+            let target = match std::fs::read_link(&link) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                target => target?,
+            };
+            let Some(name) = target.file_name().and_then(|name| name.to_str()?.strip_prefix("mount-")) else {
+                continue;
+            };
+            let device = name.trim_end_matches(" (deleted)");
+            if device.strip_prefix("0:").is_some_and(|minor| minor.parse::<u32>().is_ok()) {
+                return Ok(Some((Self(File::open(link)?), (device == name).then(|| device.to_owned()))));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the command line of the client process. The command line is empty while the process exits. Clients of
     /// version 0.2.0 and clients in another PID namespace cannot be identified.
-    pub(crate) fn command_line(&self) -> Option<Vec<String>> {
+    pub fn command_line(&self) -> Option<Vec<String>> {
         let pid = fcntl_getlk(&self.0, &Flock::from(FlockType::ReadLock)).ok()??.pid?;
         let line = std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;
         Some(String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect())
@@ -145,7 +165,7 @@ impl Server {
     }
 
     /// Waits at most `bound` for the client to exit.
-    pub(crate) fn wait(&self, bound: Duration) -> Ended {
+    pub fn wait(&self, bound: Duration) -> Ended {
         let begun = Instant::now();
         while self.lives() {
             if begun.elapsed() >= SEEN && self.said().is_empty() {

@@ -13,7 +13,8 @@ use cairn_proto::typed;
 use cairn_runtime::durable_file::{self, Access};
 
 use super::layout::Layout;
-use super::process::{self, failure, running};
+use super::own_process::running;
+use super::process::{self, failure};
 use super::settings::{ServerEntry, Settings};
 use crate::admin::{AdminClient, catalog};
 use crate::error::ControlError;
@@ -64,13 +65,13 @@ pub(super) async fn start(
         client.request(WHAT, &typed!(AdminRequest::Grant { certificate, folder, read_only: false, users })).await?;
         client.request(WHAT, &typed!(CatalogRequest::AppointGateway(gateway.name.clone()))).await?;
     }
-    if running(layout, &gateway.name).is_none() {
+    if running(layout, &gateway.name)?.is_none() {
         let flags: Vec<&Path> = domains.iter().flat_map(|domain| ["--domain", domain]).map(Path::new).collect();
         process::start(layout, &gateway.name, &program("cairn-s3")?, &flags)?;
     }
     let started = Instant::now();
     loop {
-        let reason = match report(layout, gateway).state {
+        let reason = match report(layout, gateway)?.state {
             "up" => break,
             "down" => "exited during startup".to_owned(),
             _ if started.elapsed() > START_TIMEOUT => format!("did not listen within {}s", START_TIMEOUT.as_secs()),
@@ -96,7 +97,10 @@ async fn provide_key(
     client: &AdminClient,
 ) -> Result<Credentials, ControlError> {
     let file = layout.s3_environment();
-    let text = durable_file::read_to_string(&file).unwrap_or_default();
+    let text = match durable_file::read_to_string(&file) {
+        Err(error) if error.is_not_found() => String::new(),
+        text => text?,
+    };
     let value =
         |name: &str| text.lines().find_map(|line| line.strip_prefix(&format!("export {name}="))).map(str::to_owned);
     let existing = catalog::keys(client, WHAT).await?.into_iter().find(|key| key.name == KEY);
@@ -137,12 +141,12 @@ fn endpoint(gateway: &ServerEntry) -> String {
 }
 
 /// Returns the state of the gateway. A gateway listens only once it can serve requests.
-pub(super) fn report(layout: &Layout, gateway: &ServerEntry) -> LocalGatewayReport {
-    let pid = running(layout, &gateway.name);
+pub(super) fn report(layout: &Layout, gateway: &ServerEntry) -> Result<LocalGatewayReport, ControlError> {
+    let pid = running(layout, &gateway.name)?;
     let state = match pid {
         None => "down",
         Some(_) if TcpStream::connect_timeout(&gateway.address, CONNECT_TIMEOUT).is_ok() => "up",
         Some(_) => "starting",
     };
-    LocalGatewayReport { name: gateway.name.clone(), endpoint: endpoint(gateway), state, pid }
+    Ok(LocalGatewayReport { name: gateway.name.clone(), endpoint: endpoint(gateway), state, pid })
 }

@@ -29,18 +29,44 @@ impl Layout {
     /// Opens the directory of an existing cluster.
     pub(crate) fn open(dir: &Path) -> Result<Self, ControlError> {
         let missing = || ControlError::NoCluster { path: dir.to_owned() };
-        let layout = Self { dir: fs::canonicalize(dir).map_err(|_| missing())? };
-        if layout.cluster_file().exists() { Ok(layout) } else { Err(missing()) }
+        let layout = match fs::canonicalize(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing()),
+            found => Self { dir: found.doing("find", dir)? },
+        };
+        if layout.cluster_file().try_exists().doing("read", layout.cluster_file())? {
+            Ok(layout)
+        } else {
+            Err(missing())
+        }
     }
 
-    /// Opens the directory of a cluster, and creates it if necessary.
+    /// Opens the directory of a cluster, and creates it if necessary. Rejects a directory with unrelated files.
     pub(crate) fn create(dir: &Path) -> Result<Self, ControlError> {
         fs::create_dir_all(dir).doing("create", dir)?;
         let layout = Self { dir: fs::canonicalize(dir).doing("find", dir)? };
+        // Another command may be creating the cluster. It writes the settings before any file that counts as unrelated.
+        let is_new = || !layout.cluster_file().exists();
+        if is_new() && layout.has_unrelated_files()? && is_new() {
+            return Err(ControlError::NotEmpty { path: layout.dir });
+        }
         for directory in [layout.dir.join("run"), layout.dir.join("log"), layout.dir.join("config")] {
             fs::create_dir_all(&directory).doing("create", directory)?;
         }
         Ok(layout)
+    }
+
+    /// Empty data directories for servers are allowed, because disks may be mounted on them.
+    fn has_unrelated_files(&self) -> Result<bool, ControlError> {
+        for entry in fs::read_dir(&self.dir).doing("list", &self.dir)? {
+            let entry = entry.doing("list", &self.dir)?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let known = matches!(&*name, "run" | "log" | "config" | "pki" | "lost+found" | "cluster.toml.tmp");
+            let server = ["meta", "chunk"].iter().any(|kind| name.starts_with(kind)) && is_empty(&entry.path())?;
+            if !(known || server) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the absolute path of the directory.
@@ -63,14 +89,19 @@ impl Layout {
         self.dir.join("pki")
     }
 
-    /// Returns the directory in which the clients save changes that they cannot store.
-    pub(crate) fn recovery(&self) -> PathBuf {
-        self.dir.join("recovery")
+    /// Returns the directory in which the clients of the cluster in `dir` save changes that they cannot store.
+    pub(crate) fn recovery_in(dir: &Path) -> PathBuf {
+        dir.join("recovery")
     }
 
     /// Returns the data directory of a server.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.dir.join(name)
+    }
+
+    /// Returns the file whose presence shows that a metadata server's data directory is formatted.
+    pub(crate) fn server_identity(&self, name: &str) -> PathBuf {
+        self.data(name).join("identity.toml")
     }
 
     /// Returns the path of a process's PID file.
@@ -86,6 +117,14 @@ impl Layout {
     /// Returns the path of a process's configuration file.
     pub(crate) fn config(&self, name: &str) -> PathBuf {
         self.dir.join("config").join(format!("{name}.toml"))
+    }
+
+    /// Returns the directory of the local cluster in which `config` would be the configuration file of `name`.
+    pub(crate) fn dir_of_config<'a>(config: &'a Path, name: &str) -> Option<&'a Path> {
+        config
+            .ancestors()
+            .nth(2)
+            .filter(|dir| dir.is_absolute() && Self { dir: dir.to_path_buf() }.config(name) == config)
     }
 
     /// Returns the path of the metadata group's initial member list.
@@ -120,8 +159,8 @@ impl Layout {
 
 /// Returns whether a directory is missing or empty. The `lost+found` of a new ext4 file system is ignored.
 pub(crate) fn is_empty(dir: &Path) -> Result<bool, ControlError> {
-    match fs::read_dir(dir) {
-        Ok(entries) => Ok(entries.flatten().all(|entry| entry.file_name() == "lost+found")),
+    match fs::read_dir(dir).and_then(|entries| entries.collect::<io::Result<Vec<_>>>()) {
+        Ok(entries) => Ok(entries.iter().all(|entry| entry.file_name() == "lost+found")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error).doing("list", dir),
     }

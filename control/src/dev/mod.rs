@@ -5,6 +5,8 @@ mod down;
 mod gateway;
 mod layout;
 mod mount_point;
+mod own_mount;
+mod own_process;
 mod ports;
 mod process;
 mod ready;
@@ -71,6 +73,17 @@ pub(crate) enum DevCommand {
         #[arg(long, value_name = "DIR")]
         mount: PathBuf,
     },
+    /// Unmount one mount point of a local cluster, and do not mount it again.
+    #[command(after_help = examples(&[
+        ("Remove the second client", "cairnctl dev unmount --data /tmp/cairn --mount /mnt/second"),
+    ]))]
+    Unmount {
+        #[command(flatten)]
+        data: DataDirectory,
+        /// The mount point.
+        #[arg(long, value_name = "DIR")]
+        mount: PathBuf,
+    },
     /// Show the leader, servers, mounts and sessions of a local cluster.
     #[command(after_help = examples(&[("Show the state of a local cluster", "cairnctl dev status --data /tmp/cairn")]))]
     Status {
@@ -82,7 +95,7 @@ pub(crate) enum DevCommand {
     },
     /// Unmount a local cluster and stop all its processes.
     ///
-    /// The data is kept.
+    /// The data is kept. The exit code is 1 if a client could not store its last changes.
     #[command(after_help = examples(&[("Stop a local cluster", "cairnctl dev down --data /tmp/cairn")]))]
     Down {
         #[command(flatten)]
@@ -115,6 +128,7 @@ pub(crate) async fn run(command: &DevCommand) -> Result<(), ControlError> {
             up::up(&data.data, mount.as_deref(), *s3, domain, *requested).await
         }
         DevCommand::Mount { data, mount } => up::mount(&data.data, mount).await,
+        DevCommand::Unmount { data, mount } => down::unmount(&data.data, mount),
         DevCommand::Status { data, json } => status::status(&data.data, *json).await,
         DevCommand::Down { data } => down::down(&data.data),
         DevCommand::Replace { data, name } => replace::replace(&data.data, name).await,

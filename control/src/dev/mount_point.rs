@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use cairn_proto::printable::ShellPath;
 use cairn_runtime::mount_table::{self, Mount};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
@@ -22,18 +23,6 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time within which a working mount must respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The outcome of an unmount.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Unmounted {
-    /// Nothing was mounted.
-    Nothing,
-    /// The file system was unmounted normally.
-    Cleanly,
-    /// The mount was detached because it was still in use or its client did not respond. The text gives the reason and
-    /// the processes that used the mount.
-    Lazily(String),
-}
-
 /// Returns the absolute path of a mount point. Only the parent is resolved, so this also works if the directory is
 /// missing or its client has died.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
@@ -42,42 +31,62 @@ pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(refused("it is the root directory; specify a different directory"));
     };
-    fs::create_dir_all(parent).doing("create", parent)?;
     // Unlike stat, readlink sends no request to the client that serves the mount.
     if fs::read_link(&path).is_ok() {
         return fs::canonicalize(&path).doing("find", path);
     }
-    Ok(fs::canonicalize(parent).doing("find", parent)?.join(name))
+    match fs::canonicalize(parent) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && parent.file_name().is_some() => absolute(parent),
+        found => found.doing("find", parent),
+    }
+    .map(|parent| parent.join(name))
 }
 
-/// Creates an empty directory to mount on, after detaching any mount whose client has died. Rejects a directory that is
-/// not empty or that has another FUSE file system mounted on it.
-pub(crate) fn prepare(path: &Path) -> Result<(), ControlError> {
-    while is_mounted(path) {
-        if probe(path) != Probe::Dead {
-            let reason = "another FUSE file system is mounted there; unmount it, or specify a different directory";
-            return Err(ControlError::MountPoint { path: path.to_owned(), reason: reason.to_owned() });
-        }
-        // Abort the FUSE connection. Until it is aborted, a thread of the client may hang in the kernel and block
-        // applications.
-        detach(path, UnmountFlags::DETACH | UnmountFlags::FORCE).doing("unmount the dead mount on", path)?;
+/// Rejects a directory that is not empty or that has a file system mounted on it. A missing directory is accepted.
+pub(crate) fn check(path: &Path) -> Result<(), ControlError> {
+    let refused = |reason: &str| Err(ControlError::MountPoint { path: path.to_owned(), reason: reason.to_owned() });
+    if at(path)?.is_some_and(|mount| mount.kind != "autofs") {
+        return refused(&match probe(path) {
+            Probe::Dead => format!(
+                "a dead mount is there, which may not be this cluster's; remove it with `umount -l {}`",
+                ShellPath(path)
+            ),
+            _ => "another file system is mounted there; unmount it, or specify a different directory".to_owned(),
+        });
     }
-    fs::create_dir_all(path).doing("create", path)?;
-    let mut entries = fs::read_dir(path).doing("list", path)?;
-    if entries.next().is_some() {
-        let reason = "the directory is not empty, and the mount would hide its files; specify an empty directory";
-        return Err(ControlError::MountPoint { path: path.to_owned(), reason: reason.to_owned() });
+    match fs::read_dir(path).and_then(|mut entries| entries.next().transpose()) {
+        Ok(Some(_)) => {
+            refused("the directory is not empty, and the mount would hide its files; specify an empty directory")
+        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).doing("list", path),
+        _ => Ok(()),
+    }
+}
+
+/// Returns all mounts, oldest first.
+pub(crate) fn table() -> Result<Vec<Mount>, ControlError> {
+    mount_table::all().doing("read", mount_table::PATH)
+}
+
+/// Returns the topmost mount on exactly this path, without accessing the mount.
+pub(crate) fn at(path: &Path) -> Result<Option<Mount>, ControlError> {
+    mount_table::at(path).doing("read", mount_table::PATH)
+}
+
+/// Fails if a file system that is not one of `own` is mounted on or inside one of them. An unmount would remove it.
+pub(crate) fn check_uncovered(own: &[Mount]) -> Result<(), ControlError> {
+    let table = table()?;
+    for mount in own {
+        let mut later = table.iter().skip_while(|other| *other != mount);
+        if let Some(other) = later.find(|other| other.path.starts_with(&mount.path) && !own.contains(other)) {
+            let reason = format!(
+                "it cannot be unmounted, because another file system is mounted at {}; unmount that one first",
+                ShellPath(&other.path)
+            );
+            return Err(ControlError::failed(mount.path.display(), reason));
+        }
     }
     Ok(())
-}
-
-/// Returns whether a FUSE file system is mounted on exactly this path, without accessing the mount.
-pub(crate) fn is_mounted(path: &Path) -> bool {
-    mount_table::all().is_ok_and(|table| table_has(&table, path))
-}
-
-fn table_has(table: &[Mount], path: &Path) -> bool {
-    table.iter().any(|mount| mount.path == path && mount.kind.starts_with("fuse"))
 }
 
 /// The result of calling stat on a mount.
@@ -103,22 +112,34 @@ pub(crate) fn probe(path: &Path) -> Probe {
 }
 
 /// Unmounts a file system normally if possible, and lazily otherwise. Each attempt waits at most [`UNMOUNT_TIMEOUT`].
-pub(crate) fn unmount_bounded(path: &Path) -> Result<Unmounted, ControlError> {
-    if !is_mounted(path) {
-        return Ok(Unmounted::Nothing);
-    }
-    let start = Instant::now();
+/// Returns the reason if the unmount was lazy.
+pub(crate) fn unmount_bounded(mount: &Mount) -> Result<Option<String>, ControlError> {
+    let (path, start) = (&mount.path, Instant::now());
     let why = loop {
+        if !is_visible(mount)? {
+            return Ok(None);
+        }
         match within(UNMOUNT_TIMEOUT, path, |path| unmount_once(path, UnmountFlags::NOFOLLOW)) {
-            Some(Ok(())) => return Ok(Unmounted::Cleanly),
-            Some(Err(_)) if !is_mounted(path) => return Ok(Unmounted::Cleanly),
+            Some(Ok(())) => return Ok(None),
             Some(Err(reason)) if start.elapsed() > BUSY_TIMEOUT => break format!("{reason}{}", users(path)),
             Some(Err(_)) => std::thread::sleep(Duration::from_millis(200)),
             None => break format!("umount did not return within {}s", UNMOUNT_TIMEOUT.as_secs()),
         }
     };
-    detach(path, UnmountFlags::DETACH).doing("unmount", path)?;
-    Ok(Unmounted::Lazily(why))
+    detach(mount, UnmountFlags::DETACH)?;
+    Ok(Some(why))
+}
+
+/// Detaches a mount whose client has died, and aborts its FUSE connection. Until that is aborted, a thread of the
+/// client may hang in the kernel and block applications.
+pub(crate) fn remove_dead(mount: &Mount) -> Result<(), ControlError> {
+    check_uncovered(std::slice::from_ref(mount))?;
+    detach(mount, UnmountFlags::DETACH | UnmountFlags::FORCE)
+}
+
+/// Returns whether the mount's path still leads to this mount.
+fn is_visible(mount: &Mount) -> Result<bool, ControlError> {
+    Ok(at(&mount.path)?.as_ref() == Some(mount))
 }
 
 /// Makes a call that may hang on a separate thread. If it times out, abandons the thread and returns `None`.
@@ -129,11 +150,14 @@ fn within<T: Send + 'static>(timeout: Duration, path: &Path, call: fn(&Path) -> 
 }
 
 /// Detaches a mount immediately, even if it is in use.
-fn detach(path: &Path, flags: UnmountFlags) -> io::Result<()> {
-    match unmount_once(path, flags) {
-        Err(_) if !is_mounted(path) => Ok(()),
-        other => other,
+fn detach(mount: &Mount, flags: UnmountFlags) -> Result<(), ControlError> {
+    if is_visible(mount)?
+        && let Err(error) = unmount_once(&mount.path, flags)
+        && is_visible(mount)?
+    {
+        return Err(error).doing("unmount", &mount.path);
     }
+    Ok(())
 }
 
 /// Calls umount(2), or runs fusermount3 if the user is not permitted to call umount(2).
@@ -172,30 +196,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mount_table_is_read_exactly() {
-        let table = b"36 35 98:0 / /mnt/a\\040b rw,noatime master:1 - fuse.cairn cairn rw\n\
-                      37 35 98:0 / /mnt/c rw - ext4 /dev/root rw\n\
-                      38 35 98:0 / /mnt/d rw shared:7 - fuse x rw\n";
-        let table = &mount_table::parse(table);
-        assert!(table_has(table, Path::new("/mnt/a b")));
-        assert!(table_has(table, Path::new("/mnt/d")));
-        assert!(!table_has(table, Path::new("/mnt/c")), "not FUSE");
-        assert!(!table_has(table, Path::new("/mnt/a")));
-        assert!(!table_has(table, Path::new("/mnt")));
-    }
-
-    #[test]
     fn a_full_directory_is_no_mount_point() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(prepare(&dir.path().join("new/deeper")).is_ok());
+        assert!(check(&dir.path().join("new/deeper")).is_ok());
         fs::write(dir.path().join("file"), "").unwrap();
-        assert!(matches!(prepare(dir.path()), Err(ControlError::MountPoint { .. })));
-    }
-
-    #[test]
-    fn nothing_mounted_is_nothing_to_do() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(unmount_bounded(dir.path()).unwrap(), Unmounted::Nothing);
+        assert!(matches!(check(dir.path()), Err(ControlError::MountPoint { .. })));
     }
 
     #[test]

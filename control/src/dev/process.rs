@@ -1,9 +1,9 @@
 //! Starts and stops the processes of a local cluster. Each process runs detached in its own session and is tracked by a
-//! PID file. PIDs are reused, so a recorded PID may belong to an unrelated process. The PID is trusted only if the
-//! process's command line contains the path of this cluster's configuration file.
+//! PID file.
 
 use std::fs::{self, File};
 use std::io;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,9 +11,11 @@ use std::time::{Duration, Instant};
 
 use cairn_runtime::config::RECOVERY_DIR_VARIABLE;
 use cairn_runtime::durable_file;
+use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit, setsid};
 
 use super::layout::Layout;
+use super::own_process::{running, started_in};
 use crate::error::{ControlError, Failure, FileContext};
 
 /// How long a process may take to exit after SIGTERM before it is killed.
@@ -22,6 +24,8 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a program to be loaded, which can be slow on a busy machine.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for a killed server to release its address.
+const PORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of log lines that an error message shows.
 const LAST_LINES: usize = 12;
 /// The number of bytes that are read from the end of a log file to find its last lines.
@@ -45,7 +49,7 @@ pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&P
     // Disable backtraces for errors. The user sees only the last lines of the log, and a backtrace would push the error
     // message out of those lines. Backtraces for panics are not affected.
     command.env("RUST_LIB_BACKTRACE", "0");
-    command.env(RECOVERY_DIR_VARIABLE, layout.recovery());
+    command.env(RECOVERY_DIR_VARIABLE, Layout::recovery_in(layout.dir()));
     command.current_dir("/").stdin(Stdio::null()).stdout(log).stderr(second);
     // SAFETY: setsid is async-signal-safe and touches no memory of this process.
     unsafe {
@@ -61,41 +65,59 @@ pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&P
     // `spawn` returns before exec(2) has finished. During exec(2), the process has no command line and would appear to
     // have exited.
     let started = Instant::now();
-    while !is_ours(layout, name, child.id()) && matches!(child.try_wait(), Ok(None)) && started.elapsed() < EXEC_TIMEOUT
+    while started_in(name, child.id())?.is_none()
+        && matches!(child.try_wait(), Ok(None))
+        && started.elapsed() < EXEC_TIMEOUT
     {
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(child.id())
 }
 
-/// Returns the PID of the named process, or `None` if it is not running. A stale PID file is ignored.
-pub(crate) fn running(layout: &Layout, name: &str) -> Option<u32> {
-    let pid: u32 = fs::read_to_string(layout.pid_file(name)).ok()?.trim().parse().ok()?;
-    is_ours(layout, name, pid).then_some(pid)
+/// Starts one server after checking that its address is free.
+pub(crate) fn start_server(
+    layout: &Layout,
+    name: &str,
+    address: SocketAddr,
+    program: &Path,
+) -> Result<(), ControlError> {
+    wait_until_free(address).map_err(|source| ControlError::PortTaken { name: name.to_owned(), address, source })?;
+    start(layout, name, program, &[])?;
+    Ok(())
 }
 
-/// Returns whether a PID belongs to the named process of this cluster. The result is false for a zombie, which has no
-/// command line.
-fn is_ours(layout: &Layout, name: &str, pid: u32) -> bool {
-    let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else { return false };
-    let config = layout.config(name);
-    line.split(|byte| *byte == 0).any(|argument| argument == config.as_os_str().as_encoded_bytes())
+/// Waits until an address is free. A killed server may still hold its address after the process appears to have exited.
+/// This happens while any of the server's threads is blocked on disk I/O.
+fn wait_until_free(address: SocketAddr) -> io::Result<()> {
+    let started = Instant::now();
+    loop {
+        match UdpSocket::bind(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && started.elapsed() < PORT_TIMEOUT => {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            tried => return tried.map(drop),
+        }
+    }
+}
+
+/// Resumes those of the processes that are suspended, and returns all that are running.
+pub(crate) fn resume<'a>(layout: &Layout, names: &'a [String]) -> Result<Vec<(&'a String, u32)>, ControlError> {
+    let mut found = Vec::new();
+    for name in names {
+        found.extend(running(layout, name)?.map(|pid| (name, pid)));
+    }
+    signal(&found, Signal::CONT)?;
+    Ok(found)
 }
 
 /// Sends SIGTERM to the running processes, waits, and kills those that remain. Removes the PID files, and returns the
 /// names of the processes that had to be killed.
 pub(crate) fn stop(layout: &Layout, names: &[String], wait: Duration) -> Result<Vec<String>, ControlError> {
-    let targets: Vec<(&String, u32)> = names.iter().filter_map(|name| Some((name, running(layout, name)?))).collect();
-    for (_, pid) in &targets {
-        signal(*pid, Signal::TERM);
-        // A suspended process handles the signal only after it resumes.
-        signal(*pid, Signal::CONT);
-    }
-    let left = wait_for_exit(layout, &targets, wait);
-    for (_, pid) in &left {
-        signal(*pid, Signal::KILL);
-    }
-    if let Some((name, pid)) = wait_for_exit(layout, &left, KILL_TIMEOUT).first() {
+    let targets = resume(layout, names)?;
+    signal(&targets, Signal::TERM)?;
+    let left = wait_for_exit(&targets, wait);
+    signal(&left, Signal::KILL)?;
+    if let Some((name, pid)) = wait_for_exit(&left, KILL_TIMEOUT).first() {
         return Err(ControlError::Unkillable { name: (*name).clone(), pid: *pid });
     }
     for name in names {
@@ -105,10 +127,11 @@ pub(crate) fn stop(layout: &Layout, names: &[String], wait: Duration) -> Result<
 }
 
 /// Waits for the processes to exit, and returns those that are still running.
-fn wait_for_exit<'a>(layout: &Layout, targets: &[(&'a String, u32)], wait: Duration) -> Vec<(&'a String, u32)> {
+fn wait_for_exit<'a>(targets: &[(&'a String, u32)], wait: Duration) -> Vec<(&'a String, u32)> {
     let start = Instant::now();
     loop {
-        let left: Vec<_> = targets.iter().copied().filter(|(name, pid)| is_ours(layout, name, *pid)).collect();
+        let left: Vec<_> =
+            targets.iter().copied().filter(|(name, pid)| !matches!(started_in(name, *pid), Ok(None))).collect();
         if (left.is_empty() && !targets.iter().any(|(_, pid)| has_threads(*pid))) || start.elapsed() > wait {
             return left;
         }
@@ -122,17 +145,21 @@ fn has_threads(pid: u32) -> bool {
     fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
 }
 
-fn signal(pid: u32, signal: Signal) {
-    // The process may already have exited, so errors are ignored.
-    if let Some(pid) = Pid::from_raw(pid as i32) {
-        let _ = kill_process(pid, signal);
+fn signal(targets: &[(&String, u32)], signal: Signal) -> Result<(), ControlError> {
+    for (name, pid) in targets {
+        let sent = Pid::from_raw(pid.cast_signed()).map_or(Ok(()), |pid| kill_process(pid, signal));
+        if let Some(error) = sent.err().filter(|error| *error != Errno::SRCH) {
+            let reason = format!("cannot signal process {pid}: {error}; run the command as the user who started it");
+            return Err(ControlError::failed(name, reason));
+        }
     }
+    Ok(())
 }
 
 /// Returns a failure report for a process. The report includes the end of the process's log file.
 pub(crate) fn failure(layout: &Layout, name: &str, reason: String) -> Failure {
     let log = layout.log(name);
-    let last_lines = last_lines(&log).unwrap_or_default();
+    let last_lines = last_lines(&log).unwrap_or_else(|error| vec![format!("(unreadable: {error})")]);
     Failure { name: name.to_owned(), reason, log: Some(log), last_lines }
 }
 
@@ -175,7 +202,7 @@ mod tests {
     fn a_reused_pid_is_not_ours() {
         let (_dir, layout) = layout();
         fs::write(layout.pid_file("meta1"), format!("{}\n", std::process::id())).unwrap();
-        assert_eq!(running(&layout, "meta1"), None);
+        assert_eq!(running(&layout, "meta1").unwrap(), None);
         let killed = stop(&layout, &["meta1".to_owned()], STOP_TIMEOUT).unwrap();
         assert!(killed.is_empty(), "this test process would have been the victim");
         assert!(!layout.pid_file("meta1").exists());
@@ -190,11 +217,11 @@ mod tests {
         for child in [&mut soft, &mut hard] {
             io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut ready).unwrap();
         }
-        assert_eq!(running(&layout, "chunk1"), Some(soft.id()));
+        assert_eq!(running(&layout, "chunk1").unwrap(), Some(soft.id()));
         let names = ["chunk1".to_owned(), "chunk2".to_owned()];
         assert!(stop(&layout, &names[..1], Duration::from_secs(60)).unwrap().is_empty());
         assert_eq!(stop(&layout, &names, Duration::from_millis(300)).unwrap(), ["chunk2"]);
-        assert_eq!((running(&layout, "chunk1"), running(&layout, "chunk2")), (None, None));
+        assert_eq!((running(&layout, "chunk1").unwrap(), running(&layout, "chunk2").unwrap()), (None, None));
         soft.wait().unwrap();
         hard.wait().unwrap();
     }

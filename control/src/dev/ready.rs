@@ -6,14 +6,18 @@ use std::time::{Duration, Instant};
 use cairn_proto::protocol::admin::{ClusterStatus, NodeState};
 
 use super::layout::Layout;
-use super::mount_point::{Probe, is_mounted, probe};
-use super::process::{failure, running};
+use super::mount_point::{Probe, probe};
+use super::own_mount::OwnClient;
+use super::own_process::running;
+use super::process::failure;
 use super::settings::{MountEntry, Settings};
 use crate::admin::AdminClient;
 use crate::error::{ControlError, Failure};
 
 /// The time that a cluster has to elect a leader, register its chunk servers and create its partition table.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time that a minority of the metadata servers has to elect a leader. That succeeds after a restore or a recovery.
+const MINORITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that a new mount has to start responding.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of one status request.
@@ -31,12 +35,20 @@ pub(crate) async fn cluster(
     lost: Vec<Failure>,
 ) -> Result<Vec<Failure>, ControlError> {
     let start = Instant::now();
+    let mut leaderless_since: Option<Instant> = None;
     loop {
-        let failures = exited_servers(layout, settings, &lost);
+        let failures = exited_servers(layout, settings, &lost)?;
         let dead = |name: &str| failures.iter().any(|failure| failure.name == name);
         let metadata_alive = settings.metadata.iter().filter(|server| !dead(&server.name)).count();
         let chunk_alive = settings.chunk.iter().filter(|server| !dead(&server.name)).count();
-        if metadata_alive * 2 <= settings.metadata.len() || chunk_alive == 0 {
+        if metadata_alive > 0 && metadata_alive * 2 <= settings.metadata.len() {
+            let statuses = client.local_statuses(STATUS_TIMEOUT).await;
+            let mut responses = statuses.into_iter().filter_map(|(_, local)| local).peekable();
+            let is_leaderless = responses.peek().is_some() && responses.all(|it| it.leader != Some(it.member.node));
+            leaderless_since = is_leaderless.then(|| leaderless_since.unwrap_or_else(Instant::now));
+        }
+        let lacks_majority = leaderless_since.is_some_and(|since| since.elapsed() > MINORITY_TIMEOUT);
+        if lacks_majority || metadata_alive == 0 || chunk_alive == 0 {
             return Err(ControlError::NotReady(failures));
         }
         let waiting_for = match client.status(STATUS_TIMEOUT).await {
@@ -58,12 +70,16 @@ pub(crate) async fn cluster(
 }
 
 /// Returns the servers that are not running, each with the end of its log.
-fn exited_servers(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Vec<Failure> {
-    let exited = |name: &String| match lost.iter().find(|failure| failure.name == *name) {
-        Some(known) => Some(Failure::new(name, &known.reason)),
-        None => running(layout, name).is_none().then(|| failure(layout, name, "exited during startup".to_owned())),
-    };
-    settings.server_names().iter().filter_map(exited).collect()
+fn exited_servers(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Result<Vec<Failure>, ControlError> {
+    let mut exited = Vec::new();
+    for name in &settings.server_names() {
+        if let Some(known) = lost.iter().find(|failure| failure.name == *name) {
+            exited.push(Failure::new(name, &known.reason));
+        } else if running(layout, name)?.is_none() {
+            exited.push(failure(layout, name, "exited during startup".to_owned()));
+        }
+    }
+    Ok(exited)
 }
 
 /// Returns what the cluster is still waiting for: servers that the leader does not see yet, or the partition table.
@@ -87,19 +103,20 @@ fn missing(settings: &Settings, status: &ClusterStatus, dead: &dyn Fn(&str) -> b
 }
 
 /// Waits until a mount responds.
-pub(crate) async fn mount(layout: &Layout, mount: &MountEntry) -> Result<(), Failure> {
+pub(crate) async fn mount(layout: &Layout, settings: &Settings, mount: &MountEntry) -> Result<(), ControlError> {
     let start = Instant::now();
-    loop {
-        if running(layout, &mount.name).is_none() {
-            return Err(failure(layout, &mount.name, format!("exited while mounting {}", mount.path.display())));
+    let reason = loop {
+        let client = OwnClient::find(layout, settings, mount)?;
+        if client.pid.is_none() {
+            break format!("exited while mounting {}", mount.path.display());
         }
-        if is_mounted(&mount.path) && probe(&mount.path) == Probe::Alive {
+        if client.mount()?.is_some() && probe(&mount.path) == Probe::Alive {
             return Ok(());
         }
         if start.elapsed() > MOUNT_TIMEOUT {
-            let reason = format!("{} did not respond within {}s", mount.path.display(), MOUNT_TIMEOUT.as_secs());
-            return Err(failure(layout, &mount.name, reason));
+            break format!("{} did not respond within {}s", mount.path.display(), MOUNT_TIMEOUT.as_secs());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    };
+    Err(ControlError::NotReady(vec![failure(layout, &mount.name, reason)]))
 }

@@ -1,18 +1,20 @@
 //! `dev replace`: replaces a metadata server whose data directory was lost, using a new node ID. The command deletes
-//! nothing, so the directory must already be empty.
+//! nothing, so the directory must already be empty. `dev up` completes a restored group in the same way.
 
 use std::path::Path;
 
-use cairn_proto::ids::Incarnation;
+use cairn_proto::ids::{Incarnation, MetadataNodeId};
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::typed;
 
-use super::layout::is_empty;
-use super::process::{raise_file_limit, running};
+use super::layout::{Layout, is_empty};
+use super::own_process::{check_not_moved, running};
+use super::process::{raise_file_limit, start_server};
 use super::ready;
 use super::servers::{self, admin_client};
 use super::settings::Settings;
-use super::up::start_server;
-use crate::admin::{BUSY_TIMEOUT, membership};
-use crate::error::ControlError;
+use crate::admin::{AdminClient, BUSY_TIMEOUT, membership};
+use crate::error::{ControlError, Failure};
 use crate::files::members;
 use crate::output;
 use crate::output::progress::Progress;
@@ -25,39 +27,91 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
         let known = settings.metadata.iter().map(|server| server.name.as_str()).collect::<Vec<_>>().join(", ");
         return Err(ControlError::NoSuchServer { name: name.to_owned(), known });
     };
-    if let Some(pid) = running(&layout, name) {
+    check_not_moved(&layout, &settings.process_names())?;
+    settings.read_identities(&layout);
+    if let Some(pid) = running(&layout, name)? {
         return Err(ControlError::StillRunning { name: name.to_owned(), pid });
     }
     let mut progress = Progress::new();
     progress.step(format!("looking for {name} in the group"));
     let client = admin_client(&layout, &settings)?;
+    let lost = join(&layout, &mut settings, index, &client, &mut progress).await?;
+    let failures = ready::cluster(&layout, &settings, &client, Vec::new()).await?;
+    progress.finish();
+    if !failures.is_empty() {
+        return Err(ControlError::NotReady(failures));
+    }
+    let former = lost.map_or_else(String::new, |lost| format!("; node ID {lost} will not be reused"));
+    output::line(format!("{name} has rejoined as node {}{former}", settings.metadata[index].node));
+    Ok(())
+}
+
+/// After a restore or a recovery, the group has only one member. Adds those of the `failed` metadata servers that are
+/// no members and have no data, and returns their names.
+pub(super) async fn complete_group(
+    layout: &Layout,
+    settings: &mut Settings,
+    client: &AdminClient,
+    failed: &[Failure],
+    progress: &mut Progress,
+) -> Result<Vec<String>, ControlError> {
+    let mut added = Vec::new();
+    for Failure { name, .. } in failed {
+        let Some(index) = settings.metadata.iter().position(|server| server.name == *name) else { continue };
+        if membership::member_of(&client.status(BUSY_TIMEOUT).await?.1, name).is_ok() {
+            continue;
+        }
+        let directory = layout.data(name);
+        if is_empty(&directory)? {
+            join(layout, settings, index, client, progress).await?;
+            added.push(name.clone());
+        } else {
+            progress.note(&format!(
+                "{name} is no longer a member of the group. To add it, move {} elsewhere and run this command again",
+                directory.display()
+            ));
+        }
+    }
+    Ok(added)
+}
+
+/// Formats and starts a metadata server, and makes it a voting member. Returns the member that it has replaced, if any.
+async fn join(
+    layout: &Layout,
+    settings: &mut Settings,
+    index: usize,
+    client: &AdminClient,
+    progress: &mut Progress,
+) -> Result<Option<MetadataNodeId>, ControlError> {
+    let name = &settings.metadata[index].name.clone();
     let (leader, status) = client.status(BUSY_TIMEOUT).await?;
-    let lost = membership::member_of(&status, name)?;
+    let lost = membership::member_of(&status, name).ok();
     let directory = layout.data(name);
+    // Node IDs only grow, so a higher one comes from an interrupted run of this function.
+    let former = lost.or(status.metadata.iter().map(|seen| seen.member.node).min());
     if is_empty(&directory)? {
         let node = client.allocate(leader).await?;
         progress.step(format!("formatting {name} as node {node}"));
         let entry = &mut settings.metadata[index];
         (entry.node, entry.incarnation) = (node.0, Incarnation::random());
         // Save the node ID first, so that an interrupted command resumes with the same ID.
-        settings.save(&layout)?;
+        settings.save(layout)?;
         members::write(&layout.no_members(), [])?;
-        servers::format(&layout, &settings.metadata[index], settings.cluster, &layout.no_members())?;
-    } else if settings.metadata[index].node == lost.0 {
+        servers::format(layout, &settings.metadata[index], settings.cluster, &layout.no_members())?;
+    } else if former.is_some_and(|former| settings.metadata[index].node <= former.0) {
         return Err(ControlError::DirectoryInUse { name: name.to_owned(), path: directory });
     }
     let new = settings.metadata[index].member();
     let node = new.node;
     raise_file_limit();
-    start_server(&layout, name, new.address, &program("cairn-meta")?)?;
+    start_server(layout, name, new.address, &program("cairn-meta")?)?;
 
-    progress.step(format!("replacing node {lost} with node {node} as a voting member"));
-    membership::replace(&client, lost, new).await?;
-    let failures = ready::cluster(&layout, &settings, &client, Vec::new()).await?;
-    progress.finish();
-    if !failures.is_empty() {
-        return Err(ControlError::NotReady(failures));
+    if let Some(lost) = lost {
+        progress.step(format!("replacing node {lost} with node {node} as a voting member"));
+        membership::replace(client, lost, new).await?;
+    } else {
+        progress.step(format!("adding node {node} as a voting member"));
+        membership::until_done(client, "add the metadata server", &typed!(AdminRequest::AddMetadata { new })).await?;
     }
-    output::line(format!("{name} has rejoined as node {node}; node ID {lost} will not be reused"));
-    Ok(())
+    Ok(lost)
 }

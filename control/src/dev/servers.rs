@@ -14,18 +14,16 @@ use super::layout::{Layout, is_empty};
 use super::settings::{MetadataEntry, Settings};
 use crate::admin::AdminClient;
 use crate::admin::connect::connect;
-use crate::error::ControlError;
+use crate::error::{ControlError, FileContext};
 use crate::files::identity_files::identity_config;
 use crate::files::members;
+use crate::output;
 
 /// The variable with which tests give a new cluster fewer partitions, so that it starts faster.
 const TEST_PARTITIONS: &str = "CAIRN_TEST_PARTITIONS";
 
 /// Name of the administrator's identity in a local cluster.
 pub(crate) const ADMIN: &str = "admin";
-
-/// The file whose presence shows that a metadata server's data directory is formatted.
-const FORMATTED_FILE: &str = "identity.toml";
 
 /// Whether a metadata server can be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,8 +68,13 @@ pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Contro
     for mut config in written {
         let path = layout.config(&config.name);
         // A local cluster has no flags for its clients, so these keys are the way to give them a disk cache.
-        if let Ok(old) = cairn_runtime::config::load(&path) {
-            (config.cache_dir, config.cache_size, config.cache_free) = (old.cache_dir, old.cache_size, old.cache_free);
+        match cairn_runtime::config::load(&path) {
+            Ok(old) => {
+                (config.cache_dir, config.cache_size, config.cache_free) =
+                    (old.cache_dir, old.cache_size, old.cache_free);
+            }
+            Err(error) if path.exists() => output::line(format!("replacing an unusable configuration: {error}")),
+            Err(_) => {}
         }
         let text = config.to_toml().map_err(|e| ControlError::BadFile { path: path.clone(), reason: e.to_string() })?;
         if fs::read_to_string(&path).is_ok_and(|old| old == text) {
@@ -101,7 +104,7 @@ fn identity(layout: &Layout, name: &str) -> IdentityFiles {
 fn authority(layout: &Layout, settings: &Settings) -> Result<ClusterAuthority, ControlError> {
     let pki = layout.pki();
     let (certificate, key) = (pki.join("ca.pem"), pki.join("ca.key"));
-    if certificate.exists() {
+    if certificate.try_exists().doing("read", &certificate)? {
         return Ok(ClusterAuthority::load(&certificate, &key)?);
     }
     durable_file::create_directory(&pki)?;
@@ -118,12 +121,13 @@ pub(crate) fn format_new(layout: &Layout, settings: &mut Settings) -> Result<Vec
     let mut directories = Vec::with_capacity(settings.metadata.len());
     for server in &mut settings.metadata {
         let data = layout.data(&server.name);
-        if !server.formatted && !data.join(FORMATTED_FILE).exists() {
+        if !server.formatted && !layout.server_identity(&server.name).exists() {
             format(layout, server, settings.cluster, &layout.members())?;
         }
         directories.push(if is_empty(&data)? { DirectoryState::Wiped } else { DirectoryState::Ready });
         server.formatted = true;
     }
+    settings.read_identities(layout);
     settings.save(layout)?;
     Ok(directories)
 }
@@ -138,7 +142,7 @@ pub(crate) fn format(
     let mut command = members::format_command(&layout.config(&server.name), list, &server.member(), cluster)?;
     let (name, program) = (server.name.clone(), command.get_program().into());
     let output = command.output().map_err(|source| ControlError::Spawn { name, program, source })?;
-    let formatted = layout.data(&server.name).join(FORMATTED_FILE);
+    let formatted = layout.server_identity(&server.name);
     if output.status.success() && formatted.exists() {
         return Ok(());
     }

@@ -203,12 +203,15 @@ impl Settings {
     }
 
     /// Records a mount point, and returns the name of its client. If the mount point is already recorded, the client
-    /// keeps its existing name.
-    pub(crate) fn remember_mount(&mut self, path: &Path) -> Result<String, ControlError> {
+    /// keeps its existing name. The name of a removed mount is not used again, because grants and revocations refer to
+    /// it.
+    pub(crate) fn remember_mount(&mut self, layout: &Layout, path: &Path) -> Result<String, ControlError> {
         if let Some(known) = self.mount.iter().find(|mount| mount.path == path) {
             return Ok(known.name.clone());
         }
-        let name = format!("mount{}", self.mount.len() + 1);
+        let is_free =
+            |name: &String| self.mount.iter().all(|mount| mount.name != *name) && !layout.config(name).exists();
+        let name = (1..=u32::MAX).map(|number| format!("mount{number}")).find(is_free).expect("few names are in use");
         let host = self.metadata.first().map_or_else(random_host, |server| server.metrics.ip());
         let metrics = free_addresses(host, 1, &self.addresses())?.remove(0);
         self.mount.push(MountEntry { name: name.clone(), path: path.to_owned(), metrics });
@@ -236,6 +239,30 @@ impl Settings {
     pub(crate) fn server_names(&self) -> Vec<String> {
         let metadata = self.metadata.iter().map(|server| &server.name);
         metadata.chain(self.chunk.iter().map(|server| &server.name)).cloned().collect()
+    }
+
+    /// Returns the names of all processes.
+    pub(crate) fn process_names(&self) -> Vec<String> {
+        let clients = self.mount.iter().map(|it| &it.name).chain(self.gateway.iter().map(|it| &it.name));
+        self.server_names().into_iter().chain(clients.cloned()).collect()
+    }
+
+    /// Takes the IDs of the metadata servers from their data directories, because a restore assigns new ones. A server
+    /// whose identity is unreadable keeps its IDs here, and reports the cause when it starts.
+    pub(crate) fn read_identities(&mut self, layout: &Layout) {
+        #[derive(Deserialize)]
+        struct Identity {
+            node: u64,
+            #[serde(with = "text")]
+            incarnation: Incarnation,
+        }
+        for server in &mut self.metadata {
+            if let Ok(text) = fs::read_to_string(layout.server_identity(&server.name))
+                && let Ok(Identity { node, incarnation }) = toml::from_str(&text)
+            {
+                (server.node, server.incarnation) = (node, incarnation);
+            }
+        }
     }
 
     /// Returns the addresses of the metadata servers.
@@ -278,9 +305,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::create(dir.path()).unwrap();
         let mut settings = Settings::new(RequestedSettings::default()).unwrap();
-        assert_eq!(settings.remember_mount(Path::new("/mnt/a b")).unwrap(), "mount1");
-        assert_eq!(settings.remember_mount(Path::new("/mnt/c")).unwrap(), "mount2");
-        assert_eq!(settings.remember_mount(Path::new("/mnt/a b")).unwrap(), "mount1");
+        assert_eq!(settings.remember_mount(&layout, Path::new("/mnt/a b")).unwrap(), "mount1");
+        assert_eq!(settings.remember_mount(&layout, Path::new("/mnt/c")).unwrap(), "mount2");
+        assert_eq!(settings.remember_mount(&layout, Path::new("/mnt/a b")).unwrap(), "mount1");
         settings.remember_gateway().unwrap();
         settings.save(&layout).unwrap();
         assert_eq!(Settings::load(&layout).unwrap(), settings);
@@ -288,8 +315,10 @@ mod tests {
 
     #[test]
     fn addresses_are_all_different() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::create(dir.path()).unwrap();
         let mut settings = Settings::new(sizes(5, 9, 3)).unwrap();
-        settings.remember_mount(Path::new("/mnt/a")).unwrap();
+        settings.remember_mount(&layout, Path::new("/mnt/a")).unwrap();
         settings.remember_gateway().unwrap();
         let mut all = settings.addresses();
         let count = all.len();

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::gateway;
 use super::layout::Layout;
-use super::mount_point::is_mounted;
-use super::process::running;
+use super::own_mount::OwnClient;
+use super::own_process::{check_not_moved, running};
 use super::servers::admin_client;
 use super::settings::{MountEntry, Settings};
 use crate::error::ControlError;
@@ -25,7 +25,7 @@ pub(crate) async fn status(data: &Path, json: bool) -> Result<(), ControlError> 
     let layout = Layout::open(data)?;
     let settings = Settings::load(&layout)?;
     output::show(&Assessed::of(&report(&layout, &settings).await?), json);
-    Ok(())
+    check_not_moved(&layout, &settings.process_names())
 }
 
 /// Returns the state of a local cluster.
@@ -43,7 +43,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
             None => NodeReport::unknown(name.clone(), role, node, address),
         };
         used.extend(index);
-        entry.pid = running(layout, name);
+        entry.pid = running(layout, name)?;
         entry.state = match (entry.pid, role) {
             (None, _) => "down",
             (Some(_), _) if has_leader && index.is_some() => entry.state,
@@ -60,8 +60,9 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
         report.nodes.push(NodeReport { name, state: "lost", ..old });
     }
     report.target = format!("--data {}", ShellPath(layout.dir()));
-    report.mounts = Some(settings.mount.iter().map(|mount| mount_report(layout, mount)).collect());
-    report.gateway = settings.gateway.as_ref().map(|entry| gateway::report(layout, entry));
+    report.mounts =
+        Some(settings.mount.iter().map(|mount| mount_report(layout, settings, mount)).collect::<Result<_, _>>()?);
+    report.gateway = settings.gateway.as_ref().map(|entry| gateway::report(layout, entry)).transpose()?;
     Ok(report)
 }
 
@@ -69,7 +70,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
 async fn request_report(layout: &Layout, settings: &Settings) -> Result<(Report, HashSet<SocketAddr>), ControlError> {
     let empty =
         Report { cluster: Some(settings.cluster.to_string()), replicas: Some(settings.replicas), ..Report::default() };
-    if settings.metadata.iter().all(|server| running(layout, &server.name).is_none()) {
+    if settings.metadata.iter().all(|server| matches!(running(layout, &server.name), Ok(None))) {
         let problem = Some("no metadata server is running; start the cluster with cairnctl dev up".to_owned());
         return Ok((Report { problem, ..empty }, HashSet::new()));
     }
@@ -90,15 +91,15 @@ fn best_match(seen: &[NodeReport], name: &str, role: &str) -> Option<usize> {
     (0..seen.len()).filter(fits).max_by_key(|index| seen[*index].node)
 }
 
-fn mount_report(layout: &Layout, mount: &MountEntry) -> MountReport {
-    let pid = running(layout, &mount.name);
-    let state = match (pid, is_mounted(&mount.path)) {
+fn mount_report(layout: &Layout, settings: &Settings, mount: &MountEntry) -> Result<MountReport, ControlError> {
+    let client = OwnClient::find(layout, settings, mount)?;
+    let state = match (client.pid, client.mount()?.is_some()) {
         (Some(_), true) => "up",
         (Some(_), false) => "starting",
         (None, true) => "dead",
         (None, false) => "down",
     };
-    MountReport { name: mount.name.clone(), path: mount.path.clone(), state, pid }
+    Ok(MountReport { name: mount.name.clone(), path: mount.path.clone(), state, pid: client.pid })
 }
 
 #[cfg(test)]
@@ -111,7 +112,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::create(dir.path()).unwrap();
         let mut settings = Settings::new(RequestedSettings::default()).unwrap();
-        settings.remember_mount(Path::new("/nonexistent/cairn")).unwrap();
+        settings.remember_mount(&layout, Path::new("/nonexistent/cairn")).unwrap();
         let report = report(&layout, &settings).await.unwrap();
         assert_eq!(report.leader, None);
         assert_eq!(report.nodes.len(), 6);

@@ -1,28 +1,24 @@
 //! `dev up` and `dev mount`: creates or restarts a local cluster, and mounts it. Both commands are idempotent. They
 //! leave running processes alone and start the missing ones.
 
-use std::io::ErrorKind;
-use std::net::{SocketAddr, UdpSocket};
+use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use cairn_admin::cluster_report::counted;
 use cairn_proto::printable::ShellPath;
 
-use super::layout::{Layout, is_empty};
-use super::mount_point::{self, is_mounted};
-use super::process::{self, raise_file_limit, running};
+use super::layout::Layout;
+use super::own_mount::OwnClient;
+use super::own_process::{check_not_moved, running};
+use super::process::{self, raise_file_limit, start_server};
 use super::servers::{self, DirectoryState, admin_client};
 use super::settings::{MountEntry, RequestedSettings, Settings};
-use super::{gateway, ready, root_owner};
+use super::{down, gateway, mount_point, ready, replace, root_owner};
 use crate::admin::BUSY_TIMEOUT;
-use crate::error::{ControlError, Failure};
+use crate::error::{ControlError, Failure, FileContext};
 use crate::output;
 use crate::output::progress::Progress;
 use crate::system::programs::program;
-
-/// How long to wait for a killed server to release its address.
-const PORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the local cluster that is stored in the directory `data`. Processes that are already running are left alone.
 /// Creates the cluster if it does not exist.
@@ -41,13 +37,14 @@ pub(crate) async fn up(
     let _lock = layout.lock()?;
     // Another command may have created the cluster while this one waited for the lock.
     let mut settings = match fresh.filter(|_| !layout.cluster_file().exists()) {
-        Some(fresh) => reject_unrelated_files(&layout).map(|()| fresh)?,
+        Some(fresh) => fresh,
         None => Settings::load(&layout)?,
     };
     settings.check(requested, &layout)?;
-    if let Some(path) = mount {
-        settings.remember_mount(&mount_point::absolute(path)?)?;
-    }
+    check_not_moved(&layout, &settings.process_names())?;
+    let mount = mount.map(mount_point::absolute).transpose()?;
+    let new_mount = mount.filter(|path| settings.mount.iter().all(|entry| entry.path != *path));
+    new_mount.as_deref().map_or(Ok(()), mount_point::check)?;
     if s3 {
         program("cairn-s3")?;
         settings.remember_gateway()?;
@@ -67,67 +64,93 @@ pub(crate) async fn up(
     progress.step("waiting for a leader and the chunk servers");
     let client = admin_client(&layout, &settings)?;
     let mut failures = ready::cluster(&layout, &settings, &client, lost).await?;
+    let rejoined = replace::complete_group(&layout, &mut settings, &client, &failures, &mut progress).await?;
+    failures.retain(|failure| !rejoined.contains(&failure.name));
     let mut clients = settings.mount.iter().map(|it| &it.name).chain(settings.gateway.iter().map(|it| &it.name));
     if let Some(name) = clients.next().filter(|_| failures.is_empty()) {
         failures.extend(root_owner::give_to_user(&layout, name).await.err());
     }
     for entry in &settings.mount {
-        progress.step(format!("mounting {}", entry.path.display()));
-        if let Err(failure) = mount_one(&layout, entry).await {
-            failures.push(failure);
+        if let Err(error) = mount_one(&layout, &settings, entry, &mut progress).await {
+            failures.extend(failures_of(&entry.name, error));
+            progress.note(&format!(
+                "to stop using this mount point, run: cairnctl dev unmount --data {} --mount {}",
+                ShellPath(layout.dir()),
+                ShellPath(&entry.path)
+            ));
         }
+    }
+    if let Some(path) = new_mount
+        && let Err(error) = add_mount(&layout, &mut settings, &path, &mut progress).await
+    {
+        failures.extend(failures_of("the new mount", error));
     }
     let mut s3_usage = None;
     if let Some(entry) = &settings.gateway {
         progress.step("starting the S3 gateway");
         match gateway::start(&layout, entry, &settings.domains, &client).await {
             Ok(usage) => s3_usage = Some(usage),
-            Err(ControlError::NotReady(failed)) => failures.extend(failed),
-            Err(error) => failures.push(Failure::new(&entry.name, error)),
+            Err(error) => failures.extend(failures_of(&entry.name, error)),
         }
     }
     progress.finish();
     s3_usage.into_iter().for_each(output::line);
-    output::line(summary(&layout, &settings));
+    output::line(summary(&layout, &settings)?);
     if failures.is_empty() { Ok(()) } else { Err(ControlError::NotReady(failures)) }
 }
 
 /// Mounts a running cluster at an additional mount point.
 pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> {
     let (layout, _lock, mut settings) = Settings::lock(data)?;
+    check_not_moved(&layout, &settings.process_names())?;
     let client = admin_client(&layout, &settings)?;
     client.status(BUSY_TIMEOUT).await?;
     let path = mount_point::absolute(path)?;
-    let name = settings.remember_mount(&path)?;
-    settings.save(&layout)?;
-    servers::prepare(&layout, &settings)?;
     raise_file_limit();
     let mut progress = Progress::new();
-    progress.step(format!("mounting {}", path.display()));
-    if settings.mount.len() == 1 {
-        root_owner::give_to_user(&layout, &name).await.map_err(|failure| ControlError::NotReady(vec![failure]))?;
-    }
-    if let Some(entry) = settings.mount.iter().find(|entry| entry.name == name) {
-        mount_one(&layout, entry).await.map_err(|failure| ControlError::NotReady(vec![failure]))?;
-    }
+    let name = add_mount(&layout, &mut settings, &path, &mut progress).await?;
     progress.finish();
     output::line(format!("{name} is mounted at {}", path.display()));
     Ok(())
 }
 
-/// Rejects a directory that contains unrelated files. Empty data directories for servers are allowed, because disks may
-/// be mounted on them.
-fn reject_unrelated_files(layout: &Layout) -> Result<(), ControlError> {
-    for entry in std::fs::read_dir(layout.dir()).into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
-        let known = matches!(&*name, "run" | "log" | "config" | "pki" | "lost+found");
-        let server = ["meta", "chunk"].iter().any(|kind| name.starts_with(kind)) && is_empty(&entry.path())?;
-        if !(known || server) {
-            return Err(ControlError::NotEmpty { path: layout.dir().to_owned() });
+/// Mounts the cluster at `path`, and returns the client's name. A new mount point stays in the settings only if that
+/// succeeds. It is recorded first, so that `dev down` finds the client of an interrupted command.
+async fn add_mount(
+    layout: &Layout,
+    settings: &mut Settings,
+    path: &Path,
+    progress: &mut Progress,
+) -> Result<String, ControlError> {
+    let known = settings.mount.len();
+    let name = settings.remember_mount(layout, path)?;
+    let entry = settings.mount.iter().find(|entry| entry.name == name).expect("the mount was just recorded");
+    settings.save(layout)?;
+    let mounted = async {
+        servers::prepare(layout, settings)?;
+        if settings.mount.len() == 1 {
+            root_owner::give_to_user(layout, &name).await.map_err(|failure| ControlError::NotReady(vec![failure]))?;
         }
+        mount_one(layout, settings, entry, progress).await
     }
-    Ok(())
+    .await;
+    if mounted.is_err() && settings.mount.len() > known {
+        let added = settings.mount.split_off(known);
+        if running(layout, &name)?.is_some() || OwnClient::find(layout, settings, &added[0])?.mount()?.is_some() {
+            down::stop_clients(layout, settings, &added, progress)?;
+        }
+        settings.save(layout)?;
+        // If the file remains, the next mount merely gets another name.
+        let _ = fs::remove_file(layout.config(&name));
+    }
+    mounted.map(|()| name)
+}
+
+fn failures_of(name: &str, error: ControlError) -> Vec<Failure> {
+    match error {
+        ControlError::NotReady(failures) => failures,
+        error => vec![Failure::new(name, error)],
+    }
 }
 
 /// Starts the servers that are not running. Returns the servers that cannot be started, with the reasons.
@@ -136,7 +159,7 @@ fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure
     let directories = servers::format_new(layout, settings)?;
     let mut lost = Vec::new();
     for (server, directory) in settings.metadata.iter().zip(directories) {
-        if running(layout, &server.name).is_some() {
+        if running(layout, &server.name)?.is_some() {
             continue;
         }
         if directory == DirectoryState::Wiped {
@@ -152,70 +175,54 @@ fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure
         }
         start_server(layout, &server.name, server.address, &meta)?;
     }
-    for server in settings.chunk.iter().filter(|server| running(layout, &server.name).is_none()) {
-        start_server(layout, &server.name, server.address, &chunk)?;
+    for server in &settings.chunk {
+        if running(layout, &server.name)?.is_none() {
+            start_server(layout, &server.name, server.address, &chunk)?;
+        }
     }
     Ok(lost)
 }
 
-/// Starts one server after checking that its address is free.
-pub(crate) fn start_server(
-    layout: &Layout,
-    name: &str,
-    address: SocketAddr,
-    program: &Path,
-) -> Result<(), ControlError> {
-    wait_until_free(address).map_err(|source| ControlError::PortTaken { name: name.to_owned(), address, source })?;
-    process::start(layout, name, program, &[])?;
-    Ok(())
-}
-
-/// Waits until an address is free. A killed server may still hold its address after the process appears to have exited.
-/// This happens while any of the server's threads is blocked on disk I/O.
-fn wait_until_free(address: SocketAddr) -> std::io::Result<()> {
-    let started = Instant::now();
-    loop {
-        match UdpSocket::bind(address) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && started.elapsed() < PORT_TIMEOUT => {
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            tried => return tried.map(drop),
-        }
-    }
-}
-
 /// Starts the client for one mount point, unless the file system is already mounted there.
-async fn mount_one(layout: &Layout, entry: &MountEntry) -> Result<(), Failure> {
-    let failed = |error: ControlError| Failure::new(&entry.name, error);
-    if running(layout, &entry.name).is_some() {
-        if is_mounted(&entry.path) {
-            return ready::mount(layout, entry).await;
-        }
-        // The client is running, but someone has unmounted its file system. Stop the client, if it is not already
-        // exiting, before a new client is started.
-        process::stop(layout, std::slice::from_ref(&entry.name), process::STOP_TIMEOUT).map_err(failed)?;
+async fn mount_one(
+    layout: &Layout,
+    settings: &Settings,
+    entry: &MountEntry,
+    progress: &mut Progress,
+) -> Result<(), ControlError> {
+    progress.step(format!("mounting {}", entry.path.display()));
+    let client = OwnClient::find(layout, settings, entry)?;
+    match (client.pid, client.mount()?) {
+        (Some(_), Some(_)) => return ready::mount(layout, settings, entry).await,
+        (None, Some(dead)) => mount_point::remove_dead(&dead)?,
+        (_, None) => {}
     }
-    mount_point::prepare(&entry.path).map_err(failed)?;
-    let program = program("cairn-mount").map_err(failed)?;
-    process::start(layout, &entry.name, &program, &[&entry.path]).map_err(failed)?;
-    ready::mount(layout, entry).await
+    mount_point::check(&entry.path)?;
+    if client.pid.is_some() {
+        // Someone has unmounted the client's file system. Stop the client before a new one is started.
+        for failure in down::stop_clients(layout, settings, std::slice::from_ref(entry), progress)? {
+            progress.note(&failure.to_string());
+        }
+    }
+    fs::create_dir_all(&entry.path).doing("create", &entry.path)?;
+    let arguments = [Path::new("--source"), Path::new(&client.source), &entry.path];
+    process::start(layout, &entry.name, &program("cairn-mount")?, &arguments)?;
+    ready::mount(layout, settings, entry).await
 }
 
 /// Returns a summary of the mounts and of the commands that the user can run next.
-fn summary(layout: &Layout, settings: &Settings) -> String {
+fn summary(layout: &Layout, settings: &Settings) -> Result<String, ControlError> {
     let own = std::env::current_exe().unwrap_or_else(|_| "cairnctl".into());
     let (own, data) = (ShellPath(&own), ShellPath(layout.dir()));
-    let mut text: Vec<String> = settings
-        .mount
-        .iter()
-        .map(|mount| {
-            let state = if is_mounted(&mount.path) { "mounted at" } else { "NOT mounted at" };
-            format!("{state}     {}", mount.path.display())
-        })
-        .collect();
+    let mut text = Vec::new();
+    for entry in &settings.mount {
+        let client = OwnClient::find(layout, settings, entry)?;
+        let state = if client.pid.and(client.mount()?).is_some() { "mounted at" } else { "NOT mounted at" };
+        text.push(format!("{state}     {}", entry.path.display()));
+    }
     text.push(format!("state          {own} dev status --data {data}"));
     text.push(format!("another mount  {own} dev mount --data {data} --mount DIR"));
     text.push(format!("stop           {own} dev down --data {data}"));
     text.push(format!("logs           {data}/log"));
-    text.join("\n")
+    Ok(text.join("\n"))
 }

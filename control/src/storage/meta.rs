@@ -199,7 +199,7 @@ fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(),
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
     // Change the owner whenever restored data exists, even if `cairn-meta restore` has just failed. An earlier restore
     // may have written the data and been interrupted before it changed the owner.
-    if data.join("identity.toml").exists() {
+    if data.join("identity.toml").try_exists().doing("read", &data)? {
         copy_owner(&data, owner, true)?;
     }
     match status.success() {

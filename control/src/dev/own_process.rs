@@ -1,0 +1,91 @@
+//! Finds the processes of a local cluster. A PID file proves nothing, because PIDs are reused and directories are
+//! copied. A process belongs to the cluster if it was started with the cluster's configuration file. If the directory
+//! has been renamed since, the proof is that the process writes to the cluster's log.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use cairn_proto::printable::ShellPath;
+use rustix::io::Errno;
+
+use super::layout::Layout;
+use crate::error::{ControlError, FileContext};
+
+/// Returns the PID of the named process, or `None` if it is not running.
+pub(super) fn running(layout: &Layout, name: &str) -> Result<Option<u32>, ControlError> {
+    let file = layout.pid_file(name);
+    let text = if_present(fs::read_to_string(&file)).doing("read", &file)?;
+    let Some(pid) = text.and_then(|text| text.trim().parse().ok()) else { return search(layout, name) };
+    let Some(directory) = started_in(name, pid)? else { return Ok(None) };
+    if is_same(&directory, layout.dir()) || writes_log(layout, name, pid) {
+        return Ok(Some(pid));
+    }
+    // The process may have exited since its command line was read.
+    if directory.exists() || started_in(name, pid)?.is_none() {
+        return Ok(None);
+    }
+    let reason = format!(
+        "cannot tell whether process {pid} belongs to this cluster, because it was started in {}, which is missing. If \
+         the cluster was moved from there, run `kill {pid}`. Otherwise remove {}",
+        ShellPath(&directory),
+        ShellPath(&file)
+    );
+    Err(ControlError::failed(name, reason))
+}
+
+/// Finds a process whose PID file is missing or damaged.
+fn search(layout: &Layout, name: &str) -> Result<Option<u32>, ControlError> {
+    for entry in fs::read_dir("/proc").doing("list", "/proc")? {
+        let Ok(pid) = entry.doing("list", "/proc")?.file_name().to_string_lossy().parse() else { continue };
+        if writes_log(layout, name, pid) && started_in(name, pid)?.is_some() {
+            return Ok(Some(pid));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the cluster directory in the command line of a process, if that process is the server or client `name` of
+/// any local cluster. A zombie has no command line.
+pub(super) fn started_in(name: &str, pid: u32) -> Result<Option<PathBuf>, ControlError> {
+    let path = format!("/proc/{pid}/cmdline");
+    let line = if_present(fs::read(&path)).doing("read", path)?.unwrap_or_default();
+    let mut arguments = line.split(|byte| *byte == 0).map(|argument| Path::new(OsStr::from_bytes(argument)));
+    Ok(arguments.find_map(|argument| Layout::dir_of_config(argument, name)).map(Path::to_owned))
+}
+
+/// Fails if one of these processes runs with the paths from before a rename of the directory.
+pub(super) fn check_not_moved(layout: &Layout, names: &[String]) -> Result<(), ControlError> {
+    for name in names {
+        if let Some(pid) = running(layout, name)?
+            && let Some(former) = started_in(name, pid)?.filter(|former| !is_same(former, layout.dir()))
+        {
+            let (former, data) = (ShellPath(&former), ShellPath(layout.dir()));
+            let reason = format!(
+                "it was moved from {former} while the cluster was running. Run `cairnctl dev down --data {data}`, and \
+                 then `cairnctl dev up --data {data}`"
+            );
+            return Err(ControlError::unusable(layout.dir(), reason));
+        }
+    }
+    Ok(())
+}
+
+fn writes_log(layout: &Layout, name: &str, pid: u32) -> bool {
+    fs::read_link(format!("/proc/{pid}/fd/1")).is_ok_and(|output| output == layout.log(name))
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().map(|found| (found.dev(), found.ino()));
+    one == other || matches!((identity(one), identity(other)), (Ok(one), Ok(other)) if one == other)
+}
+
+/// Returns `None` for a file or a process that does not exist, and keeps all other errors.
+fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -69,7 +69,10 @@ impl<R: Read> BackupReader<R> {
     pub fn new(input: R) -> io::Result<(Self, BackupHead)> {
         let mut reader = Self { input, hash: Hasher::new() };
         let mut begin = [0; MAGIC.len() + 4];
-        let is_one = reader.read(&mut begin).is_ok() && begin.starts_with(MAGIC);
+        let is_one = match reader.read(&mut begin) {
+            Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+            read => read.is_ok() && begin.starts_with(MAGIC),
+        };
         if !is_one {
             return Err(damaged("it is not a metadata backup"));
         }
@@ -134,6 +137,13 @@ mod tests {
             all.extend(records);
         }
         Ok((head, all))
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_read_may_still_be_a_backup() {
+        let error = BackupReader::new(std::fs::File::open("/").unwrap()).err().unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::IsADirectory);
+        assert_eq!(read(b"x").unwrap_err().to_string(), "it is not a metadata backup");
     }
 
     #[test]

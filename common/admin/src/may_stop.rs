@@ -85,7 +85,7 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
         );
         return vec![Reason::new("metadata-quorum", text)];
     }
-    let is_near = |server: &&&MetadataStatus| server.lag_entries.is_none_or(|lag| lag <= MAX_LAG_ENTRIES);
+    let is_near = |server: &&&MetadataStatus| server.lag_entries.is_some_and(|lag| lag <= MAX_LAG_ENTRIES);
     if left.iter().filter(is_near).count() < majority {
         let text = "another metadata server is needed for a majority but is still catching up: wait until `cairnctl \
             status` shows that it is 0 entries behind";
@@ -224,6 +224,9 @@ mod tests {
         assert_eq!(ids(&one_down, &["meta1"]), ["metadata-quorum"]);
         assert!(ids(&one_down, &["meta2"]).is_empty(), "it is down already");
         assert_eq!(ids(&[(Up, 0), (Up, 90_000), (Up, 0)], &["meta1"]), ["metadata-behind"]);
+        let mut unknown = group(&three);
+        unknown.metadata[1].lag_entries = None;
+        assert_eq!(metadata_reasons(&unknown, &["meta1".into()])[0].id, "metadata-behind");
         assert_eq!(ids(&[(Up, 0), (Up, 0), (Learner, 0)], &["meta1"]), ["metadata-quorum"], "a learner has no vote");
     }
 

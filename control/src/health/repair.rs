@@ -1,7 +1,7 @@
 //! `cairnctl repair`: starts re-creating the replicas of chunk servers that are down, without waiting for the servers
 //! to return.
 
-use cairn_admin::cluster_report::{counted, some_of};
+use cairn_admin::cluster_report::{StoredDataView, counted, some_of};
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
 use clap::Args;
@@ -29,19 +29,32 @@ pub(crate) async fn run(arguments: &RepairArguments) -> Result<(), ControlError>
 
 async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, ControlError> {
     let what = "start repair early";
-    let (leader, _) = client.status(BUSY_TIMEOUT).await?;
+    let (leader, status) = client.status(BUSY_TIMEOUT).await?;
     let servers = client.request_at(leader, what, &typed!(AdminRequest::StartRepair { servers })).await?;
     if servers.is_empty() {
         return Ok("There is nothing to start. `cairnctl status` shows whether any replicas are missing.".to_owned());
     }
     let servers = some_of(&servers);
-    let started = format!(
+    let mut started = format!(
         "Repair has started: the data of {servers} is being re-replicated to other servers. `cairnctl status` shows \
          the progress.\nA server that comes back online receives its share of the data again."
     );
-    let redundancy = client.details(leader, STATUS_TIMEOUT).await.redundancy;
-    Ok(match redundancy.and_then(|copies| copies.blocks_by_copies.first().copied()) {
-        None | Some(0) => started,
+    let details = client.details(leader, STATUS_TIMEOUT).await;
+    if let Some(missing @ 1..) =
+        details.stored_data.map(|data| StoredDataView::of(&data, status.replicas).missing_servers())
+    {
+        started +=
+            &format!("\nSome shards cannot be rebuilt without {}.", counted(missing.into(), "more chunk server"));
+    }
+    let lost = details
+        .redundancy
+        .and_then(|copies| copies.blocks_by_copies.first().copied().filter(|lost| *lost > 0 || copies.is_complete));
+    Ok(match lost {
+        Some(0) => started,
+        None => format!(
+            "{started}\nIt is not known yet whether the other servers have every block, so do not erase the disks of \
+             {servers} before the repair has ended."
+        ),
         Some(lost) => format!(
             "{started}\nNo running server has a replica of {}. Keep the disks of {servers}: those blocks will be \
              repaired when the disks are back online.",

@@ -3,11 +3,12 @@
 
 use std::fmt;
 
-use cairn_admin::cluster_report::{bytes, counted};
+use cairn_admin::cluster_report::{StoredDataView, bytes, counted, least_tolerated};
+use cairn_proto::ids::PoolId;
 use cairn_proto::pools::DiskLabel;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::AdminRequest;
-use cairn_proto::protocol::classes::{ClassReport, LabelReport};
+use cairn_proto::protocol::classes::{ClassReport, LabelReport, StoredData};
 use cairn_proto::protocol::folder_replicas::ReplicasReport;
 use cairn_proto::storage_class::StorageClass;
 use cairn_proto::typed;
@@ -15,14 +16,18 @@ use serde::Serialize;
 
 use crate::admin::{AdminClient, BUSY_TIMEOUT};
 use crate::error::ControlError;
-use crate::output;
 use crate::snapshots::interval;
+use crate::{compat, output};
 
 #[derive(Serialize)]
 pub(super) struct ClassesView {
     /// The class of the files that are not below any of the directories.
     default: ClassView,
     directories: Vec<ClassView>,
+    /// The classes that no directory has, but in which snapshots, backups or unconverted files still have data.
+    former_classes: Vec<ClassView>,
+    /// What holds for all data, or null if the leader is too old to report it.
+    stored_data: Option<StoredDataView>,
     labels: Vec<LabelView>,
     /// At least this many files and directories remain to be converted now.
     pending: u64,
@@ -39,7 +44,7 @@ struct ClassView {
     class: String,
     disks: &'static str,
     after_s: u32,
-    /// How many more chunk servers may fail, or null until disks are assigned to the class.
+    /// How many more chunk servers may fail, or null if that is unknown, or until disks are assigned to the class.
     tolerated_servers: Option<u8>,
     /// The same for failure domains.
     tolerated_domains: Option<u8>,
@@ -59,23 +64,37 @@ struct LabelView {
 impl ClassesView {
     pub(super) async fn fetch(client: &AdminClient) -> Result<Self, ControlError> {
         let what = "list the storage classes";
-        let (_, status) = client.status(BUSY_TIMEOUT).await?;
-        let classes = client.request(what, &typed!(AdminRequest::Classes)).await?;
+        let (classes, stored) = (typed!(AdminRequest::Classes), typed!(AdminRequest::StoredData));
+        // The leader waits for the reports of the chunk servers before it answers any of these.
+        let (status, classes, stored) =
+            tokio::join!(client.status(BUSY_TIMEOUT), client.request(what, &classes), client.request(what, &stored));
+        let (degraded, classes, stored) = (status?.1.under_replicated_blocks, classes?, compat::if_supported(stored)?);
         let replicas = client.request(what, &typed!(AdminRequest::Replicas)).await?;
-        Ok(Self::of(&classes, replicas, status.under_replicated_blocks))
+        Ok(Self::of(&classes, stored.as_ref(), replicas, degraded))
     }
 
-    fn of(report: &ClassReport, ReplicasReport { pending, waits_for, .. }: ReplicasReport, degraded: u64) -> Self {
-        let mut warnings = Vec::new();
+    fn of(report: &ClassReport, stored: Option<&StoredData>, replicas: ReplicasReport, degraded: u64) -> Self {
+        let ReplicasReport { pending, waits_for, .. } = replicas;
+        let (stored_data, mut warnings) = (stored.map(|data| StoredDataView::of(data, report.default)), Vec::new());
+        let caveat = match stored {
+            Some(data) if data.have_reported => None,
+            Some(_) => {
+                Some("a chunk server has not reported yet, so these figures may be wrong; run the command again")
+            }
+            None => Some("the figures ignore snapshots, backups, conversions and repairs; update the metadata servers"),
+        };
+        warnings.extend(caveat.map(str::to_owned));
         if degraded > 0 {
-            warnings.push(format!(
-                "{} replicas or shards, so fewer servers may fail than shown; `cairnctl status` shows the repair",
-                output::quantity(degraded, "block lacks", "blocks lack")
-            ));
+            let blocks = output::quantity(degraded, "block lacks", "blocks lack");
+            warnings.push(format!("{blocks} replicas or shards; `cairnctl status` shows the repair"));
         }
-        let mut view = |directory, class: StorageClass| {
-            let pool = report.pools.iter().find(|known| known.pool == class.last_pool(report.default));
-            let (tolerated, label) = (pool.and_then(|pool| pool.tolerated), class.pool.label());
+        warnings
+            .extend(stored_data.iter().flat_map(|data| data.pools.iter().filter_map(|pool| data.confinement(pool))));
+        let find = |pool: PoolId| report.pools.iter().find(|known| known.pool == pool);
+        let mut view = |directory, class: StorageClass, first: PoolId| {
+            let (pool, label) = (find(class.last_pool(report.default)), class.pool.label());
+            // Small files and the ends of large files stay in the first pool.
+            let tolerated = least_tolerated([find(first), pool].map(|pool| pool?.tolerated));
             let servers = report.labels.iter().find(|known| known.label == label).map_or(0, |known| known.servers);
             let (needed, disks) = (class.pool.width(report.default), DiskLabel::word(label));
             let warning = format!(
@@ -98,13 +117,29 @@ impl ClassesView {
                 waiting_bytes: pool.map_or(0, |pool| pool.waiting_bytes),
             }
         };
-        let directories =
-            report.directories.iter().map(|(path, class)| view(Some(output::directory_text(path)), *class));
+        let directories = report
+            .directories
+            .iter()
+            .map(|(path, class)| view(Some(output::directory_text(path)), *class, class.first_pool(report.default)));
         let directories = directories.collect();
-        let default = view(None, StorageClass::with_replicas(report.default));
+        let default = view(None, StorageClass::with_replicas(report.default), PoolId::DEFAULT);
+        let former = stored_data.iter().flat_map(|data| &data.pools).filter(|stored| !stored.has_class);
+        let former_classes =
+            former.map(|stored| view(None, StorageClass { pool: stored.pool, after_s: 0 }, stored.pool)).collect();
         let labels = report.labels.iter().map(LabelView::of).collect();
         let (counted, has_backups) = (report.is_complete, report.has_backups);
-        Self { default, directories, labels, pending, waits_for, counted, has_backups, warnings }
+        Self {
+            default,
+            directories,
+            former_classes,
+            stored_data,
+            labels,
+            pending,
+            waits_for,
+            counted,
+            has_backups,
+            warnings,
+        }
     }
 }
 
@@ -119,21 +154,28 @@ impl LabelView {
 impl fmt::Display for ClassesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "CLASS  DISKS  AFTER  MAY FAIL               WAITING      DIRECTORY")?;
-        for view in self.directories.iter().chain([&self.default]) {
+        let is_unknown = self.stored_data.iter().flat_map(|data| &data.pools).any(|pool| pool.tolerated.is_none());
+        let present = self.directories.iter().chain([&self.default]).map(|view| (view, "(all other files)"));
+        let former = self.former_classes.iter().map(|view| (view, "(snapshots, backups or unconverted files)"));
+        for (view, users) in present.chain(former) {
             let after = if view.after_s == 0 { "-".to_owned() } else { interval::text(view.after_s.into()) };
             let tolerated = match view.tolerated_servers.zip(view.tolerated_domains) {
                 Some((servers, domains)) => {
                     format!("{}, {}", counted(servers.into(), "server"), counted(domains.into(), "domain"))
                 }
+                None if is_unknown => "(unknown)".to_owned(),
                 None => "(being placed)".to_owned(),
             };
             let waiting = format!("{}{}", if self.counted { "" } else { ">" }, bytes(view.waiting_bytes));
-            let directory = Printable(view.directory.as_deref().unwrap_or("(all other files)"));
+            let directory = Printable(view.directory.as_deref().unwrap_or(users));
             writeln!(
                 f,
                 "{:<5}  {:<5}  {after:<5}  {tolerated:<21}  {waiting:<11}  {directory}",
                 view.class, view.disks
             )?;
+        }
+        if let Some(data) = &self.stored_data {
+            writeln!(f, "may fail for all data, including what snapshots and backups keep in other classes: {data}")?;
         }
         for LabelView { label, disks, servers, capacity_bytes, free_bytes } in
             self.labels.iter().filter(|_| self.labels.len() > 1)
@@ -161,28 +203,56 @@ impl fmt::Display for ClassesView {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::ids::PoolId;
-    use cairn_proto::protocol::classes::PoolReport;
+    use cairn_proto::pools::Code;
+    use cairn_proto::protocol::classes::{PoolReport, StoredPool};
 
     use super::*;
 
-    fn shown(is_complete: bool, degraded: u64) -> String {
-        let pools = vec![PoolReport { pool: PoolId::DEFAULT, tolerated: Some((2, 1)), waiting_bytes: 2048 }];
-        let (directories, labels) = (Vec::new(), Vec::new());
+    /// Shows a 4+2 directory whose small files are in one failure domain, and a snapshot that has one replica.
+    /// `have_reported` is `None` for an older leader.
+    fn shown(is_complete: bool, have_reported: Option<bool>, degraded: u64) -> String {
+        let (coded, single) = (PoolId::with_code(Code::ALL[1]), PoolId::with_replicas(1));
+        let all = [(PoolId::DEFAULT, Some((2, 0))), (single, Some((0, 0))), (coded, Some((1, 1)))];
+        let pools = all.map(|(pool, tolerated)| PoolReport { pool, tolerated, waiting_bytes: 2048 }).into();
+        let (directories, labels) = (vec![(b"/d".to_vec(), StorageClass { pool: coded, after_s: 0 })], Vec::new());
         let report = ClassReport { default: 3, directories, pools, labels, is_complete, has_backups: false };
+        let pools = all.map(|(pool, tolerated)| StoredPool {
+            pool,
+            has_blocks: true,
+            has_class: pool != single,
+            tolerated,
+            missing_servers: 0,
+            missing_labelled_servers: 0,
+            confined_domains: None,
+        });
+        let stored =
+            have_reported.map(|have_reported| StoredData { pools: pools.into(), have_reported, lost_backup_blocks: 0 });
         let replicas =
             ReplicasReport { default: 3, folders: Vec::new(), pending: 0, converted_bytes: 0, waits_for: None };
-        ClassesView::of(&report, replicas, degraded).to_string()
+        ClassesView::of(&report, stored.as_ref(), replicas, degraded).to_string()
     }
 
     #[test]
     fn an_incomplete_count_is_shown_as_a_lower_bound() {
-        assert!(shown(true, 0).contains(" 2.0 KiB") && shown(false, 0).contains(" >2.0 KiB"));
+        assert!(shown(true, None, 0).contains(" 2.0 KiB") && shown(false, None, 0).contains(" >2.0 KiB"));
     }
 
     #[test]
-    fn the_tolerated_failures_do_not_hold_for_blocks_that_await_repair() {
-        assert!(shown(true, 0).contains("2 servers, 1 domain") && !shown(true, 0).contains("warning"));
-        assert!(shown(true, 1).contains("warning: 1 block lacks replicas or shards, so fewer servers may fail"));
+    fn small_files_and_snapshots_count() {
+        let text = shown(true, Some(true), 0);
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(lines[1].starts_with("4+2") && lines[1].contains("1 server, 0 domains"), "{text}");
+        assert!(
+            lines[3].starts_with("1 ") && lines[3].contains("0 servers") && lines[3].contains("snapshots"),
+            "{text}"
+        );
+        assert!(text.ends_with("0 chunk servers, or 0 failure domains\n"), "{text}");
+    }
+
+    #[test]
+    fn repairs_and_uncertain_figures_have_warnings() {
+        assert!(shown(true, Some(true), 1).contains("warning: 1 block lacks replicas or shards"));
+        assert!(shown(true, Some(false), 0).contains("warning: a chunk server has not reported"));
+        assert!(shown(true, None, 0).contains("warning: the figures ignore snapshots"));
     }
 }

@@ -3,6 +3,7 @@
 
 use std::fmt::{self, Write as _};
 
+use cairn_proto::protocol::classes::StoredPool;
 use cairn_proto::protocol::redundancy::Redundancy;
 use serde::Serialize;
 
@@ -19,7 +20,7 @@ pub struct CopiesView {
     pub counted: bool,
     /// The inode numbers of files that reference a block with no replica. The list is truncated if there are many.
     pub damaged_files: Vec<u64>,
-    /// The replication factors that are set on directories and differ from the cluster's default.
+    /// The replication factors of directories, snapshots and backups that differ from the cluster's default.
     pub folder_replicas: Vec<u8>,
     /// Whether some files do not have their directory's replication factor yet.
     pub converting: bool,
@@ -44,12 +45,18 @@ impl CopiesView {
         }
     }
 
+    /// Takes into account the blocks that have all their replicas, but fewer than the default.
+    pub fn with(self, pools: &[StoredPool]) -> Self {
+        let factors = pools.iter().filter(|stored| stored.has_blocks).map(|stored| stored.pool.copies(self.replicas));
+        Self { fewest: factors.fold(self.fewest, u8::min), ..self }
+    }
+
     /// Describes the replication factors in use, for display.
     pub(super) fn wanted(&self) -> String {
         let others: Vec<String> = self.folder_replicas.iter().map(u8::to_string).collect();
         match others.is_empty() {
             true => self.replicas.to_string(),
-            false => format!("{} (in some directories {})", self.replicas, others.join(" or ")),
+            false => format!("{} (in some directories, snapshots or backups {})", self.replicas, others.join(" or ")),
         }
     }
 }

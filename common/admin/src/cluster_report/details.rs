@@ -10,7 +10,7 @@ use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::block_report::SpaceReport;
 use cairn_proto::protocol::catalog::{CatalogRequest, CatalogSummary};
 use cairn_proto::protocol::certificates::CertificateStatus;
-use cairn_proto::protocol::classes::Compression;
+use cairn_proto::protocol::classes::{Compression, StoredData};
 use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
 use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::quotas::{QuotaRequest, QuotaSummary};
@@ -19,6 +19,7 @@ use cairn_proto::protocol::repair::RepairOutlook;
 use cairn_proto::protocol::slow_disks::SlowDisk;
 use cairn_proto::protocol::snapshot_health::SnapshotHealth;
 use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotSummary};
+use cairn_proto::protocol::waiting_work::WaitingWork;
 use cairn_proto::protocol::weights::WeightStatus;
 use cairn_proto::protocol::workers::FailingWorker;
 use cairn_proto::typed;
@@ -70,6 +71,10 @@ pub struct Details {
     pub snapshot_health: Option<SnapshotHealth>,
     /// The leader's workers that keep failing.
     pub failing_workers: Option<Vec<FailingWorker>>,
+    /// The failures that the stored data tolerates.
+    pub stored_data: Option<StoredData>,
+    /// The background work that cannot continue.
+    pub waiting_work: Option<Vec<WaitingWork>>,
     /// The number of requests that the leader has not answered.
     pub unanswered: u64,
 }
@@ -103,6 +108,8 @@ impl Details {
             fetch(&ask, typed!(AdminRequest::Losses), &mut all.losses),
             fetch(&ask, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),
             fetch(&ask, typed!(AdminRequest::SnapshotHealth), &mut all.snapshot_health),
+            fetch(&ask, typed!(AdminRequest::StoredData), &mut all.stored_data),
+            fetch(&ask, typed!(AdminRequest::WaitingWork), &mut all.waiting_work),
             fetch(&ask, typed!(AdminRequest::FailingWorkers), &mut all.failing_workers)
         );
         Self { unanswered: unanswered.load(Ordering::Relaxed), ..all }

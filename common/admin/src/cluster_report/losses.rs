@@ -4,7 +4,7 @@
 use std::fmt;
 
 use cairn_proto::clock::Timestamp;
-use cairn_proto::printable::Printable;
+use cairn_proto::printable::{Printable, escape_invalid};
 use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
 use serde::Serialize;
 
@@ -50,9 +50,7 @@ impl LossView {
     pub fn of(loss: &RecordedLoss) -> Self {
         let RecordedLoss { time, session, certificate, client, reason, recovery, count, lost_bytes, named } =
             loss.clone();
-        let paths = named
-            .iter()
-            .map(|(kind, path)| LostPath { path: String::from_utf8_lossy(path).into_owned(), lost: kind.as_str() });
+        let paths = named.iter().map(|(kind, path)| LostPath { path: escape_invalid(path), lost: kind.as_str() });
         let (time_s, session, paths) = (time.seconds, session.0, paths.collect());
         Self { time_s, session, certificate, client, reason, recovery, count, lost_bytes, paths }
     }
@@ -77,7 +75,7 @@ pub struct MappingView {
 impl MappingView {
     /// Converts the leader's record.
     pub fn of(SharedMapping { time, client, path }: &SharedMapping) -> Self {
-        Self { time_s: time.seconds, client: client.clone(), path: String::from_utf8_lossy(path).into_owned() }
+        Self { time_s: time.seconds, client: client.clone(), path: escape_invalid(path) }
     }
 }
 

@@ -17,7 +17,9 @@ mod slow_disks;
 mod snapshot_health;
 mod snapshots;
 mod space;
+mod stored_data;
 pub mod text;
+mod waiting_work;
 
 pub use details::{Details, MissingDetail};
 pub use health::{Assessed, Health, assess};
@@ -25,4 +27,5 @@ pub use quotas::{QuotasView, UsageView};
 pub use report::{LocalGatewayReport, MountReport, NodeReport, Report};
 pub use snapshot_health::DirectoryHealthView;
 pub use snapshots::SnapshotsView;
+pub use stored_data::{StoredDataView, least_tolerated};
 pub use text::{bytes, counted, json_text, quantity, some_of};

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use cairn_proto::printable::Printable;
+use cairn_proto::printable::{Printable, escape_invalid};
 use cairn_proto::protocol::quotas::{DirectoryUsage, QuotaSummary};
 use serde::Serialize;
 
@@ -33,7 +33,7 @@ impl UsageView {
     pub fn of(DirectoryUsage { directory, path, used, quota }: &DirectoryUsage) -> Self {
         Self {
             inode: directory.0,
-            path: path.as_deref().map(|path| String::from_utf8_lossy(path).into_owned()),
+            path: path.as_deref().map(escape_invalid),
             used_bytes: used.bytes,
             used_inodes: used.inodes,
             limit_bytes: quota.bytes,

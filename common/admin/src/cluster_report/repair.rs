@@ -18,7 +18,7 @@ pub enum RepairState {
     Running,
     /// The leader still waits for a chunk server to return.
     Scheduled,
-    /// Too few chunk servers or disks are up.
+    /// Too few chunk servers or disks are up, or the disks have no room.
     Blocked,
 }
 
@@ -34,7 +34,7 @@ pub struct RepairView {
     pub begins_in_s: Option<u64>,
     /// The chunk servers that are down and still own partitions.
     pub absent: Vec<AbsentView>,
-    /// How many more chunk servers must be up before the absent ones can be replaced.
+    /// How many more chunk servers must be up to replace the absent ones, and to store every shard.
     pub missing_servers: u32,
     /// How many more working disks are needed for the highest replication factor that is in use.
     pub missing_disks: u32,
@@ -69,6 +69,19 @@ impl RepairView {
         Self { state, blocks, begins_in_s, absent, missing_servers, missing_disks }
     }
 
+    /// Adds the obstacles that do not keep the leader from replacing servers: the servers that a code lacks, and copies
+    /// that cannot be stored.
+    pub fn with(self, servers_for_shards: u32, copying_waits: bool) -> Self {
+        let is_blocked = self.state == RepairState::Running && (servers_for_shards > 0 || copying_waits);
+        let state = if is_blocked { RepairState::Blocked } else { self.state };
+        Self { state, missing_servers: self.missing_servers.max(servers_for_shards), ..self }
+    }
+
+    /// Returns whether the repair needs more servers or disks.
+    pub(super) fn has_need(&self) -> bool {
+        self.missing_servers > 0 || self.missing_disks > 0
+    }
+
     /// Returns the names of the absent servers that are not being replaced yet.
     pub(super) fn awaited(&self) -> Vec<String> {
         let awaited = self.absent.iter().filter(|server| server.replaced_in_s != Some(0));
@@ -90,7 +103,8 @@ impl fmt::Display for RepairView {
         let blocks = counted(self.blocks, "block");
         match (self.state, self.begins_in_s.map(duration)) {
             (RepairState::Idle, _) => write!(f, "no block is waiting for repair"),
-            (RepairState::Blocked, _) => write!(f, "repair of {blocks} needs {}", self.need()),
+            (RepairState::Blocked, _) if self.has_need() => write!(f, "repair of {blocks} needs {}", self.need()),
+            (RepairState::Blocked, _) => write!(f, "repair of {blocks} is waiting"),
             (RepairState::Scheduled, Some(wait)) => write!(f, "repair of {blocks} begins in {wait}"),
             (_, Some(wait)) => write!(f, "repair of {blocks} is in progress, and a part of it begins in {wait}"),
             (_, None) => write!(f, "repair of {blocks} is in progress"),

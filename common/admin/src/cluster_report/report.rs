@@ -10,6 +10,7 @@ use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus};
 use cairn_proto::protocol::availability::Availability;
+use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use cairn_proto::protocol::workers::FailingWorker;
 use cairn_proto::protocol::write_reserve::ReserveStatus;
@@ -28,7 +29,9 @@ use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::snapshot_health::SnapshotHealthView;
 use crate::cluster_report::snapshots::SnapshotsView;
 use crate::cluster_report::space::SpaceView;
+use crate::cluster_report::stored_data::StoredDataView;
 use crate::cluster_report::text::bytes;
+use crate::cluster_report::waiting_work::WaitingView;
 
 /// The state of a cluster. An unknown value is shown as null in JSON and as "?" in text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -53,6 +56,10 @@ pub struct Report {
     pub under_replicated: Option<u64>,
     /// The replica counts of blocks, or null if the leader is too old to report them.
     pub copies: Option<CopiesView>,
+    /// The failures that the stored data tolerates, or null if the leader is too old to report them.
+    pub stored_data: Option<StoredDataView>,
+    /// The background work that cannot continue, or null if the leader is too old to report it.
+    pub waiting_work: Option<Vec<WaitingView>>,
     /// The state of repair, or null if the leader is too old to report it.
     pub repair: Option<RepairView>,
     /// Whether files can be written, or null if the leader is too old to report it.
@@ -264,6 +271,10 @@ impl Report {
             Some(redundancy) => redundancy.blocks_by_copies.iter().skip(1).sum(),
             None => status.under_replicated_blocks,
         };
+        let stored_data = details.stored_data.as_ref().map(|data| StoredDataView::of(data, status.replicas));
+        let pools = details.stored_data.as_ref().map_or(&[][..], |data| &data.pools);
+        let for_shards = stored_data.as_ref().map_or(0, StoredDataView::missing_servers);
+        let copying_waits = details.waiting_work.iter().flatten().any(|waiting| waiting.kind == WorkKind::Copying);
         Self {
             cluster: Some(status.cluster.to_string()),
             leader: leader.map(|server| server.member.name.clone()),
@@ -274,8 +285,13 @@ impl Report {
             moving_partitions: Some(status.moving_partitions),
             replicas: Some(status.replicas),
             under_replicated: Some(status.under_replicated_blocks),
-            copies: details.redundancy.as_ref().map(CopiesView::of),
-            repair: details.repair.as_ref().map(|outlook| RepairView::of(outlook, repairable)),
+            copies: details.redundancy.as_ref().map(|redundancy| CopiesView::of(redundancy).with(pools)),
+            stored_data,
+            waiting_work: details.waiting_work.as_ref().map(|all| all.iter().map(WaitingView::of).collect()),
+            repair: details
+                .repair
+                .as_ref()
+                .map(|outlook| RepairView::of(outlook, repairable).with(for_shards, copying_waits)),
             availability: details.availability.as_ref().map(AvailabilityView::of),
             certificates: details.certificates.as_ref().map(|known| known.iter().map(CertificateView::of).collect()),
             access: details.access.as_ref().map(AccessView::of),
@@ -342,8 +358,9 @@ impl Report {
             if let Some(skew) = node.clock_skew_ms {
                 write!(f, "  clock {skew:+} ms")?;
             }
-            if !node.disks.is_empty() {
-                let sum = |of: fn(&DiskView) -> u64| node.disks.iter().map(of).sum::<u64>();
+            let working = || node.disks.iter().filter(|disk| disk.failure.is_none());
+            if working().next().is_some() {
+                let sum = |of: fn(&DiskView) -> u64| working().map(of).sum::<u64>();
                 let (free, capacity) = (sum(|d| d.free_bytes), sum(|d| d.capacity_bytes));
                 write!(f, "  {} of {} free, {} blocks", bytes(free), bytes(capacity), sum(|d| d.blocks))?;
                 match sum(|d| d.damaged_blocks) {
@@ -378,6 +395,8 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".to_owned());
         let number = |value: Option<u64>| value.map_or_else(|| "?".to_owned(), |value| value.to_string());
+        let is_unknown =
+            |copies: &CopiesView| !copies.counted && copies.blocks_by_copies.iter().all(|blocks| *blocks == 0);
         writeln!(f, "cluster   {}", text(&self.cluster))?;
         let leader = self.leader.clone().unwrap_or_else(|| "none".to_owned());
         writeln!(
@@ -391,12 +410,15 @@ impl fmt::Display for Report {
             f,
             "data      {} replicas, {} blocks under-replicated, table {}, {} partitions moving",
             number(self.replicas.map(u64::from)),
-            number(self.under_replicated),
+            number(self.under_replicated.filter(|_| !self.copies.as_ref().is_some_and(is_unknown))),
             number(self.table_epoch),
             number(self.moving_partitions)
         )?;
         if let Some(copies) = &self.copies {
             write!(f, "{copies}")?;
+        }
+        if let Some(data) = &self.stored_data {
+            writeln!(f, "may fail  {data}")?;
         }
         if let Some(space) = &self.space {
             write!(f, "{space}")?;
@@ -430,7 +452,8 @@ impl fmt::Display for Report {
             let pid = gateway.pid.map_or_else(String::new, |pid| format!("  pid {pid}"));
             writeln!(f, "gateway\n  {}  {:8}  {}{pid}", gateway.name, gateway.state, gateway.endpoint)?;
         }
-        writeln!(f, "sessions{}", if self.sessions.is_empty() { "  none" } else { "" })?;
+        let none = if self.leader.is_some() { "  none" } else { "  ?" };
+        writeln!(f, "sessions{}", if self.sessions.is_empty() { none } else { "" })?;
         for session in &self.sessions {
             write!(f, "  {}  {}, {} files open", session.session, Printable(&session.client), session.open_files)?;
             match session.silent_ms {
@@ -602,6 +625,6 @@ mod tests {
         assert_eq!(json["nodes"][0]["state"], "down");
         assert_eq!(json["nodes"][0]["address"], "127.0.0.1:7001");
         assert!(json["mounts"].as_array().unwrap().is_empty());
-        assert!(report.to_string().contains("leader    none"));
+        assert!(report.to_string().contains("leader    none") && report.to_string().contains("sessions  ?"));
     }
 }

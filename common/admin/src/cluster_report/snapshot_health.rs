@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use cairn_proto::printable::Printable;
+use cairn_proto::printable::{Printable, escape_invalid};
 use cairn_proto::protocol::snapshot_health::{DirectoryHealth, OverdueSchedule, ReceivingDirectory, SnapshotHealth};
 use serde::Serialize;
 
@@ -121,7 +121,7 @@ impl ReceivedView {
 }
 
 fn text_of(path: &[u8]) -> String {
-    String::from_utf8_lossy(path).into_owned()
+    escape_invalid(path)
 }
 
 fn title(inode: u64, path: Option<&str>) -> String {

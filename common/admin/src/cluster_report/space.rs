@@ -43,8 +43,9 @@ impl SpaceView {
         }
     }
 
-    /// Adds what compression saves.
+    /// Adds what compression saves. A sum that covers none of the blocks means that the leader could not find out.
     pub fn with(self, compression: Option<Compression>) -> Self {
+        let compression = compression.filter(|sum| sum.stored_bytes > 0 || self.live_bytes == 0);
         let percent = |Compression { stored_bytes, saved_bytes }| {
             (saved_bytes > 0).then(|| {
                 (100 * u128::from(stored_bytes)).div_ceil(u128::from(stored_bytes) + u128::from(saved_bytes)) as u64
@@ -86,6 +87,8 @@ mod tests {
             with(1 << 30).ends_with("reclaim; compressed to 75%, which saves 1.0 GiB\n")
                 && with(0).ends_with("reclaim\n")
         );
+        let saved = |report| SpaceView::of(report).with(Some(Compression::default())).compression_saved_bytes;
+        assert_eq!([report, SpaceReport::default()].map(saved), [None, Some(0)]);
         let busy = SpaceReport { dead_bytes: 4 << 20, returned_bytes_per_second: 2 << 20, ..report };
         let text = SpaceView::of(busy).to_string();
         assert!(text.contains("4.0 MiB to reclaim (2.0 MiB per second, 2 s left)"), "{text}");

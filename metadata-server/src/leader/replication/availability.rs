@@ -68,7 +68,7 @@ fn assess(
     let partitions = table.rows.len() as u32;
     let all = table.block_pools().flat_map(|pool| pool.partitions(partitions)).map(PartitionId);
     for partition in all.filter(|partition| counts(*partition)) {
-        let copies = disk_view.copies(partition, &[]);
+        let copies = disk_view.copies(partition);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
         found.partitions += 1;
         // If a directory's own pool cannot accept a write, the write goes to the default pool. Writes therefore fail

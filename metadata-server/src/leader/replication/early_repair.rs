@@ -57,14 +57,13 @@ pub(super) fn outlook_of(
     let absent: Vec<AbsentServer> = absent.collect();
     let up = servers.iter().filter(|server| server.silence(now) <= timings.chunk_timeout);
     let disks: Vec<u32> = up.map(|server| server.working().count() as u32).filter(|disks| *disks > 0).collect();
-    // Absent servers are replaced even if a code then lacks servers, because that repairs everything else.
+    // Absent servers are replaced even if a code then lacks servers, because that repairs everything else. The
+    // report on the stored data states that shortage.
     let needed_servers = if absent.is_empty() { 0 } else { u32::from(table.replicas) };
-    let widest = table.block_pools().filter_map(|pool| pool.code()).map(|code| code.width()).max().unwrap_or(0);
-    let for_shards = u32::from(widest).saturating_sub(disks.len() as u32);
     RepairOutlook {
         absent,
         missing_servers: needed_servers.saturating_sub(disks.len() as u32),
-        missing_disks: u32::from(table.most_replicas()).saturating_sub(disks.iter().sum()).max(for_shards),
+        missing_disks: u32::from(table.most_replicas()).saturating_sub(disks.iter().sum()),
     }
 }
 

@@ -6,6 +6,8 @@
 //! continues in the background ([`super::replica_count`]). Later requests include its numbers, but their results are
 //! still marked as incomplete.
 
+pub(crate) mod stored_data;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 

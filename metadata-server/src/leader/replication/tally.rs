@@ -4,7 +4,7 @@
 //! every referenced block of the partition must be visited. The partitions with the fewest owners are visited first, so
 //! that the first step finds the blocks that are most at risk.
 //!
-//! A coded block counts as having the number of replicas that would tolerate as many further losses as its shards do.
+//! A coded block counts as having the number of replicas that would tolerate the loss of as many servers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -16,6 +16,7 @@ use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::redundancy::{LostBlock, MAX_LOST_BLOCK_FILES, MAX_LOST_BLOCKS, Redundancy};
 
 use crate::namespace::{missing, partition_blocks};
+use crate::placement::spare_groups;
 use crate::storage::{ReadView, StorageError};
 
 const FIRST_BLOCK: BlockId = BlockId { pool: PoolId(0), hash: BlockHash([0; 32]) };
@@ -35,34 +36,65 @@ pub(crate) struct DiskView {
 }
 
 impl DiskView {
-    /// Returns the number of replicas of a block in the partition, given the disks that lack the block.
-    pub(crate) fn copies(&self, partition: PartitionId, lacking: &[DiskId]) -> usize {
-        if let Some(code) = partition.pool().code() {
-            return code.copies(partition.parts().filter(|part| self.copies(*part, lacking) > 0).count());
-        }
-        let row = self.table.row(partition);
-        let has = |disk: &&DiskId| self.present.contains(disk) && !lacking.contains(disk);
-        let new = row.next.iter().filter(|disk| !row.current.contains(disk));
-        let filled = if self.queued.contains(&partition) { new.filter(has).count() } else { 0 };
-        row.current.iter().filter(has).count() + filled
+    /// Returns the working disks that have a replica or a shard in this row, given the disks that lack it.
+    fn in_row(&self, part: PartitionId, lacking: &[DiskId]) -> impl Iterator<Item = DiskId> {
+        let row = self.table.row(part);
+        let filled = row.next.iter().filter(move |disk| !row.current.contains(disk) && self.queued.contains(&part));
+        row.current
+            .iter()
+            .chain(filled)
+            .copied()
+            .filter(move |disk| self.present.contains(disk) && !lacking.contains(disk))
     }
 
-    /// Returns the block that entries of the repair queue are about, with its number of replicas. A coded block is
-    /// returned only for the first of its shards in the queue, so that it counts once.
+    /// Returns a disk for each available replica or shard of a block in the partition. `lacking` lists the disks that
+    /// lack each part of the block, or is empty.
+    pub(crate) fn holders(&self, partition: PartitionId, lacking: &[Vec<DiskId>]) -> Vec<DiskId> {
+        // A shard that is moving counts once.
+        let most = partition.pool().code().map_or(usize::MAX, |_| 1);
+        let lacking = lacking.iter().map(Vec::as_slice).chain(std::iter::repeat(&[][..]));
+        partition.parts().zip(lacking).flat_map(|(part, lacking)| self.in_row(part, lacking).take(most)).collect()
+    }
+
+    /// Returns the holders of the block that entries of the repair queue are about. Those of a coded block are returned
+    /// only for the first of its shards in the queue, so that it counts once.
+    pub(crate) fn holders_of_queued(
+        &self,
+        view: &dyn ReadView,
+        name: BlockId,
+        lacking: &[DiskId],
+    ) -> Result<Option<Vec<DiskId>>, StorageError> {
+        let partition = name.whole().partition(self.table.rows.len() as u32);
+        let Some((_, position)) = name.pool.shard() else { return Ok(Some(self.in_row(partition, lacking).collect())) };
+        let lacking = missing::of_parts(view, name.whole())?;
+        let is_first = lacking.iter().position(|disks| !disks.is_empty()) == Some(position.into());
+        Ok(is_first.then(|| self.holders(partition, &lacking)))
+    }
+
+    /// Returns the number of replicas that these holders amount to. Shards on one server are lost together.
+    fn copies_on(&self, pool: PoolId, holders: &[DiskId]) -> usize {
+        let Some(needed) = pool.code().map(|code| usize::from(code.data())) else { return holders.len() };
+        let servers = holders.iter().map(|disk| self.table.disks.get(disk).map(|location| location.node));
+        usize::from(holders.len() >= needed) + usize::from(spare_groups(servers, needed))
+    }
+
+    /// Returns the number of replicas of the partition's blocks that are not in the repair queue.
+    pub(crate) fn copies(&self, partition: PartitionId) -> usize {
+        match partition.pool().code() {
+            Some(_) => self.copies_on(partition.pool(), &self.holders(partition, &[])),
+            None => self.in_row(partition, &[]).count(),
+        }
+    }
+
+    /// Works like [`Self::holders_of_queued`], but returns the block and its number of replicas.
     pub(crate) fn of_queued(
         &self,
         view: &dyn ReadView,
         name: BlockId,
         lacking: &[DiskId],
     ) -> Result<Option<(BlockId, usize)>, StorageError> {
-        let (block, count) = (name.whole(), self.table.rows.len() as u32);
-        let Some((code, position)) = name.pool.shard() else {
-            return Ok(Some((block, self.copies(block.partition(count), lacking))));
-        };
-        let lacking = missing::of_parts(view, block)?;
-        let is_first = lacking.iter().position(|disks| !disks.is_empty()) == Some(position.into());
-        let shards = block.partition(count).parts().zip(&lacking).filter(|(part, disks)| self.copies(*part, disks) > 0);
-        Ok(is_first.then(|| (block, code.copies(shards.count()))))
+        let block = name.whole();
+        Ok(self.holders_of_queued(view, name, lacking)?.map(|holders| (block, self.copies_on(block.pool, &holders))))
     }
 
     /// Returns the ranges of partitions whose blocks must be visited. The partitions with the fewest replicas come
@@ -73,7 +105,7 @@ impl DiskView {
             let all = pool.partitions(self.table.rows.len() as u32);
             let mut by_copies = vec![Vec::new(); self.table.replicas_of(pool).into()];
             for partition in all.clone() {
-                if let Some(partitions) = by_copies.get_mut(self.copies(PartitionId(partition), &[])) {
+                if let Some(partitions) = by_copies.get_mut(self.copies(PartitionId(partition))) {
                     partitions.push(partition);
                 }
             }
@@ -226,7 +258,7 @@ impl Tally {
                 })?;
             }
             for partition in blocks.chunk_by(|a, b| a.partition(count) == b.partition(count)) {
-                if self.disk_view.copies(partition[0].partition(count), &[]) == run.copies {
+                if self.disk_view.copies(partition[0].partition(count)) == run.copies {
                     for block in partition.iter().filter(|block| **block <= end && !queued.contains(block)) {
                         self.add(view, *block, run.copies)?;
                     }

@@ -1,5 +1,7 @@
 //! Advice that several findings share: when repair begins, what blocks a repair, and how to add servers.
 
+use cairn_proto::protocol::waiting_work::WorkKind;
+
 use crate::cluster_report::repair::RepairState;
 use crate::cluster_report::report::{NodeReport, Report};
 use crate::cluster_report::text::{duration, some_of};
@@ -8,21 +10,35 @@ use crate::cluster_report::text::{duration, some_of};
 const RULE: &str = "other chunk servers take over from a server that has been down for 10 minutes, if the number of \
                     running servers is at least the replication factor";
 
+/// Returns why this kind of work waits and what lets it continue, if it waits.
+pub(super) fn obstacle(report: &Report, kind: WorkKind) -> Option<String> {
+    let waiting = report.waiting_work.iter().flatten().find(|waiting| waiting.kind == kind)?;
+    Some(format!("{} waits, because {}: {}", waiting.work, waiting.cause, waiting.remedy))
+}
+
 /// Describes when missing replicas will be repaired, or what the repair needs first.
 pub(super) fn repair(report: &Report) -> String {
     let Some(repair) = &report.repair else { return format!("missing replicas are repaired automatically; {RULE}") };
     match repair.state {
         RepairState::Idle => repair.to_string(),
         RepairState::Blocked if repair.missing_servers > 0 => {
-            format!("{repair}: start {}, or {}", some_of(&repair.awaited()), join(report))
+            let absent: Vec<String> = repair.absent.iter().map(|server| server.name.clone()).collect();
+            let start = if absent.is_empty() { String::new() } else { format!("start {}, or ", some_of(&absent)) };
+            let has_failed =
+                |node: &NodeReport| !node.disks.is_empty() && node.disks.iter().all(|disk| disk.failure.is_some());
+            let replace = if report.nodes.iter().any(has_failed) { "replace the failed disks, or " } else { "" };
+            format!("{repair}: {start}{replace}{}", join(report))
         }
-        RepairState::Blocked => format!("{repair}: add a disk with `cairnctl disk add DIR`, or {}", join(report)),
-        RepairState::Scheduled | RepairState::Running => {
+        RepairState::Blocked if repair.missing_disks > 0 => {
+            format!("{repair}: add a disk with `cairnctl disk add DIR`, or {}", join(report))
+        }
+        RepairState::Blocked | RepairState::Scheduled | RepairState::Running => {
             let mut parts = vec![repair.to_string()];
             if repair.begins_in_s.is_some() {
                 parts.push(format!("{} starts it now", report.command("repair")));
             }
-            if repair.missing_disks > 0 {
+            parts.extend(obstacle(report, WorkKind::Copying));
+            if repair.has_need() {
                 parts.push(format!("the replicas of some directories also need {}", repair.need()));
             }
             let full = full_disks(report);
@@ -43,11 +59,19 @@ pub(super) fn repair(report: &Report) -> String {
 pub(super) fn takeover(report: &Report) -> String {
     let Some(repair) = &report.repair else { return RULE.to_owned() };
     match repair.begins_in_s {
+        Some(wait) if repair.has_need() => format!(
+            "other servers take over in {}, or now with {}, but some of the data needs {}",
+            duration(wait),
+            report.command("repair"),
+            repair.need()
+        ),
         Some(wait) => {
             format!("other servers take over in {}, or now with {}", duration(wait), report.command("repair"))
         }
-        None if repair.missing_servers > 0 => format!("other servers cannot take over without {}", repair.need()),
-        None if !repair.absent.is_empty() => "other servers are taking over".to_owned(),
+        None if repair.has_need() => format!("other servers cannot take over without {}", repair.need()),
+        None if !repair.absent.is_empty() => {
+            obstacle(report, WorkKind::Copying).unwrap_or_else(|| "other servers are taking over".to_owned())
+        }
         None => RULE.to_owned(),
     }
 }

@@ -4,6 +4,7 @@ use super::advice;
 use super::finding::{Finding, Severity};
 use crate::cluster_report::report::Report;
 use crate::cluster_report::text::{HAS, IS, bytes, counted, counted_with, some_of};
+use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::FULL_WEIGHT;
 
 /// The maximum number of files that the report of lost blocks lists.
@@ -186,12 +187,14 @@ pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
             true => "no action is needed; run `cairnctl node may-stop` before you stop a server".to_owned(),
             false => format!("some of them may wait for {}; {}", some_of(&awaited), advice::takeover(report)),
         };
+        let action = advice::obstacle(report, WorkKind::Copying).unwrap_or(action);
         findings.push(Finding::new("moving", Severity::Notice, Vec::new(), text, action));
     }
     if report.copies.as_ref().is_some_and(|copies| copies.converting) {
         let text = "some files do not have their directory's replication factor yet.";
         let action = "no action is needed; `cairnctl replicas list` shows the progress and what the conversion is \
                       waiting for";
+        let action = advice::obstacle(report, WorkKind::Conversion).unwrap_or_else(|| action.to_owned());
         findings.push(Finding::new("converting", Severity::Notice, Vec::new(), text, action));
     }
     for node in &report.nodes {
@@ -206,11 +209,9 @@ pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
             }
             (_, None) => {
                 let text = format!("{name} is being drained: {}% of its data has moved.", drain.moved_percent);
-                (
-                    "draining",
-                    text,
-                    format!("no action is needed; `cairnctl node drain --wait {name}` shows how long it takes"),
-                )
+                let action =
+                    format!("no action is needed; `cairnctl node drain --wait {name}` shows how long it takes");
+                ("draining", text, advice::obstacle(report, WorkKind::Copying).unwrap_or(action))
             }
             (_, Some(reason)) => (
                 "drain-waits",

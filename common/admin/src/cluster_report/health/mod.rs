@@ -6,6 +6,7 @@ mod data;
 mod finding;
 mod losses;
 mod members;
+mod pools;
 mod quotas;
 mod servers;
 mod stopped_work;
@@ -40,6 +41,8 @@ pub fn assess(report: &Report) -> Health {
     servers::add_chunk(report, &mut findings);
     servers::add_disks(report, &mut findings);
     data::add_few(report, &mut findings);
+    stopped_work::add_waiting(report, &mut findings);
+    pools::add(report, &mut findings);
     servers::add_clocks(report, &mut findings);
     members::add_certificates(report, &mut findings);
     members::add_mounts(report, &mut findings);

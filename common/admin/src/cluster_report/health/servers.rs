@@ -1,5 +1,7 @@
 //! Health checks of servers, their disks and their clocks.
 
+use cairn_proto::protocol::waiting_work::WorkKind;
+
 use super::advice;
 use super::finding::{Finding, Severity, they_are};
 use crate::cluster_report::report::{NodeReport, Report};
@@ -126,7 +128,7 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
 
 /// Reports disks that have failed, contain damaged blocks, are still being opened, or are slow.
 pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
-    let (mut failed, mut damaged) = (Vec::new(), 0);
+    let (mut failed, mut damaged, obstacle) = (Vec::new(), 0, advice::obstacle(report, WorkKind::Copying));
     for node in &report.nodes {
         for disk in &node.disks {
             if let Some(failure) = &disk.failure {
@@ -140,7 +142,10 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
         let text = format!("{} {} failed.", some_of(&named), if named.len() == 1 { "has" } else { "have" });
         let copies = match &report.repair {
             Some(repair) if repair.missing_disks > 0 => "no other disk can take its blocks",
-            _ => "its blocks are copied to other disks",
+            _ if report.stored_data.as_ref().is_some_and(|data| data.missing_servers() > 0) => {
+                "too few chunk servers work to store all shards"
+            }
+            _ => obstacle.as_deref().unwrap_or("its blocks are copied to other disks"),
         };
         let action = format!(
             "{copies}. The server tries to open it again at least every 10 minutes; if that fails, replace it \
@@ -154,7 +159,7 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
         let has_lost = report.copies.as_ref().and_then(|copies| copies.blocks_by_copies.first()) > Some(&0);
         let repair = match has_lost {
             true => "those of lost blocks cannot be repaired, and the others are repaired automatically",
-            false => "no action is needed: they are being repaired from intact replicas",
+            false => obstacle.as_deref().unwrap_or("no action is needed: they are being repaired from intact replicas"),
         };
         let action = format!("{repair}. Replace a disk on which this happens again");
         findings.push(Finding::new("damaged-copies", Severity::Degraded, subjects, text, action));

@@ -1,6 +1,8 @@
 //! Health checks of work that should repeat but has stopped: schedules, transfers of snapshots, and the leader's
 //! workers. Applications are not affected, so the cluster counts as degraded.
 
+use cairn_proto::protocol::waiting_work::WorkKind;
+
 use super::finding::{Finding, Severity};
 use crate::cluster_report::report::Report;
 use crate::cluster_report::snapshot_health::{OverdueScheduleView, ReceivedView};
@@ -45,6 +47,18 @@ pub(super) fn add_workers(report: &Report, findings: &mut Vec<Finding>) {
         let text = format!("the leader's worker {name} has failed to {task} for {time}: {}.", worker.error);
         let action = format!("see {} and the leader's log; the worker keeps trying", report.command("workers"));
         findings.push(Finding::new("worker-failing", Severity::Degraded, vec![name.clone()], text, action));
+    }
+}
+
+pub(super) fn add_waiting(report: &Report, findings: &mut Vec<Finding>) {
+    for waiting in report.waiting_work.iter().flatten() {
+        let (work, severity) = match waiting.kind {
+            WorkKind::Copying => ("the copying of blocks for a repair, a drain or a move", Severity::Degraded),
+            WorkKind::Conversion => ("the conversion to another storage class", Severity::Degraded),
+            WorkKind::Defragmentation => ("defragmentation", Severity::Notice),
+        };
+        let text = format!("{work} waits, because {}.", waiting.cause);
+        findings.push(Finding::new("work-waits", severity, vec![waiting.work.to_owned()], text, &waiting.remedy));
     }
 }
 

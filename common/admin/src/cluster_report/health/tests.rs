@@ -4,8 +4,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use cairn_proto::ids::PoolId;
+use cairn_proto::pools::{Code, DiskLabel};
 use cairn_proto::protocol::Role;
+use cairn_proto::protocol::classes::{StoredData, StoredPool};
 use cairn_proto::protocol::programs::{Member, Program};
+use cairn_proto::protocol::waiting_work::{WaitingWork, WorkKind};
 
 use super::*;
 use crate::cluster_report::certificates::{AccessView, CertificateView};
@@ -14,7 +18,9 @@ use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::report::{AvailabilityView, DiskView, MountReport, NodeReport, ReserveView, SessionReport};
 use crate::cluster_report::slow_disks::SlowDiskView;
+use crate::cluster_report::stored_data::StoredDataView;
 use crate::cluster_report::text::json_text;
+use crate::cluster_report::waiting_work::WaitingView;
 
 mod stopped_work;
 mod wording;
@@ -75,6 +81,26 @@ fn copies(blocks_by_copies: &[u64]) -> CopiesView {
         converting: false,
         replicas: 3,
     }
+}
+
+/// Returns the view of one healthy 2+1 pool on hard disks, after a change.
+fn stored(change: impl FnOnce(&mut StoredData)) -> Option<StoredDataView> {
+    let pool = StoredPool {
+        pool: PoolId::with_code(Code::ALL[0]).with_label(Some(DiskLabel::Hdd)),
+        has_blocks: true,
+        has_class: true,
+        tolerated: Some((1, 1)),
+        missing_servers: 0,
+        missing_labelled_servers: 0,
+        confined_domains: None,
+    };
+    let mut data = StoredData { pools: vec![pool], have_reported: true, lost_backup_blocks: 0 };
+    change(&mut data);
+    Some(StoredDataView::of(&data, 3))
+}
+
+fn waiting(kind: WorkKind) -> Option<Vec<WaitingView>> {
+    Some(vec![WaitingView::of(&WaitingWork { kind, cause: "chunk1 has no room".into(), remedy: "add disks".into() })])
 }
 
 fn certificate(role: &'static str, left_days: i64) -> CertificateView {
@@ -144,6 +170,17 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
         r.mounts = Some(vec![MountReport { name: "mount1".into(), path, state: "dead", pid: None }]);
     });
     case("ok", "converting", &|r| r.copies = Some(CopiesView { converting: true, ..copies(&[0, 0, 0]) }));
+    case("degraded", "work-waits", &|r| r.waiting_work = waiting(WorkKind::Copying));
+    case("ok", "work-waits", &|r| r.waiting_work = waiting(WorkKind::Defragmentation));
+    case("degraded", "backup-blocks-lost", &|r| r.stored_data = stored(|data| data.lost_backup_blocks = 1));
+    case("degraded", "label-lacks-servers", &|r| {
+        r.stored_data = stored(|data| data.pools[0].missing_labelled_servers = 1)
+    });
+    for (expected, domains) in [("degraded", 0), ("ok", 1)] {
+        case(expected, "few-domains", &|r| {
+            r.stored_data = stored(|data| data.pools[0].confined_domains = Some((domains, 2)))
+        });
+    }
     case("ok", "moving", &|r| r.moving_partitions = Some(5));
     for (id, state, waits_for) in [
         ("draining", "draining", None),

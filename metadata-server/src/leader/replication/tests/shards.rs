@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
-use cairn_proto::ids::{DiskId, InodeId, PartitionId, PoolId};
+use cairn_proto::ids::{ChunkNodeId, DiskId, InodeId, PartitionId, PoolId};
 use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::pools::{Code, DiskLabel};
+use cairn_proto::protocol::classes::StoredData;
 use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::storage_class::StorageClass;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::super::rebalance::plan_pools;
+use super::super::redundancy::stored_data::{assess, with_conversions};
 use super::super::repair::count_spare_shards;
 use super::super::repair_tasks::{RepairInputs, RepairTasks};
 use super::super::tally::{DiskView, Tally};
@@ -162,6 +164,23 @@ fn coded_blocks() -> (Machine, [BlockId; 3]) {
     (machine, blocks)
 }
 
+/// Returns a disk on its own server for each letter, which names its failure domain.
+fn in_racks(racks: &str) -> Vec<PlacementDisk> {
+    let disk = |(number, rack): (u32, char)| PlacementDisk { failure_domain: rack.into(), ..disk_on(number, number) };
+    (1..).zip(racks.chars()).map(disk).collect()
+}
+
+fn disk_view(machine: &Machine, disks: &[PlacementDisk], present: impl Iterator<Item = u32>) -> DiskView {
+    let mut table = cluster::partition_table(&machine.base).unwrap();
+    table.disks.values_mut().zip(disks).for_each(|(location, disk)| location.node = disk.node);
+    DiskView { table: Arc::new(table), replicas: 3, present: present.map(DiskId).collect(), queued: BTreeSet::new() }
+}
+
+/// Assesses the default pool and the coded pool while the first disks work.
+fn stored(machine: &Machine, disks: &[PlacementDisk], working: u32, limit: usize) -> StoredData {
+    assess(&machine.base, &disk_view(machine, disks, 1..=working), disks, limit).unwrap()
+}
+
 /// Records that a block lacks its first shards.
 fn damage(machine: &mut Machine, block: BlockId, shards: usize) {
     machine.act(Action::RecordDamage { damaged: block.parts().zip((1..).map(DiskId)).take(shards).collect() });
@@ -172,12 +191,9 @@ fn a_coded_block_counts_once_with_as_many_copies_as_it_can_lose_shards_plus_one(
     let (mut machine, blocks) = coded_blocks();
     damage(&mut machine, blocks[1], 1);
     damage(&mut machine, blocks[2], 2);
-    let table = Arc::new(cluster::partition_table(&machine.base).unwrap());
     for (present, expected) in [(1..=6, [0, 1, 1]), (1..=5, [1, 1, 1]), (2..=6, [0, 1, 2]), (4..=6, [3, 0, 0])] {
         for limit in [1, 1000] {
-            let present = present.clone().map(DiskId).collect();
-            let mut tally =
-                Tally::new(DiskView { table: table.clone(), replicas: 3, present, queued: BTreeSet::new() });
+            let mut tally = Tally::new(disk_view(&machine, &in_racks("abcdef"), present.clone()));
             while !tally.is_finished() {
                 tally.step(&machine.base, limit).unwrap();
             }
@@ -208,4 +224,74 @@ fn the_shards_with_the_least_spare_are_rebuilt_first_and_only_hopeless_ones_are_
     let handed =
         tasks.hand_out(&[DiskId(1)].into(), &inputs).into_iter().map(|task| (task.block.whole(), task.sources.len()));
     assert_eq!(Vec::from_iter(handed), [(blocks[1], 0), (blocks[0], 0), (blocks[2], 5)]);
+}
+
+#[test]
+fn two_shards_on_one_server_are_lost_together() {
+    let ((mut machine, blocks), mut disks) = (coded_blocks(), in_racks("abcdee"));
+    disks[5].node = ChunkNodeId(5);
+    damage(&mut machine, blocks[0], 1);
+    damage(&mut machine, blocks[1], 2);
+    let mut tally = Tally::new(disk_view(&machine, &disks, 1..=6));
+    tally.step(&machine.base, 1000).unwrap();
+    assert_eq!(tally.result(None).blocks_by_copies, [0, 2, 1]);
+    assert_eq!(stored(&machine, &disks, 6, 1000).pools[1].missing_servers, 1);
+}
+
+#[test]
+fn a_pool_tolerates_what_its_worst_used_block_does() {
+    let ((mut machine, blocks), disks) = (coded_blocks(), in_racks("aabbcc"));
+    let tolerated = |machine: &Machine, working, limit| stored(machine, &disks, working, limit).pools[1].tolerated;
+    assert_eq!([6, 5].map(|working| tolerated(&machine, working, 0)), [Some((2, 1)), Some((1, 0))]);
+    damage(&mut machine, blocks[0], 1);
+    assert_eq!([5, 6].map(|limit| tolerated(&machine, 6, limit)), [None, Some((1, 0))]);
+    damage(&mut machine, BlockId { hash: BlockHash([9; 32]), ..blocks[0] }, 3);
+    assert_eq!(tolerated(&machine, 6, 1000), Some((1, 0)));
+}
+
+#[test]
+fn a_lost_block_of_a_backup_is_reported() {
+    let ((mut machine, blocks), disks) = (coded_blocks(), in_racks("abcdef"));
+    damage(&mut machine, blocks[0], 3);
+    damage(&mut machine, blocks[1], 2);
+    assert_eq!(stored(&machine, &disks, 6, 1000).lost_backup_blocks, 0);
+    machine.act(Action::BeginBackup { until: cairn_proto::clock::Timestamp { seconds: 1 << 40, nanos: 0 } });
+    let file = crate::namespace::partition_blocks::users_of(&machine.base, &blocks[0], 1).unwrap()[0];
+    let content = ExtentContent::Block(BlockReference { block: blocks[2], block_offset: 0, block_length: 1 });
+    let (session, extents) =
+        (machine.open_session(), [0, 1].map(|offset| Extent { offset, length: 1, content: content.clone() }));
+    machine.mutate(session, machine.stored_commit(file, extents.into(), None)).unwrap();
+    assert_eq!(stored(&machine, &disks, 6, 1000).lost_backup_blocks, 1);
+}
+
+#[test]
+fn labels_can_leave_a_pool_too_few_domains_or_servers() {
+    let of_default = |racks, unlabelled: usize| {
+        let mut disks = in_racks(racks);
+        disks[unlabelled..].iter_mut().for_each(|disk| disk.label = Some(DiskLabel::Hdd));
+        let default = stored(&coded_blocks().0, &disks, 6, 0).pools.remove(0);
+        (default.confined_domains, default.missing_labelled_servers)
+    };
+    let expected = [(None, 0), (Some((1, 2)), 0), (Some((0, 2)), 0), (None, 1)];
+    assert_eq!([6, 5, 3, 2].map(|unlabelled| of_default("aaaabc", unlabelled)), expected);
+    assert_eq!(of_default("aaaaaa", 3), (None, 0));
+}
+
+#[test]
+fn data_that_awaits_conversion_counts_for_its_new_class() {
+    let ((mut machine, _), disks) = (coded_blocks(), in_racks("aaaabc"));
+    let of_default = |machine: &Machine, limit| {
+        with_conversions(&machine.base, &stored(machine, &disks, 6, 0).pools, 3, limit).unwrap()[&PoolId::DEFAULT]
+    };
+    // The root directory is the only entry of the queue.
+    assert_eq!([1, 0].map(|limit| of_default(&machine, limit)), [(2, 2), (2, 0)]);
+    machine.act(Action::SetReplicas { folder: InodeId::ROOT, replicas: None });
+    assert_eq!(of_default(&machine, 1), (2, 0));
+}
+
+#[test]
+fn a_move_into_one_domain_counts_before_it_has_ended() {
+    let (mut machine, rows) = (coded_blocks().0, vec![(PartitionId(0), crate::tests::row(&[4, 5, 6], &[1, 2, 3]))]);
+    machine.act(Action::InstallRows { base: cluster::table_epoch(&machine.base).unwrap(), rows });
+    assert_eq!(stored(&machine, &in_racks("aaaabc"), 6, 0).pools[0].tolerated, Some((2, 0)));
 }

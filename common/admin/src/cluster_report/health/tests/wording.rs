@@ -170,3 +170,39 @@ fn a_lost_block_is_not_being_repaired_and_may_belong_to_a_snapshot() {
     report.snapshots = Some(SnapshotsView::of(summary));
     assert_says(&report, "lost-blocks", &["or their versions in snapshots"], &[]);
 }
+
+#[test]
+fn a_code_that_lacks_a_server_asks_for_a_server() {
+    for wait_s in [0, 480] {
+        let mut report = degraded(&[("chunk2", wait_s)], 0, 0);
+        report.repair = report.repair.map(|repair| repair.with(1, false));
+        for id in ["few-copies", "chunk-server-down"] {
+            assert_says(&report, id, &["1 more chunk server"], &["more disk", "are taking over", "start ,"]);
+        }
+    }
+}
+
+#[test]
+fn work_that_waits_is_never_said_to_progress() {
+    let mut report = degraded(&[("chunk2", 0)], 0, 0);
+    report.repair = report.repair.map(|repair| repair.with(0, true));
+    (report.waiting_work, report.moving_partitions) = (waiting(WorkKind::Copying), Some(1));
+    report.nodes[3].drain = Some(DrainView { state: "draining", moved_percent: 81, waits_for: None });
+    (report.nodes[3].disks[0].damaged_blocks, report.nodes[5].disks[0].failure) = (1, Some("EIO".into()));
+    report.copies.as_mut().unwrap().converting = true;
+    let (always, never) = (["chunk1 has no room", "add disks"], ["no action", "taking over", "in progress"]);
+    for id in ["work-waits", "few-copies", "chunk-server-down", "moving", "draining", "damaged-copies", "disk-failed"] {
+        assert_says(&report, id, &always, &never);
+    }
+    assert_says(&report, "converting", &["no action"], &always);
+    report.waiting_work = waiting(WorkKind::Conversion);
+    assert_says(&report, "converting", &always, &never);
+}
+
+#[test]
+fn what_may_fail_is_a_number_only_if_it_is_known() {
+    let shown = |stored_data| Report { stored_data, ..well() }.to_string();
+    assert!(shown(stored(|_| ())).contains("may fail  1 chunk server, or 1 failure domain"));
+    assert!(shown(stored(|data| data.have_reported = false)).contains("may fail  unknown until"));
+    assert!(shown(stored(|data| data.pools[0].tolerated = None)).contains("may fail  unknown while"));
+}

@@ -1,5 +1,5 @@
 //! Adapts the partition table to the disks. The module creates the first table, and starts moves when disks are added
-//! or removed ([`plan`]). A move lists the partition's future owners in `next`. [`super::backfill`] then copies the
+//! or removed ([`plan_pool`]). A move lists the partition's future owners in `next`. [`super::backfill`] then copies the
 //! blocks to these owners and makes them the `current` owners.
 
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::folder_pools;
-use crate::placement::{PlacementDisk, Plan, fit, plan, plan_shards, weighted_for};
+use crate::placement::{PlacementDisk, Plan, fit, plan_pool};
 
 /// The maximum number of partition table rows in one proposal. The limit keeps a proposal well below `MAX_ENTRY_BYTES`.
 const ROWS_PER_PROPOSAL: usize = 8192;
@@ -154,23 +154,12 @@ pub(super) fn plan_pools(
     Plan { is_part: is_part || fitting.is_part, ..fitting }
 }
 
-/// Returns the changes for one pool, regardless of the space in the table.
-fn plan_pool(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, pool: PoolId) -> Plan {
-    let disks = weighted_for(disks, pool.label(), pool.width(table.replicas));
-    if pool.code().is_some() {
-        return plan_shards(&disks, partitions, pool, table);
-    }
-    let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
-    let changes = plan(&disks, numbers.len() as u32, table.replicas_of(pool), rows);
-    // A new pool is added to the table only if each of its partitions gets as many owners as the replication factor
-    // requires. With fewer owners, a write quorum would be less than a majority of the replication factor. Until the
-    // pool is in the table, clients use the default pool.
-    let is_short = |row: &PartitionRow| row.current.len() < table.replicas_of(pool).into();
-    if pool != PoolId::DEFAULT && rows.is_empty() && changes.iter().any(|(_, row)| is_short(row)) {
-        return Plan::default();
-    }
-    let changes = changes.into_iter().map(|(index, row)| (PartitionId(numbers.start + index.0), row));
-    Plan { changes: changes.collect(), is_part: false }
+/// Returns the disks on which partitions may be placed now.
+pub(crate) fn placement_disks(context: &Context, leader: &Leader) -> Result<Vec<PlacementDisk>, ServiceError> {
+    let (table, timings) = (context.partition_table()?, &context.options.timings);
+    let (is_in_table, now) = (|disk| table.disks.contains_key(&disk), context.clock.monotonic());
+    let replicas = leader.cluster.replicas;
+    Ok(leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now))
 }
 
 /// Returns whether partitions still have to be removed from the disks in `gone`. A partition stays on these disks if
@@ -180,12 +169,7 @@ pub(crate) async fn are_leaving(
     leader: &Leader,
     gone: BTreeSet<DiskId>,
 ) -> Result<bool, ServiceError> {
-    let table = context.partition_table()?;
-    let (timings, now) = (&context.options.timings, context.clock.monotonic());
-    let is_in_table = |disk| table.disks.contains_key(&disk);
-    let replicas = leader.cluster.replicas;
-    let disks =
-        leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now);
+    let (table, disks) = (context.partition_table()?, placement_disks(context, leader)?);
     let compute = move || leave(&table, &disks, &gone);
     cairn_runtime::blocking::run(compute)
         .await

@@ -15,6 +15,7 @@ use super::compat;
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
+use crate::leader::planner;
 use crate::leader::replication::drain;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
@@ -46,6 +47,17 @@ pub(super) async fn set(
     folder: InodeId,
     class: Option<StorageClass>,
 ) -> Result<(), ServiceError> {
+    let action = class_action(context, leader, folder, class).await?;
+    planner::carry_out(context, leader, request, vec![action]).await
+}
+
+/// Returns the action that sets or removes a class, or an error if the cluster cannot have that class.
+pub(super) async fn class_action(
+    context: &Context,
+    leader: &Leader,
+    folder: InodeId,
+    class: Option<StorageClass>,
+) -> Result<Action, ServiceError> {
     let (new_kind, default) = (class.filter(|class| class.pool.needs_classes()), leader.cluster.replicas);
     context.require(new_kind.map_or(Feature::DirectoryPools, |_| Feature::StorageClasses))?;
     if !class.is_none_or(StorageClass::is_valid) {
@@ -65,13 +77,10 @@ pub(super) async fn set(
             None => compat::v1::check_absent(context, leader).await?,
         }
     }
-    let action = match new_kind {
+    Ok(match new_kind {
         Some(class) => Action::SetClass { directory: folder, class },
         None => Action::SetReplicas { folder, replicas: class.and_then(|class| class.pool.replicas()) },
-    };
-    context.group.propose(request, action).await?;
-    leader.disks_changed.notify_one();
-    Ok(())
+    })
 }
 
 fn check_disks(context: &Context, leader: &Leader, class: StorageClass) -> Result<(), ServiceError> {

@@ -1,6 +1,7 @@
 //! Lists and labels disks, and answers what a change of the placement would do.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cairn_proto::ids::{DiskId, RequestId};
 use cairn_proto::partition_table::PartitionRow;
@@ -9,9 +10,12 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::plan::{Change, DiskCondition, ListedDisk, Outcome};
 use cairn_proto::protocol::weights::FULL_WEIGHT;
 
+use super::{access_report, folder_replicas};
 use crate::errors::invalid;
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
+use crate::leader::planner;
+use crate::leader::replication::drain;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 
@@ -22,17 +26,33 @@ pub(super) async fn label_disks(
     request: RequestId,
     (disks, label): (Vec<DiskId>, Option<DiskLabel>),
 ) -> Result<(), ServiceError> {
+    planner::carry_out(context, leader, request, vec![label_action(context, leader, disks, label)?]).await
+}
+
+fn label_action(
+    context: &Context,
+    leader: &Leader,
+    disks: Vec<DiskId>,
+    label: Option<DiskLabel>,
+) -> Result<Action, ServiceError> {
     context.require(Feature::StorageClasses)?;
     if let Some(disk) = disks.iter().find(|disk| leader.chunk_servers.address_of(**disk).is_none()) {
-        return Err(invalid(format!("no chunk server has disk {disk}; `cairnctl status --json` lists the disks")));
+        return Err(invalid(format!("no chunk server has disk {disk}; `cairnctl disk list` shows the disks")));
     }
-    context.group.propose(request, Action::LabelDisks { disks, label }).await?;
-    leader.reload_chunk_servers(context)
+    Ok(Action::LabelDisks { disks, label })
 }
 
 /// Returns what a change would do.
-pub(super) async fn answer(_context: &Context, _leader: &Leader, _change: Change) -> Result<Outcome, ServiceError> {
-    Err(invalid("this leader cannot plan changes"))
+pub(super) async fn answer(context: &Context, leader: &Arc<Leader>, change: Change) -> Result<Outcome, ServiceError> {
+    let actions = match change {
+        Change::Label(disks, label) => vec![label_action(context, leader, disks, label)?],
+        Change::Weight(of, percent) => drain::weight_actions(context, leader, of, percent).await?,
+        Change::Class(path, class) => {
+            let directory = access_report::resolve_directory(context, leader, &path).await?;
+            vec![folder_replicas::class_action(context, leader, directory, class).await?]
+        }
+    };
+    planner::plan(context, leader, actions).await
 }
 
 /// Returns the disks of all chunk servers, in the order of their numbers.

@@ -1,19 +1,22 @@
 //! Sets the weights of chunk servers and disks, and removes drained servers. The leader rejects requests that would
 //! lose replicas or could never complete.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cairn_proto::background_space;
 use cairn_proto::ids::{DiskId, DiskUuid, RequestId};
+use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 
 use super::chunk_server_registry::Server;
-use super::redundancy::POLL_INTERVAL;
+pub(crate) use super::rebalance::placement_disks;
 use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
+use crate::leader::planner;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, weights};
@@ -22,9 +25,6 @@ use crate::placement::{PlacementDisk, may_drain};
 /// The maximum number of times that a removal counts the replicas again because a server has not reported. Each
 /// attempt takes up to a second.
 const MAX_COUNT_ATTEMPTS: usize = 10;
-/// When a disk receives data from a drained disk, at least 1/`SPARE_PART` of the receiving disk's free space must
-/// remain unused.
-const SPARE_PART: u64 = 10;
 
 /// Sets the weight of servers or disks, which is the percentage of their capacity that placement uses. A weight of 0
 /// moves their data to other disks.
@@ -35,37 +35,30 @@ pub(crate) async fn set_weight(
     of: Vec<Weighed>,
     percent: u32,
 ) -> Result<(), ServiceError> {
+    let actions = weight_actions(context, leader, of, percent).await?;
+    planner::carry_out(context, leader, request, actions).await
+}
+
+/// Returns the actions that set a weight, or an error if too few servers would remain.
+pub(crate) async fn weight_actions(
+    context: &Context,
+    leader: &Leader,
+    of: Vec<Weighed>,
+    percent: u32,
+) -> Result<Vec<Action>, ServiceError> {
     context.require(Feature::Weights)?;
     if percent > FULL_WEIGHT {
         return Err(invalid(format!("the weight cannot exceed the full capacity, but {percent}% was given")));
     }
-    if percent == 0 {
-        until_reported(context, leader).await?;
-    }
+    planner::until_reported(context, leader).await?;
     let servers = leader.chunk_servers.servers();
     let disks: Vec<BTreeSet<DiskId>> = of.iter().map(|of| disks_of(&servers, of)).collect::<Result<_, _>>()?;
     let table = context.partition_table()?;
     if percent == 0 {
-        let drained = disks.iter().flatten().copied().collect();
-        check_others(leader, table.most_servers(), &placement_disks(context, leader)?, &servers, &drained)
-            .map_err(invalid)?;
+        check_servers(&table, placement_disks(context, leader)?, &disks.iter().flatten().copied().collect())?;
     }
-    for (of, disks) in of.into_iter().zip(disks) {
-        let partitions = partitions_of(&table, &disks);
-        context.group.propose(request, Action::SetWeight { of, percent, partitions }).await?;
-    }
-    leader.reload_chunk_servers(context)
-}
-
-/// Waits until a new leader knows which chunk servers are running. Fails if it has lost its leadership by then.
-async fn until_reported(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
-    let (timeout, now) = (context.options.timings.chunk_timeout, || context.clock.monotonic());
-    let deadline = now() + timeout;
-    while now() < deadline && leader.chunk_servers.is_learning(timeout, |_| true, now()) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    context.group.linearize().await?;
-    Ok(())
+    let action = |(of, disks)| Action::SetWeight { of, percent, partitions: partitions_of(&table, &disks) };
+    Ok(of.into_iter().zip(disks).map(action).collect())
 }
 
 /// Returns the servers and disks that have a reduced weight.
@@ -75,7 +68,8 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
         return Ok(Vec::new());
     }
     let (table, servers) = (context.partition_table()?, leader.chunk_servers.servers());
-    let waits_for = waits_for(context, leader, &table)?;
+    let placed = placement_disks(context, leader)?;
+    let (shortage, obstacles) = (server_shortage(&table, &placed), obstacles(&servers, &placed));
     let status = known.into_iter().map(|(of, percent, partitions_before)| {
         let disks = disks_of(&servers, &of).unwrap_or_default();
         let partitions = partitions_of(&table, &disks);
@@ -84,7 +78,10 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
             Weighed::Server(name) => Some(name.clone()),
             Weighed::Disk(_) => servers.iter().find(has).map(|server| server.record.name.clone()),
         };
-        let waits_for = waits_for.clone().filter(|_| percent == 0 && partitions > 0);
+        let waits_for = match percent == 0 && partitions > 0 {
+            true => shortage.clone().or_else(|| waits_for(&table, &disks, &obstacles)),
+            false => None,
+        };
         WeightStatus { of, server, percent, partitions_before, partitions, waits_for }
     });
     Ok(status.collect())
@@ -180,85 +177,85 @@ fn partitions_of(table: &PartitionTable, disks: &BTreeSet<DiskId>) -> u32 {
     table.all_rows().filter(|row| disks.iter().any(|disk| row.owns(*disk))).count() as u32
 }
 
-pub(crate) fn placement_disks(context: &Context, leader: &Leader) -> Result<Vec<PlacementDisk>, ServiceError> {
-    let (table, timings) = (context.partition_table()?, &context.options.timings);
-    let (is_in_table, now) = (|disk| table.disks.contains_key(&disk), context.clock.monotonic());
-    let replicas = leader.cluster.replicas;
-    Ok(leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now))
+/// Returns an error if too few servers could currently take over the data of the `drained` disks.
+fn check_servers(
+    table: &PartitionTable,
+    mut disks: Vec<PlacementDisk>,
+    drained: &BTreeSet<DiskId>,
+) -> Result<(), ServiceError> {
+    disks.iter_mut().filter(|disk| drained.contains(&disk.disk)).for_each(|disk| disk.weight = 0);
+    server_shortage(table, &disks).map_or(Ok(()), |reason| Err(invalid(reason)))
 }
 
-/// Returns an error if the other disks cannot currently take over the data of the `drained` disks.
-fn check_others(
-    leader: &Leader,
-    replicas: u8,
-    disks: &[PlacementDisk],
-    servers: &[Server],
-    drained: &BTreeSet<DiskId>,
-) -> Result<(), String> {
-    let is_drained = |disk: &PlacementDisk| disk.weight == 0 || drained.contains(&disk.disk);
+/// Returns the cause and the remedy if placement cannot do without the disks that have weight zero.
+fn server_shortage(table: &PartitionTable, disks: &[PlacementDisk]) -> Option<String> {
     // An unresponsive disk may never return, so it does not count as a destination for the data.
-    let present = disks.iter().filter(|disk| disk.gains || is_drained(disk));
-    let then: Vec<PlacementDisk> = present
-        .map(|disk| PlacementDisk { weight: if is_drained(disk) { 0 } else { disk.weight }, ..disk.clone() })
-        .collect();
-    let others: Vec<&PlacementDisk> = then.iter().filter(|disk| disk.weight > 0).collect();
-    if !may_drain(&then, replicas) {
-        let left = others.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
-        let directories = if replicas > leader.cluster.replicas {
-            ", or choose a smaller class with `cairnctl class set` or `cairnctl replicas`"
-        } else {
-            ""
-        };
-        return Err(format!(
-            "only {left} other chunk servers would accept data, but each of the {replicas} replicas or shards of a \
-             block needs its own server; add a chunk server first, or start a server that is down{directories}"
-        ));
-    }
-    let space = leader.collection.space();
-    let comes: u64 = space.iter().filter(|disk| drained.contains(&disk.disk)).map(|disk| disk.live_bytes).sum();
-    let weight: u128 = others.iter().map(|disk| u128::from(disk.weight)).sum();
-    for other in others {
-        let share = (u128::from(comes) * u128::from(other.weight) / weight.max(1)) as u64;
-        let server = servers.iter().find(|server| server.record.node == other.node);
-        let report = server.and_then(|server| server.reports.iter().find(|report| report.disk == other.disk));
-        if let Some((server, report)) = server.zip(report)
-            && share > report.free_bytes - report.free_bytes / SPARE_PART
-        {
-            return Err(format!(
-                "about {} MiB would move to disk {} of {}, which has only {} MiB free; add disks or chunk servers, \
-                 or delete files first",
-                share >> 20,
-                other.disk,
-                server.record.name,
-                report.free_bytes >> 20
-            ));
+    let disks: Vec<PlacementDisk> = disks.iter().filter(|disk| disk.gains || disk.weight == 0).cloned().collect();
+    let left = disks.iter().filter(|disk| disk.weight > 0).map(|disk| disk.node).collect::<BTreeSet<_>>().len();
+    let width = table.most_servers();
+    let classes = if width > table.replicas {
+        ", or choose a smaller class with `cairnctl class set` or `cairnctl replicas` and delete the snapshots and \
+         metadata backups that retain the larger one"
+    } else {
+        ""
+    };
+    (!may_drain(&disks, width)).then(|| {
+        format!(
+            "only {left} other chunk servers would accept data, but each of the {width} replicas or shards of a \
+             block needs its own server; add a chunk server first, or start a server that is down{classes}"
+        )
+    })
+}
+
+/// Why a disk cannot receive data, with the remedy.
+enum Obstacle {
+    Full(String),
+    Down(String),
+}
+
+/// Returns the disks that cannot receive data now.
+fn obstacles(servers: &[Server], placed: &[PlacementDisk]) -> BTreeMap<DiskId, Obstacle> {
+    let silent: BTreeSet<DiskId> = placed.iter().filter(|disk| !disk.gains).map(|disk| disk.disk).collect();
+    let mut found = BTreeMap::new();
+    for Server { record, reports, .. } in servers {
+        for report in reports.iter().filter(|report| is_at_floor(report.free_bytes, report.capacity_bytes)) {
+            let reason = format!(
+                "disk {} of {}, which is to receive the data, keeps its last free space for applications; delete \
+                 files, add disks with the same label, or cancel the drain",
+                report.disk, record.name
+            );
+            found.insert(report.disk, Obstacle::Full(reason));
+        }
+        for (disk, _, _) in record.disks.iter().filter(|(disk, _, _)| silent.contains(disk)) {
+            let reason = format!(
+                "{}, which is to receive the data, is down; start it, or see `cairnctl status` for when other \
+                 servers will replace it",
+                record.name
+            );
+            found.insert(*disk, Obstacle::Down(reason));
         }
     }
-    Ok(())
+    found
 }
 
-/// Returns the reason why data cannot currently move away from drained disks, if there is one.
-fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Result<Option<String>, ServiceError> {
-    if !may_drain(&placement_disks(context, leader)?, table.most_servers()) {
-        let reason = "too few other chunk servers remain to store all replicas; add a chunk server, or start a server \
-             that is down";
-        return Ok(Some(reason.to_owned()));
-    }
-    if leader.reserve.status().full {
-        return Ok(Some("the disks are full; delete files, or add disks or chunk servers".to_owned()));
-    }
-    let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
-    let drained = leader.chunk_servers.drained_disks();
-    let leaving = table.all_rows().filter(|row| drained.iter().any(|disk| row.owns(*disk)));
-    let silent = leaving.flat_map(|row| &row.next).find(|disk| !live.contains(disk));
-    let location = silent.and_then(|disk| table.disks.get(disk));
-    Ok(location.map(|at| {
-        format!(
-            "{}, which is to receive the data, is down; start it, or see `cairnctl status` for when other \
-             servers will replace it",
-            at.name
-        )
-    }))
+/// Returns whether a disk would refuse to store a full block in the background.
+fn is_at_floor(free_bytes: u64, capacity_bytes: u64) -> bool {
+    free_bytes <= background_space::floor(capacity_bytes) + planner::record_bytes(MAX_BLOCK_BYTES as u64)
+}
+
+/// Returns the obstacle that keeps data on the `drained` disks, if there is one.
+fn waits_for(
+    table: &PartitionTable,
+    drained: &BTreeSet<DiskId>,
+    obstacles: &BTreeMap<DiskId, Obstacle>,
+) -> Option<String> {
+    let mut leaving = table.all_rows().filter(|row| drained.iter().any(|disk| row.owns(*disk)));
+    leaving.find_map(|row| {
+        row.next.iter().find_map(|disk| match obstacles.get(disk)? {
+            Obstacle::Full(_) if row.current.contains(disk) => None,
+            Obstacle::Full(reason) | Obstacle::Down(reason) => Some(reason.clone()),
+        })
+    })
 }
 
 /// Returns an error unless the other servers have every replica of every block. Without this check, the removal of a
@@ -290,4 +287,20 @@ async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<
         )));
     }
     Ok(count.tally.table().clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{row, table_of};
+
+    #[test]
+    fn a_drain_waits_for_a_full_disk_only_if_that_disk_receives_its_data() {
+        let floor = background_space::floor(1 << 30);
+        assert!(is_at_floor(floor + (4 << 20), 1 << 30) && !is_at_floor(floor + (5 << 20), 1 << 30));
+        let table = table_of(2, vec![row(&[1, 2], &[3, 2]), row(&[2, 3], &[2, 4])]);
+        let waits = |disk, why| waits_for(&table, &[DiskId(1)].into(), &[(DiskId(disk), why)].into()).is_some();
+        assert_eq!([1, 2, 3, 4].map(|disk| waits(disk, Obstacle::Full(String::new()))), [false, false, true, false]);
+        assert_eq!([1, 2, 3, 4].map(|disk| waits(disk, Obstacle::Down(String::new()))), [false, true, true, false]);
+    }
 }

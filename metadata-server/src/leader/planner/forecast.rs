@@ -1,0 +1,243 @@
+//! Computes the state in which the background work ends, without and with a change, and compares the two. Work that is
+//! already pending counts in both, so a change is refused only if it increases the space that is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_admin::cluster_report::{bytes, counted};
+use cairn_proto::background_space;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, PartitionId, PoolId};
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
+use cairn_proto::pools::DiskLabel;
+use cairn_proto::protocol::plan::{FullestDisk, Outcome, Tolerance};
+use cairn_proto::storage_class::StorageClass;
+
+use super::proposal::{Proposal, Settings};
+use super::sizes::{Contents, Size};
+use crate::placement::{PlacementDisk, settle, tolerated};
+
+/// The space of a disk, as it was last reported.
+pub(super) struct Space {
+    pub(super) disk: DiskId,
+    pub(super) server: String,
+    pub(super) capacity_bytes: u64,
+    pub(super) free_bytes: u64,
+    pub(super) live_bytes: Option<u64>,
+}
+
+/// The present state, from which a forecast starts.
+pub(super) struct Forecast<'t> {
+    pub(super) table: &'t PartitionTable,
+    pub(super) partitions: u32,
+    pub(super) spaces: Vec<Space>,
+    /// The compressed sizes of blocks.
+    pub(super) stored: BTreeMap<BlockId, u64>,
+}
+
+/// The state after all moves and conversions.
+struct End<'f> {
+    table: PartitionTable,
+    disks: Vec<DiskEnd<'f>>,
+    moved_bytes: u64,
+    /// The space of converted blocks that snapshots or backups retain.
+    retained_bytes: u64,
+}
+
+struct DiskEnd<'f> {
+    space: &'f Space,
+    label: Option<DiskLabel>,
+    /// The bytes by which the disk's data grows.
+    gain: i128,
+    /// The bytes that must stay free.
+    floor: u64,
+}
+
+impl DiskEnd<'_> {
+    fn missing_bytes(&self) -> u64 {
+        unsigned(self.gain).saturating_sub(self.space.free_bytes.saturating_sub(self.floor))
+    }
+
+    fn used_bytes(&self) -> u64 {
+        unsigned(i128::from(self.space.capacity_bytes) - i128::from(self.space.free_bytes) + self.gain)
+    }
+}
+
+impl Forecast<'_> {
+    /// Returns what the change does. The figures assume that unresponsive servers return, but the data must fit before
+    /// their return as well.
+    pub(super) fn outcome(&self, mut proposal: Proposal) -> Outcome {
+        let at_first = self.compare(&proposal);
+        let silent = proposal.changed.disks.iter().filter(|disk| !disk.gains).count();
+        if silent == 0 {
+            return at_first;
+        }
+        proposal.unchanged.disks.iter_mut().chain(&mut proposal.changed.disks).for_each(|disk| disk.gains = true);
+        let mut outcome = self.compare(&proposal);
+        outcome.notes.push(format!(
+            "the figures assume the return of {} whose server is down, and whose present free space is unknown",
+            counted(silent as u64, "disk")
+        ));
+        Outcome { refusal: at_first.refusal.or(outcome.refusal), ..outcome }
+    }
+
+    fn compare(&self, proposal: &Proposal) -> Outcome {
+        let (without, with) = (self.end(proposal, &proposal.unchanged), self.end(proposal, &proposal.changed));
+        let mut notes = self.notes(proposal, &without, &with);
+        let mut refusal = with.shortage();
+        if proposal.is_reset || with.missing_bytes() <= without.missing_bytes() {
+            notes.extend(refusal.take().map(|shortage| format!("some work will wait, because {shortage}")));
+        }
+        let share =
+            |disk: &&DiskEnd| (u128::from(disk.used_bytes()) << 32) / u128::from(disk.space.capacity_bytes.max(1));
+        let fullest = with.disks.iter().max_by_key(share).map(|disk| FullestDisk {
+            disk: disk.space.disk,
+            server: disk.space.server.clone(),
+            capacity_bytes: disk.space.capacity_bytes,
+            used_bytes: disk.used_bytes(),
+        });
+        let tolerances = self.tolerances(proposal, &with.table);
+        Outcome { moved_bytes: with.moved_bytes, fullest, tolerances, notes, refusal }
+    }
+
+    fn end(&self, proposal: &Proposal, settings: &Settings) -> End<'_> {
+        let ([present, kept, created], retained_bytes) = self.contents(proposal, settings);
+        let table = settle(&settings.disks, self.partitions, self.table, &settings.pools);
+        let current = |_: PartitionId, row: &PartitionRow| row.current.clone();
+        let copied = kept.by_disk(&table, |partition, row| {
+            row.current.iter().copied().filter(|disk| !self.table.row(partition).current.contains(disk)).collect()
+        });
+        let (kept, created) = (kept.by_disk(&table, current), created.by_disk(&table, current));
+        let (least, most) =
+            (present.by_disk(self.table, current), present.by_disk(self.table, |_, row| row.write_set()));
+        let labels = BTreeMap::from_iter(settings.disks.iter().map(|disk| (disk.disk, disk.label)));
+        let mut disks = Vec::new();
+        for (space, label) in self.spaces.iter().filter_map(|space| Some((space, *labels.get(&space.disk)?))) {
+            let of = |loads: &BTreeMap<DiskId, i128>| loads.get(&space.disk).copied().unwrap_or(0);
+            // Only the disk knows how much it has received of the partitions that are moving to it.
+            let now = space.live_bytes.map_or(0, i128::from).clamp(of(&least), of(&most));
+            let floor = background_space::floor(space.capacity_bytes);
+            disks.push(DiskEnd { space, label, gain: of(&kept) + of(&created) - now, floor });
+        }
+        // A conversion that frees space may use the floor, so a single disk that gains does not prevent a rescue.
+        for label in DiskLabel::CHOICES.into_iter().filter(|_| settings.class.is_some()) {
+            if disks.iter().filter(|disk| disk.label == label).map(|disk| disk.gain).sum::<i128>() < 0 {
+                disks.iter_mut().filter(|disk| disk.label == label).for_each(|disk| disk.floor = 0);
+            }
+        }
+        End { table, disks, moved_bytes: unsigned(copied.values().chain(created.values()).sum()), retained_bytes }
+    }
+
+    /// Returns the present data, the part of it that stays in its pools, and the data that conversions create. Also
+    /// returns the space of the converted blocks that are retained.
+    fn contents(&self, proposal: &Proposal, settings: &Settings) -> ([Contents; 3], u64) {
+        let [mut present, mut kept, mut created] = <[Contents; 3]>::default();
+        let (default, mut retained) = (self.table.replicas, 0.0);
+        let sized = proposal.blocks.iter().zip(Size::of_all(proposal, &self.stored));
+        for ((&(block, scale), size), to) in sized.zip(&settings.destinations) {
+            let smaller = |pool: &PoolId| match pool.replicated(default) {
+                replicas if size.in_pool(replicas, default) < size.in_pool(*pool, default) => replicas,
+                _ => *pool,
+            };
+            let mut pools: BTreeSet<PoolId> = to.new_pools.iter().map(smaller).collect();
+            let stays = pools.remove(&block.pool) || to.stays;
+            present.add(block, size, scale, self.partitions);
+            if stays || to.is_retained {
+                kept.add(block, size, scale, self.partitions);
+            }
+            if to.is_retained && !stays && !pools.is_empty() {
+                retained += size.in_pool(block.pool, default) as f64 * scale.unwrap_or(1.0);
+            }
+            pools.into_iter().for_each(|pool| created.add(BlockId { pool, ..block }, size, scale, self.partitions));
+        }
+        ([present, kept, created], retained as u64)
+    }
+
+    /// Returns the tolerated failures of the directory whose class changes, or else of every pool.
+    fn tolerances(&self, Proposal { unchanged, changed, .. }: &Proposal, after: &PartitionTable) -> Vec<Tolerance> {
+        let tolerance = |former, class| Tolerance {
+            class,
+            before: tolerated_by(former, self.table, &unchanged.disks),
+            after: tolerated_by(class, after, &changed.disks),
+        };
+        match unchanged.class.zip(changed.class) {
+            Some((former, class)) => vec![tolerance(former, class)],
+            None => changed.pools.iter().map(|pool| tolerance(self.class(*pool), self.class(*pool))).collect(),
+        }
+    }
+
+    fn class(&self, pool: PoolId) -> StorageClass {
+        match pool {
+            PoolId::DEFAULT => StorageClass::with_replicas(self.table.replicas),
+            pool => StorageClass { pool, after_s: 0 },
+        }
+    }
+
+    fn notes(&self, proposal: &Proposal, without: &End, with: &End) -> Vec<String> {
+        let mut notes = Vec::new();
+        if let Some(scale) = proposal.blocks.iter().filter_map(|(_, scale)| *scale).reduce(f64::max) {
+            notes.push(format!("the sizes are estimated from a sample of at least 1 in {} blocks", scale.ceil()));
+        }
+        let is_unmeasured = |all: &[(BlockId, Option<f64>)]| !all.iter().any(|one| self.stored.contains_key(&one.0));
+        if proposal.blocks.chunk_by(|a, b| a.0.pool == b.0.pool).any(is_unmeasured) {
+            notes.push("the stored size of some data is unknown, so it counts as uncompressed".to_owned());
+        }
+        if without.moved_bytes > 0 {
+            notes.push(format!("without this change, about {} would still move", bytes(without.moved_bytes)));
+        }
+        if with.retained_bytes > 0 {
+            let retained = bytes(with.retained_bytes);
+            notes.push(format!("snapshots or metadata backups retain about {retained} that conversions replace"));
+        }
+        let labels = BTreeMap::from_iter(proposal.changed.disks.iter().map(|disk| (disk.disk, disk.label)));
+        for pool in &proposal.changed.pools {
+            let mut owners = pool.parts().flat_map(|part| with.table.rows_of(part)).flat_map(|row| &row.current);
+            if owners.any(|disk| labels.get(disk).is_some_and(|label| *label != pool.label())) {
+                notes.push(format!(
+                    "too few servers have a disk with the label {} for the class {}, so it uses other disks too",
+                    DiskLabel::word(pool.label()),
+                    self.class(*pool)
+                ));
+            }
+        }
+        notes
+    }
+}
+
+impl End<'_> {
+    fn missing_bytes(&self) -> u64 {
+        self.disks.iter().map(DiskEnd::missing_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Describes the space that is missing, if any, and the remedy.
+    fn shortage(&self) -> Option<String> {
+        let short = || self.disks.iter().filter(|disk| disk.missing_bytes() > 0);
+        let DiskEnd { space, label, gain, floor } = short().max_by_key(|disk| disk.missing_bytes())?;
+        let retainers = match self.retained_bytes {
+            0 => "",
+            _ => ", or the snapshots and metadata backups that retain the replaced blocks",
+        };
+        Some(format!(
+            "the data does not fit: about {} are missing on {}. Disk {} of {} would gain {}, but has {} free and keeps \
+             {} for applications; add disks with the label {}, or delete files{retainers}",
+            bytes(self.missing_bytes()),
+            counted(short().count() as u64, "disk"),
+            space.disk,
+            space.server,
+            bytes(unsigned(*gain)),
+            bytes(space.free_bytes),
+            bytes(*floor),
+            DiskLabel::word(*label),
+        ))
+    }
+}
+
+/// Returns the failures that all blocks of a class tolerate, including the small and the recent ones.
+fn tolerated_by(class: StorageClass, table: &PartitionTable, disks: &[PlacementDisk]) -> Option<(u8, u8)> {
+    let first = tolerated(table, class.first_pool(table.replicas), disks)?;
+    let last = tolerated(table, class.last_pool(table.replicas), disks)?;
+    Some((first.0.min(last.0), first.1.min(last.1)))
+}
+
+fn unsigned(count: i128) -> u64 {
+    count.clamp(0, u64::MAX.into()) as u64
+}

@@ -1,0 +1,90 @@
+//! Reads what a plan needs from the state, both without and with the proposed change.
+
+use std::collections::BTreeMap;
+
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{InodeId, PoolId, RequestId};
+use cairn_proto::protocol::weights::FULL_WEIGHT;
+use cairn_proto::storage_class::StorageClass;
+
+use crate::namespace::block_sample::{self, Destination};
+use crate::namespace::command::{Action, Command};
+use crate::namespace::{self, cluster, folder_pools};
+use crate::placement::PlacementDisk;
+use crate::storage::{ReadView, StorageError, Transaction};
+
+/// A proposed change.
+pub(super) struct Proposal {
+    /// The sampled blocks, each with the number of blocks that it represents if its pool has too many to examine.
+    pub(super) blocks: Vec<(BlockId, Option<f64>)>,
+    pub(super) unchanged: Settings,
+    pub(super) changed: Settings,
+    /// Whether the change only restores full weights. That cancels a drain, so it is never refused.
+    pub(super) is_reset: bool,
+}
+
+/// What decides where the data ends up.
+pub(super) struct Settings {
+    pub(super) disks: Vec<PlacementDisk>,
+    pub(super) pools: Vec<PoolId>,
+    /// The class of the directory, if the change is about one.
+    pub(super) class: Option<StorageClass>,
+    /// The destination of each sampled block.
+    pub(super) destinations: Vec<Destination>,
+}
+
+impl Proposal {
+    /// Examines at most `limit` blocks of each pool. The state does not change.
+    pub(super) fn read(
+        view: &dyn ReadView,
+        disks: Vec<PlacementDisk>,
+        actions: Vec<Action>,
+        limit: usize,
+    ) -> Result<Self, StorageError> {
+        let is_reset = actions.iter().all(|action| matches!(action, Action::SetWeight { percent: FULL_WEIGHT, .. }));
+        let directory = actions.iter().find_map(|action| match action {
+            Action::SetClass { directory, .. } | Action::SetReplicas { folder: directory, .. } => Some(*directory),
+            _ => None,
+        });
+        let (mut proposed, mut blocks) = (Transaction::new(view), Vec::new());
+        for action in actions {
+            namespace::apply(&mut proposed, &Command { time: Default::default(), request: RequestId(0), action })?;
+        }
+        for pool in pools(view)? {
+            let (sample, scale) = block_sample::take(view, pool, limit)?;
+            blocks.extend(sample.into_iter().map(|block| (block, scale)));
+        }
+        let unchanged = Settings::read(view, disks.clone(), directory, &blocks)?;
+        let changed = Settings::read(&proposed, disks, directory, &blocks)?;
+        Ok(Self { blocks, unchanged, changed, is_reset })
+    }
+}
+
+impl Settings {
+    fn read(
+        view: &dyn ReadView,
+        mut disks: Vec<PlacementDisk>,
+        directory: Option<InodeId>,
+        blocks: &[(BlockId, Option<f64>)],
+    ) -> Result<Self, StorageError> {
+        let mut recorded = BTreeMap::new();
+        for server in cluster::chunk_servers(view)? {
+            for &(disk, _, capacity) in &server.disks {
+                recorded
+                    .insert((server.node, disk), (server.weight(disk, capacity), server.labels.get(&disk).copied()));
+            }
+        }
+        for disk in &mut disks {
+            if let Some(settings) = recorded.get(&(disk.node, disk.disk)) {
+                (disk.weight, disk.label) = *settings;
+            }
+        }
+        let class = directory.map_or(Ok(None), |directory| folder_pools::class_of(view, directory))?;
+        let destinations = blocks.iter().map(|(block, _)| block_sample::destination(view, *block));
+        Ok(Self { disks, pools: pools(view)?, class, destinations: destinations.collect::<Result<_, _>>()? })
+    }
+}
+
+fn pools(view: &dyn ReadView) -> Result<Vec<PoolId>, StorageError> {
+    Ok([PoolId::DEFAULT].into_iter().chain(cluster::pools(view)?).collect())
+}

@@ -1,23 +1,25 @@
 //! `cairnctl node drain`, `undrain` and `weight` for chunk servers, and `cairnctl disk`. The cluster moves
 //! the data automatically. A waiting command only polls the progress, so it can be interrupted and run again.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::DiskId;
-use cairn_proto::protocol::admin::{AdminRequest, ChunkStatus, ClusterStatus};
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::protocol::plan::Change;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
+use super::disk_list;
 use super::local_disks::{AddArguments, RemoveArguments, run_add, run_remove};
-use crate::admin::{AdminClient, BUSY_TIMEOUT, POLL_INTERVAL};
+use crate::admin::{AdminClient, POLL_INTERVAL};
 use crate::error::ControlError;
 use crate::output;
 use crate::output::progress::Progress;
 use crate::storage::class;
-use crate::target::Target;
+use crate::storage::plan::Preview;
+use crate::target::{Listing, Target};
 
 /// `cairnctl node drain`
 #[derive(Args)]
@@ -31,6 +33,8 @@ pub(crate) struct DrainArguments {
     /// Run the command again to resume waiting.
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 /// `cairnctl node undrain`
@@ -41,6 +45,8 @@ pub(crate) struct UndrainArguments {
     /// The names of the chunk servers.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 /// `cairnctl node weight`
@@ -54,11 +60,16 @@ pub(crate) struct WeightArguments {
     /// The percentage of the server's capacity that counts when the cluster distributes data.
     #[arg(value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=i64::from(FULL_WEIGHT)))]
     percent: u32,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 /// `cairnctl disk …`
 #[derive(Subcommand)]
 pub(crate) enum DiskCommand {
+    /// List the disks of all chunk servers, with their numbers, labels, states and usage.
+    #[command(after_help = examples(&[("List the disks as JSON", "cairnctl disk list --json")]))]
+    List(Listing),
     /// Add disks to this machine's chunk server.
     #[command(after_help = examples(&[("Add a disk that is mounted at /mnt/new", "cairnctl disk add /mnt/new/cairn")]))]
     Add(AddArguments),
@@ -74,13 +85,15 @@ pub(crate) enum DiskCommand {
     Drain {
         #[command(flatten)]
         target: Target,
-        /// The disk IDs, as shown by `cairnctl status --json`.
+        /// The disk IDs, as shown by `cairnctl disk list`.
         #[arg(required = true, value_name = "DISK")]
         disks: Vec<u32>,
         /// Wait until all data has moved to other disks. If you press Ctrl-C, the command exits but the drain
         /// continues.
         #[arg(long)]
         wait: bool,
+        #[command(flatten)]
+        preview: Preview,
     },
     /// Label disks as hard disks or SSDs, or remove their label.
     ///
@@ -95,17 +108,15 @@ pub(crate) enum DiskCommand {
         /// The disk IDs.
         #[arg(required = true, value_name = "DISK")]
         disks: Vec<u32>,
+        #[command(flatten)]
+        preview: Preview,
     },
 }
 
 /// Starts moving the data of chunk servers to other servers.
 pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
-    let (_, status) = client.status(BUSY_TIMEOUT).await?;
-    if let Some(note) = shared_domains(&status, &arguments.names) {
-        output::line(note);
-    }
-    if start_drain(&client, servers(&arguments.names), arguments.wait).await? {
+    if start_drain(&client, &arguments.preview, servers(&arguments.names), arguments.wait).await? {
         output::line("you can now remove each drained server with `cairnctl node remove NAME`");
     }
     Ok(())
@@ -113,15 +124,16 @@ pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError
 
 /// Allows drained chunk servers to store data again.
 pub(crate) async fn undrain(arguments: &UndrainArguments) -> Result<(), ControlError> {
-    cancel_drain(&arguments.target.client()?, servers(&arguments.names)).await
+    cancel_drain(&arguments.target.client()?, &arguments.preview, servers(&arguments.names)).await
 }
 
 /// Sets the percentage of a chunk server's capacity that counts for data placement.
 pub(crate) async fn set_weight(arguments: &WeightArguments) -> Result<(), ControlError> {
     let (client, percent) = (arguments.target.client()?, arguments.percent);
     let of = vec![Weighed::Server(arguments.name.clone())];
-    client.request("change the weight", &typed!(AdminRequest::SetWeight { of, percent })).await?;
-    output::line(format!("{} now receives data as if it had {percent}% of its capacity", arguments.name));
+    if change_weight(&client, &arguments.preview, "change the weight", of, percent).await? {
+        output::line(format!("{} now receives data as if it had {percent}% of its capacity", arguments.name));
+    }
     Ok(())
 }
 
@@ -129,8 +141,9 @@ pub(crate) async fn set_weight(arguments: &WeightArguments) -> Result<(), Contro
 pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
     let of = |disks: &[u32]| disks.iter().map(|disk| Weighed::Disk(DiskId(*disk))).collect();
     match command {
-        DiskCommand::Drain { target, disks, wait } => {
-            if start_drain(&target.client()?, of(disks), *wait).await? {
+        DiskCommand::List(listing) => disk_list::run(listing).await,
+        DiskCommand::Drain { target, disks, wait, preview } => {
+            if start_drain(&target.client()?, preview, of(disks), *wait).await? {
                 output::line(
                     "you can now remove each drained disk by running `cairnctl disk remove DIR` on its machine",
                 );
@@ -140,20 +153,22 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
         DiskCommand::Label(arguments) => class::label(arguments).await,
         DiskCommand::Add(arguments) => run_add(arguments).await,
         DiskCommand::Remove(arguments) => run_remove(arguments).await,
-        DiskCommand::Undrain { target, disks } => cancel_drain(&target.client()?, of(disks)).await,
+        DiskCommand::Undrain { target, disks, preview } => cancel_drain(&target.client()?, preview, of(disks)).await,
     }
 }
 
-/// Returns a warning if the drain leaves too few failure domains to keep each replica of a block in a separate domain.
-fn shared_domains(status: &ClusterStatus, names: &[String]) -> Option<String> {
-    let domains = |servers: &mut dyn Iterator<Item = &ChunkStatus>| {
-        servers.map(|server| server.failure_domain.clone()).collect::<BTreeSet<_>>().len()
-    };
-    let now = domains(&mut status.chunk.iter()).min(status.replicas.into());
-    let then = domains(&mut status.chunk.iter().filter(|server| !names.contains(&server.name)));
-    (then < now).then(|| {
-        format!("note: only {then} failure domains remain, so some replicas of a block will share a failure domain")
-    })
+/// Shows the plan for a new weight, and sets the weight. Returns false after a dry run.
+async fn change_weight(
+    client: &AdminClient,
+    preview: &Preview,
+    what: &'static str,
+    of: Vec<Weighed>,
+    percent: u32,
+) -> Result<bool, ControlError> {
+    if !preview.show(client, Change::Weight(of.clone(), percent)).await? {
+        return Ok(false);
+    }
+    client.request(what, &typed!(AdminRequest::SetWeight { of, percent })).await.map(|()| true)
 }
 
 fn servers(names: &[String]) -> Vec<Weighed> {
@@ -169,8 +184,15 @@ fn named(of: &[Weighed]) -> String {
 }
 
 /// Starts draining servers or disks. Returns true if the function waited for the drain to finish.
-async fn start_drain(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bool, ControlError> {
-    client.request("start the drain", &typed!(AdminRequest::SetWeight { of: of.clone(), percent: 0 })).await?;
+async fn start_drain(
+    client: &AdminClient,
+    preview: &Preview,
+    of: Vec<Weighed>,
+    waits: bool,
+) -> Result<bool, ControlError> {
+    if !change_weight(client, preview, "start the drain", of.clone(), 0).await? {
+        return Ok(false);
+    }
     if waits {
         wait(client, &of).await?;
         output::line(format!("drained: {}", named(&of)));
@@ -184,9 +206,10 @@ async fn start_drain(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Res
 }
 
 /// Restores the full weight of servers or disks, so that they receive data again.
-async fn cancel_drain(client: &AdminClient, of: Vec<Weighed>) -> Result<(), ControlError> {
-    client.request("cancel the drain", &typed!(AdminRequest::SetWeight { of, percent: FULL_WEIGHT })).await?;
-    output::line("the specified servers or disks will receive their full share of the data again");
+async fn cancel_drain(client: &AdminClient, preview: &Preview, of: Vec<Weighed>) -> Result<(), ControlError> {
+    if change_weight(client, preview, "cancel the drain", of, FULL_WEIGHT).await? {
+        output::line("the specified servers or disks will receive their full share of the data again");
+    }
     Ok(())
 }
 
@@ -229,32 +252,7 @@ fn time_left(first: u64, left: u64, elapsed: Duration) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::ids::ChunkNodeId;
-    use cairn_proto::protocol::admin::NodeState;
-
     use super::*;
-    use crate::admin::tests::empty_status;
-
-    #[test]
-    fn copies_that_come_closer_together_are_said() {
-        let server = |(number, domain): (u32, &str)| ChunkStatus {
-            node: ChunkNodeId(number),
-            name: format!("chunk{number}"),
-            address: ([127, 0, 0, 1], 1).into(),
-            failure_domain: domain.to_owned(),
-            state: NodeState::Up,
-            silent_ms: None,
-            disks: Vec::new(),
-        };
-        let chunk = (1..).zip(["a", "b", "c", "c", "d"]).map(server).collect();
-        let status = ClusterStatus { chunk, ..empty_status() };
-        let note = |names: &[&str]| {
-            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            shared_domains(&status, &names)
-        };
-        assert_eq!((note(&["chunk1"]), note(&["chunk1", "chunk3"])), (None, None));
-        assert!(note(&["chunk1", "chunk2"]).is_some_and(|note| note.contains("2 failure domains")));
-    }
 
     #[test]
     fn the_rest_takes_as_long_as_the_part_before() {

@@ -16,6 +16,7 @@ use super::disk_removal;
 use crate::error::ControlError;
 use crate::files::locations::only_config;
 use crate::output;
+use crate::storage::plan::NOTHING_CHANGED;
 use crate::system::cairn_mounts::{self, device_of};
 use crate::system::directories::{self, real};
 use crate::system::programs::copy_owner;
@@ -49,6 +50,9 @@ pub(crate) struct RemoveArguments {
     server: Option<PathBuf>,
     #[command(flatten)]
     restart: RestartOptions,
+    /// Only check whether the disk can be removed.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Adds the disks to the configuration and, if the options allow it, restarts the server.
@@ -109,6 +113,11 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
     }
     let text = with_disks(&file, &disks)?;
     unit.check_restart(&config).await?;
+    if arguments.dry_run {
+        output::line("the cluster no longer uses the disk, so no data will move, and as many servers may fail as now");
+        output::line(NOTHING_CHANGED);
+        return Ok(());
+    }
     unit.restart_after(|| write(&file, &text, &config, &disks).and_then(|()| unit.allow_disks(&disks)))?;
     output::line(match unit.restarts() {
         true => "It was restarted. You can now unmount the disk.",

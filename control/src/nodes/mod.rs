@@ -1,6 +1,7 @@
 //! `cairnctl node …`: lists and changes the servers of a cluster through its leader.
 
 mod chunk_restart;
+mod disk_list;
 mod disk_removal;
 pub(crate) mod drain;
 mod local_disks;

@@ -6,12 +6,14 @@ use cairn_proto::ids::{DiskId, PoolId};
 use cairn_proto::limits::MAX_REPLICAS;
 use cairn_proto::pools::{Code, DiskLabel};
 use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::protocol::plan::Change;
 use cairn_proto::storage_class::StorageClass;
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::class_list::ClassesView;
+use super::plan::Preview;
 use super::replicas::{ONE_REPLICA, send_change, wait_for_conversion};
 use crate::admin::path_bytes;
 use crate::error::ControlError;
@@ -64,6 +66,8 @@ pub(crate) struct DirectoryArguments {
     /// cluster continues to convert the data.
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 /// `cairnctl disk label`
@@ -71,11 +75,13 @@ pub(crate) struct DirectoryArguments {
 pub(crate) struct LabelArguments {
     #[command(flatten)]
     target: Target,
-    /// The disk IDs, as shown by `cairnctl status --json`.
+    /// The disk IDs, as shown by `cairnctl disk list`.
     #[arg(required = true, value_name = "DISK")]
     disks: Vec<u32>,
     /// The label.
     label: Label,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 /// A disk label, or the lack of one.
@@ -120,6 +126,9 @@ pub(crate) async fn run(command: &ClassCommand) -> Result<(), ControlError> {
 
 async fn change(directory: &DirectoryArguments, class: Option<StorageClass>) -> Result<(), ControlError> {
     let (client, path) = (directory.target.client()?, path_bytes(&directory.path));
+    if !directory.preview.show(&client, Change::Class(path.clone(), class)).await? {
+        return Ok(());
+    }
     send_change(&client, "change the storage class", &typed!(AdminRequest::SetClass { path, class })).await?;
     if class.is_some_and(|class| class.pool.replicas() == Some(1)) {
         output::line(ONE_REPLICA);
@@ -141,9 +150,11 @@ async fn change(directory: &DirectoryArguments, class: Option<StorageClass>) -> 
 /// Sets or removes the label of disks.
 pub(crate) async fn label(arguments: &LabelArguments) -> Result<(), ControlError> {
     let (client, label) = (arguments.target.client()?, arguments.label.stored());
-    let disks = arguments.disks.iter().copied().map(DiskId).collect();
+    let disks: Vec<DiskId> = arguments.disks.iter().copied().map(DiskId).collect();
+    if !arguments.preview.show(&client, Change::Label(disks.clone(), label)).await? {
+        return Ok(());
+    }
     client.request("label the disks", &typed!(AdminRequest::LabelDisks { disks, label })).await?;
-    output::show(&ClassesView::fetch(&client).await?, false);
     output::line("data moves to the right disks in the background; follow it with `cairnctl status`");
     Ok(())
 }

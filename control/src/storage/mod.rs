@@ -5,4 +5,5 @@ mod class_list;
 pub(crate) mod defrag;
 pub(crate) mod feature_level;
 pub(crate) mod meta;
+pub(crate) mod plan;
 pub(crate) mod replicas;

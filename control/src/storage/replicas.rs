@@ -10,11 +10,14 @@ use cairn_proto::printable::Printable;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::folder_replicas::ReplicasReport;
+use cairn_proto::protocol::plan::Change;
+use cairn_proto::storage_class::StorageClass;
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use super::plan::Preview;
 use crate::admin::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT, path_bytes, repeat};
 use crate::error::ControlError;
 use crate::output::progress::Progress;
@@ -64,6 +67,8 @@ pub(crate) struct DirectoryArguments {
     /// cluster continues to convert the data.
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 #[derive(Serialize)]
@@ -126,6 +131,9 @@ pub(crate) async fn run(command: &ReplicasCommand) -> Result<(), ControlError> {
 
 async fn change(folder: &DirectoryArguments, replicas: Option<u8>) -> Result<(), ControlError> {
     let (client, path) = (folder.target.client()?, path_bytes(&folder.path));
+    if !folder.preview.show(&client, Change::Class(path.clone(), replicas.map(StorageClass::with_replicas))).await? {
+        return Ok(());
+    }
     let request = typed!(AdminRequest::SetReplicas { folder: path, replicas });
     send_change(&client, "change the replication factor", &request).await?;
     if replicas == Some(1) {

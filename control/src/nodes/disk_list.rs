@@ -1,0 +1,97 @@
+//! `cairnctl disk list`. The JSON field names are a stable interface: fields may be added, but are never renamed.
+
+use cairn_admin::cluster_report::bytes;
+use cairn_proto::pools::DiskLabel;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::protocol::plan::{DiskCondition, ListedDisk};
+use cairn_proto::typed;
+use serde::Serialize;
+
+use crate::error::ControlError;
+use crate::output;
+use crate::target::Listing;
+
+const HEADINGS: [&str; 9] = ["DISK", "SERVER", "LABEL", "STATE", "WEIGHT", "CAPACITY", "USED", "FREE", "UUID"];
+
+/// A disk. The sizes are null unless the disk works and its server is up.
+#[derive(Serialize)]
+struct DiskView {
+    disk: u32,
+    server: String,
+    label: &'static str,
+    state: &'static str,
+    weight_percent: u32,
+    capacity_bytes: Option<u64>,
+    /// The bytes that are not free, including the write reserve and other files on the same file system.
+    used_bytes: Option<u64>,
+    free_bytes: Option<u64>,
+    uuid: String,
+    failure: Option<String>,
+}
+
+impl DiskView {
+    fn of(ListedDisk { disk, uuid, server, label, percent, partitions, condition }: ListedDisk) -> Self {
+        let working = match (percent, partitions) {
+            (0, 0) => "drained",
+            (0, _) => "draining",
+            _ => "up",
+        };
+        let (state, space, failure) = match condition {
+            DiskCondition::Working { capacity_bytes, free_bytes } => {
+                (working, Some((capacity_bytes, free_bytes)), None)
+            }
+            DiskCondition::Failed(reason) => ("failed", None, Some(reason)),
+            DiskCondition::Down => ("down", None, None),
+            DiskCondition::Unreported => ("unknown", None, None),
+        };
+        Self {
+            disk: disk.0,
+            server,
+            label: DiskLabel::word(label),
+            state,
+            weight_percent: percent,
+            capacity_bytes: space.map(|(capacity, _)| capacity),
+            used_bytes: space.map(|(capacity, free)| capacity.saturating_sub(free)),
+            free_bytes: space.map(|(_, free)| free),
+            uuid: uuid.to_string(),
+            failure,
+        }
+    }
+
+    fn cells(&self) -> [String; 9] {
+        let unknown = || "unknown".to_owned();
+        let share = |(used, capacity): (u64, u64)| format!("{:.0}%", used as f64 * 100.0 / capacity.max(1) as f64);
+        [
+            self.disk.to_string(),
+            Printable(&self.server).to_string(),
+            self.label.to_owned(),
+            self.state.to_owned(),
+            format!("{}%", self.weight_percent),
+            self.capacity_bytes.map_or_else(unknown, bytes),
+            self.used_bytes.zip(self.capacity_bytes).map_or_else(unknown, share),
+            self.free_bytes.map_or_else(unknown, bytes),
+            self.uuid.clone(),
+        ]
+    }
+}
+
+/// Prints the disks of all chunk servers.
+pub(super) async fn run(Listing { target, json }: &Listing) -> Result<(), ControlError> {
+    let disks = target.client()?.request("list the disks", &typed!(AdminRequest::Disks)).await?;
+    let views: Vec<DiskView> = disks.into_iter().map(DiskView::of).collect();
+    output::show_as(&views, *json, text(&views));
+    Ok(())
+}
+
+fn text(views: &[DiskView]) -> String {
+    let rows = Vec::from_iter([HEADINGS.map(str::to_owned)].into_iter().chain(views.iter().map(DiskView::cells)));
+    let widths: [usize; 9] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).fold(0, usize::max));
+    let line = |row: &[String; 9]| {
+        let cells = Vec::from_iter(row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")));
+        cells.join("  ").trim_end().to_owned()
+    };
+    let failure =
+        |view: &DiskView| Some(format!("disk {} has failed: {}", view.disk, Printable(view.failure.as_ref()?)));
+    Vec::from_iter(rows.iter().map(line).chain(views.iter().filter_map(failure))).join("\n")
+}

@@ -21,7 +21,7 @@ use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_runtime::telemetry::metric_names;
 
 use super::disk::{SegmentFile, SegmentId};
-use super::free_space::FreeSpace;
+use super::free_space::{FreeSpace, Purpose};
 use super::health_reports::BlockHealth;
 use super::index::{Change, Position};
 use super::index_entry::IndexEntry;
@@ -147,7 +147,9 @@ impl Committer {
         let mut first: HashMap<BlockId, usize> = HashMap::new();
         let incoming = jobs.iter().copied().flatten().map(PreparedBlock::record_bytes).sum();
         let mut free_space = self.shared.free_space();
-        if self.update_space(free_space, incoming) {
+        let has_background = jobs.iter().copied().flatten().any(|block| block.purpose() == Purpose::Background);
+        let strictest = if has_background { Purpose::Background } else { Purpose::Application };
+        if self.update_space(free_space.available(strictest), incoming) {
             free_space = self.shared.free_space();
         }
         self.is_plentiful = free_space.for_puts(false) > MIN_FREE_TO_PREALLOCATE_BYTES;
@@ -161,7 +163,7 @@ impl Committer {
         }
         // These writes may have used part of the write reserve. Update the free space figure, so that the next
         // heartbeat shows the leader how much of the reserve is left.
-        self.update_space(free_space, 0);
+        self.update_space(free_space.for_puts(false), 0);
         let has_raised = places.iter().flatten().any(|place| matches!(place, Place::Raised(_)));
         let is_raised = has_raised && self.shared.flush_index(Duration::ZERO).is_ok();
         let outcome = |place: Place| match place {
@@ -176,11 +178,11 @@ impl Committer {
         places.into_iter().map(|places| places.into_iter().map(outcome).collect()).collect()
     }
 
-    /// Asks the file system to recount its free space if the next write might need the write reserve. The last count
+    /// Asks the file system to recount its free space if the next write might exceed `available`. The last count
     /// may not include recent writes, so this check subtracts both the recently written bytes and the `incoming` bytes
     /// from that count. Returns whether an update was requested.
-    fn update_space(&mut self, free_space: FreeSpace, incoming: u64) -> bool {
-        let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > free_space.for_puts(false);
+    fn update_space(&mut self, available: u64, incoming: u64) -> bool {
+        let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > available;
         if is_due {
             let _waiting = self.shared.disk_wait.begin();
             self.shared.segments.disk().update_space();
@@ -219,11 +221,10 @@ impl Committer {
                 return Place::Known(refused(PutOutcome::NoDisk));
             }
         };
-        let bytes = block.record_bytes();
-        if bytes > free_space.for_puts(block.may_use_reserve()) {
+        if !self.shared.admission.admits(block, heals, free_space) {
             return Place::Known(refused(PutOutcome::NoSpace));
         }
-        free_space.take(bytes);
+        free_space.take(block.record_bytes());
         // `first` maps each block to its write in this batch. If the batch contains a second put of the same block,
         // both puts share that write. A copy that moves a record out of an old segment is not listed. The index may
         // discard such a copy. If a put shared the copy's write, the put would then be acknowledged although no replica

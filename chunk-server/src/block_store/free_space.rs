@@ -1,11 +1,27 @@
-//! Computes how much can still be written to a disk: the free space that any put may use, and the write reserve.
+//! Computes how much can still be written to a disk: the free space that any put may use, the floor that background
+//! work leaves to applications, and the write reserve.
+
+use cairn_proto::background_space::floor;
 
 use super::disk::Space;
 use super::options::StoreOptions;
 
 /// The maximum number of bytes of the write reserve that are set aside for the index and the file system. These bytes
 /// are unavailable even to a put that may use the write reserve.
-const FLOOR_BYTES: u64 = 64 << 20;
+const SET_ASIDE_BYTES: u64 = 64 << 20;
+
+/// Why a block is written, which decides how much of the disk it may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Repair, a move, a conversion or defragmentation. It leaves the floor free.
+    Background,
+    /// Background work after which at least as much is deleted. One record may take half of what remains.
+    Replacement,
+    /// An application's write. It leaves the write reserve free.
+    Application,
+    /// A write that must not fail, and may use the write reserve.
+    Acknowledged,
+}
 
 /// The space on a disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,9 +56,19 @@ impl FreeSpace {
     /// Returns the number of bytes that are available to a put, depending on whether the put may use the write reserve.
     pub(super) fn for_puts(&self, may_use_reserve: bool) -> u64 {
         if may_use_reserve {
-            (self.free_bytes + self.withheld_bytes).saturating_sub((self.reserve_bytes / 4).min(FLOOR_BYTES))
+            (self.free_bytes + self.withheld_bytes).saturating_sub((self.reserve_bytes / 4).min(SET_ASIDE_BYTES))
         } else {
             self.free_bytes.saturating_sub(self.reserve_bytes)
+        }
+    }
+
+    /// Returns the size of the largest record that may be written for this purpose.
+    pub(super) fn available(&self, purpose: Purpose) -> u64 {
+        match purpose {
+            Purpose::Background => self.for_puts(false).saturating_sub(floor(self.total_bytes)),
+            Purpose::Replacement => self.for_puts(false) / 2,
+            Purpose::Application => self.for_puts(false),
+            Purpose::Acknowledged => self.for_puts(true),
         }
     }
 
@@ -58,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reserve_is_within_the_capacity_and_leaves_a_floor() {
+    fn the_reserve_is_within_the_capacity_and_is_never_used_up() {
         let options = StoreOptions { capacity_bytes: 1000, reserve_bytes: Some(100), ..StoreOptions::default() };
         let space = Space { total_bytes: 5000, free_bytes: 4000, file_system: 7 };
         let mut free_space = FreeSpace::of(space, 600, &options);

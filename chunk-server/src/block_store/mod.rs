@@ -15,6 +15,7 @@
 //! Durability: the segments are authoritative, and a record is durable once its fdatasync has returned. The index is
 //! updated afterwards.
 
+mod admission;
 mod client_read_state;
 mod client_reads;
 mod committer;

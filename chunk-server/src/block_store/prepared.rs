@@ -8,6 +8,7 @@ use cairn_proto::compression::{Encoding, decode, encode};
 use cairn_proto::erasure::Shard;
 use cairn_proto::ids::{Generation, PoolId};
 
+use super::free_space::Purpose;
 use super::index_entry::IndexEntry;
 use super::record::{RecordHeader, groups_bytes, record_bytes};
 
@@ -25,7 +26,7 @@ pub struct PreparedBlock {
     /// See [`RecordHeader::stored_hash`].
     stored_hash: BlockHash,
     is_trusted: bool,
-    may_use_reserve: bool,
+    purpose: Purpose,
     generation: Generation,
     at_least: Generation,
     moved_from: Option<IndexEntry>,
@@ -89,7 +90,7 @@ impl PreparedBlock {
             stored_hash: block.hash,
             is_trusted: false,
             tree,
-            may_use_reserve: false,
+            purpose: Purpose::Background,
             generation: FIRST_GENERATION,
             at_least: Generation(0),
             moved_from: None,
@@ -129,10 +130,10 @@ impl PreparedBlock {
         decode(self.encoding, &self.data, self.logical_bytes)
     }
 
-    /// Sets whether the block may use the disk's write reserve. That is allowed if the write has already been
-    /// acknowledged to an application.
-    pub fn using_reserve(mut self, may: bool) -> Self {
-        self.may_use_reserve = may;
+    /// Marks the block as an application's, and sets whether it may use the disk's write reserve. That is allowed if
+    /// the write has already been acknowledged. A block without this mark counts as background work.
+    pub fn for_application(mut self, may_use_reserve: bool) -> Self {
+        self.purpose = if may_use_reserve { Purpose::Acknowledged } else { Purpose::Application };
         self
     }
 
@@ -144,9 +145,9 @@ impl PreparedBlock {
     }
 
     /// Marks the block as a copy of an existing record on the same disk. The copy replaces `record` only if the block's
-    /// index entry still points to `record` when the copy is stored.
+    /// index entry still points to `record` when the copy is stored. It may use the write reserve.
     pub(super) fn moved_from(mut self, record: IndexEntry) -> Self {
-        self.moved_from = Some(record);
+        (self.moved_from, self.purpose) = (Some(record), Purpose::Acknowledged);
         self
     }
 
@@ -165,9 +166,8 @@ impl PreparedBlock {
         self.moved_from
     }
 
-    /// Returns whether the block may use the disk's write reserve.
-    pub fn may_use_reserve(&self) -> bool {
-        self.may_use_reserve
+    pub(super) fn purpose(&self) -> Purpose {
+        self.purpose
     }
 
     /// Returns the block ID.

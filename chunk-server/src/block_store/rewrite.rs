@@ -151,5 +151,5 @@ fn is_live(shared: &Shared, header: &RecordHeader) -> bool {
 fn copy_of(header: &RecordHeader, body: Vec<u8>) -> Option<PreparedBlock> {
     let copy = PreparedBlock::of_record(header, &body.into())?;
     let generation = Generation(header.generation);
-    Some(copy.using_reserve(true).stamped(generation, Generation(0)).moved_from(IndexEntry::of(header, false)))
+    Some(copy.stamped(generation, Generation(0)).moved_from(IndexEntry::of(header, false)))
 }

@@ -9,6 +9,7 @@ use cairn_proto::ids::DiskUuid;
 use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::telemetry::metric_names;
 
+use super::admission::Admission;
 use super::client_read_state::ClientReadState;
 use super::free_space::FreeSpace;
 use super::health::Health;
@@ -33,6 +34,7 @@ pub(super) struct Shared {
     /// Indicates when the writer's thread is waiting for the disk.
     pub(super) disk_wait: DiskWait,
     pub(super) occupancy: Occupancy,
+    pub(super) admission: Admission,
     pub(super) sync_times: SyncTimes,
     pub(super) client_reads: ClientReadState,
     /// The number of bytes read and written for requests since the maintenance thread last checked.
@@ -61,6 +63,7 @@ impl Shared {
             health_reports: PendingHealthReports::default(),
             disk_wait: DiskWait::default(),
             occupancy,
+            admission: Admission::default(),
             sync_times: SyncTimes::default(),
             client_reads: ClientReadState::default(),
             served_bytes: AtomicU64::new(0),
@@ -70,12 +73,15 @@ impl Shared {
         }
     }
 
-    /// Returns the space that is still available. If the disk returns an error, no space is available.
+    /// Returns the space that is still available. If that cannot be determined, the disk has failed.
     pub(super) fn free_space(&self) -> FreeSpace {
         let used = self.occupancy.total();
         match self.segments.disk().space() {
             Ok(space) => FreeSpace::of(space, used, &self.options),
-            Err(_) => FreeSpace { total_bytes: self.options.capacity_bytes, ..FreeSpace::default() },
+            Err(error) => {
+                self.health.fail(format!("cannot determine the free space in the disk's directory: {error}"));
+                FreeSpace { total_bytes: self.options.capacity_bytes, ..FreeSpace::default() }
+            }
         }
     }
 

@@ -136,6 +136,8 @@ impl DiskStore {
         options: StoreOptions,
         progress: &Progress,
     ) -> Result<Self, StoreError> {
+        // Opening the index would create a directory that has disappeared.
+        disk.space().map_err(|error| StoreError::Io { action: "cannot examine the disk's directory", error })?;
         let directory = IndexDirectory::new(index_directory);
         let mut rebuilds = 0;
         loop {
@@ -222,6 +224,18 @@ impl DiskStore {
             return nothing;
         };
         writer.handle().put(blocks).await.unwrap_or(nothing)
+    }
+
+    /// Lets the next background write of a block, or of one of its shards, go below the floor of free space.
+    pub fn lend_space(&self, block: BlockId) {
+        self.shared.admission.lend(block);
+    }
+
+    /// Returns whether fetching a block for background work would be in vain: the disk has reached its floor, and has
+    /// no record that the block could replace. Blocks on I/O.
+    pub fn lacks_space_for(&self, block: &BlockId) -> bool {
+        self.shared.admission.is_at_floor(&self.shared.free_space())
+            && matches!(self.shared.index.entry(block), Ok(None))
     }
 
     /// Reads and verifies the groups of a block that cover `length` bytes starting at `offset`. Blocks on I/O.
@@ -421,9 +435,10 @@ impl DiskStore {
         }
     }
 
-    /// Returns the number of damaged blocks for which `counts` returns true, or 0 if the index cannot be read.
+    /// Returns the number of damaged blocks for which `counts` returns true, or of all if they cannot be listed.
     pub fn damaged_blocks(&self, counts: impl Fn(&BlockId) -> bool) -> u64 {
-        self.shared.index.damaged().map_or(0, |blocks| blocks.iter().filter(|block| counts(block)).count() as u64)
+        let all = self.shared.index.counters().damaged;
+        self.shared.index.damaged().map_or(all, |blocks| blocks.iter().filter(|block| counts(block)).count() as u64)
     }
 
     /// Returns the average duration of recent syncs, or `None` if there were too few syncs.

@@ -25,6 +25,9 @@ pub(super) enum PullError {
     /// No source returned the block.
     #[error("no source returned the block: {0}")]
     NoSource(String),
+    /// The rest of the disk is kept for applications.
+    #[error("the remaining space of the disk is kept for applications; delete files or add disks")]
+    AtFloor,
     /// The disk did not store the block.
     #[error("the disk did not store the block: {0:?}")]
     NotStored(PutOutcome),
@@ -90,6 +93,7 @@ impl Replicator {
         let (block, prepared) = (prepared.block(), prepared.trusted().stamped(self.generations.floor(), Generation(0)));
         match store.put(vec![prepared]).await.first().copied().unwrap_or(PutOutcome::NoDisk) {
             PutOutcome::Durable => store.health_reports().add(block, BlockHealth::Repaired),
+            PutOutcome::NoSpace => return Err(PullError::AtFloor),
             outcome => return Err(PullError::NotStored(outcome)),
         }
         Ok(())
@@ -97,7 +101,8 @@ impl Replicator {
 }
 
 /// Returns whether the disk already has the block, after reading and verifying all of it. This check also
-/// decides whether a client's report of a corrupt replica is true.
+/// decides whether a client's report of a corrupt replica is true. Fails if the block is missing and would not fit.
 async fn is_whole(store: Arc<DiskStore>, block: BlockId) -> Result<bool, PullError> {
-    cairn_runtime::blocking::run(move || store.verify(&block)).await.map_err(|_| PullError::Ending)
+    let check = move || if store.lacks_space_for(&block) { Err(PullError::AtFloor) } else { Ok(store.verify(&block)) };
+    cairn_runtime::blocking::run(check).await.map_err(|_| PullError::Ending)?
 }

@@ -49,6 +49,8 @@ impl Need {
             | ChunkRequest::Convert { .. }
             | ChunkRequest::Compose { .. }
             | ChunkRequest::Encode { .. }
+            | ChunkRequest::EncodeIfSmaller { .. }
+            | ChunkRequest::LendSpace { .. }
             | ChunkRequest::CheckParity { .. }
             | ChunkRequest::VerifyShard { .. }
             | ChunkRequest::Compression

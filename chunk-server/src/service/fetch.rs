@@ -19,9 +19,11 @@ use crate::re_replication::{Replicator, Sources};
 /// The source of a block's data.
 #[derive(Clone, Copy)]
 pub(super) enum Source {
-    /// The data is on `disk`. If `reserve` is true, the write has been acknowledged to an application, so the block may
-    /// use the write reserve.
-    Owner { disk: DiskId, reserve: bool },
+    /// A client has stored the data on `disk`. If `reserve` is true, the write has been acknowledged to an application,
+    /// so the block may use the write reserve.
+    Uploaded { disk: DiskId, reserve: bool },
+    /// Defragmentation has stored the data on this disk.
+    Composed(DiskId),
     /// The given pool has a block with the same hash, and the data is fetched from that block's owners.
     Pool(PoolId),
 }
@@ -56,9 +58,10 @@ impl ChunkService {
             Err(refusal) => return Ok((refusal, Generation(0))),
         };
         let (prepared, _turn) = match from {
-            Source::Owner { disk, reserve } => {
-                (self.fetch_from_disks(block, block.pool, vec![disk]).await?.using_reserve(reserve), None)
+            Source::Uploaded { disk, reserve } => {
+                (self.fetch_from_disks(block, block.pool, vec![disk]).await?.for_application(reserve), None)
             }
+            Source::Composed(disk) => (self.fetch_from_disks(block, block.pool, vec![disk]).await?, None),
             Source::Pool(pool) => {
                 let turn = self.conversion_turn().await;
                 (self.fetch_from_pool(&table, block, pool).await?, turn)

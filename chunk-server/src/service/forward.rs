@@ -65,7 +65,7 @@ impl ChunkService {
         let stored = match self.owning_store(&table, put.disk, &put.block) {
             Ok(store) => {
                 let block = match self.obtain(id, &table, &put, from).await {
-                    Ok(block) => block.using_reserve(put.reserve).stamped(newest, at_least),
+                    Ok(block) => block.for_application(put.reserve).stamped(newest, at_least),
                     Err(reason) => {
                         tracing::debug!(request = %id, block = %put.block, %from, reason, "cannot get a staged block");
                         return Ok(None);

@@ -138,7 +138,10 @@ impl ChunkService {
             ChunkRequest::GetStaged { block, taker } => self.get_staged(block, taker),
             ChunkRequest::Fetch { table, block, at_least, from } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
-                let from = fetch::Source::Owner { disk: from, reserve: block.reserve };
+                let from = match peer.role {
+                    Role::Mount => fetch::Source::Uploaded { disk: from, reserve: block.reserve },
+                    _ => fetch::Source::Composed(from),
+                };
                 let stored = self.fetch(table, (block.block, block.disk), at_least, from).await?;
                 Answer::message(&ChunkReply::PutNewer(vec![stored]))
             }
@@ -171,10 +174,18 @@ impl ChunkService {
                 self.confirm_generations(peer.role, [at_least]).await?;
                 Answer::message(&ChunkReply::PutNewer(self.put_shard(table, shard, at_least, incoming.payload).await?))
             }
-            ChunkRequest::Encode { table, block, at_least, from } => {
+            ChunkRequest::Encode { table, block, at_least, from }
+            | ChunkRequest::EncodeIfSmaller { table, block, at_least, from } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
-                self.encode(table, block, at_least, from).await?;
-                Answer::message(&ChunkReply::Encoded)
+                let may_grow = matches!(message, ChunkRequest::Encode { .. });
+                Answer::message(&self.encode(table, block, at_least, from, may_grow).await?)
+            }
+            ChunkRequest::LendSpace { block, disk } => {
+                // If the disk has failed, the write itself reports that.
+                if let Some(store) = self.disks.store(disk) {
+                    store.lend_space(block);
+                }
+                Answer::message(&ChunkReply::Lent)
             }
             ChunkRequest::CheckParity { table, shard, disk, repair } => {
                 let is_wrong = self.check_parity(table, (shard, disk), repair).await?;

@@ -153,7 +153,7 @@ fn prepare(
         .map(|(index, put, data)| {
             let block = PreparedBlock::check(put.block, put.encoding, put.logical_bytes, data);
             let block = block.and_then(|block| block.within(allows_compression || put.block.pool.shard().is_some()));
-            (index, put.disk, block.map(|block| block.using_reserve(put.reserve)))
+            (index, put.disk, block.map(|block| block.for_application(put.reserve)))
         })
         .collect()
 }

@@ -11,7 +11,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::erasure::Shard;
 use cairn_proto::ids::{DiskId, Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::chunk::{ChunkRequest, PutBlock, PutOutcome, ShardState};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcome, ShardState};
 use cairn_proto::protocol::{Service, ServiceError};
 use cairn_proto::typed;
 use cairn_runtime::blocking;
@@ -28,14 +28,16 @@ fn unavailable(reason: String) -> ServiceError {
 }
 
 impl ChunkService {
-    /// Reads a block from the pool `from`, and makes all its shards durable.
+    /// Reads a block from the pool `from`, and makes all its shards durable. Parity is not compressed, so the shards
+    /// can be larger than the replicas. They are then stored only if `may_grow` is true.
     pub(super) async fn encode(
         &self,
         epoch: TableEpoch,
         block: BlockId,
         at_least: Generation,
         from: PoolId,
-    ) -> Result<(), ServiceError> {
+        may_grow: bool,
+    ) -> Result<ChunkReply, ServiceError> {
         let table = self.confirm_table(epoch).await?;
         let Some(code) = block.pool.code().filter(|_| table.contains(block.pool)) else {
             return Err(ServiceError::Invalid {
@@ -44,6 +46,7 @@ impl ChunkService {
         };
         let _turn = self.conversion_turn().await;
         let source = self.fetch_from_pool(&table, BlockId { pool: PoolId::DEFAULT, ..block }, from).await?;
+        let replica_bytes = source.data().len() * usize::from(table.replicas_of(from));
         let compute = move || {
             let (plain, tree) = (source.plain()?, source.tree());
             Shard::all(code, &plain, tree, true).filter(|shards| Shard::survive_losses(&block, shards))
@@ -51,11 +54,15 @@ impl ChunkService {
         let shards = blocking::run(compute).await.map_err(ending)?;
         let shards =
             shards.ok_or_else(|| ServiceError::Internal { reason: format!("the shards of {block} do not decode") })?;
+        let shard_bytes: usize = shards.iter().map(|shard| shard.data.len()).sum();
+        if !may_grow && from.code().is_none() && shard_bytes > replica_bytes {
+            return Ok(ChunkReply::NotSmaller);
+        }
         let puts = table.owners(block).filter_map(|(name, disk)| {
             let shard = &shards[usize::from(name.pool.shard()?.1)];
             Some(self.send_shard(&table, PutBlock::of_shard(name, disk, shard), shard, at_least))
         });
-        try_join_all(puts).await.map(drop).map_err(unavailable)
+        try_join_all(puts).await.map(|_| ChunkReply::Encoded).map_err(unavailable)
     }
 
     async fn send_shard(
@@ -74,7 +81,7 @@ impl ChunkService {
         let (reply, _) = sent.await.map_err(|error| failed(error.to_string()))?;
         match put.expected.of(reply).map_err(|error| failed(error.to_string()))?[..] {
             [(PutOutcome::Durable, generation)] if generation >= at_least => Ok(()),
-            [(PutOutcome::NoSpace, _)] => Err(format!("{} is full; delete files or add disks", owner.name)),
+            [(PutOutcome::NoSpace, _)] => Err(format!("disk {disk} of {} is nearly full", owner.name)),
             ref outcome => Err(failed(format!("{outcome:?}"))),
         }
     }

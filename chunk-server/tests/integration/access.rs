@@ -71,6 +71,8 @@ fn requests(server: &Running, data: &Bytes) -> Vec<(&'static str, ChunkRequest)>
         ("check-parity", ChunkRequest::CheckParity { table, shard: block, disk, repair: false }),
         ("compression", ChunkRequest::Compression),
         ("verify-shard", ChunkRequest::VerifyShard { shard: block, disk }),
+        ("encode-if-smaller", ChunkRequest::EncodeIfSmaller { table, block, at_least, from: PoolId::DEFAULT }),
+        ("lend-space", ChunkRequest::LendSpace { block, disk }),
     ];
     // The first byte is the number of the variant. All zeros decode as any variant's fields.
     let numbers: Vec<u8> = all.iter().map(|(_, request)| codec::encode(request).unwrap()[0]).collect();
@@ -100,7 +102,8 @@ async fn each_role_and_grant_may_send_only_its_own_requests() {
         (
             Role::Metadata,
             "meta2",
-            "identify describe held collect inventory convert fetch compose encode check-parity compression verify-shard",
+            "identify describe held collect inventory convert fetch compose encode check-parity compression \
+             verify-shard encode-if-smaller lend-space",
         ),
         (Role::Admin, "admin", ""),
     ];

@@ -164,8 +164,8 @@ async fn the_reserve_is_for_what_was_acknowledged() {
     let report = f.store.report();
     assert_eq!((report.free_bytes, report.room_bytes, report.reserve_bytes), (10_000, 110_000, 100_000));
     assert_eq!(f.store.put(vec![block(1)]).await, [PutOutcome::NoSpace]);
-    // In one commit: neither takes what only the other may, and the floor is left.
-    let all: Vec<_> = (1..=6).flat_map(|seed| [block(10 + seed), block(seed).using_reserve(true)]).collect();
+    // In one commit: neither takes what only the other may, and a part is left.
+    let all: Vec<_> = (1..=6).flat_map(|seed| [block(10 + seed), block(seed).for_application(true)]).collect();
     let outcomes = f.store.put(all).await;
     let stored = |of: usize| outcomes.iter().skip(of).step_by(2).filter(|o| **o == PutOutcome::Durable).count();
     assert_eq!((stored(0), stored(1)), (0, 4), "{outcomes:?}");

@@ -8,6 +8,7 @@ mod crash_points;
 mod damage;
 mod deleted_blocks;
 mod direct_writes;
+mod floor;
 mod forward;
 mod group_commit;
 mod index_kept;

@@ -98,7 +98,9 @@ fn a_full_btrfs_disk_has_room_again_after_scattered_deletes() {
     let block = |number: usize| {
         let data = random(&seed, number, BLOCK_BYTES);
         let name = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&data) };
-        PreparedBlock::check(name, Encoding::Plain, BLOCK_BYTES as u32, data.into()).expect("it has this hash")
+        PreparedBlock::check(name, Encoding::Plain, BLOCK_BYTES as u32, data.into())
+            .expect("it has this hash")
+            .for_application(false)
     };
     let mut stored = Vec::new();
     loop {

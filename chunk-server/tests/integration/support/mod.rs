@@ -31,6 +31,10 @@ pub(crate) fn name_of(data: &[u8]) -> BlockId {
 }
 
 pub(crate) fn prepared(data: &Bytes) -> PreparedBlock {
+    for_background(data).for_application(false)
+}
+
+pub(crate) fn for_background(data: &Bytes) -> PreparedBlock {
     PreparedBlock::check(name_of(data), Encoding::Plain, data.len() as u32, data.clone()).expect("it is its name")
 }
 

@@ -224,6 +224,25 @@ pub enum ChunkRequest {
         /// The disk that stores it.
         disk: DiskId,
     },
+    /// Like `Encode`, but stores nothing if the shards would be larger than the block's replicas.
+    EncodeIfSmaller {
+        /// As in `Encode`.
+        table: TableEpoch,
+        /// As in `Encode`.
+        block: BlockId,
+        /// As in `Encode`.
+        at_least: Generation,
+        /// As in `Encode`.
+        from: PoolId,
+    },
+    /// Lets the next background write of a block go below the [floor](crate::background_space::floor), because it will
+    /// free more space than it takes. Only the metadata leader sends this.
+    LendSpace {
+        /// The block. A coded block stands for any of its shards.
+        block: BlockId,
+        /// The disk that will store it.
+        disk: DiskId,
+    },
 }
 
 crate::requests! {
@@ -248,6 +267,8 @@ crate::requests! {
     V4 Encode -> (): { Encoded => () }
     V4 CheckParity -> bool: { ParityChecked { is_wrong } => is_wrong }
     V4 Compression -> Compression: { Compression(compression) => compression }
+    V5 EncodeIfSmaller -> bool: { Encoded => true, NotSmaller => false }
+    V5 LendSpace -> (): { Lent => () }
     V5 VerifyShard -> ShardState: { ShardVerified(state) => state }
 }
 
@@ -479,6 +500,10 @@ pub enum ChunkReply {
     // The following variants were added in cairn/5.
     /// The result of a `VerifyShard` request.
     ShardVerified(ShardState),
+    /// The shards would be larger than the replicas, and were not stored.
+    NotSmaller,
+    /// The server has noted the loan.
+    Lent,
 }
 
 /// What reading a shard has shown.

@@ -114,9 +114,9 @@ pub enum ServiceError {
         /// The leader's address, if known.
         leader: Option<SocketAddr>,
     },
-    /// No quorum responded in time. The mutation may or may not be applied later, so the caller must retry with the
-    /// same slot and sequence number.
-    #[error("no quorum: {}", Printable(.reason))]
+    /// The request cannot be served now, for example because no quorum responded in time. A mutation may or may not be
+    /// applied later, so the caller must retry with the same slot and sequence number.
+    #[error("unavailable: {}", Printable(.reason))]
     Unavailable {
         /// The operation that was attempted.
         reason: String,

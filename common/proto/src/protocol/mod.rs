@@ -25,6 +25,7 @@ pub mod inspection;
 pub mod join_token;
 pub mod joining;
 mod lease_grant;
+mod lease_report;
 pub mod load;
 pub mod locks;
 pub mod losses;

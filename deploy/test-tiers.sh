@@ -70,6 +70,7 @@ LARGE_TOOLS='test(/^(status_page|hadoop|nfs_and_smb|s3::clients::large_tools|mon
     + test(=monitoring::prometheus_reads_the_example_and_every_panel)
     + test(=s3::clients::pyarrow_and_delta_lake_work)'
 LARGE_WORKLOADS='test(=soak::nothing_grows_but_the_data)
+    + test(=background_space::an_application_overwrites_its_files_during_all_background_work_at_85_percent)
     + test(=differential::two_mounts_behave_like_ext4_beyond_the_largest_limits)
     + test(=differential::two_mounts_behave_like_ext4_with_an_erasure_code)
     + test(=disk_cache::bad_disks::a_frozen_disk_blocks_no_read_handover_unmount_or_mount)

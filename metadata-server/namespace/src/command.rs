@@ -448,6 +448,11 @@ pub enum Action {
         /// The inodes, each with its use.
         uses: Vec<(InodeId, Use)>,
     },
+    /// Leaves waiting blocks in their replicas. Outcome: `Done`.
+    KeepReplicas {
+        /// The entries of the queue, each with the pool in which its block would be larger.
+        kept: Vec<(WaitingBlock, PoolId)>,
+    },
 }
 
 /// A use of an inode that can conflict with the changes that another session has buffered for it.

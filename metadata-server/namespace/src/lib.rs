@@ -23,6 +23,7 @@ mod fault;
 pub mod feature_level;
 mod file_map;
 pub mod folder_pools;
+pub mod freed_blocks;
 pub mod holds;
 pub mod inspection;
 pub mod invariants;
@@ -134,6 +135,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::ConvertBlocks { entries, stored } => {
             ops::convert_blocks(state, entries, stored).map(|()| Outcome::Done)
         }
+        Action::KeepReplicas { kept } => ops::keep_replicas(state, kept).map(|()| Outcome::Done),
         Action::WalkFolders => ops::walk_directories(state).map(|()| Outcome::Done),
         Action::ConvertFiles { files, stored } => ops::convert_files(state, files, stored).map(|()| Outcome::Done),
         Action::RemovePool { pool } => ops::remove_pool(state, *pool).map(|()| Outcome::Done),

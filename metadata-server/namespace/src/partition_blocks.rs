@@ -103,12 +103,12 @@ pub fn first_block(partition: PartitionId, partitions: u32) -> BlockId {
 }
 
 /// Returns the smallest possible key of a reference to the block.
-fn before(block: &BlockId) -> Vec<u8> {
+pub(super) fn before(block: &BlockId) -> Vec<u8> {
     keys::backref(block, keys::NO_INODE, 0)
 }
 
 /// Returns a key that sorts after all references to the block.
-fn key_after(block: &BlockId) -> Vec<u8> {
+pub(super) fn key_after(block: &BlockId) -> Vec<u8> {
     keys::end_of(&keys::backref(block, InodeId(u64::MAX), u64::MAX))
 }
 

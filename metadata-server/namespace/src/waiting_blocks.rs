@@ -11,12 +11,18 @@ use cairn_proto::ids::{CommitSequence, InodeId, PoolId};
 use cairn_proto::tunables::tunables;
 
 use super::command::WaitingBlock;
+use super::feature_level::{Feature, Features};
 use super::folder_pools::{self, Target};
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
-use super::records::{Number, StoredExtent};
+use super::records::{StoredExtent, Waiting};
 use super::state::State;
 use crate::storage::{ReadView, StorageError};
+
+/// The due time of the blocks that have less redundancy than their class promises.
+pub const URGENT: u64 = 0;
+/// The due time of the blocks that stay in replicas, because their shards would be larger.
+pub const NEVER: u64 = u64::MAX;
 
 /// How recent the data in some extents is.
 #[derive(Clone, Copy)]
@@ -41,10 +47,29 @@ pub struct Conversion {
     pub to: BlockId,
     /// The length of the block.
     pub block_bytes: u32,
+    /// The block's name in the first pool, if that has more redundancy. It waits there if `to` cannot be stored.
+    pub interim: Option<BlockId>,
+    /// The time at which the block is due under the present class, which is never before that of its entry.
+    pub due_s: u64,
+    /// The time from which the delay of the class counts.
+    written_s: u64,
     /// Whether snapshots follow the data. They do not if it would then tolerate fewer failures.
-    pub(super) includes_snapshots: bool,
+    pub includes_snapshots: bool,
     /// The first references to change.
     pub(super) references: Vec<Reference>,
+}
+
+impl Conversion {
+    /// Returns whether a longer delay has moved the entry beyond the time `now_s`.
+    pub fn is_postponed(&self, entry: &WaitingBlock, now_s: u64) -> bool {
+        self.due_s > entry.due_s.max(now_s)
+    }
+
+    /// Queues this conversion again as another entry.
+    pub(super) fn queue_as(&self, state: &mut State<'_, '_>, entry: &WaitingBlock) {
+        let value = Waiting { block_bytes: self.block_bytes, pool: self.to.pool, written_s: Some(self.written_s) };
+        state.put(key(entry), &value);
+    }
 }
 
 /// Converts a time to the unit of the queue.
@@ -54,11 +79,6 @@ pub fn seconds(time: Timestamp) -> u64 {
 
 pub(super) fn key(entry: &WaitingBlock) -> Vec<u8> {
     keys::waiting_block(entry.due_s, &entry.block, entry.inode)
-}
-
-/// Splits the value of an entry into the length of the block and the pool.
-fn split(Number(value): Number) -> (u32, PoolId) {
-    ((value >> u16::BITS) as u32, PoolId(value as u16))
 }
 
 /// Queues the blocks of those extents that the target's last pool awaits.
@@ -73,20 +93,28 @@ pub(super) fn add(
         return Ok(());
     }
     let (now, default) = (seconds(state.time), folder_pools::default_replicas(state.view())?);
-    let due_s = match (age, target.after_s) {
-        (Age::New, 0) => now + u64::from(tunables().coding_delay_s),
-        (Age::New, after_s) => now + u64::from(after_s),
-        (Age::OfFile, after_s) => {
-            read::inode(state.view(), inode)?.map_or(now, |inode| now.min(seconds(inode.mtime))) + u64::from(after_s)
-        }
+    let written_s = match age {
+        Age::New => now,
+        Age::OfFile => read::inode(state.view(), inode)?.map_or(now, |inode| now.min(seconds(inode.mtime))),
     };
+    let due_s = match (age, target.after_s) {
+        (Age::New, 0) => written_s + u64::from(tunables().coding_delay_s),
+        (_, after_s) => written_s + u64::from(after_s),
+    };
+    let written_s = state.features()?.has(Feature::RevisedWaiting).then_some(written_s);
     for reference in awaited {
         // A block with less redundancy than its class promises does not wait.
         let is_safe = reference.block.pool.copies(default) >= target.last.copies(default);
-        let value = Number(u64::from(reference.block_length) << u16::BITS | u64::from(target.last.0));
-        state.put(keys::waiting_block(if is_safe { due_s } else { 0 }, &reference.block, inode), &value);
+        let value = Waiting { block_bytes: reference.block_length, pool: target.last, written_s };
+        state.put(keys::waiting_block(if is_safe { due_s } else { URGENT }, &reference.block, inode), &value);
     }
     Ok(())
+}
+
+/// Returns a position that follows all entries that are due by `due_s`.
+pub fn end_of(due_s: u64) -> WaitingBlock {
+    let block = BlockId { pool: PoolId(u16::MAX), hash: BlockHash([u8::MAX; 32]) };
+    WaitingBlock { due_s, block, inode: InodeId(u64::MAX) }
 }
 
 /// Visits the entries that follow `after` and are due by `until_s`.
@@ -96,8 +124,7 @@ fn visit(
     visitor: &mut dyn FnMut(WaitingBlock) -> Result<ControlFlow<()>, StorageError>,
 ) -> Result<(), StorageError> {
     let from = after.map_or(keys::table_range(Table::WaitingBlock, VOLUME).0, |after| keys::end_of(&key(&after)));
-    let last = BlockId { pool: PoolId(u16::MAX), hash: BlockHash([u8::MAX; 32]) };
-    let to = keys::waiting_block(until_s, &last, InodeId(u64::MAX)).max(from.clone());
+    let to = key(&end_of(until_s)).max(from.clone());
     read::scan(view, (from, to), Direction::Forward, &mut |key, _| {
         let mut fields = KeyFields::of(key);
         let entry = WaitingBlock { due_s: fields.u64()?, block: fields.block()?, inode: InodeId(fields.u64()?) };
@@ -124,7 +151,7 @@ pub fn due(
 /// Returns the size of the blocks that wait for each pool, and whether the first `limit` entries were all there are.
 pub fn bytes_by_pool(view: &dyn ReadView, mut limit: usize) -> Result<(BTreeMap<PoolId, u64>, bool), StorageError> {
     let (mut bytes, mut counted, mut is_complete) = (BTreeMap::new(), BTreeSet::new(), true);
-    visit(view, (None, u64::MAX), &mut |entry| {
+    visit(view, (None, NEVER - 1), &mut |entry| {
         is_complete = limit > 0;
         limit = limit.saturating_sub(1);
         if is_complete
@@ -145,11 +172,15 @@ fn references_of(entry: &WaitingBlock) -> (Vec<u8>, Vec<u8>) {
 /// Returns the conversion for an entry, with at most `limit` references, or `None` if nothing remains to be done. If the
 /// file is still in a directory, its present class decides.
 pub fn conversion(view: &dyn ReadView, entry: &WaitingBlock, limit: usize) -> Result<Option<Conversion>, StorageError> {
-    let Some((block_bytes, recorded)) = read::plain(view, &key(entry))?.map(split) else { return Ok(None) };
-    let pool = match folder_pools::class_of(view, entry.inode)? {
-        Some(_) => Target::of(view, entry.inode)?
-            .filter(|target| target.is_awaited(entry.block.pool, block_bytes))
-            .map(|target| target.last),
+    let Some(Waiting { block_bytes, pool: recorded, written_s }) = read::plain(view, &key(entry))? else {
+        return Ok(None);
+    };
+    let target = match folder_pools::class_of(view, entry.inode)? {
+        Some(_) => Target::of(view, entry.inode)?,
+        None => None,
+    };
+    let pool = match &target {
+        Some(target) => target.is_awaited(entry.block.pool, block_bytes).then_some(target.last),
         None => folder_pools::required_pools(view)?.contains(&recorded).then_some(recorded),
     };
     let Some(pool) = pool else { return Ok(None) };
@@ -178,5 +209,24 @@ pub fn conversion(view: &dyn ReadView, entry: &WaitingBlock, limit: usize) -> Re
         Ok(if references.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     let to = BlockId { pool, ..entry.block };
-    Ok((!references.is_empty()).then_some(Conversion { to, block_bytes, includes_snapshots, references }))
+    // Without a recorded age, the data is not younger than the file's last change, or than the entry's due time.
+    let modified_s = inode.map_or(entry.due_s, |inode| seconds(inode.mtime).min(entry.due_s));
+    let (written_s, mut due_s, mut interim) = (written_s.unwrap_or(modified_s), entry.due_s, None);
+    if let Some(target) = target
+        && Features::read(view)?.has(Feature::RevisedWaiting)
+    {
+        match entry.block.pool.copies(default) < pool.copies(default) {
+            true => interim = Some(BlockId { pool: target.first, ..entry.block }),
+            false => due_s = due_s.max(written_s.saturating_add(target.after_s.into())),
+        }
+    }
+    Ok((!references.is_empty()).then_some(Conversion {
+        to,
+        block_bytes,
+        interim,
+        due_s,
+        written_s,
+        includes_snapshots,
+        references,
+    }))
 }

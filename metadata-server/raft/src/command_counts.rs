@@ -84,6 +84,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::SetClass { .. } => "set_class",
         Action::LabelDisks { .. } => "label_disks",
         Action::ConvertBlocks { .. } => "convert_blocks",
+        Action::KeepReplicas { .. } => "keep_replicas",
         Action::WalkFolders => "walk_folders",
         Action::ConvertFiles { .. } => "convert_files",
         Action::SetDefrag { .. } => "set_defrag",

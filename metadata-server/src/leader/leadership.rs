@@ -20,6 +20,7 @@ use super::gc::collection::Collection;
 use super::recent_reports::RecentReports;
 use super::replication::chunk_server_registry::ChunkServerRegistry;
 use super::replication::conversion_progress::ConversionProgress;
+use super::replication::headroom::{Headroom, Loans};
 use super::replication::redundancy::ReplicaCounter;
 use super::replication::repair_tasks::RepairTasks;
 use super::replication::table_answers::TableAnswers;
@@ -94,6 +95,8 @@ pub(crate) struct Leader {
     pub(crate) backups: Backups,
     /// The progress of conversion, which moves each file's blocks to the pool that the file's directory requires.
     pub(crate) conversion: ConversionProgress,
+    /// The space below their floor that disks have lent to conversions and defragmentation.
+    pub(crate) loans: Loans,
     /// The progress of defragmentation.
     pub(crate) defrag: DefragProgress,
     /// The progress of the snapshot schedules.
@@ -140,6 +143,7 @@ impl Leader {
             collection: Collection::default(),
             backups: Backups::default(),
             conversion: ConversionProgress::default(),
+            loans: Loans::default(),
             defrag: DefragProgress::default(),
             schedules: ScheduleProgress::default(),
             replica_counter: ReplicaCounter::new(cluster.replicas),
@@ -152,6 +156,11 @@ impl Leader {
             workers: WorkerStatuses::default(),
             closed: watch::channel(false).0,
         }
+    }
+
+    /// Returns the space that the live disks have for background work.
+    pub(crate) fn headroom(&self, context: &Context) -> Headroom {
+        Headroom::reported(&self.chunk_servers, context.options.timings.chunk_timeout, context.clock.monotonic())
     }
 
     /// Reloads the chunk server records from the state, and wakes the placement worker if the disks have changed.

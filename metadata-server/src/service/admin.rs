@@ -16,7 +16,7 @@ use super::expected_transfers::expect_transfers;
 use super::inspection::{self, Viewer};
 use super::{
     access_report, block_report, classes, folder_replicas, gateways, identities, lease_report, lock_report, management,
-    parity_check, plan, quota_admin, snapshot_admin, status, tokens,
+    parity_check, plan, quota_admin, snapshot_admin, status, tokens, waiting_work,
 };
 use crate::errors::{forbidden, invalid};
 use crate::leader::cluster::{backups, feature_level, members};
@@ -280,7 +280,7 @@ pub(super) async fn handle(
         AdminRequest::Plan(change) => Ok(AdminReply::Plan(plan::answer(context, &leader, change).await?)),
         AdminRequest::Disks => Ok(AdminReply::Disks(plan::disks(context, &leader).await?)),
         AdminRequest::StoredData => Ok(AdminReply::StoredData(classes::stored_data(context, &leader).await?)),
-        AdminRequest::WaitingWork => Ok(AdminReply::WaitingWork(Vec::new())),
+        AdminRequest::WaitingWork => Ok(AdminReply::WaitingWork(waiting_work::list(context, &leader))),
         AdminRequest::Classes => Ok(AdminReply::Classes(classes::report(context, &leader).await?)),
         AdminRequest::LabelDisks { disks, label } => {
             tracing::warn!(request = incoming.request.0, by = peer.name, ?disks, ?label, "labelling disks");

@@ -53,6 +53,7 @@ mod tables;
 mod tokens;
 mod turns;
 mod unsent_inodes;
+mod waiting_work;
 
 pub use router::MetadataService;
 

@@ -3,13 +3,14 @@
 
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
-use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::ids::{CommitSequence, InodeId, PoolId};
 use cairn_proto::tunables::tunables;
 
 use super::conversion::is_usable;
 use super::repair::Owners;
 use crate::command::{ConvertedBlocks, WaitingBlock};
 use crate::fault::corrupt;
+use crate::feature_level::Feature;
 use crate::records::{self, Marker, OldVersion, StoredExtent};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -23,13 +24,23 @@ pub(crate) fn convert_blocks(
     stored: &ConvertedBlocks,
 ) -> Result<(), StorageError> {
     let (mut left, mut owners) = (tunables().conversion_step, Owners::default());
+    let now_s = waiting_blocks::seconds(state.time);
     for entry in entries {
         if left == 0 {
             break;
         }
-        if let Some(conversion) = waiting_blocks::conversion(state.view(), entry, left)? {
-            if !is_usable(state, &mut owners, &conversion.to, stored)? {
+        if let Some(mut conversion) = waiting_blocks::conversion(state.view(), entry, left)? {
+            if conversion.is_postponed(entry, now_s) {
+                postpone(state, entry, &conversion, conversion.due_s);
                 continue;
+            }
+            if !is_usable(state, &mut owners, &conversion.to, stored)? {
+                let Some(interim) = conversion.interim else { continue };
+                if !is_usable(state, &mut owners, &interim, stored)? {
+                    continue;
+                }
+                conversion.queue_as(state, &WaitingBlock { due_s: now_s, block: interim, ..*entry });
+                conversion.to = interim;
             }
             left -= conversion.references.len();
             for Reference { offset, history } in &conversion.references {
@@ -44,6 +55,27 @@ pub(crate) fn convert_blocks(
         }
     }
     Ok(())
+}
+
+/// Leaves blocks in their present pool, unless they have less redundancy than their class promises.
+pub(crate) fn keep_replicas(state: &mut State<'_, '_>, kept: &[(WaitingBlock, PoolId)]) -> Result<(), StorageError> {
+    if !state.features()?.has(Feature::RevisedWaiting) {
+        return Ok(());
+    }
+    for (entry, declined) in kept {
+        if let Some(conversion) = waiting_blocks::conversion(state.view(), entry, 1)?
+            && conversion.to.pool == *declined
+            && conversion.interim.is_none()
+        {
+            postpone(state, entry, &conversion, waiting_blocks::NEVER);
+        }
+    }
+    Ok(())
+}
+
+fn postpone(state: &mut State<'_, '_>, entry: &WaitingBlock, conversion: &Conversion, due_s: u64) {
+    state.delete(waiting_blocks::key(entry));
+    conversion.queue_as(state, &WaitingBlock { due_s, ..*entry });
 }
 
 /// Returns an extent's reference with `to` in the place of the entry's block.

@@ -51,7 +51,7 @@ mod xattr;
 
 pub(crate) use access::{appoint_manager, grant, revoke, revoke_by_date};
 pub(crate) use backups::{begin as begin_backup, end as end_backup, forget as forget_backup};
-pub(crate) use block_conversion::convert_blocks;
+pub(crate) use block_conversion::{convert_blocks, keep_replicas};
 pub(crate) use block_gc::{close as close_condemned, condemn};
 pub(crate) use catalog::change as change_catalog;
 pub(crate) use chunk_servers::register;

@@ -22,6 +22,7 @@ mod snapshot;
 mod token;
 mod transfers;
 mod usage;
+mod waiting;
 mod weight;
 mod wire;
 
@@ -43,6 +44,7 @@ pub(crate) use snapshot::{OldVersion, Release, Snapshot, SnapshotTotals, StoredH
 pub(crate) use token::Token;
 pub(crate) use transfers::{Expectation, Transfers};
 pub(crate) use usage::{Amount, Recount, UsageRow};
+pub(crate) use waiting::Waiting;
 pub(crate) use weight::Weight;
 
 use cairn_proto::ids::CommitSequence;

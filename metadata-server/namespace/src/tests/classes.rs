@@ -19,6 +19,7 @@ use super::model_snapshots::create;
 use crate::command::{Action, ConvertedBlocks, Outcome};
 use crate::defrag::step::{Conditions, Step};
 use crate::feature_level::Feature;
+use crate::freed_blocks::{Moved, is_freed};
 use crate::snapshots::SnapshotView;
 use crate::storage::ReadView;
 use crate::test_kit::builders::{ROOT, copy, row, truncate, unlink, whole_block};
@@ -344,4 +345,99 @@ fn classes_labels_and_compression_need_their_feature_level() {
     files.machine.raise_to(Feature::StorageClasses.level());
     files.machine.act(label);
     assert_eq!(state(&files), (epoch + 1, true, 0, 1));
+}
+
+/// Returns a file system of this level whose root has a class, and a file with one block in `pool`.
+fn one_block(level: u32, (class, after_s): (PoolId, u32), pool: PoolId) -> (Files, InodeId, BlockId) {
+    let mut files = Files::at_level(level);
+    files.set(class, after_s);
+    files.convert(0);
+    let file = files.create("file");
+    let block = files.write(file, 0, pool, LARGE);
+    (files, file, block)
+}
+
+#[test]
+fn a_longer_delay_applies_to_waiting_blocks_from_level_8() {
+    for (written_at, converted_at, pool) in [(7, 7, coded(1)), (7, 8, DEFAULT), (8, 8, DEFAULT)] {
+        let (mut files, file, _) = one_block(written_at, (coded(1), 15), DEFAULT);
+        if converted_at > written_at {
+            files.machine.raise_to(converted_at);
+        }
+        files.set(coded(1), 5000);
+        files.convert(4900);
+        assert_eq!(files.live(file), [pool]);
+        files.convert(5000);
+        assert_eq!(files.live(file), [coded(1)]);
+    }
+}
+
+#[test]
+fn later_writes_to_a_file_do_not_postpone_its_older_blocks() {
+    let (mut files, file, _) = one_block(8, (coded(1), 5000), DEFAULT);
+    files.machine.clock += 4000;
+    files.write(file, 1 << 20, DEFAULT, LARGE);
+    files.convert(1000);
+    assert_eq!(files.live(file), [coded(1), DEFAULT]);
+}
+
+#[test]
+fn a_weak_block_gains_replicas_while_its_code_cannot_be_stored_from_level_8() {
+    let one = PoolId::with_replicas(1);
+    for (level, meanwhile) in [(7, one), (8, DEFAULT)] {
+        let (mut files, file, _) = one_block(level, (one, 0), one);
+        let snapshot = files.snapshot("weak");
+        files.set(coded(1), 0);
+        let mut stored = files.stored();
+        stored.blocks.retain(|block| block.pool != coded(1));
+        files.convert_with(0, stored);
+        assert_eq!([files.live(file), files.past(snapshot, file)], [[meanwhile]; 2]);
+        files.convert(0);
+        assert_eq!([files.live(file), files.past(snapshot, file)], [[coded(1)]; 2]);
+    }
+}
+
+#[test]
+fn replicas_are_kept_only_if_they_are_safe_and_the_class_is_still_the_same() {
+    for (level, class, declined, pool) in [
+        (8, coded(1), coded(1), DEFAULT),
+        (7, coded(1), coded(1), coded(1)),
+        (8, coded(1), coded(0), coded(1)),
+        (8, coded(2), coded(2), coded(2)),
+    ] {
+        let (mut files, file, _) = one_block(level, (class, 0), DEFAULT);
+        let entries = |files: &Files| waiting_blocks::due(&files.machine.base, None, u64::MAX, 9).unwrap();
+        let kept = vec![(entries(&files)[0], declined)];
+        files.machine.act(Action::KeepReplicas { kept });
+        files.convert(1 << 30);
+        assert_eq!(files.live(file), [pool]);
+        assert_eq!(waiting_blocks::bytes_by_pool(&files.machine.base, 9).unwrap(), ([].into(), true));
+        files.mutate(unlink(ROOT, "file"));
+        let sweep = Action::ConvertBlocks { entries: entries(&files), stored: files.stored() };
+        files.machine.act(sweep);
+        assert_eq!(entries(&files), []);
+    }
+}
+
+#[test]
+fn a_block_is_freed_only_if_no_other_file_no_snapshot_and_no_backup_retains_it() {
+    let (mut files, file, block) = one_block(8, (coded(1), 0), DEFAULT);
+    let freed = |files: &Files, of: &[InodeId]| {
+        [Moved::AllVersions(of), Moved::Present(of), Moved::WithoutSnapshots(of)]
+            .map(|moved| is_freed(&files.machine.base, &block, moved).unwrap())
+    };
+    assert_eq!((freed(&files, &[file]), freed(&files, &[])), ([true; 3], [false; 3]));
+    let whole = whole_block(0, block, LARGE);
+    for (extent, expected) in [(whole.slice(0, 10).unwrap(), false), (whole, true)] {
+        assert_eq!(is_freed(&files.machine.base, &block, Moved::Extents(&[(file, &extent)])).unwrap(), expected);
+    }
+    files.snapshot("before");
+    assert_eq!(freed(&files, &[file]), [true, true, false]);
+    files.write(file, 5000, DEFAULT, 10);
+    for (conversion_step, expected) in [(2, false), (3, true)] {
+        Tunables { conversion_step, ..Tunables::PRODUCTION }.install();
+        assert_eq!(freed(&files, &[file]), [expected, false, false], "two extents and an old version");
+    }
+    files.machine.act(Action::BeginBackup { until: Timestamp { seconds: i64::MAX, nanos: 0 } });
+    assert_eq!(freed(&files, &[file]), [false; 3]);
 }

@@ -27,7 +27,8 @@ use crate::records::{
     self, Amount, Backup, ChunkNode, Claim, Claimants, Cluster, Disk, Entry, ExpiredSession, Garbage, Granted, Indexed,
     Inode, KeptBlock, Lapse, Lock, Marker, Number, OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow,
     PartitionRows, Record, RecordedKey, Release, Repair, ReservedInodes, RevokedCertificates, Session, Slot, Snapshot,
-    SnapshotTotals, StoredBucket, StoredExtent, StoredKey, Token, Trim, UsageRow, Versioned, VersionedName, Weight,
+    SnapshotTotals, StoredBucket, StoredExtent, StoredKey, Token, Trim, UsageRow, Versioned, VersionedName, Waiting,
+    Weight,
 };
 
 pub(super) const FROZEN: &str = "feature levels up to 7 are frozen: new keys and records belong in level 8";
@@ -256,6 +257,10 @@ fn the_cluster_is_what_it_was() {
     let cluster = Cluster { cluster: ClusterId(7), partitions: 65_536, replicas: 3, feature_level: 1 };
     plain(&cluster, "01 00000000000000000000000000000007 00010000 03 00000001");
     plain(&Number(8), "01 0000000000000008");
+    let waiting = Waiting { block_bytes: 5, pool: PoolId(6), written_s: None };
+    plain(&waiting, "01 0000 00000005 0006");
+    assert_eq!(crate::records::encode(&waiting), crate::records::encode(&Number(5 << 16 | 6)));
+    plain(&Waiting { written_s: Some(7), ..waiting }, "02 0000 00000005 0006 0000000000000007");
     let node = ChunkNode {
         incarnation: Incarnation(9),
         address: "127.0.0.1:7001".parse().unwrap(),

@@ -1,13 +1,13 @@
 //! Asks the chunk servers to build and store a new block from a recipe (a list of the data that the block will
 //! contain). No file data passes through the leader, except for inline extents.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_net::transport::ask;
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::ExtentContent;
-use cairn_proto::ids::{DiskId, Generation};
+use cairn_proto::ids::{DiskId, Generation, PoolId};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::chunk::{ChunkRequest, Encoding, PutBlock, PutOutcome};
@@ -15,7 +15,11 @@ use cairn_proto::typed;
 use futures::future::join_all;
 
 use crate::leader::context::Context;
-use crate::namespace::defrag::recipe::Recipe;
+use crate::leader::replication::headroom::{Headroom, Loans, announce_loans, part_bytes};
+use crate::leader::replication::obstacle::Obstacle;
+use crate::namespace::defrag::recipe::{Move, Recipe};
+use crate::namespace::freed_blocks::{Moved, is_freed};
+use crate::storage::StorageError;
 
 /// The timeout of a request to a chunk server, which may have to read many blocks.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,7 +28,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct NewBlocks<'s> {
     pub(super) context: &'s Context,
     pub(super) table: &'s PartitionTable,
-    pub(super) live: BTreeSet<DiskId>,
+    pub(super) headroom: Headroom,
+    pub(super) loans: &'s Loans,
     /// The minimum generation of the new replicas.
     pub(super) generation: Generation,
 }
@@ -32,14 +37,16 @@ pub(super) struct NewBlocks<'s> {
 impl NewBlocks<'_> {
     /// Stores a recipe's block on all of its owners. A write quorum is not enough, because the new block must not have
     /// fewer replicas than the blocks that it replaces. Adds the block to `created` as soon as it may exist on a disk.
-    pub(super) async fn store(&self, recipe: &Recipe, created: &mut Vec<BlockId>) -> Result<BlockId, String> {
+    pub(super) async fn store(&mut self, recipe: &Recipe, created: &mut Vec<BlockId>) -> Result<BlockId, Obstacle> {
         // The owners of a block depend on its hash, which is unknown until some server has built the block.
-        let (block, mut stored) = self.compose(self.builder(recipe)?, recipe).await?;
+        let (block, stored) = self.compose(self.builder(recipe)?, recipe).await?;
         created.push(block);
         let owners = self.owners(&block);
-        if let Some(down) = owners.iter().find(|disk| !self.live.contains(disk)) {
-            return Err(format!("{} is down or has a failed disk; see `cairnctl status`", self.name(*down)));
+        if let Some(down) = owners.iter().find(|disk| !self.headroom.is_live(**disk)) {
+            return Err(Obstacle::Down(self.name(*down)));
         }
+        self.find_space(recipe, block, &owners).await?;
+        let mut stored = stored.filter(|(_, outcome, _)| *outcome != PutOutcome::NoSpace);
         if let (None, Some(owner)) = (stored, owners.first()) {
             let (again, outcome) = self.compose(*owner, recipe).await?;
             stored = outcome.filter(|_| again == block);
@@ -49,7 +56,38 @@ impl NewBlocks<'_> {
         let length = recipe.length() as u32;
         let others = owners.into_iter().filter(|disk| *disk != first);
         let copied = join_all(others.map(|disk| self.copy(block, length, first, disk))).await;
-        copied.into_iter().collect::<Result<(), String>>().map(|()| block)
+        copied.into_iter().collect::<Result<(), Obstacle>>().map(|()| block)
+    }
+
+    /// Borrows space on the owners that have reached their floor, if the recipe frees at least as much.
+    async fn find_space(&mut self, recipe: &Recipe, block: BlockId, owners: &[DiskId]) -> Result<(), Obstacle> {
+        let lenders = self.headroom.too_full_for(owners.iter().copied(), recipe.length());
+        if let Some(disk) = lenders.first() {
+            if !self.frees_space(recipe).map_err(|error| error.to_string())? {
+                return Err(self.headroom.at_floor(*disk, false));
+            }
+            self.headroom.borrow(self.loans, &lenders, recipe.length())?;
+            announce_loans(&*self.context.transport, self.table, block, &lenders).await;
+        }
+        self.headroom.take(owners, recipe.length());
+        Ok(())
+    }
+
+    fn frees_space(&self, recipe: &Recipe) -> Result<bool, StorageError> {
+        let space = |pool: PoolId, bytes| part_bytes(pool, bytes) * u64::from(pool.width(self.table.replicas));
+        let mut replaced = BTreeMap::<_, Vec<_>>::new();
+        for Move { file, extent, .. } in &recipe.moves {
+            if let ExtentContent::Block(old) = extent.content {
+                replaced.entry((old.block, old.block_length)).or_default().push((*file, extent));
+            }
+        }
+        let (view, mut freed) = (self.context.group.view(), 0);
+        for ((old, length), extents) in replaced {
+            if old.pool.label() == recipe.pool.label() && is_freed(&*view, &old, Moved::Extents(&extents))? {
+                freed += space(old.pool, length.into());
+            }
+        }
+        Ok(freed >= space(recipe.pool, recipe.length()))
     }
 
     /// Chooses the disk whose server builds the block. A disk that already stores the first piece of the new block is
@@ -59,8 +97,8 @@ impl NewBlocks<'_> {
             Some(ExtentContent::Block(reference)) => self.owners(&reference.block),
             _ => Vec::new(),
         };
-        let live = near.iter().chain(self.table.disks.keys()).copied().find(|disk| self.live.contains(disk));
-        live.ok_or_else(|| "no chunk server is up; see `cairnctl status`".to_owned())
+        let live = near.iter().chain(self.table.disks.keys()).copied().find(|disk| self.headroom.is_live(*disk));
+        live.ok_or_else(|| "no chunk server is up".to_owned())
     }
 
     async fn compose(
@@ -74,21 +112,23 @@ impl NewBlocks<'_> {
         self.send(near, &message).await
     }
 
-    async fn copy(&self, block: BlockId, length: u32, from: DiskId, disk: DiskId) -> Result<(), String> {
+    async fn copy(&self, block: BlockId, length: u32, from: DiskId, disk: DiskId) -> Result<(), Obstacle> {
         let encoding = Encoding::Plain;
         let block = PutBlock { block, disk, encoding, logical_bytes: length, stored_bytes: length, reserve: false };
         let message = typed!(ChunkRequest::Fetch { table: self.table.epoch, block, at_least: self.generation, from });
         match self.send(disk, &message).await?[..] {
             [(outcome, generation)] => self.check(disk, outcome, generation),
-            _ => Err(format!("{} sent an unexpected response", self.name(disk))),
+            _ => Err(format!("{} sent an unexpected response", self.name(disk)).into()),
         }
     }
 
-    fn check(&self, disk: DiskId, outcome: PutOutcome, generation: Generation) -> Result<(), String> {
+    fn check(&self, disk: DiskId, outcome: PutOutcome, generation: Generation) -> Result<(), Obstacle> {
         match outcome {
             PutOutcome::Durable if generation >= self.generation => Ok(()),
-            PutOutcome::NoSpace => Err(format!("{} is full; delete files or add disks", self.name(disk))),
-            _ => Err(format!("{} did not store a block: {outcome:?} in generation {generation}", self.name(disk))),
+            PutOutcome::NoSpace => Err(self.headroom.at_floor(disk, false)),
+            _ => {
+                Err(format!("{} did not store a block: {outcome:?} in generation {generation}", self.name(disk)).into())
+            }
         }
     }
 

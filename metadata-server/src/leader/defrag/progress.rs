@@ -4,6 +4,7 @@ use cairn_proto::protocol::defrag::DefragWork;
 use cairn_runtime::telemetry::metric_names as names;
 use parking_lot::Mutex;
 
+use crate::leader::replication::obstacle::Obstacle;
 use crate::namespace::command::DefragItem;
 use crate::namespace::defrag::recipe::Recipe;
 
@@ -12,7 +13,7 @@ use crate::namespace::defrag::recipe::Recipe;
 pub(crate) struct DefragProgress {
     pub(super) done: Mutex<DefragWork>,
     /// The reason why a block could not be stored during the current or the last pass through the queue.
-    pub(super) failure: Mutex<Option<String>>,
+    pub(crate) failure: Mutex<Option<Obstacle>>,
     /// The number of ranges that the last pass left in the queue because snapshots share them. That happens only below
     /// the feature level at which such ranges are deferred.
     pub(super) shared_in_queue: Mutex<u64>,

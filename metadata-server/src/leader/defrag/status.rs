@@ -53,7 +53,7 @@ pub(crate) async fn report(context: &Arc<Context>, leader: &Leader) -> Result<De
     } else if !enabled {
         None
     } else if scanning || queued > shared_in_queue {
-        check_clients(context, leader)?.err().or_else(|| leader.defrag.failure.lock().clone())
+        check_clients(context, leader)?.err().or_else(|| leader.defrag.failure.lock().as_ref().map(ToString::to_string))
     } else {
         let shared = count_shared(context, leader).await?;
         let ranges = counted(shared, "fragmented range");

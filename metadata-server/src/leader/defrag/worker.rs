@@ -14,6 +14,7 @@ use super::new_blocks::NewBlocks;
 use super::status::check_clients;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
+use crate::leader::replication::obstacle::Obstacle;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, DefragItem, Defragmented, Rewrite};
 use crate::namespace::defrag::deferred::Deletions;
@@ -133,9 +134,14 @@ impl Pass {
         leader.collection.discard(created);
         if let Some((item, reason)) = performed? {
             // The next step skips the failed item, so that one unreadable block cannot stop all other work.
-            (self.after, self.has_failed) = (Some(item), true);
-            *leader.defrag.failure.lock() = Some(reason);
-            return Ok(Next::After(RETRY_DELAY));
+            self.after = Some(item);
+            if reason == Obstacle::Paced {
+                return Ok(Next::Idle);
+            }
+            // On a full disk, one of the next items may free space.
+            let next = if matches!(reason, Obstacle::Floor { .. }) { SEARCH_PACE } else { Next::After(RETRY_DELAY) };
+            (self.has_failed, *leader.defrag.failure.lock()) = (true, Some(reason));
+            return Ok(next);
         }
         self.has_progressed = true;
         Ok(Next::After(pause(bytes, context.clock.monotonic().saturating_sub(begun))))
@@ -153,11 +159,11 @@ async fn perform(
     leader: &Leader,
     Step { rewrites: recipes, finished, .. }: Step,
     created: &mut Vec<BlockId>,
-) -> Result<Option<(DefragItem, String)>, ServiceError> {
+) -> Result<Option<(DefragItem, Obstacle)>, ServiceError> {
     let table = context.partition_table()?;
     let generation = condemned::watermark(&*context.group.view()).map_err(broken)?.generation;
-    let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
-    let blocks = NewBlocks { context, table: &table, live, generation };
+    let mut blocks =
+        NewBlocks { context, table: &table, headroom: leader.headroom(context), loans: &leader.loans, generation };
     let (mut rewrites, mut failure) = (Vec::new(), None);
     for (item, recipe) in &recipes {
         match blocks.store(recipe, created).await {

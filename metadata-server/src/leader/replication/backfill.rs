@@ -71,8 +71,14 @@ impl Backfill {
             return Ok(false);
         }
         let owners = Owners::now(&leader.chunk_servers, &table, &context.options.timings, now);
-        self.enqueue(context, &table, |partition| lacks_owner(&table, partition, &owners.eligible)).await?;
-        self.enqueue(context, &table, |_| true).await?;
+        // Moves that wait for space have their own share of the queue, so that they delay no other move.
+        let exhausted = leader.headroom(context).exhausted();
+        let waits = |partition| new_owners(table.row(partition)).any(|disk| exhausted.contains(&disk));
+        for group in [false, true] {
+            let is_urgent = |partition| waits(partition) == group && lacks_owner(&table, partition, &owners.eligible);
+            self.enqueue(context, &table, is_urgent).await?;
+            self.enqueue(context, &table, |partition| waits(partition) == group).await?;
+        }
         leader.replica_counter.queued(table.epoch, self.queued());
         if now < self.next_finish {
             return Ok(true);

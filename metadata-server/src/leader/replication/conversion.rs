@@ -3,6 +3,7 @@
 //! makes the extents reference the new block, and the old block is garbage-collected as usual. The queue of files is
 //! replicated, so a new leader continues where the previous leader stopped.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,12 +13,14 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::tunables::tunables;
 
-use super::copies::{Copies, Source, Wanted};
+use super::copies::Copies;
+use super::copy_selection::{Selection, Source};
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
 use crate::namespace::folder_pools;
+use crate::namespace::freed_blocks::Moved;
 use crate::storage::{ReadView, StorageError};
 
 /// The pause between two steps.
@@ -43,19 +46,27 @@ impl Worker for Conversion {
 /// Runs one round of conversion. Each queued file advances by one step, so that a large file does not delay the others.
 /// Then the queued directories advance by one step. Returns whether more work can be done immediately.
 async fn round(context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceError> {
-    let (mut from, mut waits_for) = (InodeId(0), None);
+    let (mut from, mut obstacle, mut has_copied, mut has_skipped) = (InodeId(0), None, false, false);
     loop {
-        let shared = context.clone();
-        let step = read_state(move || Step::read(&*shared.group.view(), from)).await?;
-        let Some(last) = step.files.last() else { break };
-        from = InodeId(last.0 + 1);
-        waits_for = convert(context, leader, step).await?.or(waits_for);
+        let view = context.group.view();
+        let files = read_state(move || folder_pools::queued(&*view, false, from, FILES_PER_STEP)).await?;
+        if files.is_empty() {
+            break;
+        }
+        let (view, selection) = (context.group.view(), Selection::new(context, leader)?);
+        let Step { files, selection, wanted } = read_state(move || Step::read(&*view, files, selection)).await?;
+        from = files.last().map_or(from, |last| InodeId(last.0 + 1));
+        let mut copies = Copies::store(context, leader, selection).await?;
+        obstacle = copies.obstacle.take().or(obstacle);
+        has_copied |= !copies.stored.blocks.is_empty();
+        has_skipped |= copies.stored.blocks.len() < wanted;
+        copies.commit(context, leader, |stored| Action::ConvertFiles { files, stored }).await?;
         tokio::time::sleep(STEP_INTERVAL).await;
     }
     let shared = context.clone();
     let metadata_actions = read_state(move || metadata_actions(&*shared.group.view())).await?;
-    let has_more_work = waits_for.is_none() && (from > InodeId(0) || !metadata_actions.is_empty());
-    *leader.conversion.waits_for.lock() = waits_for;
+    let has_more_work = has_copied || !has_skipped && (from > InodeId(0) || !metadata_actions.is_empty());
+    *leader.conversion.of_files.lock() = obstacle;
     for action in metadata_actions {
         context.propose(action).await?;
     }
@@ -77,42 +88,49 @@ fn metadata_actions(view: &dyn ReadView) -> Result<Vec<Action>, StorageError> {
 }
 
 /// The work of one command.
-#[derive(Default)]
 struct Step {
     files: Vec<InodeId>,
-    blocks: Wanted,
+    selection: Selection,
+    /// The number of new blocks that the examined extents need, including those that have to wait.
+    wanted: usize,
 }
 
 impl Step {
-    fn read(view: &dyn ReadView, from: InodeId) -> Result<Self, StorageError> {
-        let (mut step, mut left, mut bytes) = (Self::default(), tunables().conversion_step, 0);
-        for file in folder_pools::queued(view, false, from, FILES_PER_STEP)? {
-            step.files.push(file);
+    /// Takes at least the first of the queued files.
+    fn read(view: &dyn ReadView, queued: Vec<InodeId>, mut selection: Selection) -> Result<Self, StorageError> {
+        let (mut files, mut left) = (Vec::new(), tunables().conversion_step);
+        let (mut order, mut sources) = (Vec::new(), BTreeMap::new());
+        for file in queued {
+            files.push(file);
             let Some(misplaced) = folder_pools::misplaced(view, file, &mut left)? else { continue };
             for extent in misplaced.extents {
-                let ExtentContent::Block(source) = extent.content else { continue };
-                let Source { files, .. } =
-                    step.blocks.entry(BlockId { pool: misplaced.pool, ..source.block }).or_insert_with(|| {
-                        bytes += u64::from(source.block_length);
-                        Source { pool: source.block.pool, block_bytes: source.block_length, files: Vec::new() }
-                    });
-                files.push(file);
-                if bytes >= STEP_BYTES {
-                    return Ok(step);
-                }
+                let ExtentContent::Block(old) = extent.content else { continue };
+                let block = BlockId { pool: misplaced.pool, ..old.block };
+                let source = sources.entry(block).or_insert_with(|| {
+                    order.push(block);
+                    Source { pool: old.block.pool, block_bytes: old.block_length, files: Vec::new() }
+                });
+                source.files.push(file);
             }
             if left == 0 {
                 break;
             }
         }
-        Ok(step)
+        let mut bytes = 0;
+        for block in order {
+            let source = &sources[&block];
+            let moved = match selection.table.replicas_of(block.pool) < selection.table.replicas_of(source.pool) {
+                true => Moved::WithoutSnapshots(&source.files),
+                false => Moved::Present(&source.files),
+            };
+            if selection.add(view, block, source, moved)? {
+                bytes += u64::from(source.block_bytes);
+            }
+            if bytes >= STEP_BYTES {
+                files.retain(|file| *file <= source.files[0]);
+                break;
+            }
+        }
+        Ok(Self { files, selection, wanted: sources.len() })
     }
-}
-
-/// Executes a step. If a block could not be stored, returns the reason.
-async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Option<String>, ServiceError> {
-    let copies = Copies::store(context, leader, step.blocks).await?;
-    let waits_for = copies.waits_for.clone();
-    copies.commit(context, leader, |stored| Action::ConvertFiles { files: step.files, stored }).await?;
-    Ok(waits_for)
 }

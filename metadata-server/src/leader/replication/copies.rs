@@ -1,20 +1,22 @@
 //! Has the chunk servers copy blocks to other pools, and then makes files reference the copies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_net::transport::ask;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, InodeId, PoolId};
-use cairn_proto::partition_table::{DiskLocation, PartitionTable};
-use cairn_proto::pools::Code;
+use cairn_proto::partition_table::DiskLocation;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::{ChunkRequest, PutOutcome};
 use cairn_proto::typed;
 use futures::StreamExt;
 use futures::future::join_all;
 
+use super::copy_selection::Selection;
+use super::headroom::announce_loans;
+use super::obstacle::Obstacle;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, ConvertedBlocks};
@@ -25,26 +27,15 @@ const BLOCKS_PER_SERVER: usize = 2;
 /// The timeout of a request to a chunk server, which may have to try several sources.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A conversion that takes more space leaves this percentage of each disk free, for applications and for undoing it.
-const KEPT_FREE_PERCENT: u64 = 5;
-
-/// The blocks to create.
-pub(super) type Wanted = BTreeMap<BlockId, Source>;
-
-/// The data of a new block, and the files that need it.
-pub(super) struct Source {
-    pub(super) pool: PoolId,
-    pub(super) block_bytes: u32,
-    pub(super) files: Vec<InodeId>,
-}
-
 /// The outcome of copying some blocks.
 pub(super) struct Copies {
     pub(super) stored: ConvertedBlocks,
+    /// The replicated blocks that stay as they are, each with the pool in which it would be larger.
+    pub(super) kept: BTreeSet<(BlockId, PoolId)>,
     /// The files that need the stored blocks.
     files: BTreeSet<InodeId>,
     /// The reason why a block could not be stored.
-    pub(super) waits_for: Option<String>,
+    pub(super) obstacle: Option<Obstacle>,
 }
 
 /// Returns the number of blocks that the cluster copies concurrently.
@@ -54,25 +45,32 @@ pub(super) fn concurrency(leader: &Leader) -> usize {
 
 impl Copies {
     /// Stores as many of the blocks as possible.
-    pub(super) async fn store(context: &Context, leader: &Leader, wanted: Wanted) -> Result<Self, ServiceError> {
-        let table = context.partition_table()?;
+    pub(super) async fn store(
+        context: &Context,
+        leader: &Leader,
+        mut selection: Selection,
+    ) -> Result<Self, ServiceError> {
         let generation = condemned::watermark(&*context.group.view()).map_err(broken)?.generation;
-        let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
-        let reports = leader.chunk_servers.servers().into_iter().flat_map(|server| server.reports);
-        let crowded = reports.filter(|disk| is_crowded(disk.free_bytes, disk.capacity_bytes)).map(|disk| disk.disk);
-        let owners = &NewOwners { context, table: &table, live, crowded: crowded.collect(), generation };
-        let storing = futures::stream::iter(wanted)
-            .map(|(block, source)| async move { (block, owners.store(leader, block, source.pool).await, source) });
-        let stored = ConvertedBlocks { blocks: BTreeSet::new(), table: table.epoch, generation };
-        let mut copies = Self { stored, files: BTreeSet::new(), waits_for: None };
+        let (blocks, obstacle) = (std::mem::take(&mut selection.blocks), selection.obstacle.take());
+        let owners = &NewOwners { context, selection: &selection, generation };
+        let storing = futures::stream::iter(blocks).map(|(block, (source, lenders))| async move {
+            (block, owners.store(block, source.pool, &lenders).await, source)
+        });
+        let stored = ConvertedBlocks { blocks: BTreeSet::new(), table: selection.table.epoch, generation };
+        let mut copies = Self { stored, kept: BTreeSet::new(), files: BTreeSet::new(), obstacle };
         for (block, outcome, source) in storing.buffer_unordered(concurrency(leader)).collect::<Vec<_>>().await {
             match outcome {
-                Ok(()) => {
+                Ok(Outcome::Stored) => {
                     copies.stored.blocks.insert(block);
                     copies.files.extend(source.files);
                     leader.conversion.bytes.fetch_add(source.block_bytes.into(), Ordering::Relaxed);
                 }
-                Err(reason) => copies.waits_for = Some(reason),
+                Ok(Outcome::Kept) => copies.kept.extend([(BlockId { pool: source.pool, ..block }, block.pool)]),
+                Err(obstacle) => {
+                    // What the other owners have stored is deleted.
+                    leader.collection.discard(vec![block]);
+                    copies.obstacle = Some(obstacle);
+                }
             }
         }
         Ok(copies)
@@ -97,124 +95,68 @@ impl Copies {
     }
 }
 
-fn is_crowded(free_bytes: u64, capacity_bytes: u64) -> bool {
-    free_bytes < capacity_bytes / 100 * KEPT_FREE_PERCENT
-}
-
-/// Returns whether a block takes more space on the disks of its new pool than it frees there.
-fn takes_space(from: PoolId, to: PoolId, default: u8) -> bool {
-    let (width, data) =
-        (|pool: PoolId| u32::from(pool.width(default)), |pool: PoolId| pool.code().map_or(1, Code::data));
-    from.label() != to.label() || width(to) * u32::from(data(from)) > width(from) * u32::from(data(to))
+enum Outcome {
+    Stored,
+    /// The replicas are smaller than the shards would be, and may stay.
+    Kept,
 }
 
 /// Stores blocks on their new owners.
 struct NewOwners<'s> {
     context: &'s Context,
-    table: &'s PartitionTable,
-    live: BTreeSet<DiskId>,
-    /// The disks that have less than `KEPT_FREE_PERCENT` free.
-    crowded: BTreeSet<DiskId>,
+    selection: &'s Selection,
     generation: Generation,
 }
 
 impl NewOwners<'_> {
     /// Makes every owner of a block copy the block from the pool `from`. All owners must succeed. If only a write
-    /// quorum were required, the conversion could replace the existing replicas with fewer replicas. After a failure,
-    /// what the other owners have stored is deleted.
-    async fn store(&self, leader: &Leader, block: BlockId, from: PoolId) -> Result<(), String> {
-        let owners = self.ready_owners(block, from)?;
-        let stored = match block.pool.code() {
-            Some(_) => self.encode(block, from, owners[0].1).await,
-            None => self.replicate(block, from, owners).await,
-        };
-        stored.inspect_err(|_| leader.collection.discard(vec![block]))
+    /// quorum were required, the conversion could replace the existing replicas with fewer replicas.
+    async fn store(&self, block: BlockId, from: PoolId, lenders: &[DiskId]) -> Result<Outcome, Obstacle> {
+        let table = &*self.selection.table;
+        announce_loans(&*self.context.transport, table, block, lenders).await;
+        if block.pool.code().is_some() {
+            return self.encode(block, from, lenders).await;
+        }
+        let copied = join_all(table.owners(block).map(|(_, disk)| self.replicate(block, from, disk))).await;
+        copied.into_iter().collect::<Result<(), _>>().map(|()| Outcome::Stored)
     }
 
-    /// Returns the owners of a block, of which there is at least one, or the reason why the block must wait.
-    fn ready_owners(&self, block: BlockId, from: PoolId) -> Result<Vec<(DiskId, &DiskLocation)>, String> {
-        let (table, is_coded) = (self.table, block.pool.code().is_some());
-        let (width, parts) = (block.pool.width(table.replicas), if is_coded { "shards" } else { "replicas" });
-        let owners = table.owners(block).map(|(_, disk)| Ok((disk, self.live_location(disk)?)));
-        let owners = owners.collect::<Result<Vec<_>, String>>()?;
-        if owners.is_empty() {
-            return Err(format!("no disks are assigned for {width} {parts} until that many chunk servers are up"));
-        }
-        let least = usize::from(width.min(table.replicas_of(from)));
-        if !is_coded && table.row_of(&block).is_none_or(|row| row.current.len() < least) {
-            return Err(format!("there are too few disks for {width} replicas; add a chunk server"));
-        }
-        match owners.iter().find(|(disk, _)| self.crowded.contains(disk)) {
-            Some((_, at)) if takes_space(from, block.pool, table.replicas) => Err(format!(
-                "a disk of {} has less than {KEPT_FREE_PERCENT}% free; delete files, add disks, or choose a class that \
-                 takes less space",
-                at.name
-            )),
-            _ => Ok(owners),
+    async fn replicate(&self, block: BlockId, from: PoolId, disk: DiskId) -> Result<(), Obstacle> {
+        let (at, table) = (self.location(disk)?, self.selection.table.epoch);
+        let message = typed!(ChunkRequest::Convert { table, block, disk, at_least: self.generation, from });
+        let stored = ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, &message).await;
+        match stored.map_err(|error| format!("{} did not store {block}: {error}", at.name))?[..] {
+            [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
+            [(PutOutcome::NoSpace, _)] => Err(self.selection.headroom.at_floor(disk, false)),
+            ref outcome => Err(format!("{} did not store {block}: {outcome:?}", at.name).into()),
         }
     }
 
-    async fn replicate(
-        &self,
-        block: BlockId,
-        from: PoolId,
-        owners: Vec<(DiskId, &DiskLocation)>,
-    ) -> Result<(), String> {
-        let mut copies = Vec::new();
-        for (disk, at) in owners {
-            let message =
-                typed!(ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from });
-            copies.push(async move {
-                match ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, &message).await {
-                    Ok(stored) => match stored[..] {
-                        [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
-                        [(PutOutcome::NoSpace, _)] => Err(format!("{} is full; delete files or add disks", at.name)),
-                        _ => Err(format!("{} did not store {block}: {stored:?}", at.name)),
-                    },
-                    Err(error) => Err(format!("{} did not store {block}: {error}", at.name)),
-                }
-            });
+    /// Makes a server that has the data compute and store all shards of a block.
+    async fn encode(&self, block: BlockId, from: PoolId, lenders: &[DiskId]) -> Result<Outcome, Obstacle> {
+        let Selection { table, headroom, .. } = self.selection;
+        let sources = table.owners(BlockId { pool: from, ..block }).map(|(_, disk)| disk);
+        let sources: Vec<DiskId> = sources.filter(|disk| headroom.is_live(*disk)).collect();
+        let source = sources.get(usize::from(block.hash.0[31]) % sources.len().max(1));
+        let at = self.location(*source.ok_or_else(|| format!("no server that has the data of {block} is up"))?)?;
+        let failed = |error| Obstacle::Failed(format!("{} did not convert {block}: {error}", at.name));
+        let (transport, table, at_least) = (&*self.context.transport, table.epoch, self.generation);
+        let may_keep = self.selection.may_keep(from, block.pool);
+        if may_keep || !lenders.is_empty() {
+            let message = typed!(ChunkRequest::EncodeIfSmaller { table, block, at_least, from });
+            match (ask(transport, at.address, REQUEST_TIMEOUT, &message).await, lenders.first()) {
+                (Ok(true), _) => return Ok(Outcome::Stored),
+                (Ok(false), Some(lender)) if !may_keep => return Err(headroom.at_floor(*lender, false)),
+                (Ok(false), _) => return Ok(Outcome::Kept),
+                (Err(error), None) if error.is_unsupported() => {}
+                (Err(error), _) => return Err(failed(error)),
+            }
         }
-        join_all(copies).await.into_iter().collect()
+        let message = typed!(ChunkRequest::Encode { table, block, at_least, from });
+        ask(transport, at.address, REQUEST_TIMEOUT, &message).await.map(|()| Outcome::Stored).map_err(failed)
     }
 
-    /// Makes one server compute and store all shards of a block. A server that has the data is preferred.
-    async fn encode(&self, block: BlockId, from: PoolId, owner: &DiskLocation) -> Result<(), String> {
-        let sources = self.table.owners(BlockId { pool: from, ..block });
-        let sources: Vec<_> = sources.filter_map(|(_, disk)| self.live_location(disk).ok()).collect();
-        let at = sources.get(usize::from(block.hash.0[31]) % sources.len().max(1)).unwrap_or(&owner);
-        let message = typed!(ChunkRequest::Encode { table: self.table.epoch, block, at_least: self.generation, from });
-        let encoded = ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, &message).await;
-        encoded.map_err(|error| format!("{} did not convert {block}: {error}", at.name))
-    }
-
-    fn live_location(&self, disk: DiskId) -> Result<&DiskLocation, String> {
-        let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))?;
-        match self.live.contains(&disk) {
-            true => Ok(at),
-            false => Err(format!(
-                "{} is down; start it, or see `cairnctl status` for when other servers will replace it",
-                at.name
-            )),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_proto::pools::DiskLabel;
-
-    use super::*;
-
-    #[test]
-    fn only_conversions_that_take_space_stop_at_five_percent() {
-        assert!(is_crowded(499, 10_000) && !is_crowded(500, 10_000));
-        let [two_one, four_two, eight_three] = Code::ALL.map(PoolId::with_code);
-        let ascending = [PoolId::with_replicas(1), eight_three, four_two, PoolId::with_replicas(2), PoolId::DEFAULT];
-        for pair in ascending.windows(2) {
-            assert!(takes_space(pair[0], pair[1], 3) && !takes_space(pair[1], pair[0], 3), "{pair:?}");
-        }
-        assert!(!takes_space(two_one, four_two, 3));
-        assert!(takes_space(PoolId::DEFAULT, eight_three.with_label(Some(DiskLabel::Hdd)), 3));
+    fn location(&self, disk: DiskId) -> Result<&DiskLocation, String> {
+        self.selection.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))
     }
 }

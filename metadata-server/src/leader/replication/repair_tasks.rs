@@ -52,6 +52,8 @@ struct DiskQueue {
     blocks: BTreeMap<BlockId, Option<Duration>>,
     /// The blocks that no live owner has.
     sought: BTreeMap<BlockId, Option<Duration>>,
+    /// The time of the disk's last turn in a heartbeat response.
+    served_at: Duration,
 }
 
 impl DiskQueue {
@@ -103,8 +105,14 @@ impl RepairTasks {
         let is_due = |at: &Option<Duration>| at.is_none_or(|at| now.saturating_sub(at) >= retry);
         let mut state = self.state.lock();
         let mut tasks = Vec::new();
+        // The disks take turns, so that the tasks that a full disk cannot finish do not crowd out the others.
+        let mut disks = Vec::from_iter(disks);
+        disks.sort_by_key(|disk| state.disks.get(disk).map(|queued| queued.served_at));
         for disk in disks {
-            let Some(queued) = state.disks.get_mut(disk) else { continue };
+            let Some(queued) = state.disks.get_mut(disk).filter(|_| tasks.len() < TASKS_PER_HEARTBEAT) else {
+                continue;
+            };
+            queued.served_at = now;
             let due = queued.urgent.iter_mut().chain(&mut queued.blocks).filter(|(_, at)| is_due(at));
             for (block, at) in due.take(TASKS_PER_HEARTBEAT - tasks.len()) {
                 *at = Some(now);
@@ -246,6 +254,18 @@ mod tests {
         waiting.finished(&[(block(0), DiskId(3))]);
         let again = hand_out(second * 7);
         assert_eq!(again[0].block, block(1), "the finished one does not come again, the next does");
+    }
+
+    #[test]
+    fn a_disk_that_finishes_nothing_does_not_starve_the_other_disks_of_its_server() {
+        let (table, waiting) = (table_of(3, vec![row(&[1, 2, 3], &[])]), RepairTasks::default());
+        let (disks, retry) = ((1..=3).map(DiskId).collect::<BTreeSet<_>>(), Duration::from_secs(5));
+        let inputs =
+            |now| RepairInputs { table: &table, live: disks.clone().into(), retry, now, spare_shards: BTreeMap::new() };
+        let queue: Vec<_> = (0..=2000).map(|n| (block(n), DiskId(if n < 2000 { 1 } else { 2 }))).collect();
+        waiting.add(&queue, true, &inputs(retry), &disks);
+        let first_disk = |round| waiting.hand_out(&disks, &inputs(retry * round))[0].disk;
+        assert_eq!([1, 2].map(first_disk), [DiskId(1), DiskId(2)]);
     }
 
     #[test]

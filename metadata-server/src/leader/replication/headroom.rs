@@ -1,0 +1,163 @@
+//! The space that disks have for background work. Each chunk server enforces its own floor. The leader reads the
+//! reports only to skip writes that would be refused, and to lend space below the floor to work that frees space.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_net::transport::{Transport, ask};
+use cairn_proto::background_space::floor;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, PoolId};
+use cairn_proto::limits::MAX_BLOCK_BYTES;
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::chunk::ChunkRequest;
+use cairn_proto::typed;
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use super::chunk_server_registry::ChunkServerRegistry;
+use super::obstacle::Obstacle;
+
+/// The time in which a replaced block is normally deleted, and its disk reports that. It only sets the pace.
+const LOAN_PERIOD: Duration = Duration::from_secs(4);
+/// The most that a record adds to its data, in bytes.
+const RECORD_OVERHEAD: u64 = 16 << 10;
+
+/// What each disk has lent since it last rested for `LOAN_PERIOD`, in bytes, and the time of its last loan.
+#[derive(Clone, Default)]
+pub(crate) struct Loans(Arc<Mutex<BTreeMap<DiskId, (u64, Duration)>>>);
+
+/// The space of the live disks during one step of a worker.
+pub(crate) struct Headroom {
+    disks: BTreeMap<DiskId, Space>,
+    now: Duration,
+}
+
+struct Space {
+    server: String,
+    capacity: u64,
+    /// The reported free bytes, less what this step will write.
+    free: u64,
+}
+
+impl Headroom {
+    /// Takes the last reports of the disks that were working within `timeout`.
+    pub(crate) fn reported(registry: &ChunkServerRegistry, timeout: Duration, now: Duration) -> Self {
+        let (live, mut disks) = (registry.live_disks(timeout, now), BTreeMap::new());
+        for server in registry.servers() {
+            for report in server.reports.iter().filter(|report| live.contains(&report.disk)) {
+                let (server, capacity) = (server.record.name.clone(), report.capacity_bytes);
+                disks.insert(report.disk, Space { server, capacity, free: report.free_bytes });
+            }
+        }
+        Self { disks, now }
+    }
+
+    pub(crate) fn is_live(&self, disk: DiskId) -> bool {
+        self.disks.contains_key(&disk)
+    }
+
+    /// Returns the disks on which a block of the maximum size does not fit.
+    pub(crate) fn exhausted(&self) -> BTreeSet<DiskId> {
+        self.too_full_for(self.disks.keys().copied(), MAX_BLOCK_BYTES as u64).into_iter().collect()
+    }
+
+    /// Returns the disks that are within 2% of their floor, or within the smallest floor of it.
+    pub(crate) fn running_short(&self) -> BTreeSet<DiskId> {
+        let is_short = |space: &Space| space.free < floor(space.capacity) + floor(0).max(space.capacity / 50);
+        self.disks.iter().filter(|(_, space)| is_short(space)).map(|(disk, _)| *disk).collect()
+    }
+
+    /// Returns those of the disks that this much data would take below their floor.
+    pub(crate) fn too_full_for(&self, disks: impl IntoIterator<Item = DiskId>, bytes: u64) -> Vec<DiskId> {
+        let is_too_full = |space: &Space| space.free < floor(space.capacity) + bytes + RECORD_OVERHEAD;
+        disks.into_iter().filter(|disk| self.disks.get(disk).is_some_and(is_too_full)).collect()
+    }
+
+    /// Borrows space on all of the disks, or on none. A disk lends a third of its free space at a time, or half of it
+    /// to a single block, so that applications keep the rest until the replaced blocks are deleted.
+    pub(crate) fn borrow(&self, loans: &Loans, disks: &[DiskId], bytes: u64) -> Result<(), Obstacle> {
+        let mut loans = loans.0.lock();
+        let mut totals = Vec::new();
+        for disk in disks {
+            let lent = loans.get(disk).filter(|(_, at)| self.now < *at + LOAN_PERIOD).map_or(0, |(lent, _)| *lent);
+            let free = self.disks.get(disk).map_or(0, |space| space.free);
+            match lent {
+                0 if bytes + RECORD_OVERHEAD > free / 2 => return Err(self.at_floor(*disk, false)),
+                1.. if lent + bytes > (lent + free) / 3 => return Err(Obstacle::Paced),
+                _ => totals.push((*disk, (lent + bytes, self.now))),
+            }
+        }
+        loans.extend(totals);
+        Ok(())
+    }
+
+    /// Notes that this step will write to the disks.
+    pub(crate) fn take(&mut self, disks: &[DiskId], bytes: u64) {
+        for disk in disks {
+            self.disks.entry(*disk).and_modify(|space| space.free = space.free.saturating_sub(bytes));
+        }
+    }
+
+    pub(crate) fn at_floor(&self, disk: DiskId, is_retained: bool) -> Obstacle {
+        let server = self.disks.get(&disk).map_or("its server", |space| &space.server).to_owned();
+        Obstacle::Floor { disk, server, is_retained }
+    }
+}
+
+/// Tells the disks that they lend space to a block. A failure shows when the block is stored, and a server of an older
+/// version has no floor.
+pub(crate) async fn announce_loans(
+    transport: &dyn Transport,
+    table: &PartitionTable,
+    block: BlockId,
+    disks: &[DiskId],
+) {
+    let located = disks.iter().filter_map(|disk| Some((*disk, table.disks.get(disk)?.address)));
+    join_all(located.map(|(disk, address)| async move {
+        ask(transport, address, LOAN_PERIOD, &typed!(ChunkRequest::LendSpace { block, disk })).await
+    }))
+    .await;
+}
+
+/// Returns how much of a block each of its owners stores, without compression.
+pub(crate) fn part_bytes(pool: PoolId, block_bytes: u64) -> u64 {
+    block_bytes.div_ceil(pool.code().map_or(1, |code| code.data().into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const BOTH: [DiskId; 2] = [DiskId(0), DiskId(1)];
+
+    fn with_free(capacity_mib: u64, free_mib: [u64; 2]) -> Headroom {
+        let spaces = free_mib.map(|free| Space { server: "a".into(), capacity: capacity_mib * MIB, free: free * MIB });
+        Headroom { disks: BOTH.into_iter().zip(spaces).collect(), now: Duration::ZERO }
+    }
+
+    #[test]
+    fn disks_run_short_before_they_are_exhausted() {
+        assert_eq!(with_free(100, [20, 21]).exhausted(), [DiskId(0)].into());
+        assert_eq!(with_free(100, [31, 32]).running_short(), [DiskId(0)].into());
+        assert_eq!(with_free(10_000, [699, 700]).running_short(), [DiskId(0)].into());
+    }
+
+    #[test]
+    fn a_disk_lends_a_third_at_a_time_or_half_to_one_block() {
+        let (mut headroom, loans) = (with_free(100, [15, 9]), Loans::default());
+        assert_eq!(headroom.borrow(&loans, &BOTH, 5 * MIB), Err(headroom.at_floor(DiskId(1), false)));
+        assert_eq!(headroom.borrow(&Loans::default(), &BOTH, 4 * MIB), Ok(()));
+        for _ in 0..3 {
+            assert_eq!(headroom.borrow(&loans, &BOTH, MIB), Ok(()));
+            headroom.take(&BOTH, MIB);
+        }
+        headroom.now = LOAN_PERIOD / 2;
+        assert_eq!(headroom.borrow(&loans, &BOTH, MIB), Err(Obstacle::Paced));
+        assert_eq!(loans.0.lock()[&DiskId(0)].0, 3 * MIB, "a refusal costs the other disk nothing");
+        headroom.now = LOAN_PERIOD;
+        assert_eq!(headroom.borrow(&loans, &BOTH, MIB), Ok(()));
+    }
+}

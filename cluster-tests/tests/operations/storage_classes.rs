@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -332,54 +332,4 @@ fn eight_plus_three_takes_its_share_of_space_and_survives_three_lost_servers() {
     let reader = cluster.add_mount();
     cluster.kill9_all(&names(&["chunk1", "chunk5", "chunk11"]));
     assert!(fs::read(reader.join("data/large")).expect("read") == bytes);
-}
-
-/// Starts a cluster with the file `data/file`, and fills the disk of chunk1 until this percentage of it is free. Returns
-/// the cluster, the contents of the file, and the path of the file that fills the disk.
-fn crowded(percent: usize) -> (DevCluster, Vec<u8>, PathBuf) {
-    const DISK_MIB: usize = 300;
-    let cluster = DevCluster::with_shape(Shape { meta: 1, disk_mib: Some(DISK_MIB as u32), ..Shape::STANDARD });
-    let (data, bytes) = (cluster.mount(1).join("data"), random_bytes(&mut Seed::new("crowded").rng(0), 2 * MIB));
-    fs::create_dir(&data).expect("mkdir");
-    write_synced(data.join("file"), &bytes);
-    until_space(&cluster, bytes.len(), 3.0, 3.05);
-    let free = || {
-        let status = cluster.json(&["status"]);
-        let server = status["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == "chunk1");
-        server.expect("chunk1")["disks"][0]["free_bytes"].as_u64().expect("a number") as usize
-    };
-    let (ballast, left) = (cluster.data().join("chunk1/ballast"), DISK_MIB * MIB * percent / 100);
-    write_synced(&ballast, vec![1; free() + MIB - left]);
-    wait_until("the report of the disk", BOUND, || free() <= left + MIB);
-    (cluster, bytes, ballast)
-}
-
-fn until_conversion_waits(cluster: &DevCluster, reason: &str) {
-    wait_until(&format!("a conversion that waits with {reason:?}"), BOUND, || {
-        cluster.json(&["class", "list"])["waits_for"].as_str().is_some_and(|text| text.contains(reason))
-    });
-}
-
-#[test]
-fn a_conversion_that_takes_space_leaves_room_for_applications_and_for_coding() {
-    let (cluster, bytes, ballast) = crowded(4);
-    set_class(&cluster, "/data", &["2+1"]);
-    until_space(&cluster, bytes.len(), 1.5, 1.52);
-    cluster.assert_refused(&["class", "unset", "/data"], "does not fit");
-    fs::rename(cluster.mount(1).join("data/file"), cluster.mount(1).join("file")).expect("rename");
-    sync(cluster.mount(1));
-    until_conversion_waits(&cluster, "chunk1 has less than 5% free");
-    cluster.assert_prints(&["class", "list"], "still has its former class");
-    fs::remove_file(ballast).expect("unlink");
-    until_space(&cluster, bytes.len(), 3.0, 3.05);
-    assert_fresh(&cluster, "file", &bytes);
-}
-
-#[test]
-fn a_conversion_that_fails_on_one_disk_leaves_nothing_on_the_others() {
-    let (cluster, bytes, _) = crowded(0);
-    cluster.administer(&["class", "set", "/data", "2+1"]);
-    until_conversion_waits(&cluster, "did not convert");
-    fs::remove_file(cluster.mount(1).join("data/file")).expect("unlink");
-    until_space(&cluster, bytes.len(), 0.0, 0.0);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_admin::cluster_report::{QuotasView, SnapshotsView, bytes, counted};
 use cairn_proto::ids::{DiskId, InodeId};
-use cairn_proto::printable::Printable;
+use cairn_proto::printable::{Printable, escape_invalid};
 use cairn_proto::protocol::admin::{AdminRequest, ChunkStatus, ClusterStatus, NodeState};
 use cairn_proto::protocol::block_report::{CheckedPage, MAX_FILES_OF_FINDING, MAX_FINDINGS};
 use cairn_proto::protocol::quotas::QuotaRequest;
@@ -414,7 +414,7 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
         let request = typed!(AdminRequest::Paths { inodes: wanted.clone(), after });
         let (page, next) = client.query("look up file paths", &request, PAGE_TIMEOUT).await?;
         for (inode, path) in page {
-            found.entry(inode).or_default().push(String::from_utf8_lossy(&path).into_owned());
+            found.entry(inode).or_default().push(escape_invalid(&path));
         }
         after = next;
         if after.is_none() {

@@ -81,7 +81,7 @@ groups:
           action: "`cairnctl status` names the disks. Check them, and the other processes on their machines."
 
       - alert: CairnDiskNearlyFull
-        expr: cairn_chunk_disk_free_bytes / cairn_chunk_disk_capacity_bytes < 0.1
+        expr: cairn_chunk_disk_free_bytes / cairn_chunk_disk_capacity_bytes < 0.1 unless cairn_chunk_disk_failed == 1
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -82,7 +82,7 @@ const CASES: &[(&[&str], &[Series])] = &[
     (&["CairnSlowLog"], &[("cairn_raft_log_fsync_seconds_bucket{le='0.01'}", "0+0x120")]),
     (&["CairnChunkServerDown"], &[("cairn_chunk_servers_down", "2+0x120")]),
     (&["CairnWritesWait"], &[("cairn_unwritable_partitions", "7+0x120")]),
-    (&["CairnDiskFailed"], &[("cairn_chunk_disk_failed", "1+0x120")]),
+    (&["CairnDiskFailed"], &[("cairn_chunk_disk_failed", "1+0x120"), ("cairn_chunk_disk_free_bytes", "0+0x120")]),
     (&["CairnSlowDisk"], &[("cairn_slow_disks", "1+0x120")]),
     (&["CairnDiskNearlyFull"], &[("cairn_chunk_disk_free_bytes", "90+0x120")]),
     (&["CairnDisksFull"], &[("cairn_write_reserve_budget_bytes{name='meta1'}", "0+0x120")]),

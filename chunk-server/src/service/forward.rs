@@ -16,7 +16,7 @@ use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcom
 use cairn_proto::protocol::{Service, ServiceError};
 use cairn_proto::typed;
 
-use super::put::{check_length, count_refused, cut, owns, refuse_shard};
+use super::put::{check_length, count_refused, cut, from_client, owns, refuse_shard};
 use super::{ChunkService, ending};
 use crate::block_store::PreparedBlock;
 
@@ -65,7 +65,7 @@ impl ChunkService {
         let stored = match self.owning_store(&table, put.disk, &put.block) {
             Ok(store) => {
                 let block = match self.obtain(id, &table, &put, from).await {
-                    Ok(block) => block.for_application(put.reserve).stamped(newest, at_least),
+                    Ok(block) => from_client(block, &put, &table).stamped(newest, at_least),
                     Err(reason) => {
                         tracing::debug!(request = %id, block = %put.block, %from, reason, "cannot get a staged block");
                         return Ok(None);

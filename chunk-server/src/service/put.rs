@@ -51,11 +51,10 @@ impl ChunkService {
                 Err(refusal) => outcomes[index].0 = refusal,
             }
         }
-        let allows_compression = table.allows_compression;
         let prepared = if plain_bytes <= HASH_INLINE_BYTES {
-            prepare(accepted, allows_compression)
+            prepare(accepted, &table)
         } else {
-            cairn_runtime::blocking::run(move || prepare(accepted, allows_compression)).await.map_err(ending)?
+            cairn_runtime::blocking::run(move || prepare(accepted, &table)).await.map_err(ending)?
         };
         let mut by_disk: BTreeMap<DiskId, (Vec<usize>, Vec<PreparedBlock>)> = BTreeMap::new();
         for (index, disk, block) in prepared {
@@ -144,16 +143,24 @@ pub(super) fn owns(table: &PartitionTable, disk: DiskId, block: &BlockId) -> boo
     table.row_of(block).map_or(!block.pool.needs_classes(), |row| row.owns(disk))
 }
 
+/// Gives a client's block the space that it may use. A replica that no quorum needs only anticipates a repair, and must
+/// not continue that repair below the floor.
+pub(super) fn from_client(block: PreparedBlock, put: &PutBlock, table: &PartitionTable) -> PreparedBlock {
+    let is_surplus = table.row_of(&put.block).is_some_and(|row| row.is_surplus(put.disk));
+    if is_surplus { block } else { block.for_application(put.reserve) }
+}
+
 fn prepare(
     accepted: Vec<(usize, PutBlock, Bytes)>,
-    allows_compression: bool,
+    table: &PartitionTable,
 ) -> Vec<(usize, DiskId, Option<PreparedBlock>)> {
     accepted
         .into_iter()
         .map(|(index, put, data)| {
             let block = PreparedBlock::check(put.block, put.encoding, put.logical_bytes, data);
-            let block = block.and_then(|block| block.within(allows_compression || put.block.pool.shard().is_some()));
-            (index, put.disk, block.map(|block| block.for_application(put.reserve)))
+            let block =
+                block.and_then(|block| block.within(table.allows_compression || put.block.pool.shard().is_some()));
+            (index, put.disk, block.map(|block| from_client(block, &put, table)))
         })
         .collect()
 }

@@ -345,7 +345,7 @@ impl<'a> Put<'a> {
                             continue;
                         }
                         Ok(Ok((PutOutcome::NoSpace, _))) => {
-                            self.full_disks += 1;
+                            self.full_disks += usize::from(!row.is_surplus(disk));
                             "its disk is full".into()
                         }
                         Ok(Ok((PutOutcome::NotOwner, _))) => {

@@ -158,6 +158,11 @@ impl Upgraded {
     }
 }
 
+/// Returns text that compresses, but not so well that its shards would be larger than its replicas.
+fn varied_text() -> String {
+    (0..250_000u64).map(|line| format!("another line {:016x}\n", line.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect()
+}
+
 impl Drop for Upgraded {
     fn drop(&mut self) {
         let ended = self.call(&["dev", "down"]);
@@ -228,7 +233,7 @@ fn a_cluster_is_updated_from_0_3_0_while_it_is_used() {
     }
     cluster.check_quota_of_old_mount(ErrorKind::QuotaExceeded);
     // The servers decompress blocks for the old mount, but it could not read shards.
-    let (text, coded) = ("a line\n".repeat(1_000_000), ["class", "set", "--wait", "/", "2+1"]);
+    let (text, coded) = (varied_text(), ["class", "set", "--wait", "/", "2+1"]);
     write_synced(cluster.path("mount2/text"), &text);
     assert!(fs::read(cluster.path("mount1/text")).expect("read") == text.as_bytes());
     let refused = cluster.call(&coded);
@@ -289,7 +294,7 @@ fn a_chunk_server_of_0_3_0_and_an_erasure_code_exclude_each_other() {
     METADATA.iter().chain(&CHUNK[..2]).chain(&["mount1"]).for_each(|name| cluster.update(name));
     cluster.now(&["feature-level", "--raise"]);
     cluster.wait_for_release("chunk3", "0.3.0");
-    let text = "a line\n".repeat(1_000_000);
+    let text = varied_text();
     write_synced(cluster.path("mount1/text"), &text);
     let refused = cluster.call(&coded);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("chunk3 runs release 0.3.0"), "{refused:?}");

@@ -73,6 +73,12 @@ impl PartitionRow {
         let majority = |owners: &[DiskId]| owners.iter().filter(|d| confirmed(**d)).count() > owners.len() / 2;
         !self.current.is_empty() && majority(&self.current) && (self.next.is_empty() || majority(&self.next))
     }
+
+    /// Returns whether a disk is a future owner that no write quorum needs, such as one that replaces the third owner.
+    pub fn is_surplus(&self, disk: DiskId) -> bool {
+        let all_stay = self.current.iter().all(|owner| self.next.contains(owner));
+        all_stay && !self.current.contains(&disk) && self.current.len() / 2 == self.next.len() / 2
+    }
 }
 
 /// The location of a disk.
@@ -276,5 +282,16 @@ mod tests {
             assert!(travels(&table(most, replicas, moving.min(most as usize))), "{replicas} replicas, moving");
         }
         assert!(!travels(&table(65_536, 8, 65_536)), "not all rows can move at once");
+    }
+
+    #[test]
+    fn a_surplus_owner_never_decides_a_quorum() {
+        let disks = |bits: u32| (0..5).filter(|disk| bits >> disk & 1 == 1).map(DiskId).collect::<Vec<_>>();
+        let row = |current, next| PartitionRow { current: disks(current), next: disks(next) };
+        assert!(row(0b110, 0b111).is_surplus(DiskId(0)));
+        for row in (0..1024).map(|bits| row(bits >> 5, bits & 31)).filter(|row| row.is_surplus(DiskId(0))) {
+            let is_quorum = |bits| row.is_quorum(|disk| disks(bits).contains(&disk));
+            assert!((0..32).all(|bits| is_quorum(bits) == is_quorum(bits | 1)), "{row:?}");
+        }
     }
 }

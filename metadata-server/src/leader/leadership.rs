@@ -160,7 +160,13 @@ impl Leader {
 
     /// Returns the space that the live disks have for background work.
     pub(crate) fn headroom(&self, context: &Context) -> Headroom {
-        Headroom::reported(&self.chunk_servers, context.options.timings.chunk_timeout, context.clock.monotonic())
+        let reclaimed = self.collection.space().iter().map(|disk| disk.returned_bytes).sum();
+        Headroom::reported(
+            &self.chunk_servers,
+            reclaimed,
+            context.options.timings.chunk_timeout,
+            context.clock.monotonic(),
+        )
     }
 
     /// Reloads the chunk server records from the state, and wakes the placement worker if the disks have changed.

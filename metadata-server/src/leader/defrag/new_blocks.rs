@@ -45,7 +45,10 @@ impl NewBlocks<'_> {
         if let Some(down) = owners.iter().find(|disk| !self.headroom.is_live(**disk)) {
             return Err(Obstacle::Down(self.name(*down)));
         }
-        self.find_space(recipe, block, &owners).await?;
+        let lenders = self.lenders(recipe, &owners)?;
+        self.headroom.borrow(self.loans, &lenders, recipe.length())?;
+        self.headroom.take(&owners, recipe.length());
+        announce_loans(&*self.context.transport, self.table, block, &lenders).await;
         let mut stored = stored.filter(|(_, outcome, _)| *outcome != PutOutcome::NoSpace);
         if let (None, Some(owner)) = (stored, owners.first()) {
             let (again, outcome) = self.compose(*owner, recipe).await?;
@@ -59,18 +62,15 @@ impl NewBlocks<'_> {
         copied.into_iter().collect::<Result<(), Obstacle>>().map(|()| block)
     }
 
-    /// Borrows space on the owners that have reached their floor, if the recipe frees at least as much.
-    async fn find_space(&mut self, recipe: &Recipe, block: BlockId, owners: &[DiskId]) -> Result<(), Obstacle> {
-        let lenders = self.headroom.too_full_for(owners.iter().copied(), recipe.length());
-        if let Some(disk) = lenders.first() {
-            if !self.frees_space(recipe).map_err(|error| error.to_string())? {
-                return Err(self.headroom.at_floor(*disk, false));
+    /// Returns those of the disks that have reached their floor. Fails if there are any, unless the recipe frees space.
+    fn lenders(&self, recipe: &Recipe, disks: &[DiskId]) -> Result<Vec<DiskId>, Obstacle> {
+        let lenders = self.headroom.too_full_for(disks.iter().copied(), recipe.length());
+        match lenders.first() {
+            Some(disk) if !self.frees_space(recipe).map_err(|error| error.to_string())? => {
+                Err(self.headroom.at_floor(*disk, false))
             }
-            self.headroom.borrow(self.loans, &lenders, recipe.length())?;
-            announce_loans(&*self.context.transport, self.table, block, &lenders).await;
+            _ => Ok(lenders),
         }
-        self.headroom.take(owners, recipe.length());
-        Ok(())
     }
 
     fn frees_space(&self, recipe: &Recipe) -> Result<bool, StorageError> {
@@ -105,7 +105,7 @@ impl NewBlocks<'_> {
         &self,
         near: DiskId,
         recipe: &Recipe,
-    ) -> Result<(BlockId, Option<(DiskId, PutOutcome, Generation)>), String> {
+    ) -> Result<(BlockId, Option<(DiskId, PutOutcome, Generation)>), Obstacle> {
         let (table, at_least) = (self.table.epoch, self.generation);
         let message =
             typed!(ChunkRequest::Compose { table, pool: recipe.pool, pieces: recipe.pieces.clone(), at_least });
@@ -132,12 +132,12 @@ impl NewBlocks<'_> {
         }
     }
 
-    async fn send<T>(&self, disk: DiskId, message: &Typed<ChunkRequest, T>) -> Result<T, String> {
+    async fn send<T>(&self, disk: DiskId, message: &Typed<ChunkRequest, T>) -> Result<T, Obstacle> {
         let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))?;
         ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, message).await.map_err(|error| {
             match error.is_unsupported() {
-                true => format!("{} runs an older version; upgrade it", at.name),
-                false => format!("{} did not store a block: {error}", at.name),
+                true => Obstacle::Outdated(at.name.clone()),
+                false => format!("{} did not store a block: {error}", at.name).into(),
             }
         })
     }

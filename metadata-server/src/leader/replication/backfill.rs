@@ -71,9 +71,14 @@ impl Backfill {
             return Ok(false);
         }
         let owners = Owners::now(&leader.chunk_servers, &table, &context.options.timings, now);
-        // Moves that wait for space have their own share of the queue, so that they delay no other move.
+        // Moves that wait for space have their own share of the queue, so that they delay no other move. A move from
+        // lost disks alone finishes at once.
         let exhausted = leader.headroom(context).exhausted();
-        let waits = |partition| new_owners(table.row(partition)).any(|disk| exhausted.contains(&disk));
+        let waits = |partition| {
+            let row = table.row(partition);
+            new_owners(row).any(|disk| exhausted.contains(&disk))
+                && row.current.iter().any(|disk| owners.eligible.contains(disk))
+        };
         for group in [false, true] {
             let is_urgent = |partition| waits(partition) == group && lacks_owner(&table, partition, &owners.eligible);
             self.enqueue(context, &table, is_urgent).await?;

@@ -62,9 +62,7 @@ impl Worker for BlockConversion {
         for pass in &mut self.0 {
             has_progressed |= pass.rests_until <= now && pass.step(term).await?;
         }
-        let [urgent, due, ..] = &self.0;
-        let obstacle =
-            [urgent, due].into_iter().find_map(|pass| pass.obstacle.as_ref().or(pass.last_obstacle.as_ref()));
+        let obstacle = self.0.iter().find_map(|pass| pass.obstacle.as_ref().or(pass.last_obstacle.as_ref()));
         *term.leader.conversion.of_blocks.lock() = obstacle.cloned();
         Ok(match self.0.iter().any(|pass| pass.rests_until <= now) {
             true if has_progressed => Next::After(STEP_INTERVAL),
@@ -108,11 +106,14 @@ impl Pass {
             self.rests_until = context.clock.monotonic() + SWEEP_INTERVAL;
         }
         let selection = Selection::new(context, leader)?;
-        let step = Step { selection, selected: Vec::new(), outdated: Vec::new(), last: None };
+        let step = Step { selection, selected: Vec::new(), outdated: Vec::new(), last: self.after };
         let (view, most) = (context.group.view(), WAVES_PER_STEP * concurrency(leader));
         let step = read_state(move || step.fill(&*view, (part, now_s), &entries, most)).await?;
         let Step { selection, selected, outdated: mut entries, last } = step;
         self.after = last;
+        if selection.is_paced {
+            self.rests_until = context.clock.monotonic() + <BlockConversion as Worker>::INTERVAL;
+        }
         let mut copies = Copies::store(context, leader, selection).await?;
         self.obstacle = copies.obstacle.take().or(self.obstacle.take());
         let mut kept = Vec::new();
@@ -160,7 +161,7 @@ impl Step {
             if self.selection.blocks.len() >= most {
                 break;
             }
-            self.last = of_block.last().copied();
+            let previous = std::mem::replace(&mut self.last, of_block.last().copied());
             let is_pressing = || self.selection.table.owners(of_block[0].block).any(|(_, disk)| short.contains(&disk));
             if part == Part::Early && !is_pressing() {
                 continue;
@@ -175,6 +176,11 @@ impl Step {
             }
             for (conversion, entries) in by_pool.into_values() {
                 self.select(view, part, &conversion, &entries)?;
+            }
+            // The block gets the next loan. Otherwise the first entries would get every loan, even if they always fail.
+            if self.selection.is_paced {
+                self.last = previous;
+                break;
             }
         }
         Ok(self)
@@ -193,7 +199,9 @@ impl Step {
             true => Moved::AllVersions(&source.files),
             false => Moved::WithoutSnapshots(&source.files),
         };
-        if part == Part::Early && !is_freed(view, &old, moved)? {
+        let to = conversion.to.pool;
+        let may_grow = old.pool.label() == to.label() && !self.selection.may_keep(old.pool, to);
+        if part == Part::Early && (may_grow || !is_freed(view, &old, moved)?) {
             return Ok(());
         }
         for new in [conversion.to].into_iter().chain(conversion.interim) {

@@ -18,7 +18,7 @@ pub(crate) struct ConversionProgress {
 }
 
 impl ConversionProgress {
-    /// Returns why a conversion that is due cannot continue.
+    /// Returns why a conversion cannot continue.
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
         let of_files = self.of_files.lock().clone();
         of_files.or_else(|| self.of_blocks.lock().clone())

@@ -14,8 +14,8 @@ use cairn_proto::typed;
 use futures::StreamExt;
 use futures::future::join_all;
 
-use super::copy_selection::Selection;
-use super::headroom::announce_loans;
+use super::copy_selection::{Selection, Source};
+use super::headroom::{announce_loans, part_bytes};
 use super::obstacle::Obstacle;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -54,7 +54,7 @@ impl Copies {
         let (blocks, obstacle) = (std::mem::take(&mut selection.blocks), selection.obstacle.take());
         let owners = &NewOwners { context, selection: &selection, generation };
         let storing = futures::stream::iter(blocks).map(|(block, (source, lenders))| async move {
-            (block, owners.store(block, source.pool, &lenders).await, source)
+            (block, owners.store(block, &source, &lenders).await, source)
         });
         let stored = ConvertedBlocks { blocks: BTreeSet::new(), table: selection.table.epoch, generation };
         let mut copies = Self { stored, kept: BTreeSet::new(), files: BTreeSet::new(), obstacle };
@@ -109,15 +109,15 @@ struct NewOwners<'s> {
 }
 
 impl NewOwners<'_> {
-    /// Makes every owner of a block copy the block from the pool `from`. All owners must succeed. If only a write
+    /// Makes every owner of a block copy the block from its old pool. All owners must succeed. If only a write
     /// quorum were required, the conversion could replace the existing replicas with fewer replicas.
-    async fn store(&self, block: BlockId, from: PoolId, lenders: &[DiskId]) -> Result<Outcome, Obstacle> {
+    async fn store(&self, block: BlockId, source: &Source, lenders: &[DiskId]) -> Result<Outcome, Obstacle> {
         let table = &*self.selection.table;
         announce_loans(&*self.context.transport, table, block, lenders).await;
         if block.pool.code().is_some() {
-            return self.encode(block, from, lenders).await;
+            return self.encode(block, source, lenders).await;
         }
-        let copied = join_all(table.owners(block).map(|(_, disk)| self.replicate(block, from, disk))).await;
+        let copied = join_all(table.owners(block).map(|(_, disk)| self.replicate(block, source.pool, disk))).await;
         copied.into_iter().collect::<Result<(), _>>().map(|()| Outcome::Stored)
     }
 
@@ -133,8 +133,9 @@ impl NewOwners<'_> {
     }
 
     /// Makes a server that has the data compute and store all shards of a block.
-    async fn encode(&self, block: BlockId, from: PoolId, lenders: &[DiskId]) -> Result<Outcome, Obstacle> {
-        let Selection { table, headroom, .. } = self.selection;
+    async fn encode(&self, block: BlockId, source: &Source, lenders: &[DiskId]) -> Result<Outcome, Obstacle> {
+        let Selection { table, headroom, loans, .. } = self.selection;
+        let (from, lent) = (source.pool, part_bytes(block.pool, source.block_bytes.into()));
         let sources = table.owners(BlockId { pool: from, ..block }).map(|(_, disk)| disk);
         let sources: Vec<DiskId> = sources.filter(|disk| headroom.is_live(*disk)).collect();
         let source = sources.get(usize::from(block.hash.0[31]) % sources.len().max(1));
@@ -144,12 +145,16 @@ impl NewOwners<'_> {
         let may_keep = self.selection.may_keep(from, block.pool);
         if may_keep || !lenders.is_empty() {
             let message = typed!(ChunkRequest::EncodeIfSmaller { table, block, at_least, from });
-            match (ask(transport, at.address, REQUEST_TIMEOUT, &message).await, lenders.first()) {
+            let declined = match (ask(transport, at.address, REQUEST_TIMEOUT, &message).await, lenders.first()) {
                 (Ok(true), _) => return Ok(Outcome::Stored),
-                (Ok(false), Some(lender)) if !may_keep => return Err(headroom.at_floor(*lender, false)),
-                (Ok(false), _) => return Ok(Outcome::Kept),
-                (Err(error), None) if error.is_unsupported() => {}
-                (Err(error), _) => return Err(failed(error)),
+                (Err(error), _) if !error.is_unsupported() => return Err(failed(error)),
+                (Ok(false), Some(lender)) if !may_keep => Some(Err(headroom.at_floor(*lender, false))),
+                (Ok(false), _) => Some(Ok(Outcome::Kept)),
+                (Err(_), lender) => lender.map(|_| Err(Obstacle::Outdated(at.name.clone()))),
+            };
+            if let Some(result) = declined {
+                loans.cancel(lenders, lent);
+                return result;
             }
         }
         let message = typed!(ChunkRequest::Encode { table, block, at_least, from });

@@ -34,8 +34,10 @@ pub(super) struct Selection {
     pub(super) blocks: BTreeMap<BlockId, (Source, Vec<DiskId>)>,
     /// The reason why a block was passed over.
     pub(super) obstacle: Option<Obstacle>,
+    /// Whether a block was passed over only because earlier loans are still open.
+    pub(super) is_paced: bool,
     can_keep_replicas: bool,
-    loans: Loans,
+    pub(super) loans: Loans,
     /// For the pools that were needed so far, the bytes that each disk stores of a GiB of data.
     shares: BTreeMap<PoolId, BTreeMap<DiskId, u64>>,
 }
@@ -47,6 +49,7 @@ impl Selection {
             headroom: leader.headroom(context),
             blocks: BTreeMap::new(),
             obstacle: None,
+            is_paced: false,
             can_keep_replicas: context.features()?.has(Feature::RevisedWaiting),
             loans: leader.loans.clone(),
             shares: BTreeMap::new(),
@@ -72,7 +75,7 @@ impl Selection {
         };
         match lenders {
             Ok(lenders) => drop(self.blocks.insert(block, (source.clone(), lenders))),
-            Err(Obstacle::Paced) => {}
+            Err(Obstacle::Paced) => self.is_paced = true,
             Err(obstacle) => self.obstacle = Some(obstacle),
         }
         Ok(self.blocks.contains_key(&block))

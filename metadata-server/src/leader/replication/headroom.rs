@@ -19,18 +19,44 @@ use parking_lot::Mutex;
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::obstacle::Obstacle;
 
-/// The time in which a replaced block is normally deleted, and its disk reports that. It only sets the pace.
+/// The time in which a replaced block is normally deleted, and its disk reports that.
 const LOAN_PERIOD: Duration = Duration::from_secs(4);
+/// The longest wait for space to be reclaimed. A failed write frees nothing, and a restarted server counts from zero.
+const LOAN_TIMEOUT: Duration = Duration::from_secs(40);
 /// The most that a record adds to its data, in bytes.
 const RECORD_OVERHEAD: u64 = 16 << 10;
 
-/// What each disk has lent since it last rested for `LOAN_PERIOD`, in bytes, and the time of its last loan.
+/// What each disk has lent below its floor.
 #[derive(Clone, Default)]
-pub(crate) struct Loans(Arc<Mutex<BTreeMap<DiskId, (u64, Duration)>>>);
+pub(crate) struct Loans(Arc<Mutex<BTreeMap<DiskId, Loan>>>);
+
+#[derive(Clone, Copy)]
+struct Loan {
+    bytes: u64,
+    /// The time at which `bytes` last grew.
+    at: Duration,
+    /// The disk's free bytes before the loan.
+    free: u64,
+    /// The bytes that all disks had reclaimed before the loan.
+    reclaimed: u64,
+}
+
+impl Loans {
+    /// Takes back a loan for which nothing was written.
+    pub(crate) fn cancel(&self, disks: &[DiskId], bytes: u64) {
+        let mut loans = self.0.lock();
+        for disk in disks {
+            loans.entry(*disk).and_modify(|loan| loan.bytes = loan.bytes.saturating_sub(bytes));
+        }
+        loans.retain(|_, loan| loan.bytes > 0);
+    }
+}
 
 /// The space of the live disks during one step of a worker.
 pub(crate) struct Headroom {
     disks: BTreeMap<DiskId, Space>,
+    /// The bytes that all disks have reclaimed so far.
+    reclaimed: u64,
     now: Duration,
 }
 
@@ -43,7 +69,7 @@ struct Space {
 
 impl Headroom {
     /// Takes the last reports of the disks that were working within `timeout`.
-    pub(crate) fn reported(registry: &ChunkServerRegistry, timeout: Duration, now: Duration) -> Self {
+    pub(crate) fn reported(registry: &ChunkServerRegistry, reclaimed: u64, timeout: Duration, now: Duration) -> Self {
         let (live, mut disks) = (registry.live_disks(timeout, now), BTreeMap::new());
         for server in registry.servers() {
             for report in server.reports.iter().filter(|report| live.contains(&report.disk)) {
@@ -51,7 +77,7 @@ impl Headroom {
                 disks.insert(report.disk, Space { server, capacity, free: report.free_bytes });
             }
         }
-        Self { disks, now }
+        Self { disks, reclaimed, now }
     }
 
     pub(crate) fn is_live(&self, disk: DiskId) -> bool {
@@ -81,16 +107,22 @@ impl Headroom {
         let mut loans = loans.0.lock();
         let mut totals = Vec::new();
         for disk in disks {
-            let lent = loans.get(disk).filter(|(_, at)| self.now < *at + LOAN_PERIOD).map_or(0, |(lent, _)| *lent);
             let free = self.disks.get(disk).map_or(0, |space| space.free);
-            match lent {
-                0 if bytes + RECORD_OVERHEAD > free / 2 => return Err(self.at_floor(*disk, false)),
-                1.. if lent + bytes > (lent + free) / 3 => return Err(Obstacle::Paced),
-                _ => totals.push((*disk, (lent + bytes, self.now))),
-            }
+            let loan = match loans.get(disk).filter(|loan| !self.is_settled(loan)) {
+                None if bytes + RECORD_OVERHEAD > free / 2 => return Err(self.at_floor(*disk, false)),
+                None => Loan { bytes, at: self.now, free, reclaimed: self.reclaimed },
+                Some(loan) if loan.bytes + bytes > loan.free.min(free + loan.bytes) / 3 => return Err(Obstacle::Paced),
+                Some(loan) => Loan { bytes: loan.bytes + bytes, at: self.now, ..*loan },
+            };
+            totals.push((*disk, loan));
         }
         loans.extend(totals);
         Ok(())
+    }
+
+    fn is_settled(&self, loan: &Loan) -> bool {
+        // The loan counts plain bytes, so with compression, less may ever be reclaimed.
+        self.now >= loan.at + if self.reclaimed > loan.reclaimed { LOAN_PERIOD } else { LOAN_TIMEOUT }
     }
 
     /// Notes that this step will write to the disks.
@@ -135,7 +167,7 @@ mod tests {
 
     fn with_free(capacity_mib: u64, free_mib: [u64; 2]) -> Headroom {
         let spaces = free_mib.map(|free| Space { server: "a".into(), capacity: capacity_mib * MIB, free: free * MIB });
-        Headroom { disks: BOTH.into_iter().zip(spaces).collect(), now: Duration::ZERO }
+        Headroom { disks: BOTH.into_iter().zip(spaces).collect(), reclaimed: 0, now: Duration::ZERO }
     }
 
     #[test]
@@ -154,10 +186,16 @@ mod tests {
             assert_eq!(headroom.borrow(&loans, &BOTH, MIB), Ok(()));
             headroom.take(&BOTH, MIB);
         }
-        headroom.now = LOAN_PERIOD / 2;
+        (headroom.now, headroom.reclaimed) = (LOAN_PERIOD / 2, MIB);
         assert_eq!(headroom.borrow(&loans, &BOTH, MIB), Err(Obstacle::Paced));
-        assert_eq!(loans.0.lock()[&DiskId(0)].0, 3 * MIB, "a refusal costs the other disk nothing");
+        assert_eq!(loans.0.lock()[&DiskId(0)].bytes, 3 * MIB, "a refusal costs the other disk nothing");
         headroom.now = LOAN_PERIOD;
+        assert_eq!(headroom.borrow(&loans, &BOTH, 2 * MIB), Ok(()));
+        loans.cancel(&BOTH, 2 * MIB);
+        assert_eq!(headroom.borrow(&loans, &BOTH, 2 * MIB), Ok(()));
+        headroom.now = LOAN_TIMEOUT;
+        assert_eq!(headroom.borrow(&loans, &BOTH, MIB), Err(Obstacle::Paced), "nothing more was reclaimed");
+        headroom.now += LOAN_PERIOD;
         assert_eq!(headroom.borrow(&loans, &BOTH, MIB), Ok(()));
     }
 }

@@ -16,6 +16,8 @@ pub(crate) enum Obstacle {
     Down(String),
     /// The pool needs this many servers.
     TooFewServers(u8),
+    /// This server lacks a request that the work needs.
+    Outdated(String),
     /// A request has failed with this error.
     Failed(String),
 }
@@ -28,7 +30,8 @@ impl Obstacle {
                 format!("the remaining space on disk {disk} of {server} is kept for applications")
             }
             Self::Down(server) => format!("{server} is down or has a failed disk"),
-            Self::TooFewServers(width) => format!("too few disks are assigned until {width} chunk servers are up"),
+            Self::TooFewServers(width) => format!("too few disks are assigned for {width} replicas or shards"),
+            Self::Outdated(server) => format!("{server} runs an older version"),
             Self::Failed(error) => error.clone(),
         }
     }
@@ -43,7 +46,8 @@ impl Obstacle {
                 "delete files, add disks, or remove the metadata backups, snapshots and clones that retain the old blocks"
             }
             Self::Down(_) => "start or replace it, or run `cairnctl repair` if other servers can take over",
-            Self::TooFewServers(_) => "add a chunk server",
+            Self::TooFewServers(_) => "add a chunk server, unless a repair or the placement is in progress",
+            Self::Outdated(_) => "upgrade it",
             Self::Failed(_) => "if this persists, see the server's log and run `cairnctl fsck`",
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Returns whether a session belongs to `cairnctl` and has no open files. In its name, a label replaces the mount point.
+/// Returns whether a session belongs to `cairnctl` and has no open files. Its name has no mount point.
 fn is_idle_command(session: &SessionReport) -> bool {
     session.open_files == 0 && session.client.split_once(':').is_some_and(|(_, label)| label.starts_with("cairnctl-"))
 }

@@ -9,7 +9,8 @@ use cairn_proto::ids::{ChunkNodeId, DiskId, InodeId, PartitionId, PoolId};
 use cairn_proto::protocol::classes::{StoredData, StoredPool};
 
 use crate::leader::replication::tally::{DiskView, cost_of};
-use crate::namespace::{condemned, folder_pools, missing, partition_blocks, waiting_blocks};
+use crate::namespace::waiting_blocks::{self, NEVER, URGENT};
+use crate::namespace::{condemned, folder_pools, missing, partition_blocks};
 use crate::placement::{PlacementDisk, spare_groups};
 use crate::storage::{ReadView, StorageError};
 
@@ -152,14 +153,14 @@ pub(crate) fn with_conversions(
             from_any.extend(folder_pools::class_of(view, inode)?.map(|class| class.last_pool(default)));
         }
     }
-    let (waiting, mut routes) = (waiting_blocks::due(view, None, u64::MAX, limit + 1)?, BTreeSet::new());
+    let (waiting, mut routes) = (waiting_blocks::due(view, None, NEVER, limit + 1)?, BTreeSet::new());
     for entry in waiting.iter().take(limit) {
         routes.extend(waiting_blocks::conversion(view, entry, 1)?.map(|found| (entry.block.pool, found.to.pool)));
     }
-    // The blocks that have less redundancy than their class are due at time zero, and so come first.
+    // The blocks that have less redundancy than their class come first.
     let may_follow = |from: PoolId, to: PoolId| {
         let is_as_safe = from.copies(default) >= to.copies(default);
-        to.needs_classes() && waiting.get(limit).is_some_and(|next| is_as_safe || next.due_s == 0)
+        to.needs_classes() && waiting.get(limit).is_some_and(|next| is_as_safe || next.due_s == URGENT)
     };
     let feeds = |from, to| from_any.contains(&to) || routes.contains(&(from, to)) || may_follow(from, to);
     let with_sources = |to: &StoredPool| {

@@ -137,8 +137,7 @@ pub(super) async fn report(context: &Context, leader: &Leader) -> Result<Replica
         Ok((folders.collect(), (queued(true)?.len() + files.len()) as u64))
     })
     .await?;
-    let waits_for = leader.conversion.waits_for.lock().clone();
-    let waits_for = waits_for.or_else(|| leader.conversion.blocks_wait_for.lock().clone()).filter(|_| pending > 0);
+    let waits_for = leader.conversion.obstacle().filter(|_| pending > 0).map(|obstacle| obstacle.to_string());
     let converted_bytes = leader.conversion.bytes.load(Ordering::Relaxed);
     Ok(ReplicasReport { default: leader.cluster.replicas, folders, pending, converted_bytes, waits_for })
 }

@@ -1,7 +1,7 @@
 //! Computes the state in which the background work ends, without and with a change, and compares the two. Work that is
 //! already pending counts in both, so a change is refused only if it increases the space that is missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cairn_admin::cluster_report::{bytes, counted};
 use cairn_proto::background_space;
@@ -106,6 +106,8 @@ impl Forecast<'_> {
         let copied = kept.by_disk(&table, |partition, row| {
             row.current.iter().copied().filter(|disk| !self.table.row(partition).current.contains(disk)).collect()
         });
+        let former_share = present.spread(self.partitions).by_disk(self.table, current);
+        let shares = [&kept, &created].map(|contents| contents.spread(self.partitions).by_disk(&table, current));
         let (kept, created) = (kept.by_disk(&table, current), created.by_disk(&table, current));
         let (least, most) =
             (present.by_disk(self.table, current), present.by_disk(self.table, |_, row| row.write_set()));
@@ -115,14 +117,10 @@ impl Forecast<'_> {
             let of = |loads: &BTreeMap<DiskId, i128>| loads.get(&space.disk).copied().unwrap_or(0);
             // Only the disk knows how much it has received of the partitions that are moving to it.
             let now = space.live_bytes.map_or(0, i128::from).clamp(of(&least), of(&most));
-            let floor = background_space::floor(space.capacity_bytes);
+            // A disk lends its floor to a conversion that reduces its share, even if it gains a few blocks by chance.
+            let lends = settings.class.is_some() && shares.iter().map(of).sum::<i128>() < of(&former_share);
+            let floor = if lends { 0 } else { background_space::floor(space.capacity_bytes) };
             disks.push(DiskEnd { space, label, gain: of(&kept) + of(&created) - now, floor });
-        }
-        // A conversion that frees space may use the floor, so a single disk that gains does not prevent a rescue.
-        for label in DiskLabel::CHOICES.into_iter().filter(|_| settings.class.is_some()) {
-            if disks.iter().filter(|disk| disk.label == label).map(|disk| disk.gain).sum::<i128>() < 0 {
-                disks.iter_mut().filter(|disk| disk.label == label).for_each(|disk| disk.floor = 0);
-            }
         }
         End { table, disks, moved_bytes: unsigned(copied.values().chain(created.values()).sum()), retained_bytes }
     }
@@ -134,12 +132,14 @@ impl Forecast<'_> {
         let (default, mut retained) = (self.table.replicas, 0.0);
         let sized = proposal.blocks.iter().zip(Size::of_all(proposal, &self.stored));
         for ((&(block, scale), size), to) in sized.zip(&settings.destinations) {
-            let smaller = |pool: &PoolId| match pool.replicated(default) {
-                replicas if size.in_pool(replicas, default) < size.in_pool(*pool, default) => replicas,
-                _ => *pool,
+            let keeps_replicas = |pool: &PoolId| {
+                let is_coding = proposal.can_keep_replicas && pool.code().is_some() && block.pool.code().is_none();
+                let is_as_good =
+                    block.pool.label() == pool.label() && block.pool.copies(default) >= pool.copies(default);
+                is_coding && is_as_good && size.in_pool(block.pool, default) < size.in_pool(*pool, default)
             };
-            let mut pools: BTreeSet<PoolId> = to.new_pools.iter().map(smaller).collect();
-            let stays = pools.remove(&block.pool) || to.stays;
+            let pools: Vec<PoolId> = to.new_pools.iter().copied().filter(|pool| !keeps_replicas(pool)).collect();
+            let stays = to.stays || pools.len() < to.new_pools.len();
             present.add(block, size, scale, self.partitions);
             if stays || to.is_retained {
                 kept.add(block, size, scale, self.partitions);

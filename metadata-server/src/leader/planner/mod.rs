@@ -18,7 +18,6 @@ use cairn_proto::protocol::plan::Outcome;
 
 use self::forecast::{Forecast, Space};
 use self::proposal::Proposal;
-pub(crate) use self::sizes::record_bytes;
 use super::context::{Context, read_state};
 use super::leadership::Leader;
 use super::replication::rebalance::placement_disks;

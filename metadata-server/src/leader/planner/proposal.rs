@@ -9,6 +9,7 @@ use cairn_proto::storage_class::StorageClass;
 
 use crate::namespace::block_sample::{self, Destination};
 use crate::namespace::command::{Action, Command};
+use crate::namespace::feature_level::{Feature, Features};
 use crate::namespace::{self, cluster, folder_pools};
 use crate::placement::PlacementDisk;
 use crate::storage::{ReadView, StorageError, Transaction};
@@ -21,6 +22,8 @@ pub(super) struct Proposal {
     pub(super) changed: Settings,
     /// Whether the change only restores full weights. That cancels a drain, so it is never refused.
     pub(super) is_reset: bool,
+    /// Whether the feature level lets a block stay replicated if its shards would be larger.
+    pub(super) can_keep_replicas: bool,
 }
 
 /// What decides where the data ends up.
@@ -56,7 +59,8 @@ impl Proposal {
         }
         let unchanged = Settings::read(view, disks.clone(), directory, &blocks)?;
         let changed = Settings::read(&proposed, disks, directory, &blocks)?;
-        Ok(Self { blocks, unchanged, changed, is_reset })
+        let can_keep_replicas = Features::read(view)?.has(Feature::RevisedWaiting);
+        Ok(Self { blocks, unchanged, changed, is_reset, can_keep_replicas })
     }
 }
 

@@ -24,7 +24,7 @@ const DISKS_PER_POOL: usize = 16;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Estimates the space that a replica or shard takes on a disk, with its checksums, header and padding.
-pub(crate) fn record_bytes(stored_bytes: u64) -> u64 {
+fn record_bytes(stored_bytes: u64) -> u64 {
     stored_bytes + stored_bytes / 512 + 256
 }
 
@@ -120,6 +120,16 @@ impl Contents {
                 Some(scale) => *self.estimated.entry(part.pool()).or_default() += bytes as f64 * scale / rows as f64,
             }
         }
+    }
+
+    /// Returns the same data, evenly spread over the partitions of each pool.
+    pub(super) fn spread(&self, partitions: u32) -> Self {
+        let mut estimated = self.estimated.clone();
+        for (part, bytes) in &self.counted {
+            *estimated.entry(part.pool()).or_default() +=
+                *bytes as f64 / part.pool().partitions(partitions).len() as f64;
+        }
+        Self { counted: BTreeMap::new(), estimated }
     }
 
     /// Returns the bytes on each disk, if `owners` returns the disks that store a partition.

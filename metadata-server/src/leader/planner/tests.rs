@@ -138,6 +138,9 @@ fn a_full_cluster_may_convert_unless_the_replaced_blocks_are_retained() {
 #[test]
 fn compression_counts_and_blocks_whose_shards_would_be_larger_stay() {
     let mut cluster = Cluster::of("abcdef");
+    cluster.stored_bytes = Some(MIB / 5);
+    assert!(!cluster.fits(coded(1), 100), "at this feature level, the data grows");
+    cluster.machine.raise_to(Feature::RevisedWaiting.level());
     for (stored_bytes, moved_mib) in [(Some(MIB / 2), 301), (Some(MIB / 5), 0), (None, 451)] {
         cluster.stored_bytes = stored_bytes;
         let outcome = cluster.plan(coded(1), 1000);

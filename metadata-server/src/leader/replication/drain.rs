@@ -4,9 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_proto::background_space;
 use cairn_proto::ids::{DiskId, DiskUuid, RequestId};
-use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
@@ -68,8 +66,8 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
         return Ok(Vec::new());
     }
     let (table, servers) = (context.partition_table()?, leader.chunk_servers.servers());
-    let placed = placement_disks(context, leader)?;
-    let (shortage, obstacles) = (server_shortage(&table, &placed), obstacles(&servers, &placed));
+    let (placed, full) = (placement_disks(context, leader)?, leader.headroom(context).exhausted());
+    let (shortage, obstacles) = (server_shortage(&table, &placed), obstacles(&servers, &placed, &full));
     let status = known.into_iter().map(|(of, percent, partitions_before)| {
         let disks = disks_of(&servers, &of).unwrap_or_default();
         let partitions = partitions_of(&table, &disks);
@@ -214,11 +212,11 @@ enum Obstacle {
 }
 
 /// Returns the disks that cannot receive data now.
-fn obstacles(servers: &[Server], placed: &[PlacementDisk]) -> BTreeMap<DiskId, Obstacle> {
+fn obstacles(servers: &[Server], placed: &[PlacementDisk], full: &BTreeSet<DiskId>) -> BTreeMap<DiskId, Obstacle> {
     let silent: BTreeSet<DiskId> = placed.iter().filter(|disk| !disk.gains).map(|disk| disk.disk).collect();
     let mut found = BTreeMap::new();
     for Server { record, reports, .. } in servers {
-        for report in reports.iter().filter(|report| is_at_floor(report.free_bytes, report.capacity_bytes)) {
+        for report in reports.iter().filter(|report| full.contains(&report.disk)) {
             let reason = format!(
                 "disk {} of {}, which is to receive the data, keeps its last free space for applications; delete \
                  files, add disks with the same label, or cancel the drain",
@@ -236,11 +234,6 @@ fn obstacles(servers: &[Server], placed: &[PlacementDisk]) -> BTreeMap<DiskId, O
         }
     }
     found
-}
-
-/// Returns whether a disk would refuse to store a full block in the background.
-fn is_at_floor(free_bytes: u64, capacity_bytes: u64) -> bool {
-    free_bytes <= background_space::floor(capacity_bytes) + planner::record_bytes(MAX_BLOCK_BYTES as u64)
 }
 
 /// Returns the obstacle that keeps data on the `drained` disks, if there is one.
@@ -296,8 +289,6 @@ mod tests {
 
     #[test]
     fn a_drain_waits_for_a_full_disk_only_if_that_disk_receives_its_data() {
-        let floor = background_space::floor(1 << 30);
-        assert!(is_at_floor(floor + (4 << 20), 1 << 30) && !is_at_floor(floor + (5 << 20), 1 << 30));
         let table = table_of(2, vec![row(&[1, 2], &[3, 2]), row(&[2, 3], &[2, 4])]);
         let waits = |disk, why| waits_for(&table, &[DiskId(1)].into(), &[(DiskId(disk), why)].into()).is_some();
         assert_eq!([1, 2, 3, 4].map(|disk| waits(disk, Obstacle::Full(String::new()))), [false, false, true, false]);

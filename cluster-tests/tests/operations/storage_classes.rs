@@ -317,7 +317,9 @@ fn fsck_names_a_server_that_has_never_reported_to_the_leader() {
     wait_until("the new leader's count", BOUND, || {
         cluster.try_json(&["status"]).is_some_and(|status| status["copies"]["counted"] == true)
     });
-    assert_eq!(failed_fsck(&cluster, &[])["unchecked_servers"], json!(["chunk1"]));
+    let report = failed_fsck(&cluster, &[]);
+    let is_unchecked = |disk: &Value| disk["server"] == "chunk1" && disk["problem"].is_string();
+    assert!(report["disks"].as_array().expect("disks").iter().any(is_unchecked), "{report}");
 }
 
 #[test]

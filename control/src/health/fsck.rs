@@ -9,8 +9,10 @@ use std::time::Duration;
 use cairn_admin::cluster_report::{QuotasView, SnapshotsView, bytes, counted};
 use cairn_proto::ids::{DiskId, InodeId};
 use cairn_proto::printable::{Printable, escape_invalid};
-use cairn_proto::protocol::admin::{AdminRequest, ChunkStatus, ClusterStatus, NodeState};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::{AdminRequest, ClusterStatus};
 use cairn_proto::protocol::block_report::{CheckedPage, MAX_FILES_OF_FINDING, MAX_FINDINGS};
+use cairn_proto::protocol::plan::ListedDisk;
 use cairn_proto::protocol::quotas::QuotaRequest;
 use cairn_proto::protocol::redundancy::{MAX_LOST_BLOCK_FILES, Redundancy};
 use cairn_proto::protocol::snapshots::SnapshotRequest;
@@ -23,7 +25,7 @@ use crate::admin::{AdminClient, BUSY_TIMEOUT, POLL_INTERVAL, STATUS_TIMEOUT, rep
 use crate::error::ControlError;
 use crate::output::progress::Progress;
 use crate::target::Target;
-use crate::{output, snapshots};
+use crate::{compat, output, snapshots};
 
 /// The timeout for one page of a disk check or of the search for paths.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -92,8 +94,6 @@ struct Findings {
     /// The number of blocks with too few replicas, including the lost blocks.
     under_replicated: u64,
     disks: Vec<DiskFindings>,
-    /// The chunk servers that store data and have not reported all their disks. Those disks are missing from `disks`.
-    unchecked_servers: Vec<String>,
     /// The paths of files with missing, damaged or lost replicas. The list is truncated if there are very many.
     files: Vec<String>,
     /// Whether more files may be affected than are listed.
@@ -121,6 +121,8 @@ struct DiskFindings {
     damaged: u64,
     /// The number of data and parity shards that were read, with `--parity`.
     shards_read: u64,
+    /// Whether the leader or the chunk server is too old to read the shards. Parity is still compared.
+    shards_skipped: bool,
     /// The number of parity shards that were computed again, with `--parity`.
     parity_checked: u64,
     /// How many of these shards were wrong. `--repair` has replaced them.
@@ -179,6 +181,9 @@ impl fmt::Display for DiskFindings {
         if self.shards_read > 0 {
             write!(f, ", {} read", counted(self.shards_read, "shard"))?;
         }
+        if self.shards_skipped {
+            write!(f, ", shards NOT READ for damage (update the leader and {} first)", self.server)?;
+        }
         if self.parity_checked > 0 {
             write!(f, ", {} checked", counted(self.parity_checked, "parity shard"))?;
         }
@@ -201,9 +206,6 @@ impl fmt::Display for DiskFindings {
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.disks.iter().try_for_each(|disk| writeln!(f, "{disk}"))?;
-        for server in &self.unchecked_servers {
-            writeln!(f, "{server}: NOT CHECKED completely: it has not reported all its disks to the leader")?;
-        }
         self.snapshots.iter().try_for_each(|snapshots| write!(f, "{snapshots}"))?;
         self.quotas.iter().try_for_each(|quotas| write!(f, "{quotas}"))?;
         if self.lost_blocks > 0 {
@@ -248,7 +250,7 @@ impl Findings {
                  every block has all replicas, then run this check again",
             ),
             (
-                any(|disk| disk.problem.is_some()) || !self.unchecked_servers.is_empty(),
+                any(|disk| disk.problem.is_some()),
                 "some disks could not be checked: start their chunk servers if `cairnctl status` shows that they are \
                  down, then run this check again",
             ),
@@ -272,21 +274,24 @@ pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlEr
 }
 
 async fn check(client: &AdminClient, repair: bool, parity: bool) -> Result<Findings, ControlError> {
-    let (_, mut status) = client.status(BUSY_TIMEOUT).await?;
+    let (leader, status) = client.status(BUSY_TIMEOUT).await?;
+    let listed = compat::if_supported(client.request_at(leader, "list the disks", &typed!(AdminRequest::Disks)).await)?;
+    let mut disks = disks(&status, listed.as_deref().unwrap_or_default());
     let mut redundancy = count_replicas(client).await;
-    if status.chunk.iter().any(has_unreported_disks) {
-        // A new leader may have received the reports during the count.
-        (_, status) = client.status(BUSY_TIMEOUT).await?;
-    }
-    let (mut progress, mut affected, mut disks) = (Progress::new(), Affected::default(), disks(&status));
+    let (mut progress, mut affected) = (Progress::new(), Affected::default());
     progress.step(format!("checking {}", counted(disks.len() as u64, "disk")));
     check_disks(client, &mut progress, &mut disks, &mut affected, repair, Pass::Inventory).await;
     if parity {
         // Computing parity reads the shards of other disks, and has damaged ones repaired. They must be counted first.
-        for (step, pass) in [("reading shards", Pass::Shards), ("checking parity", Pass::Parity)] {
-            progress.step(step);
-            check_disks(client, &mut progress, &mut disks, &mut affected, repair, pass).await;
+        if listed.is_some() {
+            progress.step("reading shards");
+            check_disks(client, &mut progress, &mut disks, &mut affected, repair, Pass::Shards).await;
+        } else {
+            // A leader that is too old to list the disks cannot have shards read either.
+            disks.iter_mut().for_each(|disk| disk.shards_skipped = true);
         }
+        progress.step("checking parity");
+        check_disks(client, &mut progress, &mut disks, &mut affected, repair, Pass::Parity).await;
         if !disks.iter().all(DiskFindings::is_intact) {
             redundancy = count_replicas(client).await;
         }
@@ -300,7 +305,6 @@ async fn check(client: &AdminClient, repair: bool, parity: bool) -> Result<Findi
             status.under_replicated_blocks
         },
         disks,
-        unchecked_servers: unchecked_servers(client, &status).await,
         repairing: repair,
         ..Findings::default()
     };
@@ -333,30 +337,12 @@ async fn count_replicas(client: &AdminClient) -> Redundancy {
     repeat(STATUS_TIMEOUT, POLL_INTERVAL, count, |count| !count.is_complete).await
 }
 
-/// A server is degraded either because of a disk that it reports, or because it is still opening a disk.
-fn has_unreported_disks(server: &ChunkStatus) -> bool {
-    match server.state {
-        NodeState::Down => server.disks.is_empty(),
-        NodeState::Degraded => server.disks.iter().all(|disk| disk.failure.is_none() && disk.damaged_blocks == 0),
-        _ => false,
-    }
-}
-
-/// Returns the servers with disks that the status does not list, unless they are known to store no data.
-async fn unchecked_servers(client: &AdminClient, status: &ClusterStatus) -> Vec<String> {
-    let mut servers = Vec::from_iter(status.chunk.iter().filter(|server| has_unreported_disks(server)));
-    let request = typed!(AdminRequest::Availability { without: Vec::new() });
-    if !servers.is_empty()
-        && let Ok(availability) = client.query("list the servers that store data", &request, PAGE_TIMEOUT).await
-    {
-        servers.retain(|server| availability.owners.contains(&server.node));
-    }
-    servers.into_iter().map(|server| server.name.clone()).collect()
-}
-
-/// Returns empty findings for all disks.
-fn disks(status: &ClusterStatus) -> Vec<DiskFindings> {
-    let disks = status.chunk.iter().flat_map(|server| server.disks.iter().map(move |disk| (disk.disk.0, &server.name)));
+/// Returns empty findings for all disks that have reported to this leader, or that store data.
+fn disks(status: &ClusterStatus, listed: &[ListedDisk]) -> Vec<DiskFindings> {
+    let reported =
+        status.chunk.iter().flat_map(|server| server.disks.iter().map(move |disk| (disk.disk.0, &server.name)));
+    let owners = listed.iter().filter(|disk| disk.partitions > 0).map(|disk| (disk.disk.0, &disk.server));
+    let disks = BTreeMap::from_iter(reported.chain(owners)).into_iter();
     disks.map(|(disk, server)| DiskFindings { disk, server: server.clone(), ..DiskFindings::default() }).collect()
 }
 
@@ -399,7 +385,12 @@ async fn check_disks(
                     pages.push(ask(index, disks[index].disk, Some(next)));
                 }
             }
-            Err(error) => disks[index].problem = Some(error.to_string()),
+            Err(ControlError::Refused { error: ServiceError::Invalid { .. }, .. }) if matches!(pass, Pass::Shards) => {
+                disks[index].shards_skipped = true;
+            }
+            Err(error) => {
+                disks[index].problem.get_or_insert_with(|| error.to_string());
+            }
         }
         progress.part(steps.iter().sum(), disks.len() as u64 * STEPS_PER_DISK, None);
     }
@@ -429,15 +420,16 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
 
 #[cfg(test)]
 mod tests {
-    use cairn_net::transport::fake::FakeTransport;
+    use cairn_net::transport::fake::{FakeTransport, Fault};
     use cairn_proto::block::{BlockHash, BlockId};
-    use cairn_proto::ids::PoolId;
-    use cairn_proto::protocol::ServiceError;
-    use cairn_proto::protocol::admin::AdminReply;
+    use cairn_proto::ids::{ChunkNodeId, PoolId};
+    use cairn_proto::protocol::WireVersion;
+    use cairn_proto::protocol::admin::{AdminReply, ChunkStatus, NodeState};
+    use cairn_proto::protocol::chunk_control::DiskReport;
     use tokio::time::Instant;
 
     use super::*;
-    use crate::admin::tests::{client_of, status_reply};
+    use crate::admin::tests::{client_of, empty_status, status_reply};
 
     /// Returns the client of a leader whose count is complete after the given time. A disk has two pages, and a page
     /// takes a second. The server of disk 3 is down.
@@ -453,6 +445,7 @@ mod tests {
                     let next = after.is_none().then_some(BlockId { pool: PoolId::DEFAULT, hash: BlockHash([9; 32]) });
                     AdminReply::Checked(Box::new(CheckedPage { next, blocks: disk.0.into(), ..CheckedPage::default() }))
                 }
+                AdminRequest::Disks => AdminReply::Disks(Vec::new()),
                 AdminRequest::Paths { .. } => {
                     AdminReply::Paths { paths: vec![(InodeId(2), b"/a".to_vec())], next: None }
                 }
@@ -494,6 +487,50 @@ mod tests {
         let text = Findings { files, may_affect_snapshots: true, ..Findings::default() }.to_string();
         for part in ["  /a\n  inode 5, ", "exist only in snapshots\n", "an older version of it in a snapshot"] {
             assert!(text.contains(part), "{part} is missing in: {text}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn older_servers_compare_parity_and_are_reported_as_not_reading_shards() {
+        for version in [WireVersion::V4, WireVersion::V5] {
+            let address = ([127, 0, 0, 1], 1).into();
+            let leader = FakeTransport::answering(move |_, request: AdminRequest| match request {
+                AdminRequest::Disks => Ok(AdminReply::Disks(Vec::new())),
+                AdminRequest::Redundancy => {
+                    Ok(AdminReply::Redundancy(Box::new(Redundancy { is_complete: true, ..Redundancy::default() })))
+                }
+                AdminRequest::Check { .. } | AdminRequest::CheckParity { .. } => {
+                    Ok(AdminReply::Checked(Box::new(CheckedPage { blocks: 1, ..CheckedPage::default() })))
+                }
+                AdminRequest::Status => {
+                    let disk = DiskReport {
+                        disk: DiskId(1),
+                        capacity_bytes: 1,
+                        free_bytes: 1,
+                        reserve_bytes: 0,
+                        room_bytes: 1,
+                        file_system: Default::default(),
+                        blocks: 1,
+                        damaged_blocks: 0,
+                        failure: None,
+                    };
+                    let server = ChunkStatus {
+                        node: ChunkNodeId(1),
+                        name: "chunk1".into(),
+                        address,
+                        failure_domain: String::new(),
+                        state: NodeState::Up,
+                        silent_ms: None,
+                        disks: vec![disk],
+                    };
+                    Ok(AdminReply::Status(Box::new(ClusterStatus { chunk: vec![server], ..empty_status() })))
+                }
+                _ => Err(ServiceError::Invalid { reason: "too old".into() }),
+            });
+            leader.set_fault(address, Fault::Speaks(version));
+            let findings = check(&client_of(1, leader), false, true).await.unwrap();
+            let text = findings.to_string();
+            assert!(findings.sound && text.contains("NOT READ") && text.contains("1 parity shard checked"), "{text}");
         }
     }
 

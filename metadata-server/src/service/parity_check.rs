@@ -67,15 +67,17 @@ impl Shards {
         outcomes: Vec<Result<ShardState, TransportError>>,
     ) -> Result<CheckedPage, ServiceError> {
         let mut page = CheckedPage { next: self.next, blocks: self.names.len() as u64, ..CheckedPage::default() };
-        let view = context.group.view();
+        let (view, table) = (context.group.view(), context.partition_table()?);
         for (block, outcome) in self.names.iter().zip(outcomes) {
-            let is_damaged = match outcome.map_err(unavailable)? {
+            let state = outcome
+                .map_err(|error| if error.is_unsupported() { invalid(error.to_string()) } else { unavailable(error) });
+            let is_damaged = match state? {
                 ShardState::Intact => continue,
                 ShardState::Damaged => true,
                 ShardState::Missing => false,
             };
-            // The block may have been deleted during the check.
-            if is_damaged || condemned::is_referenced(&*view, block).map_err(broken)? {
+            // The block may have been deleted or moved during the check.
+            if is_damaged || table.owns(self.disk, block) && condemned::is_referenced(&*view, block).map_err(broken)? {
                 let files = partition_blocks::users_of(&*view, block, MAX_FILES_OF_FINDING).map_err(broken)?;
                 *if is_damaged { &mut page.damaged } else { &mut page.missing } += 1;
                 page.findings.push(Finding { block: *block, disk: self.disk, is_damaged, files });
@@ -85,7 +87,7 @@ impl Shards {
     }
 }
 
-/// Reads the next shards of a disk, both data and parity.
+/// Reads the next shards of a disk, both data and parity. Fails with `Invalid` if the chunk server is too old for that.
 pub(super) async fn verify(
     context: &Context,
     leader: &Leader,

@@ -36,10 +36,11 @@ impl Worker for Gauges {
         set(leader);
         set_servers(context, leader, &mut self.counted);
         metrics::gauge!(names::WORKERS_FAILING).set(leader.workers.failing(context.clock.monotonic()).len() as f64);
-        set_stored(&*context.group.view()).map_err(broken)?;
+        let stored = set_stored(&*context.group.view());
         set_snapshot_health(&health::summary(context, leader).await?);
         let view = context.group.view();
         set_quotas(&read_state(move || reports::summary(&*view)).await?);
+        stored.map_err(broken)?;
         Ok(Next::Idle)
     }
 }

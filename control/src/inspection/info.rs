@@ -113,7 +113,7 @@ async fn fetch(connection: &mut Connection<'_>, arguments: &InfoArguments) -> Re
     let not_found = || {
         let remedy = "give the path from the root of the Cairn file system, without the mount point, `..`, `.snapshots` \
                       and symbolic links";
-        ControlError::failed(format!("there is no file or directory {path:?}"), remedy)
+        ControlError::failed(format!("there is no file or directory \"{}\"", Printable(&path)), remedy)
     };
     let found = connection.inspect_if_supported(WHAT, typed!(InspectRequest::Path(absolute.clone()))).await?;
     let replaced_snapshot_count = found.as_ref().map(|found| found.replaced_count);
@@ -121,13 +121,18 @@ async fn fetch(connection: &mut Connection<'_>, arguments: &InfoArguments) -> Re
         Some(found) => found,
         None => {
             let inode = connection.inspect(WHAT, typed!(InspectRequest::Details(absolute))).await?;
+            if inode.is_none() {
+                output::remark(
+                    "a leader of release 0.4.0 cannot tell whether a client that hangs has created the file",
+                );
+            }
             PathDetails { inode, ..PathDetails::default() }
         }
     };
     let silent_client = silent.as_ref().filter(|(session, _)| *session != HIDDEN_SESSION).map(|(_, name)| name.clone());
     if inode.is_none() && silent.is_some() {
         let reason = format!("{}; check that client, and try again", out_of_date(silent_client.as_deref()));
-        return Err(ControlError::failed(format!("cannot find out whether {path:?} exists"), reason));
+        return Err(ControlError::failed(format!("cannot find out whether \"{}\" exists", Printable(&path)), reason));
     }
     let details = inode.ok_or_else(not_found)?;
     let (inode, kind) = (details.stored.attributes.inode, details.stored.attributes.kind);

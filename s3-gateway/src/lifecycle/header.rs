@@ -1,6 +1,7 @@
 //! Computes the header `x-amz-expiration`, which tells when a lifecycle rule will delete an object.
 
 use cairn_proto::clock::Timestamp;
+use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::protocol::catalog::DAY_SECONDS;
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use cairn_runtime::boxed;
@@ -78,7 +79,8 @@ impl Subject {
         let from = |start: Timestamp| first_expiry(rules, &self.key, (file.size, start), &tags, DAY_SECONDS);
         let mut expiry = from(age::last_change(file));
         if expiry != from(age::latest_start(&trail, file)) {
-            expiry = from(age::start(&open, &key, &trail, file).await?);
+            let start = tokio::time::timeout(ATTEMPT_TIMEOUT, age::start(&open, &key, &trail, file)).await;
+            expiry = from(start.map_err(S3Error::internal_error)??);
         }
         let Some((seconds, rule)) = expiry else { return Ok(None) };
         let mut value = b"expiry-date=\"".to_vec();

@@ -185,6 +185,12 @@ impl Pass<'_> {
         }
         let Some((_, rule)) = due(age::start(&open, &path, &trail, &file).await?) else { return Ok(false) };
         require_removal(files, directory, &file).await?;
+        // The leader's response was about the key, which may have passed to another file in the meantime.
+        let parent = open.follow(&path.parents).await?.end_of(&path.parents).map(|parent| parent.inode);
+        let changed = files.lookup(directory.inode, &path.name).await?.map(|found| found.ctime);
+        if (parent, changed) != (Some(directory.inode), Some(file.ctime)) {
+            return Ok(false);
+        }
         files.remove(directory.inode, &path.name, &file).await?;
         self.report("object", key, rule);
         prune(files, &trail.directories, &path.parents).await;

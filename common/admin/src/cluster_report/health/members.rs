@@ -46,9 +46,10 @@ pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Returns whether a session belongs to `cairnctl` and has no open files. Its name has no mount point.
+/// Returns whether a session belongs to `cairnctl`, has no open files, and is not receiving a snapshot.
 fn is_idle_command(session: &SessionReport) -> bool {
-    session.open_files == 0 && session.client.split_once(':').is_some_and(|(_, label)| label.starts_with("cairnctl-"))
+    let label = session.client.split_once(':').and_then(|(_, label)| label.strip_prefix("cairnctl-"));
+    session.open_files == 0 && label.is_some_and(|label| !label.starts_with("receive-"))
 }
 
 /// Reports clients that are unresponsive or whose process has died.

@@ -44,7 +44,7 @@ fn other_file_systems_are_left_alone() {
     check("another file system");
     other.kill9("mount2");
     check("umount -l");
-    dev("down", other.data(), 0, "its client had died");
+    assert!(!dev("down", other.data(), 0, "had already exited").contains("data remains"));
     assert!(mounts_under(&point).is_empty());
 }
 
@@ -61,6 +61,7 @@ fn down_reports_changes_that_were_not_stored() {
     assert!(!dev("down", cluster.data(), 1, utf8(&recovery)).contains("data remains"));
     assert!(any_file_contains(&recovery, "not storednot stored"));
     assert!(cluster.everything().iter().all(|name| cluster.pid(name).is_none()));
+    dev("down", cluster.data(), 0, utf8(&recovery));
 }
 
 #[test]
@@ -99,9 +100,9 @@ fn copy_and_rename(cluster: &DevCluster) {
     run(Command::new("cp").args(["-a", "cluster.toml", "config", "log", "run"]).arg(&copy).current_dir(cluster.data()));
     fs::rename(cluster.data(), &renamed).expect("rename");
     dev("down", &copy, 1, "cannot tell whether");
-    fs::create_dir(cluster.data()).expect("mkdir");
-    dev("down", &copy, 0, "left alone");
-    fs::remove_dir(cluster.data()).expect("rmdir");
+    fs::rename(&copy, cluster.data()).expect("rename");
+    dev("down", cluster.data(), 0, "left alone");
+    fs::remove_dir_all(cluster.data()).expect("remove");
     assert!(pids.iter().all(|pid| is_alive(*pid)) && !mounts_under(&cluster.mount(1)).is_empty());
 
     dev("up", &renamed, 1, "was moved from");

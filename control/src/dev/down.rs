@@ -11,12 +11,13 @@ use cairn_runtime::lifetime::Ended;
 use super::layout::Layout;
 use super::mount_point;
 use super::own_mount::OwnClient;
-use super::own_process::started_in;
+use super::own_process::{running, started_in};
 use super::process::{self, STOP_TIMEOUT};
 use super::settings::{MountEntry, Settings};
 use crate::error::{ControlError, Failure};
 use crate::output;
 use crate::output::progress::Progress;
+use crate::system::directories::is_unused;
 
 /// How long a client may take to exit. Without servers, it needs about 20 s to give up and to save its changes locally.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(35);
@@ -27,18 +28,30 @@ pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     // The clients need the servers to store their changes.
     process::resume(&layout, &settings.server_names())?;
+    let mut caveats = Vec::new();
+    for MountEntry { name, .. } in &settings.mount {
+        if layout.pid_file(name).exists() && running(&layout, name)?.is_none() {
+            let log = layout.log(name);
+            caveats.push(format!("{name} had already exited, and may have lost changes: see {}", ShellPath(&log)));
+        }
+    }
     let mut failures = stop_clients(&layout, &settings, &settings.mount, &mut progress)?;
     let gateway = settings.gateway.iter().map(|gateway| ("S3 gateway", vec![gateway.name.clone()]));
     let mut steps = gateway.chain([("servers", settings.server_names())]);
     let stopped = steps.try_for_each(|(what, names)| stop(&layout, &mut progress, what, &names));
     progress.finish();
+    let recovery = Layout::recovery_in(layout.dir());
+    if failures.is_empty() && !matches!(is_unused(&recovery), Ok(true)) {
+        caveats.push(format!("look in {} for changes that were lost earlier", ShellPath(&recovery)));
+    }
     match stopped {
         Err(error) => failures.push(Failure::new("the cluster has not stopped", error)),
-        Ok(()) if failures.is_empty() => {
+        Ok(()) if failures.is_empty() && caveats.is_empty() => {
             output::line(format!("stopped the cluster; its data remains in {}", layout.dir().display()));
         }
         Ok(()) => output::line("stopped the cluster"),
     }
+    caveats.into_iter().for_each(output::line);
     if failures.is_empty() { Ok(()) } else { Err(ControlError::NotReady(failures)) }
 }
 
@@ -108,8 +121,8 @@ pub(super) fn stop_clients(
             None => return None,
         };
         let reason = format!(
-            "changes in {} may be lost: {cause}. The log is {}. Restore what the client has saved from the recovery \
-             directory {}",
+            "changes in {} may be lost: {cause}. The log is {}. If the client could save them, they are in the \
+             recovery directory {}",
             ShellPath(path),
             ShellPath(&layout.log(name)),
             ShellPath(&recovery)

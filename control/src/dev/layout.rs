@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::error::{ControlError, FileContext};
+use crate::system::directories::is_unused;
 
 /// How long a command waits for another command on the same cluster to finish.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -61,7 +62,9 @@ impl Layout {
             let entry = entry.doing("list", &self.dir)?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let known = matches!(&*name, "run" | "log" | "config" | "pki" | "lost+found" | "cluster.toml.tmp");
-            let server = ["meta", "chunk"].iter().any(|kind| name.starts_with(kind)) && is_empty(&entry.path())?;
+            let server = ["meta", "chunk"].iter().any(|kind| name.starts_with(kind))
+                && entry.path().is_dir()
+                && is_unused(&entry.path())?;
             if !(known || server) {
                 return Ok(true);
             }
@@ -154,14 +157,5 @@ impl Layout {
                 Err(other) => return Err(io::Error::from(other)).doing("lock", path),
             }
         }
-    }
-}
-
-/// Returns whether a directory is missing or empty. The `lost+found` of a new ext4 file system is ignored.
-pub(crate) fn is_empty(dir: &Path) -> Result<bool, ControlError> {
-    match fs::read_dir(dir).and_then(|entries| entries.collect::<io::Result<Vec<_>>>()) {
-        Ok(entries) => Ok(entries.iter().all(|entry| entry.file_name() == "lost+found")),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(error).doing("list", dir),
     }
 }

@@ -42,10 +42,10 @@ pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
     .map(|parent| parent.join(name))
 }
 
-/// Rejects a directory that is not empty or that has a file system mounted on it. A missing directory is accepted.
+/// Rejects a directory that is not empty or that has a FUSE file system mounted on it. A missing directory is accepted.
 pub(crate) fn check(path: &Path) -> Result<(), ControlError> {
     let refused = |reason: &str| Err(ControlError::MountPoint { path: path.to_owned(), reason: reason.to_owned() });
-    if at(path)?.is_some_and(|mount| mount.kind != "autofs") {
+    if at(path)?.is_some_and(|mount| mount.kind.starts_with("fuse")) {
         return refused(&match probe(path) {
             Probe::Dead => format!(
                 "a dead mount is there, which may not be this cluster's; remove it with `umount -l {}`",

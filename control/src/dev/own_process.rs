@@ -20,11 +20,15 @@ pub(super) fn running(layout: &Layout, name: &str) -> Result<Option<u32>, Contro
     let text = if_present(fs::read_to_string(&file)).doing("read", &file)?;
     let Some(pid) = text.and_then(|text| text.trim().parse().ok()) else { return search(layout, name) };
     let Some(directory) = started_in(name, pid)? else { return Ok(None) };
-    if is_same(&directory, layout.dir()) || writes_log(layout, name, pid) {
+    // The path of the log follows a rename, whereas the former path may now lead to a copy.
+    if let Some(current) = logs_in(name, pid) {
+        return Ok(is_same(&current, layout.dir()).then_some(pid));
+    }
+    if is_same(&directory, layout.dir()) {
         return Ok(Some(pid));
     }
     // The process may have exited since its command line was read.
-    if directory.exists() || started_in(name, pid)?.is_none() {
+    if directory.try_exists().doing("find", &directory)? || started_in(name, pid)?.is_none() {
         return Ok(None);
     }
     let reason = format!(
@@ -40,7 +44,7 @@ pub(super) fn running(layout: &Layout, name: &str) -> Result<Option<u32>, Contro
 fn search(layout: &Layout, name: &str) -> Result<Option<u32>, ControlError> {
     for entry in fs::read_dir("/proc").doing("list", "/proc")? {
         let Ok(pid) = entry.doing("list", "/proc")?.file_name().to_string_lossy().parse() else { continue };
-        if writes_log(layout, name, pid) && started_in(name, pid)?.is_some() {
+        if output_of(pid) == Some(layout.log(name)) && started_in(name, pid)?.is_some() {
             return Ok(Some(pid));
         }
     }
@@ -64,8 +68,9 @@ pub(super) fn check_not_moved(layout: &Layout, names: &[String]) -> Result<(), C
         {
             let (former, data) = (ShellPath(&former), ShellPath(layout.dir()));
             let reason = format!(
-                "it was moved from {former} while the cluster was running. Run `cairnctl dev down --data {data}`, and \
-                 then `cairnctl dev up --data {data}`"
+                "it was moved from {former} while the cluster was running, so the servers cannot store changes. Run \
+                 `cairnctl dev down --data {data}`, which saves buffered changes only in a recovery directory, and then \
+                 `cairnctl dev up --data {data}`"
             );
             return Err(ControlError::unusable(layout.dir(), reason));
         }
@@ -73,8 +78,15 @@ pub(super) fn check_not_moved(layout: &Layout, names: &[String]) -> Result<(), C
     Ok(())
 }
 
-fn writes_log(layout: &Layout, name: &str, pid: u32) -> bool {
-    fs::read_link(format!("/proc/{pid}/fd/1")).is_ok_and(|output| output == layout.log(name))
+/// Returns the directory of the local cluster to whose log a process writes.
+fn logs_in(name: &str, pid: u32) -> Option<PathBuf> {
+    let output = output_of(pid)?;
+    let layout = Layout::open(output.ancestors().nth(2)?).ok()?;
+    (layout.log(name) == output).then(|| layout.dir().to_owned())
+}
+
+fn output_of(pid: u32) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/{pid}/fd/1")).ok()
 }
 
 fn is_same(one: &Path, other: &Path) -> bool {

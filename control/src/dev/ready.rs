@@ -26,14 +26,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until the cluster has a leader and a partition table, and the leader sees every running server. `lost` lists
 /// the servers that were not started, with the reasons. If the cluster works although some servers have failed, the
-/// function succeeds and returns the failures of those servers. If the cluster does not work, the function returns an
-/// error.
+/// function succeeds and returns the failures of those servers with the leader's status. If the cluster does not work,
+/// the function returns an error.
 pub(crate) async fn cluster(
     layout: &Layout,
     settings: &Settings,
     client: &AdminClient,
     lost: Vec<Failure>,
-) -> Result<Vec<Failure>, ControlError> {
+) -> Result<(Vec<Failure>, ClusterStatus), ControlError> {
     let start = Instant::now();
     let mut leaderless_since: Option<Instant> = None;
     loop {
@@ -52,12 +52,15 @@ pub(crate) async fn cluster(
             return Err(ControlError::NotReady(failures));
         }
         let waiting_for = match client.status(STATUS_TIMEOUT).await {
-            Ok((_, status)) => missing(settings, &status, &dead),
+            Ok((_, status)) => {
+                let missing = missing(settings, &status, &dead);
+                if missing.is_empty() {
+                    return Ok((failures, status));
+                }
+                missing
+            }
             Err(error) => vec![("the cluster".to_owned(), error.to_string())],
         };
-        if waiting_for.is_empty() {
-            return Ok(failures);
-        }
         if start.elapsed() > CLUSTER_TIMEOUT {
             let late = waiting_for.into_iter().map(|(name, reason)| match name.as_str() {
                 "the cluster" => Failure::new(&name, reason),
@@ -85,7 +88,8 @@ fn exited_servers(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Res
 /// Returns what the cluster is still waiting for: servers that the leader does not see yet, or the partition table.
 fn missing(settings: &Settings, status: &ClusterStatus, dead: &dyn Fn(&str) -> bool) -> Vec<(String, String)> {
     let mut missing = Vec::new();
-    for server in settings.metadata.iter().filter(|server| !dead(&server.name)) {
+    let is_member = |name: &str| status.metadata.iter().any(|seen| seen.member.name == name);
+    for server in settings.metadata.iter().filter(|server| !dead(&server.name) && is_member(&server.name)) {
         let seen = status.metadata.iter().find(|seen| seen.member.node.0 == server.node);
         if seen.is_none_or(|seen| seen.state == NodeState::Down) {
             missing.push((server.name.clone(), "was not seen by the leader".to_owned()));

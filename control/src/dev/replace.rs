@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use cairn_proto::ids::{Incarnation, MetadataNodeId};
-use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::protocol::admin::{AdminRequest, ClusterStatus};
 use cairn_proto::typed;
 
-use super::layout::{Layout, is_empty};
+use super::layout::Layout;
 use super::own_process::{check_not_moved, running};
 use super::process::{raise_file_limit, start_server};
 use super::ready;
@@ -18,6 +18,7 @@ use crate::error::{ControlError, Failure};
 use crate::files::members;
 use crate::output;
 use crate::output::progress::Progress;
+use crate::system::directories::is_unused;
 use crate::system::programs::program;
 
 /// Replaces the lost metadata server that has this name with a new, empty server.
@@ -36,7 +37,7 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
     progress.step(format!("looking for {name} in the group"));
     let client = admin_client(&layout, &settings)?;
     let lost = join(&layout, &mut settings, index, &client, &mut progress).await?;
-    let failures = ready::cluster(&layout, &settings, &client, Vec::new()).await?;
+    let (failures, _) = ready::cluster(&layout, &settings, &client, Vec::new()).await?;
     progress.finish();
     if !failures.is_empty() {
         return Err(ControlError::NotReady(failures));
@@ -46,33 +47,35 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
     Ok(())
 }
 
-/// After a restore or a recovery, the group has only one member. Adds those of the `failed` metadata servers that are
-/// no members and have no data, and returns their names.
+/// Adds the metadata servers that are not members of the group, which has only one after a restore or a recovery, and
+/// updates their entries in `failures`.
 pub(super) async fn complete_group(
     layout: &Layout,
     settings: &mut Settings,
     client: &AdminClient,
-    failed: &[Failure],
+    status: &ClusterStatus,
+    failures: &mut Vec<Failure>,
     progress: &mut Progress,
-) -> Result<Vec<String>, ControlError> {
-    let mut added = Vec::new();
-    for Failure { name, .. } in failed {
-        let Some(index) = settings.metadata.iter().position(|server| server.name == *name) else { continue };
-        if membership::member_of(&client.status(BUSY_TIMEOUT).await?.1, name).is_ok() {
+) -> Result<(), ControlError> {
+    for (index, server) in settings.metadata.clone().iter().enumerate() {
+        if membership::member_of(status, &server.name).is_ok() {
             continue;
         }
-        let directory = layout.data(name);
-        if is_empty(&directory)? {
-            join(layout, settings, index, client, progress).await?;
-            added.push(name.clone());
-        } else {
-            progress.note(&format!(
-                "{name} is no longer a member of the group. To add it, move {} elsewhere and run this command again",
-                directory.display()
-            ));
+        failures.retain(|failure| failure.name != server.name);
+        match join(layout, settings, index, client, progress).await {
+            Ok(_) => {}
+            Err(ControlError::DirectoryInUse { name, path }) => {
+                let reason = format!(
+                    "it is no longer a member of the group. To add it, run `cairnctl dev down`, move {} elsewhere, and \
+                     run this command again",
+                    path.display()
+                );
+                failures.push(Failure::new(&name, reason));
+            }
+            Err(error) => return Err(error),
         }
     }
-    Ok(added)
+    Ok(())
 }
 
 /// Formats and starts a metadata server, and makes it a voting member. Returns the member that it has replaced, if any.
@@ -88,8 +91,9 @@ async fn join(
     let lost = membership::member_of(&status, name).ok();
     let directory = layout.data(name);
     // Node IDs only grow, so a higher one comes from an interrupted run of this function.
-    let former = lost.or(status.metadata.iter().map(|seen| seen.member.node).min());
-    if is_empty(&directory)? {
+    let newest = status.metadata.iter().map(|seen| seen.member.node.0).fold(settings.metadata.len() as u64, u64::max);
+    let former = lost.map_or(newest, |lost| lost.0);
+    if is_unused(&directory)? {
         let node = client.allocate(leader).await?;
         progress.step(format!("formatting {name} as node {node}"));
         let entry = &mut settings.metadata[index];
@@ -98,13 +102,15 @@ async fn join(
         settings.save(layout)?;
         members::write(&layout.no_members(), [])?;
         servers::format(layout, &settings.metadata[index], settings.cluster, &layout.no_members())?;
-    } else if former.is_some_and(|former| settings.metadata[index].node <= former.0) {
+    } else if settings.metadata[index].node <= former {
         return Err(ControlError::DirectoryInUse { name: name.to_owned(), path: directory });
     }
     let new = settings.metadata[index].member();
     let node = new.node;
     raise_file_limit();
-    start_server(layout, name, new.address, &program("cairn-meta")?)?;
+    if running(layout, name)?.is_none() {
+        start_server(layout, name, new.address, &program("cairn-meta")?)?;
+    }
 
     if let Some(lost) = lost {
         progress.step(format!("replacing node {lost} with node {node} as a voting member"));

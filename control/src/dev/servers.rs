@@ -10,7 +10,7 @@ use cairn_proto::protocol::Role;
 use cairn_runtime::config::{IdentityFiles, NodeConfig};
 use cairn_runtime::durable_file;
 
-use super::layout::{Layout, is_empty};
+use super::layout::Layout;
 use super::settings::{MetadataEntry, Settings};
 use crate::admin::AdminClient;
 use crate::admin::connect::connect;
@@ -18,6 +18,7 @@ use crate::error::{ControlError, FileContext};
 use crate::files::identity_files::identity_config;
 use crate::files::members;
 use crate::output;
+use crate::system::directories::is_unused;
 
 /// The variable with which tests give a new cluster fewer partitions, so that it starts faster.
 const TEST_PARTITIONS: &str = "CAIRN_TEST_PARTITIONS";
@@ -124,7 +125,7 @@ pub(crate) fn format_new(layout: &Layout, settings: &mut Settings) -> Result<Vec
         if !server.formatted && !layout.server_identity(&server.name).exists() {
             format(layout, server, settings.cluster, &layout.members())?;
         }
-        directories.push(if is_empty(&data)? { DirectoryState::Wiped } else { DirectoryState::Ready });
+        directories.push(if is_unused(&data)? { DirectoryState::Wiped } else { DirectoryState::Ready });
         server.formatted = true;
     }
     settings.read_identities(layout);

@@ -63,9 +63,8 @@ pub(crate) async fn up(
     let lost = start_servers(&layout, &mut settings)?;
     progress.step("waiting for a leader and the chunk servers");
     let client = admin_client(&layout, &settings)?;
-    let mut failures = ready::cluster(&layout, &settings, &client, lost).await?;
-    let rejoined = replace::complete_group(&layout, &mut settings, &client, &failures, &mut progress).await?;
-    failures.retain(|failure| !rejoined.contains(&failure.name));
+    let (mut failures, status) = ready::cluster(&layout, &settings, &client, lost).await?;
+    replace::complete_group(&layout, &mut settings, &client, &status, &mut failures, &mut progress).await?;
     let mut clients = settings.mount.iter().map(|it| &it.name).chain(settings.gateway.iter().map(|it| &it.name));
     if let Some(name) = clients.next().filter(|_| failures.is_empty()) {
         failures.extend(root_owner::give_to_user(&layout, name).await.err());
@@ -194,7 +193,10 @@ async fn mount_one(
     let client = OwnClient::find(layout, settings, entry)?;
     match (client.pid, client.mount()?) {
         (Some(_), Some(_)) => return ready::mount(layout, settings, entry).await,
-        (None, Some(dead)) => mount_point::remove_dead(&dead)?,
+        (None, Some(dead)) => {
+            progress.note(&format!("{} had died, so any changes that it had not stored are lost", entry.name));
+            mount_point::remove_dead(&dead)?;
+        }
         (_, None) => {}
     }
     mount_point::check(&entry.path)?;

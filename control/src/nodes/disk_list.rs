@@ -9,8 +9,8 @@ use cairn_proto::typed;
 use serde::Serialize;
 
 use crate::error::ControlError;
-use crate::output;
 use crate::target::Listing;
+use crate::{compat, output};
 
 const HEADINGS: [&str; 9] = ["DISK", "SERVER", "LABEL", "STATE", "WEIGHT", "CAPACITY", "USED", "FREE", "UUID"];
 
@@ -78,7 +78,9 @@ impl DiskView {
 
 /// Prints the disks of all chunk servers.
 pub(super) async fn run(Listing { target, json }: &Listing) -> Result<(), ControlError> {
-    let disks = target.client()?.request("list the disks", &typed!(AdminRequest::Disks)).await?;
+    let disks = target.client()?.request("list the disks", &typed!(AdminRequest::Disks)).await;
+    let remedy = "the leader runs an older release; upgrade it, or find the disks in `cairnctl status --json`";
+    let disks = compat::if_supported(disks)?.ok_or_else(|| ControlError::failed("cannot list the disks", remedy))?;
     let views: Vec<DiskView> = disks.into_iter().map(DiskView::of).collect();
     output::show_as(&views, *json, text(&views));
     Ok(())

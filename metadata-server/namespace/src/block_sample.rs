@@ -43,23 +43,29 @@ pub struct Destination {
 
 /// Returns what the storage classes will do with a block.
 pub fn destination(view: &dyn ReadView, block: BlockId) -> Result<Destination, StorageError> {
-    let (mut found, mut references) = (Destination::default(), Vec::new());
+    let (mut found, mut live, mut retainers) = (Destination::default(), Vec::new(), Vec::new());
     read::scan(view, keys::backrefs_of(&block), Direction::Forward, &mut |key, _| {
         let mut fields = KeyFields::of(key);
         fields.block()?;
         fields.u32()?;
         let (inode, offset) = (InodeId(fields.u64()?), fields.u64()?);
-        references.push((inode != keys::NO_INODE && !keys::is_history_backref(key)).then_some((inode, offset)));
-        Ok(if references.len() < REFERENCES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        match inode == keys::NO_INODE || keys::is_history_backref(key) {
+            true => retainers.push(inode),
+            false => live.push((inode, offset)),
+        }
+        Ok(if live.len() + retainers.len() < REFERENCES_MAX {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        })
     })?;
-    found.is_retained = references.contains(&None);
-    for (inode, offset) in references.into_iter().flatten() {
+    for (inode, offset) in live {
         let extent = read::latest::<StoredExtent>(view, &keys::extent(inode, offset))?;
         let Some((written, StoredExtent { content: ExtentContent::Block(reference), .. })) = extent else { continue };
         found.plain_bytes = Some(reference.block_length);
-        let pool = match Target::of(view, inode)? {
-            Some(target) if target.is_awaited(block.pool, reference.block_length) => target.last,
-            Some(target) if !target.accepts(block.pool) => target.first,
+        let (pool, is_awaited) = match Target::of(view, inode)? {
+            Some(target) if target.is_awaited(block.pool, reference.block_length) => (target.last, true),
+            Some(target) if !target.accepts(block.pool) => (target.first, false),
             _ => {
                 found.stays = true;
                 continue;
@@ -73,7 +79,11 @@ pub fn destination(view: &dyn ReadView, block: BlockId) -> Result<Destination, S
         if pool.copies(default) < block.pool.copies(default) {
             let coverage = Searches::for_next_command(view)?.coverage(view, inode)?;
             found.is_retained |= coverage.values().any(|stay| stay.needs(written));
+        } else if is_awaited {
+            // The file's old versions follow it to a pool that is as safe.
+            retainers.retain(|retainer| *retainer != inode);
         }
     }
+    found.is_retained |= !retainers.is_empty();
     Ok(found)
 }

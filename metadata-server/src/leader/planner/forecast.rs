@@ -7,6 +7,7 @@ use cairn_admin::cluster_report::{bytes, counted};
 use cairn_proto::background_space;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, PartitionId, PoolId};
+use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::plan::{FullestDisk, Outcome, Tolerance};
@@ -63,7 +64,7 @@ impl DiskEnd<'_> {
 }
 
 impl Forecast<'_> {
-    /// Returns what the change does. The figures assume that unresponsive servers return, but the data must fit before
+    /// Returns what the change does. The sizes assume that unresponsive servers return, but the data must fit before
     /// their return as well.
     pub(super) fn outcome(&self, mut proposal: Proposal) -> Outcome {
         let at_first = self.compare(&proposal);
@@ -74,19 +75,19 @@ impl Forecast<'_> {
         proposal.unchanged.disks.iter_mut().chain(&mut proposal.changed.disks).for_each(|disk| disk.gains = true);
         let mut outcome = self.compare(&proposal);
         outcome.notes.push(format!(
-            "the figures assume the return of {} whose server is down, and whose present free space is unknown",
+            "the sizes assume the return of {} whose server is down, and whose present free space is unknown",
             counted(silent as u64, "disk")
         ));
-        Outcome { refusal: at_first.refusal.or(outcome.refusal), ..outcome }
+        Outcome { refusal: at_first.refusal.or(outcome.refusal), tolerances: at_first.tolerances, ..outcome }
     }
 
     fn compare(&self, proposal: &Proposal) -> Outcome {
         let (without, with) = (self.end(proposal, &proposal.unchanged), self.end(proposal, &proposal.changed));
         let mut notes = self.notes(proposal, &without, &with);
-        let mut refusal = with.shortage();
-        if proposal.is_reset || with.missing_bytes() <= without.missing_bytes() {
-            notes.extend(refusal.take().map(|shortage| format!("some work will wait, because {shortage}")));
-        }
+        let worse = with.worsened(&without, proposal.sampling_error()).filter(|_| !proposal.is_reset);
+        let refusal = worse.map(|disk| with.shortage(disk));
+        let short = with.disks.iter().find(|disk| refusal.is_none() && disk.missing_bytes() > 0);
+        notes.extend(short.map(|disk| format!("some work may wait, because {}", with.shortage(disk))));
         let share =
             |disk: &&DiskEnd| (u128::from(disk.used_bytes()) << 32) / u128::from(disk.space.capacity_bytes.max(1));
         let fullest = with.disks.iter().max_by_key(share).map(|disk| FullestDisk {
@@ -100,8 +101,13 @@ impl Forecast<'_> {
     }
 
     fn end(&self, proposal: &Proposal, settings: &Settings) -> End<'_> {
-        let ([present, kept, created], retained_bytes) = self.contents(proposal, settings);
         let table = settle(&settings.disks, self.partitions, self.table, &settings.pools);
+        let labels = BTreeMap::from_iter(settings.disks.iter().map(|disk| (disk.disk, disk.label)));
+        // A conversion to a pool that lacks a server waits, and frees nothing.
+        let is_ready =
+            |pool: &PoolId| table.contains(*pool) && owners(&table, *pool).all(|disk| labels.contains_key(disk));
+        let ready: Vec<PoolId> = settings.pools.iter().copied().filter(is_ready).collect();
+        let ([present, kept, created], retained_bytes) = self.contents(proposal, settings, &ready);
         let current = |_: PartitionId, row: &PartitionRow| row.current.clone();
         let copied = kept.by_disk(&table, |partition, row| {
             row.current.iter().copied().filter(|disk| !self.table.row(partition).current.contains(disk)).collect()
@@ -111,12 +117,16 @@ impl Forecast<'_> {
         let (kept, created) = (kept.by_disk(&table, current), created.by_disk(&table, current));
         let (least, most) =
             (present.by_disk(self.table, current), present.by_disk(self.table, |_, row| row.write_set()));
-        let labels = BTreeMap::from_iter(settings.disks.iter().map(|disk| (disk.disk, disk.label)));
+        let is_sampled = proposal.blocks.iter().any(|(_, scale)| scale.is_some());
         let mut disks = Vec::new();
         for (space, label) in self.spaces.iter().filter_map(|space| Some((space, *labels.get(&space.disk)?))) {
             let of = |loads: &BTreeMap<DiskId, i128>| loads.get(&space.disk).copied().unwrap_or(0);
-            // Only the disk knows how much it has received of the partitions that are moving to it.
-            let now = space.live_bytes.map_or(0, i128::from).clamp(of(&least), of(&most));
+            // Only the disk knows how much it has received of the partitions that are moving to it. Anything beyond
+            // these is about to be deleted, unless it is the error of a sample.
+            let now = space
+                .live_bytes
+                .map_or(0, i128::from)
+                .clamp(of(&least), if is_sampled { of(&most) } else { i128::MAX });
             // A disk lends its floor to a conversion that reduces its share, even if it gains a few blocks by chance.
             let lends = settings.class.is_some() && shares.iter().map(of).sum::<i128>() < of(&former_share);
             let floor = if lends { 0 } else { background_space::floor(space.capacity_bytes) };
@@ -127,7 +137,7 @@ impl Forecast<'_> {
 
     /// Returns the present data, the part of it that stays in its pools, and the data that conversions create. Also
     /// returns the space of the converted blocks that are retained.
-    fn contents(&self, proposal: &Proposal, settings: &Settings) -> ([Contents; 3], u64) {
+    fn contents(&self, proposal: &Proposal, settings: &Settings, ready: &[PoolId]) -> ([Contents; 3], u64) {
         let [mut present, mut kept, mut created] = <[Contents; 3]>::default();
         let (default, mut retained) = (self.table.replicas, 0.0);
         let sized = proposal.blocks.iter().zip(Size::of_all(proposal, &self.stored));
@@ -138,7 +148,8 @@ impl Forecast<'_> {
                     block.pool.label() == pool.label() && block.pool.copies(default) >= pool.copies(default);
                 is_coding && is_as_good && size.in_pool(block.pool, default) < size.in_pool(*pool, default)
             };
-            let pools: Vec<PoolId> = to.new_pools.iter().copied().filter(|pool| !keeps_replicas(pool)).collect();
+            let pools: Vec<PoolId> =
+                to.new_pools.iter().copied().filter(|pool| ready.contains(pool) && !keeps_replicas(pool)).collect();
             let stays = to.stays || pools.len() < to.new_pools.len();
             present.add(block, size, scale, self.partitions);
             if stays || to.is_retained {
@@ -175,7 +186,11 @@ impl Forecast<'_> {
     fn notes(&self, proposal: &Proposal, without: &End, with: &End) -> Vec<String> {
         let mut notes = Vec::new();
         if let Some(scale) = proposal.blocks.iter().filter_map(|(_, scale)| *scale).reduce(f64::max) {
-            notes.push(format!("the sizes are estimated from a sample of at least 1 in {} blocks", scale.ceil()));
+            let unit = bytes((scale * MAX_BLOCK_BYTES as f64) as u64);
+            notes.push(format!("the sizes are estimated from a sample, in which one block stands for up to {unit}"));
+        }
+        if proposal.changed.class.is_some() && proposal.changed.destinations.iter().any(|to| to.plain_bytes.is_none()) {
+            notes.push("data that only snapshots or backups use keeps its class; see `cairnctl class list`".to_owned());
         }
         let is_unmeasured = |all: &[(BlockId, Option<f64>)]| !all.iter().any(|one| self.stored.contains_key(&one.0));
         if proposal.blocks.chunk_by(|a, b| a.0.pool == b.0.pool).any(is_unmeasured) {
@@ -190,8 +205,7 @@ impl Forecast<'_> {
         }
         let labels = BTreeMap::from_iter(proposal.changed.disks.iter().map(|disk| (disk.disk, disk.label)));
         for pool in &proposal.changed.pools {
-            let mut owners = pool.parts().flat_map(|part| with.table.rows_of(part)).flat_map(|row| &row.current);
-            if owners.any(|disk| labels.get(disk).is_some_and(|label| *label != pool.label())) {
+            if owners(&with.table, *pool).any(|disk| labels.get(disk).is_some_and(|label| *label != pool.label())) {
                 notes.push(format!(
                     "too few servers have a disk with the label {} for the class {}, so it uses other disks too",
                     DiskLabel::word(pool.label()),
@@ -203,36 +217,51 @@ impl Forecast<'_> {
     }
 }
 
-impl End<'_> {
-    fn missing_bytes(&self) -> u64 {
-        self.disks.iter().map(DiskEnd::missing_bytes).fold(0, u64::saturating_add)
+impl<'f> End<'f> {
+    /// If the disks of a label lack more space than `without` the change, returns the one that is most affected. The
+    /// share `error` of what the change adds does not count.
+    fn worsened(&self, without: &Self, error: f64) -> Option<&DiskEnd<'f>> {
+        let growth = |(disk, former): &(&DiskEnd, &DiskEnd)| {
+            let margin = (unsigned(disk.gain - former.gain) as f64 * error) as u64;
+            i128::from(disk.missing_bytes().saturating_sub(margin)) - i128::from(former.missing_bytes())
+        };
+        DiskLabel::CHOICES.into_iter().find_map(|label| {
+            let pairs = Vec::from_iter(self.disks.iter().zip(&without.disks).filter(|(disk, _)| disk.label == label));
+            let is_worse = pairs.iter().map(growth).sum::<i128>() > 0;
+            pairs.into_iter().max_by_key(growth).filter(|_| is_worse).map(|(disk, _)| disk)
+        })
     }
 
-    /// Describes the space that is missing, if any, and the remedy.
-    fn shortage(&self) -> Option<String> {
-        let short = || self.disks.iter().filter(|disk| disk.missing_bytes() > 0);
-        let DiskEnd { space, label, gain, floor } = short().max_by_key(|disk| disk.missing_bytes())?;
+    /// Describes the space that is missing on a disk and on the others with its label, and the remedy.
+    fn shortage(&self, DiskEnd { space, label, gain, floor }: &DiskEnd) -> String {
+        let short = || self.disks.iter().filter(|disk| disk.label == *label && disk.missing_bytes() > 0);
         let retainers = match self.retained_bytes {
             0 => "",
             _ => ", or the snapshots and metadata backups that retain the replaced blocks",
         };
-        Some(format!(
+        format!(
             "the data does not fit: about {} are missing on {}. Disk {} of {} would gain {}, but has {} free and keeps \
-             {} for applications; add disks with the label {}, or delete files{retainers}",
-            bytes(self.missing_bytes()),
+             {} for applications; add disks {}, or delete files{retainers}. If space is still being reclaimed, try \
+             again later",
+            bytes(short().map(DiskEnd::missing_bytes).fold(0, u64::saturating_add)),
             counted(short().count() as u64, "disk"),
             space.disk,
             space.server,
             bytes(unsigned(*gain)),
             bytes(space.free_bytes),
             bytes(*floor),
-            DiskLabel::word(*label),
-        ))
+            label.map_or("without a label".to_owned(), |_| format!("with the label {}", DiskLabel::word(*label))),
+        )
     }
 }
 
-/// Returns the failures that all blocks of a class tolerate, including the small and the recent ones.
+fn owners(table: &PartitionTable, pool: PoolId) -> impl Iterator<Item = &DiskId> {
+    pool.parts().flat_map(move |part| table.rows_of(part)).flat_map(|row| &row.current)
+}
+
+/// Returns the further failures that all blocks of a class tolerate, including the small and the recent ones.
 fn tolerated_by(class: StorageClass, table: &PartitionTable, disks: &[PlacementDisk]) -> Option<(u8, u8)> {
+    let disks = &Vec::from_iter(disks.iter().filter(|disk| disk.gains).cloned());
     let first = tolerated(table, class.first_pool(table.replicas), disks)?;
     let last = tolerated(table, class.last_pool(table.replicas), disks)?;
     Some((first.0.min(last.0), first.1.min(last.1)))

@@ -57,10 +57,23 @@ impl Proposal {
             let (sample, scale) = block_sample::take(view, pool, limit)?;
             blocks.extend(sample.into_iter().map(|block| (block, scale)));
         }
-        let unchanged = Settings::read(view, disks.clone(), directory, &blocks)?;
-        let changed = Settings::read(&proposed, disks, directory, &blocks)?;
+        let destinations = |view: &dyn ReadView| {
+            blocks.iter().map(|(block, _)| block_sample::destination(view, *block)).collect::<Result<Vec<_>, _>>()
+        };
+        let unchanged = Settings::read(view, disks.clone(), directory, destinations(view)?)?;
+        let then = if directory.is_some() { destinations(&proposed)? } else { unchanged.destinations.clone() };
+        let changed = Settings::read(&proposed, disks, directory, then)?;
         let can_keep_replicas = Features::read(view)?.has(Feature::RevisedWaiting);
         Ok(Self { blocks, unchanged, changed, is_reset, can_keep_replicas })
+    }
+
+    /// Returns the share by which the sample may overstate the data that the change converts: two standard deviations.
+    pub(super) fn sampling_error(&self) -> f64 {
+        let both = self.unchanged.destinations.iter().zip(&self.changed.destinations);
+        match both.zip(&self.blocks).filter(|((old, new), (_, scale))| scale.is_some() && old != new).count() {
+            0 => 0.0,
+            hits => (2.0 / (hits as f64).sqrt()).min(1.0),
+        }
     }
 }
 
@@ -69,7 +82,7 @@ impl Settings {
         view: &dyn ReadView,
         mut disks: Vec<PlacementDisk>,
         directory: Option<InodeId>,
-        blocks: &[(BlockId, Option<f64>)],
+        destinations: Vec<Destination>,
     ) -> Result<Self, StorageError> {
         let mut recorded = BTreeMap::new();
         for server in cluster::chunk_servers(view)? {
@@ -84,8 +97,7 @@ impl Settings {
             }
         }
         let class = directory.map_or(Ok(None), |directory| folder_pools::class_of(view, directory))?;
-        let destinations = blocks.iter().map(|(block, _)| block_sample::destination(view, *block));
-        Ok(Self { disks, pools: pools(view)?, class, destinations: destinations.collect::<Result<_, _>>()? })
+        Ok(Self { disks, pools: pools(view)?, class, destinations })
     }
 }
 

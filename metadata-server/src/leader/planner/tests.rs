@@ -16,7 +16,7 @@ use super::sizes::sources;
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, NewSnapshot};
 use crate::namespace::feature_level::Feature;
-use crate::namespace::test_kit::builders::whole_block;
+use crate::namespace::test_kit::builders::{inline_extent, whole_block};
 use crate::namespace::test_kit::machine::Machine;
 use crate::placement::{PlacementDisk, plan_pool};
 use crate::tests::{block, disk_on, row, table_of};
@@ -30,6 +30,8 @@ struct Cluster {
     disks: Vec<PlacementDisk>,
     sample_size: usize,
     stored_bytes: Option<u64>,
+    live_bytes: Option<u64>,
+    file: InodeId,
 }
 
 impl Cluster {
@@ -49,7 +51,7 @@ impl Cluster {
             let extent = whole_block(number * MIB, BlockId { hash: BlockHash(rng.random()), ..block(0) }, MIB as u32);
             machine.mutate(session, machine.stored_commit(file, vec![extent], None)).unwrap();
         }
-        Self { machine, disks, sample_size: 300, stored_bytes: Some(MIB) }
+        Self { machine, disks, sample_size: 300, stored_bytes: Some(MIB), live_bytes: None, file }
     }
 
     fn plan(&self, action: Action, free_mib: u64) -> Outcome {
@@ -62,7 +64,7 @@ impl Cluster {
             server: String::new(),
             capacity_bytes: 2000 * MIB,
             free_bytes: free_mib * MIB,
-            live_bytes: None,
+            live_bytes: self.live_bytes,
         };
         let spaces = self.disks.iter().map(space).collect();
         Forecast { table, partitions: PARTITIONS, spaces, stored }.outcome(proposal)
@@ -131,6 +133,12 @@ fn a_full_cluster_may_convert_unless_the_replaced_blocks_are_retained() {
         manager: None,
     }));
     assert!(!cluster.fits(coded(0), 0) && cluster.fits(coded(1), 0), "a snapshot keeps only the stronger class");
+    let session = cluster.machine.open_session();
+    for number in 0..300 {
+        let overwrite = cluster.machine.stored_commit(cluster.file, vec![inline_extent(number * MIB, b"x")], None);
+        cluster.machine.mutate(session, overwrite).unwrap();
+    }
+    assert!(cluster.fits(coded(1), 0), "old versions follow their file");
     cluster.machine.act(Action::BeginBackup { until: cluster.machine.now() });
     assert!(cluster.plan(coded(1), 175).refusal.unwrap().contains("backups") && cluster.fits(coded(1), 176));
 }
@@ -158,6 +166,10 @@ fn a_larger_pool_is_estimated_from_a_sample() {
         assert!((360..540).contains(&(outcome.moved_bytes / MIB)), "{outcome:?}");
         assert_eq!(outcome.notes.concat().contains("sample"), sample_size < 300);
     }
+    for sample_size in [4, 5] {
+        cluster.sample_size = sample_size;
+        assert_eq!(cluster.fits(class(PoolId::with_replicas(6)), 0), sample_size == 4, "a few blocks prove nothing");
+    }
 }
 
 #[test]
@@ -176,6 +188,16 @@ fn a_class_that_waits_for_a_server_must_fit_after_its_return() {
     cluster.disks[0].gains = false;
     let outcome = cluster.plan(class(PoolId::with_replicas(6)), 150);
     assert!(outcome.refusal.is_some() && outcome.notes.concat().contains("is down"), "{outcome:?}");
+    assert_eq!(cluster.plan(weight(100), 150).tolerances[0].after, Some((1, 1)));
+}
+
+#[test]
+fn replicas_that_await_deletion_count_as_free_but_a_blocked_conversion_frees_nothing() {
+    let mut cluster = Cluster::of("abcde");
+    cluster.machine.act(coded(1));
+    assert!(!cluster.fits(weight(10), 100));
+    cluster.live_bytes = Some(300 * MIB);
+    assert!(cluster.fits(weight(10), 100));
 }
 
 #[test]

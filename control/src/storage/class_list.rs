@@ -121,11 +121,22 @@ impl ClassesView {
             .directories
             .iter()
             .map(|(path, class)| view(Some(output::directory_text(path)), *class, class.first_pool(report.default)));
-        let directories = directories.collect();
+        let directories: Vec<ClassView> = directories.collect();
         let default = view(None, StorageClass::with_replicas(report.default), PoolId::DEFAULT);
         let former = stored_data.iter().flat_map(|data| &data.pools).filter(|stored| !stored.has_class);
         let former_classes =
             former.map(|stored| view(None, StorageClass { pool: stored.pool, after_s: 0 }, stored.pool)).collect();
+        let rows =
+            || directories.iter().chain([&default]).filter_map(|row| row.tolerated_servers.zip(row.tolerated_domains));
+        let is_weaker = |(servers, domains): (u8, u8)| rows().any(|row| servers < row.0 || domains < row.1);
+        if stored_data
+            .iter()
+            .flat_map(|data| &data.pools)
+            .any(|pool| pool.has_blocks && pool.tolerated.is_some_and(is_weaker))
+        {
+            let warning = "a row does not cover the data that snapshots, backups or hard links keep in a weaker class";
+            warnings.push(warning.to_owned());
+        }
         let labels = report.labels.iter().map(LabelView::of).collect();
         let (counted, has_backups) = (report.is_complete, report.has_backups);
         Self {
@@ -175,7 +186,7 @@ impl fmt::Display for ClassesView {
             )?;
         }
         if let Some(data) = &self.stored_data {
-            writeln!(f, "may fail for all data, including what snapshots and backups keep in other classes: {data}")?;
+            writeln!(f, "may fail for all data, including snapshots and backups: {data}")?;
         }
         for LabelView { label, disks, servers, capacity_bytes, free_bytes } in
             self.labels.iter().filter(|_| self.labels.len() > 1)
@@ -246,7 +257,7 @@ mod tests {
             lines[3].starts_with("1 ") && lines[3].contains("0 servers") && lines[3].contains("snapshots"),
             "{text}"
         );
-        assert!(text.ends_with("0 chunk servers, or 0 failure domains\n"), "{text}");
+        assert!(text.contains("0 chunk servers, or 0 failure domains\nwarning: a row does not cover"), "{text}");
     }
 
     #[test]

@@ -34,9 +34,8 @@ impl StoredDataView {
     /// Summarizes the pools. `default` is the replication factor of the default pool.
     pub fn of(data: &StoredData, default: u8) -> Self {
         let pools = Vec::from_iter(data.pools.iter().filter(|stored| stored.has_blocks || stored.has_class).cloned());
-        // An empty cluster shows what its first blocks will tolerate.
-        let is_empty = !pools.iter().any(|stored| stored.has_blocks);
-        let all = pools.iter().filter(|stored| stored.has_blocks || is_empty).map(|stored| stored.tolerated);
+        // The empty pool of a class counts too, because a write or a conversion may use it at any moment.
+        let all = pools.iter().map(|stored| stored.tolerated);
         let (tolerated_servers, tolerated_domains) = least_tolerated(all).filter(|_| data.have_reported).unzip();
         Self { tolerated_servers, tolerated_domains, lost_backup_blocks: data.lost_backup_blocks, pools, default }
     }

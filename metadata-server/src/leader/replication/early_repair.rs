@@ -21,7 +21,16 @@ use crate::leader::options::ServiceTimings;
 /// Returns a report on the chunk servers that are down and on how long repair still waits for them.
 pub(crate) fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
     let (table, now) = (context.partition_table()?, context.clock.monotonic());
-    Ok(outlook_of(&leader.chunk_servers.servers(), &table, &context.options.timings, now))
+    let (servers, timings) = (leader.chunk_servers.servers(), &context.options.timings);
+    let mut outlook = outlook_of(&servers, &table, timings, now);
+    // Absent servers are replaced even if a code then lacks servers, because that repairs everything else. The shortage
+    // therefore counts only when no replacement is scheduled.
+    if outlook.absent.iter().all(|server| server.wait_s == 0) {
+        let widest = table.block_pools().filter_map(|pool| pool.code()).map(|code| code.width()).max().unwrap_or(0);
+        let for_shards = u32::from(widest).saturating_sub(working_disks(&servers, timings, now).len() as u32);
+        outlook.missing_servers = outlook.missing_servers.max(for_shards);
+    }
+    Ok(outlook)
 }
 
 /// Ends the wait before re-replication for the servers in `names`, or for all servers that are down if `names` is
@@ -44,6 +53,12 @@ fn is_absent(server: &Server, table: &PartitionTable, timings: &ServiceTimings, 
     server.silence(now) > timings.chunk_timeout && server.working().any(|(disk, _)| table.disks.contains_key(&disk))
 }
 
+/// Returns the number of working disks of each running server that has any.
+fn working_disks(servers: &[Server], timings: &ServiceTimings, now: Duration) -> Vec<u32> {
+    let up = servers.iter().filter(|server| server.silence(now) <= timings.chunk_timeout);
+    up.map(|server| server.working().count() as u32).filter(|disks| *disks > 0).collect()
+}
+
 pub(super) fn outlook_of(
     servers: &[Server],
     table: &PartitionTable,
@@ -55,10 +70,7 @@ pub(super) fn outlook_of(
         AbsentServer { name: server.record.name.clone(), wait_s: left.map_or(0, |left| left.as_secs().max(1)) }
     });
     let absent: Vec<AbsentServer> = absent.collect();
-    let up = servers.iter().filter(|server| server.silence(now) <= timings.chunk_timeout);
-    let disks: Vec<u32> = up.map(|server| server.working().count() as u32).filter(|disks| *disks > 0).collect();
-    // Absent servers are replaced even if a code then lacks servers, because that repairs everything else. The
-    // report on the stored data states that shortage.
+    let disks = working_disks(servers, timings, now);
     let needed_servers = if absent.is_empty() { 0 } else { u32::from(table.replicas) };
     RepairOutlook {
         absent,

@@ -22,7 +22,7 @@ use crate::storage::{ReadView, StorageError};
 const FIRST_BLOCK: BlockId = BlockId { pool: PoolId(0), hash: BlockHash([0; 32]) };
 const LAST_BLOCK: BlockId = BlockId { pool: PoolId(u16::MAX), hash: BlockHash([u8::MAX; 32]) };
 /// The cost of looking up the files that use one block, expressed as a number of sequential record reads.
-const LOOKUP_COST: usize = 16;
+pub(crate) const LOOKUP_COST: usize = 16;
 
 /// The inputs of a count.
 pub(crate) struct DiskView {

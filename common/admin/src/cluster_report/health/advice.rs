@@ -68,7 +68,9 @@ pub(super) fn takeover(report: &Report) -> String {
         Some(wait) => {
             format!("other servers take over in {}, or now with {}", duration(wait), report.command("repair"))
         }
-        None if repair.has_need() => format!("other servers cannot take over without {}", repair.need()),
+        None if repair.has_need() => {
+            format!("for some of the data, other servers cannot take over without {}", repair.need())
+        }
         None if !repair.absent.is_empty() => {
             obstacle(report, WorkKind::Copying).unwrap_or_else(|| "other servers are taking over".to_owned())
         }

@@ -10,7 +10,7 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
     let Some(data) = &report.stored_data else { return };
     if data.lost_backup_blocks > 0 {
         let text = format!(
-            "{} that only metadata backups use cannot be read: some files would be damaged after a restore.",
+            "at least {} that only metadata backups use cannot be read: some files would be damaged after a restore.",
             counted(data.lost_backup_blocks, "block")
         );
         let action = "start the servers and mount the disks that held them, or take a new backup and remove the older \
@@ -28,7 +28,7 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
                 data.title(stored),
                 counted(stored.missing_labelled_servers.into(), "more chunk server")
             );
-            let action = format!("start or replace the missing server, or run {command} for a disk of another server");
+            let action = format!("start any such server that is down, or run {command} for a disk of another server");
             // A cluster in which every disk has a label works as intended.
             let severity = severity(stored.pool.label().is_some());
             findings.push(Finding::new("label-lacks-servers", severity, vec![label.to_owned()], text, action));

@@ -66,10 +66,10 @@ pub(super) fn add_waiting(report: &Report, findings: &mut Vec<Finding>) {
 pub(super) fn add_unanswered(report: &Report, findings: &mut Vec<Finding>) {
     if report.unanswered > 0 {
         let text = format!(
-            "this report is incomplete, because the leader left {} of its requests unanswered.",
+            "this report is incomplete, because {} of its requests to the leader failed or were not answered.",
             report.unanswered
         );
-        let action = "run the command again; if this continues, look for stalls in the leader's log";
+        let action = "run the command again; if this continues, look for errors and stalls in the leader's log";
         findings.push(Finding::new("status-incomplete", Severity::Degraded, Vec::new(), text, action));
     }
 }

@@ -8,7 +8,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{ChunkNodeId, DiskId, InodeId, PartitionId, PoolId};
 use cairn_proto::protocol::classes::{StoredData, StoredPool};
 
-use crate::leader::replication::tally::{DiskView, cost_of};
+use crate::leader::replication::tally::{DiskView, LOOKUP_COST, cost_of};
 use crate::namespace::waiting_blocks::{self, NEVER, URGENT};
 use crate::namespace::{condemned, folder_pools, missing, partition_blocks};
 use crate::placement::{PlacementDisk, spare_groups};
@@ -26,13 +26,12 @@ fn needed(pool: PoolId) -> usize {
     pool.code().map_or(1, |code| code.data().into())
 }
 
-/// Assesses every pool. `disks` are the disks that placement knows. Reads about `limit` entries of the repair queue for
-/// each pool.
+/// Assesses every pool. `disks` are the disks that placement knows. Reads about `limit` entries of the repair queue.
 pub(crate) fn assess(
     view: &dyn ReadView,
     disk_view: &DiskView,
     disks: &[PlacementDisk],
-    limit: usize,
+    mut limit: usize,
 ) -> Result<StoredData, StorageError> {
     let (table, default, mut data) = (&disk_view.table, disk_view.replicas, StoredData::default());
     let (count, classes) = (table.rows.len() as u32, folder_pools::directories_with_classes(view)?);
@@ -45,7 +44,7 @@ pub(crate) fn assess(
         // Too few servers altogether are not a matter of labels, unless the class names one.
         let wanted = pool.label().map_or_else(|| working_servers(disk_view, accepting(), width), |_| width);
         let domains = best_domains(labelled(), pool, width).zip(best_domains(accepting(), pool, width));
-        let (tolerated, lost_backup_blocks) = of_pool(view, disk_view, disks, pool, limit)?;
+        let (tolerated, lost_backup_blocks) = of_pool(view, disk_view, disks, pool, &mut limit)?;
         data.lost_backup_blocks += lost_backup_blocks;
         data.pools.push(StoredPool {
             pool,
@@ -86,7 +85,7 @@ fn of_pool(
     disk_view: &DiskView,
     disks: &[PlacementDisk],
     pool: PoolId,
-    mut limit: usize,
+    limit: &mut usize,
 ) -> Result<(Option<Tolerated>, u64), StorageError> {
     let disks: BTreeMap<DiskId, &PlacementDisk> = disks.iter().map(|disk| (disk.disk, disk)).collect();
     let spare = |holders: &[DiskId]| {
@@ -110,10 +109,12 @@ fn of_pool(
     let (mut worst, mut lost) = (of_partitions.fold((u8::MAX, u8::MAX), worse), 0);
     let mut examine = |name: BlockId, lacking: &[DiskId]| -> Result<bool, StorageError> {
         let Some(left) = limit.checked_sub(cost_of(name, lacking)) else { return Ok(false) };
-        limit = left;
+        *limit = left;
         if let Some(holders) = disk_view.holders_of_queued(view, name, lacking)? {
             let (with_block, is_lost) = (worse(worst, spare(&holders)), holders.len() < needed(pool));
-            if (is_lost || with_block != worst) && condemned::is_referenced(view, &name)? {
+            let matters = is_lost || with_block != worst;
+            *limit = limit.saturating_sub(usize::from(matters) * LOOKUP_COST);
+            if matters && condemned::is_referenced(view, &name)? {
                 worst = with_block;
                 lost += u64::from(is_lost && partition_blocks::users_of(view, &name, 1)?.is_empty());
             }
@@ -127,7 +128,7 @@ fn of_pool(
             if matches!(is_examined, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         if !is_examined? {
-            return Ok((None, lost));
+            return Ok(((worst == (0, 0)).then_some(worst), lost));
         }
     }
     Ok((Some(worst), lost))

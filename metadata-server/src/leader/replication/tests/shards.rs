@@ -245,6 +245,7 @@ fn a_pool_tolerates_what_its_worst_used_block_does() {
     assert_eq!([6, 5].map(|working| tolerated(&machine, working, 0)), [Some((2, 1)), Some((1, 0))]);
     damage(&mut machine, blocks[0], 1);
     assert_eq!([5, 6].map(|limit| tolerated(&machine, 6, limit)), [None, Some((1, 0))]);
+    assert_eq!(tolerated(&machine, 4, 5), Some((0, 0)), "no block can tolerate less");
     damage(&mut machine, BlockId { hash: BlockHash([9; 32]), ..blocks[0] }, 3);
     assert_eq!(tolerated(&machine, 6, 1000), Some((1, 0)));
 }

@@ -1,7 +1,7 @@
 //! Asks `class list`, `status` and `node may-stop` what may fail, stops exactly that, and reads the files and snapshots.
 //! The cluster has uneven disks, labels and racks, and its disks leave and return.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
@@ -16,6 +16,14 @@ use serde_json::Value;
 const BOUND: Duration = Duration::from_secs(240);
 const DIRECTORIES: [&str; 2] = ["/one", "/two"];
 const CLASSES: [&str; 8] = ["2", "3", "4", "2+1", "4+2", "4+2 --after 1w", "2+1 --disks hdd", "3 --disks hdd"];
+
+#[derive(Clone, Copy, Debug)]
+enum Report {
+    Status,
+    ClassRow,
+    ClassTotal,
+    MayStop,
+}
 
 /// Six chunk servers with two disks each, and the contents that every path must have.
 struct Site {
@@ -53,7 +61,8 @@ impl Site {
             racks.entry(rack).or_default().push(name);
         }
         cluster.kill9_all(&cluster.chunk_servers());
-        cluster.up();
+        // `dev up` would write the configuration again.
+        cluster.chunk_servers().iter().for_each(|name| cluster.prepare_start(name).go());
         let site = Self { cluster, rng, racks, files: BTreeMap::new(), serial: 0 };
         for directory in DIRECTORIES {
             fs::create_dir(site.cluster.mount(1).join(&directory[1..])).expect("mkdir");
@@ -144,23 +153,27 @@ impl Site {
         ]
     }
 
-    /// Asks one of the reports. Returns sets of servers, each with the paths that must be readable without them.
-    fn promises(&mut self, report: usize) -> Vec<(Vec<String>, Vec<String>)> {
-        let (all, is_known) = (Vec::from_iter(self.files.keys().cloned()), |view: &Value| tolerated(view).is_some());
+    /// Returns the list of classes as soon as it has all figures.
+    fn classes(&self) -> Value {
+        self.report(&["class", "list"], "figures", |list| {
+            items(&list["directories"]).chain([&list["stored_data"]]).all(|view| tolerated(view).is_some())
+        })
+    }
+
+    /// Asks a report. Returns sets of servers, each with the paths that must be readable without them.
+    fn promises(&mut self, report: Report) -> Vec<(Vec<String>, Vec<String>)> {
+        let all = Vec::from_iter(self.files.keys().cloned());
         let (view, paths) = match report {
-            0 => (
-                self.report(&["status"], "figures", |status| is_known(&status["stored_data"]))["stored_data"].take(),
-                all,
-            ),
-            1 => {
-                let list = self.report(&["class", "list"], "figures", |list| {
-                    items(&list["directories"]).chain([&list["stored_data"]]).all(is_known)
-                });
-                let row = list["directories"][self.rng.random_range(0..DIRECTORIES.len())].clone();
-                let paths = self.live(row["directory"].as_str().expect("a path"));
-                (row, paths)
+            Report::Status => {
+                let status = self.report(&["status"], "figures", |status| tolerated(&status["stored_data"]).is_some());
+                (status["stored_data"].clone(), all)
             }
-            _ => {
+            Report::ClassTotal => (self.classes()["stored_data"].clone(), all),
+            Report::ClassRow => {
+                let row = self.rng.random_range(0..DIRECTORIES.len());
+                (self.classes()["directories"][row].clone(), self.live(DIRECTORIES[row]))
+            }
+            Report::MayStop => {
                 let mut servers = self.cluster.chunk_servers();
                 servers.shuffle(&mut self.rng);
                 let may_stop =
@@ -172,23 +185,22 @@ impl Site {
         self.failures(&view).map(|servers| (servers, paths.clone())).into()
     }
 
-    /// Tests one promise of a report through a client that has nothing cached. Returns the number of stopped servers.
-    fn verify(&mut self, report: usize) -> usize {
-        self.settle();
+    /// Tests one promise of a report through a client that has nothing cached. Returns whether there was any.
+    fn verify(&mut self, report: Report) -> bool {
         self.serial += 1;
         let reader =
             OwnMount::with_call_timeout(&self.cluster, &format!("reader{}", self.serial), Duration::from_secs(60));
         let mut promises = self.promises(report);
         promises.retain(|(servers, _)| !servers.is_empty());
-        let Some((servers, paths)) = promises.choose(&mut self.rng) else { return 0 };
-        eprintln!("report {report} allows stopping {servers:?}");
+        let Some((servers, paths)) = promises.choose(&mut self.rng) else { return false };
+        eprintln!("{report:?} allows stopping {servers:?}");
         self.cluster.kill9_all(servers);
         for path in paths {
             let read = fs::read(reader.point().join(&path[1..])).unwrap_or_else(|error| panic!("{path}: {error}"));
             assert!(read == self.files[path], "{path}");
         }
         servers.iter().for_each(|name| self.cluster.prepare_start(name).go());
-        servers.len()
+        true
     }
 }
 
@@ -203,7 +215,7 @@ fn whatever_a_report_allows_to_fail_leaves_the_data_readable() {
         site.run(&format!("class set {directory} {class}"));
         site.write(directory);
     }
-    let mut stopped = BTreeSet::new();
+    let mut reports = [Report::Status, Report::ClassRow, Report::ClassTotal, Report::MayStop];
     for round in 0..size(1, 3, 12) {
         let (directory, class) = (DIRECTORIES[round % 2], CLASSES.choose(&mut site.rng).expect("a class"));
         let name = format!("chunk{}", site.rng.random_range(1..=6));
@@ -211,15 +223,20 @@ fn whatever_a_report_allows_to_fail_leaves_the_data_readable() {
             let (disk, label) = (site.rng.random_range(0..12), site.rng.random_range(0..2));
             site.offer(&format!("disk label {} {}", disks[disk], ["hdd", "none"][label]));
         }
-        site.move_disk(&name, "second", "unmounted");
         site.snapshot(directory);
         site.offer(&format!("class set {directory} {class}"));
-        stopped.insert(site.verify(round % 3));
+        site.classes();
+        reports.shuffle(&mut site.rng);
+        // Data is being moved, converted and repaired, so the report may allow nothing.
+        site.move_disk(&name, "second", "unmounted");
+        site.verify(reports[0]);
         site.settle();
         site.move_disk(&name, "unmounted", "second");
-        stopped.extend([1, 2].map(|next| site.verify((round + next) % 3)));
+        for report in reports {
+            site.settle();
+            wait_until("a promise, since every class tolerates a failure", BOUND, || site.verify(report));
+        }
     }
-    assert!(stopped.last() > Some(&0), "no report allowed any failure");
 }
 
 #[test]
@@ -232,6 +249,7 @@ fn reports_name_small_files_snapshots_and_missing_servers() {
     site.snapshot("/two");
     site.run("class set --wait /two 4+2");
     site.settle();
+    site.cluster.wait_healthy();
     let list =
         site.report(&["class", "list"], "the move into one rack", |list| tolerated(&list["default"]) == Some((2, 0)));
     assert_eq!(tolerated(&list["directories"][0]), Some((1, 0)), "{list}");
@@ -247,4 +265,7 @@ fn reports_name_small_files_snapshots_and_missing_servers() {
     assert_eq!(status["repair"]["missing_disks"], 0, "{status}");
     let names_label = |finding: &Value| finding["id"] == "label-lacks-servers" && finding["subjects"][0] == "hdd";
     assert!(items(&status["health"]["findings"]).any(names_label), "{status}");
+    site.run("repair");
+    let status = site.report(&["status"], "a blocked repair", |status| status["repair"]["state"] == "blocked");
+    assert!(status["health"].to_string().contains("needs 1 more chunk server: start chunk6"), "{status}");
 }

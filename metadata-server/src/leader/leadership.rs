@@ -106,6 +106,8 @@ pub(crate) struct Leader {
     /// A task holds this lock while it changes the owners of partitions, or while it needs the owners to stay
     /// unchanged.
     pub(crate) table_changes: Mutex<()>,
+    /// A request holds this lock from planning a change of the placement until it has made the change.
+    pub(crate) planned_changes: Mutex<()>,
     /// Wakes the placement worker when the set of disks may have changed.
     pub(crate) disks_changed: Notify,
     /// Detects that the chunk servers' data belongs to another group, in which case this group must not serve requests.
@@ -149,6 +151,7 @@ impl Leader {
             replica_counter: ReplicaCounter::new(cluster.replicas),
             cluster,
             table_changes: Mutex::new(()),
+            planned_changes: Mutex::new(()),
             disks_changed: Notify::new(),
             second_group: SecondGroup::default(),
             losses: RecentReports::default(),

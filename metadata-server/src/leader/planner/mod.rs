@@ -47,7 +47,7 @@ pub(crate) async fn carry_out(
     actions: Vec<Action>,
 ) -> Result<(), ServiceError> {
     // Two changes that fit separately may not fit together, so each must see the other.
-    let _alone = leader.table_changes.lock().await;
+    let _alone = leader.planned_changes.lock().await;
     if let Some(reason) = plan(context, leader, actions.clone()).await?.refusal {
         return Err(invalid(reason));
     }

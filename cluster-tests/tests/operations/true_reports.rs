@@ -207,17 +207,18 @@ impl Site {
 #[test]
 fn whatever_a_report_allows_to_fail_leaves_the_data_readable() {
     let mut rng = Seed::new("true reports").rng(0);
-    let racks = *["aabbcc", "aaaabc", "aabbcd", "aaabbc"].choose(&mut rng).expect("racks");
+    // A short run uses only racks of which every class may lose one.
+    let racks = *["aabbcc", "aabbcd", "aaaabc", "aaabbc"][..size(2, 4, 4)].choose(&mut rng).expect("racks");
     let mut site = Site::start(racks, rng);
     let disks = site.disks();
-    site.run(&format!("disk label {} hdd", disks[5..11].join(" ")));
+    site.run(&format!("disk label {} hdd", [2, 5, 6, 9, 10].map(|index| disks[index].as_str()).join(" ")));
     for (directory, class) in DIRECTORIES.into_iter().zip(["3 --disks hdd", "4+2"]) {
-        site.run(&format!("class set {directory} {class}"));
         site.write(directory);
+        site.run(&format!("class set --wait {directory} {class}"));
     }
     let mut reports = [Report::Status, Report::ClassRow, Report::ClassTotal, Report::MayStop];
     for round in 0..size(1, 3, 12) {
-        let (directory, class) = (DIRECTORIES[round % 2], CLASSES.choose(&mut site.rng).expect("a class"));
+        let (directory, class) = (DIRECTORIES[(round + 1) % 2], CLASSES.choose(&mut site.rng).expect("a class"));
         let name = format!("chunk{}", site.rng.random_range(1..=6));
         if round > 0 {
             let (disk, label) = (site.rng.random_range(0..12), site.rng.random_range(0..2));

@@ -99,7 +99,10 @@ fn copy_and_rename(cluster: &DevCluster) {
     let (copy, renamed) = (cluster.outside(), cluster.data().with_file_name("renamed"));
     run(Command::new("cp").args(["-a", "cluster.toml", "config", "log", "run"]).arg(&copy).current_dir(cluster.data()));
     fs::rename(cluster.data(), &renamed).expect("rename");
+    // As after a move to another file system, the logs of the processes are in no cluster.
+    fs::remove_file(renamed.join("cluster.toml")).expect("remove");
     dev("down", &copy, 1, "cannot tell whether");
+    fs::copy(copy.join("cluster.toml"), renamed.join("cluster.toml")).expect("copy");
     fs::rename(&copy, cluster.data()).expect("rename");
     dev("down", cluster.data(), 0, "left alone");
     fs::remove_dir_all(cluster.data()).expect("remove");

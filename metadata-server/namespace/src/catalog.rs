@@ -150,17 +150,19 @@ pub fn last_move(
         steps.push((named, parent, entry.inode));
         parent = entry.inode;
     }
-    let Some((file_named, ..)) = steps.pop() else { return Ok(Err(FsError::NotFound)) };
+    let Some((mut newest_below, ..)) = steps.pop() else { return Ok(Err(FsError::NotFound)) };
     let mut last = None;
-    for (named, parent, directory) in steps {
+    // Only a rename makes the entry of a directory newer than all entries on the path below it.
+    for (named, parent, directory) in steps.into_iter().rev() {
         last = last.max(match read::plain::<Number>(view, &keys::rename_time(directory))? {
-            Some(Number(seconds)) if named >= file_named => Some(Timestamp { seconds: seconds as i64, nanos: 0 }),
+            Some(Number(seconds)) if named >= newest_below => Some(Timestamp { seconds: seconds as i64, nanos: 0 }),
             // The rename preceded feature level 8. It has advanced the change times of both directories.
-            None if named > file_named => {
+            None if named > newest_below => {
                 Some(read::named_inode(view, parent)?.ctime.min(read::named_inode(view, directory)?.ctime))
             }
             _ => None,
         });
+        newest_below = newest_below.max(named);
     }
     Ok(Ok(last))
 }

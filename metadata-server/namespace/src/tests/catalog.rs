@@ -371,6 +371,14 @@ fn a_file_has_moved_only_if_its_directory_was_renamed_and_never_earlier_than_tha
         assert_eq!([ask(ROOT, ["a", "old"]), ask(ROOT, ["b", "old"])], [expected; 2]);
         assert_eq!([ask(ROOT, ["a", "new"]), ask(ROOT, ["c", "old"])], [Ok(None); 2]);
         assert_eq!([ask(ROOT, ["a", "none"]), ask(c, ["a", "old"])], [Err(FsError::NotFound); 2]);
+        // The new parent is younger than the file, but was never renamed.
+        let trash = files.directory(bucket, "trash");
+        files.mutate(move_to(bucket, "c", trash));
+        let moved = files.machine.now();
+        files.mutate(chmod(bucket, 0o755));
+        files.file(trash, "busy");
+        let found = catalog::last_move(&files.machine.base, &Grant::ALL, bucket, &["trash", "c", "old"].map(named));
+        assert_eq!(found.unwrap(), Ok(Some(moved)));
         for removal in [unlink(a, "old"), unlink(a, "new"), remove_directory(bucket, "b")] {
             files.mutate(removal);
         }

@@ -67,7 +67,7 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
     }
     let (table, servers) = (context.partition_table()?, leader.chunk_servers.servers());
     let (placed, full) = (placement_disks(context, leader)?, leader.headroom(context).exhausted());
-    let (shortage, obstacles) = (server_shortage(&table, &placed), obstacles(&servers, &placed, &full));
+    let obstacles = obstacles(&servers, &placed, &full);
     let status = known.into_iter().map(|(of, percent, partitions_before)| {
         let disks = disks_of(&servers, &of).unwrap_or_default();
         let partitions = partitions_of(&table, &disks);
@@ -77,7 +77,7 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
             Weighed::Disk(_) => servers.iter().find(has).map(|server| server.record.name.clone()),
         };
         let waits_for = match percent == 0 && partitions > 0 {
-            true => shortage.clone().or_else(|| waits_for(&table, &disks, &obstacles)),
+            true => server_shortage(&table, &placed, &disks).or_else(|| waits_for(&table, &disks, &obstacles)),
             false => None,
         };
         WeightStatus { of, server, percent, partitions_before, partitions, waits_for }
@@ -182,11 +182,11 @@ fn check_servers(
     drained: &BTreeSet<DiskId>,
 ) -> Result<(), ServiceError> {
     disks.iter_mut().filter(|disk| drained.contains(&disk.disk)).for_each(|disk| disk.weight = 0);
-    server_shortage(table, &disks).map_or(Ok(()), |reason| Err(invalid(reason)))
+    server_shortage(table, &disks, drained).map_or(Ok(()), |reason| Err(invalid(reason)))
 }
 
-/// Returns the cause and the remedy if placement cannot do without the disks that have weight zero.
-fn server_shortage(table: &PartitionTable, disks: &[PlacementDisk]) -> Option<String> {
+/// Returns the cause and the remedy if placement cannot do without the `drained` disks, which have weight zero.
+fn server_shortage(table: &PartitionTable, disks: &[PlacementDisk], drained: &BTreeSet<DiskId>) -> Option<String> {
     // An unresponsive disk may never return, so it does not count as a destination for the data.
     let disks: Vec<PlacementDisk> = disks.iter().filter(|disk| disk.gains || disk.weight == 0).cloned().collect();
     let left = disks.iter().filter(|disk| disk.weight > 0).map(|disk| disk.node).collect::<BTreeSet<_>>().len();
@@ -197,7 +197,13 @@ fn server_shortage(table: &PartitionTable, disks: &[PlacementDisk]) -> Option<St
     } else {
         ""
     };
-    (!may_drain(&disks, width)).then(|| {
+    // A lost disk is not among `disks`, but it keeps its shards until they have a server.
+    let too_wide = table.pools().filter(|pool| pool.shard().is_some_and(|(code, _)| usize::from(code.width()) > left));
+    let lost = Vec::from_iter(drained.iter().filter(|disk| disks.iter().all(|known| known.disk != **disk)));
+    let keeps_shards = too_wide
+        .flat_map(|pool| table.rows_of(pool))
+        .any(|row| row.next.is_empty() && lost.iter().any(|disk| row.owns(**disk)));
+    (keeps_shards || !may_drain(&disks, width)).then(|| {
         format!(
             "only {left} other chunk servers would accept data, but each of the {width} replicas or shards of a \
              block needs its own server; add a chunk server first, or start a server that is down{classes}"
@@ -284,8 +290,21 @@ async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<
 
 #[cfg(test)]
 mod tests {
+    use cairn_proto::ids::PoolId;
+    use cairn_proto::pools::Code;
+
     use super::*;
-    use crate::tests::{row, table_of};
+    use crate::tests::{disk_on, row, table_of};
+
+    #[test]
+    fn a_lost_server_can_be_drained_only_if_its_shards_have_another_server() {
+        let mut table = table_of(1, vec![row(&[2], &[])]);
+        table.folder_pools =
+            PoolId::with_code(Code::ALL[0]).parts().zip((1..).map(|disk| vec![row(&[disk], &[])])).collect();
+        let check =
+            |last| check_servers(&table, (2..=last).map(|disk| disk_on(disk, disk)).collect(), &[DiskId(1)].into());
+        assert!(check(3).is_err() && check(4).is_ok());
+    }
 
     #[test]
     fn a_drain_waits_for_a_full_disk_only_if_that_disk_receives_its_data() {

@@ -156,7 +156,7 @@ pub(super) fn add_full_disks(report: &Report, findings: &mut Vec<Finding>) {
         return;
     }
     let mut low = Vec::new();
-    for node in &report.nodes {
+    for node in report.nodes.iter().filter(|node| !node.is_down()) {
         let is_low = |free: u64, capacity: u64| free < capacity / 100 * LEAST_FREE_PERCENT;
         let disks = node.disks.iter().filter(|disk| disk.failure.is_none());
         let disks = disks.filter(|disk| disk.full || is_low(disk.free_bytes, disk.capacity_bytes));

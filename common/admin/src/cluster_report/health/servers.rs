@@ -134,7 +134,7 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
             if let Some(failure) = &disk.failure {
                 failed.push((node.name.clone(), format!("disk {} of {} ({failure})", disk.disk, node.name)));
             }
-            damaged += disk.damaged_blocks;
+            damaged += if node.is_down() { 0 } else { disk.damaged_blocks };
         }
     }
     if !failed.is_empty() {
@@ -154,7 +154,8 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
         findings.push(Finding::new("disk-failed", Severity::Degraded, subjects, text, action));
     }
     if damaged > 0 {
-        let subjects = names(report, "chunk", |node| node.disks.iter().any(|disk| disk.damaged_blocks > 0));
+        let subjects =
+            names(report, "chunk", |node| !node.is_down() && node.disks.iter().any(|disk| disk.damaged_blocks > 0));
         let text = format!("{damaged} replicas on {} are damaged.", some_of(&subjects));
         let has_lost = report.copies.as_ref().and_then(|copies| copies.blocks_by_copies.first()) > Some(&0);
         let repair = match has_lost {

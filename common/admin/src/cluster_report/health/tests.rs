@@ -146,6 +146,7 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
     case("degraded", "chunk-server-down", &|r| r.nodes[4].state = "down");
     case("ok", "empty-server-down", &|r| {
         r.nodes[4].state = "down";
+        (r.nodes[4].disks[0].free_bytes, r.nodes[4].disks[0].damaged_blocks) = (0, 1);
         r.availability.as_mut().unwrap().owners = vec![1, 3];
     });
     case("degraded", "disk-failed", &|r| r.nodes[5].disks[0].failure = Some("EIO".into()));

@@ -122,9 +122,9 @@ impl DataView {
         }
         blocks.extend(self.blocks.iter().flatten().map(
             |BlockView { offset, length, health, unconfirmed, parts, .. }| {
-                let doubt = if *unconfirmed { " (unconfirmed)" } else { "" };
+                let suffix = if *unconfirmed { " (unconfirmed)" } else { "" };
                 format!(
-                    "{length} bytes at {offset}, {health}{doubt}: {}",
+                    "{length} bytes at {offset}, {health}{suffix}: {}",
                     Vec::from_iter(parts.iter().map(PartView::text)).join(", ")
                 )
             },

@@ -21,7 +21,7 @@ use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState};
 use cairn_proto::protocol::catalog::{BucketCreation, CatalogReply, CatalogRequest, GatewayReply, GatewayRequest};
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome, ShardState};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::holds::{HoldError, HoldMode, HoldReply, HoldRequest};
 use cairn_proto::protocol::inspection::{InspectReply, InspectRequest};
@@ -34,11 +34,13 @@ use cairn_proto::protocol::metadata::{
     AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
     QueryResult, RenameMode, SessionEvent, TimeChange, XattrMode,
 };
+use cairn_proto::protocol::plan::{Change, DiskCondition};
 use cairn_proto::protocol::publication::{Condition, Content as PublishedContent};
 use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
 use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
 use cairn_proto::protocol::snapshot_changes::Location;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
+use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::workers::WorkerState;
 use cairn_proto::protocol::{FsError, Role, ServiceError, WireVersion};
@@ -131,6 +133,7 @@ fn service_messages() -> Tracer {
         Encoding,
         GotRange,
         PutOutcome,
+        ShardState,
         ChunkRequest,
         ChunkReply,
         ChunkControlRequest,
@@ -138,6 +141,9 @@ fn service_messages() -> Tracer {
         LeasesOf,
         NodeState,
         Weighed,
+        Change,
+        DiskCondition,
+        WorkKind,
         RecordPolicy,
         AccessEntry,
         WorkerState,

@@ -39,10 +39,7 @@ pub enum IdentityError {
         directory: PathBuf,
     },
     /// The directory already has an identity.
-    #[error(
-        "{directory} is already formatted as metadata server {node}; formatting it again would lose its vote. \
-         Use an empty data directory"
-    )]
+    #[error("{directory} is already formatted as metadata server {node}; formatting it again would lose its vote")]
     AlreadyFormatted {
         /// The data directory.
         directory: PathBuf,

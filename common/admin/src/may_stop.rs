@@ -19,7 +19,7 @@ pub struct Verdict {
     /// Whether the servers may be stopped.
     pub may_stop: bool,
     servers: Vec<String>,
-    /// Whether the servers that are to be stopped include a running chunk server.
+    /// Whether the servers that are to be stopped include a running chunk server that owns partitions.
     #[serde(skip)]
     has_data: bool,
     /// The reasons against stopping the servers. The list is empty if they may be stopped.
@@ -46,7 +46,8 @@ impl Verdict {
     pub fn of(status: &ClusterStatus, names: &[String], without: Option<&Availability>) -> Self {
         let mut reasons = metadata_reasons(status, names);
         reasons.extend(without.into_iter().flat_map(|without| chunk_reasons(without, status.replicas)));
-        Self { may_stop: reasons.is_empty(), servers: names.to_vec(), has_data: without.is_some(), reasons }
+        let has_data = without.is_some_and(|without| without.partitions > 0);
+        Self { may_stop: reasons.is_empty(), servers: names.to_vec(), has_data, reasons }
     }
 }
 
@@ -118,8 +119,8 @@ fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
         return reasons;
     }
     if without.fewest_copies == 0 {
-        let text = "some data would have no available replica: the affected files would be unreadable until the server \
-            is running again";
+        let text = "some partitions would have no available replica: any files in them would be unreadable until the \
+            server is running again (the partitions of a storage class remain for a few minutes after its last use)";
         reasons.push(Reason::new("last-copy", text.to_owned()));
     }
     if without.unwritable_partitions > 0 {
@@ -242,6 +243,17 @@ mod tests {
         let last = Availability { fewest_copies: 0, unwritable_partitions: 64, ..well.clone() };
         assert_eq!(ids(last), ["last-copy", "write-quorum"]);
         assert_eq!(ids(Availability { short_blocks: 1, moving_partitions: 7, ..well }), ["repair", "moving"]);
+    }
+
+    #[test]
+    fn the_answer_does_not_assume_that_a_server_has_data() {
+        let answer = |partitions: u64, fewest_copies: u8| {
+            let without = Availability { is_complete: true, partitions, fewest_copies, ..Availability::default() };
+            Verdict::of(&group(&[(NodeState::Up, 0)]), &["chunk2".to_owned()], Some(&without)).to_string()
+        };
+        assert_eq!(answer(0, 3), "yes: applications can continue without chunk2");
+        assert!(answer(1, 2).contains("will be re-replicated"));
+        assert!(answer(1, 0).starts_with("no: ") && answer(1, 0).contains("any files in them"));
     }
 
     #[test]

@@ -75,11 +75,6 @@ impl Code {
     pub fn width(self) -> u8 {
         self.data + self.parity
     }
-
-    /// Returns the number of replicas that tolerate as many losses as this many shards do.
-    pub fn copies(self, shards: usize) -> usize {
-        (shards + 1).saturating_sub(self.data.into())
-    }
 }
 
 impl fmt::Display for Code {

@@ -208,7 +208,10 @@ async fn start_drain(
 /// Restores the full weight of servers or disks, so that they receive data again.
 async fn cancel_drain(client: &AdminClient, preview: &Preview, of: Vec<Weighed>) -> Result<(), ControlError> {
     if change_weight(client, preview, "cancel the drain", of, FULL_WEIGHT).await? {
-        output::line("the specified servers or disks will receive their full share of the data again");
+        output::line(
+            "the weight is 100% again; a disk's share of the data depends on both its own weight and its server's, \
+             as `cairnctl disk list` shows",
+        );
     }
     Ok(())
 }

@@ -134,7 +134,9 @@ impl ClassesView {
             .flat_map(|data| &data.pools)
             .any(|pool| pool.has_blocks && pool.tolerated.is_some_and(is_weaker))
         {
-            let warning = "a row does not cover the data that snapshots, backups or hard links keep in a weaker class";
+            // The leader does not report which directories use the blocks of a pool.
+            let warning = "if snapshots, backups or hard links keep some of a directory's data in a weaker class, the \
+                           directory's row does not cover that data";
             warnings.push(warning.to_owned());
         }
         let labels = report.labels.iter().map(LabelView::of).collect();
@@ -257,7 +259,7 @@ mod tests {
             lines[3].starts_with("1 ") && lines[3].contains("0 servers") && lines[3].contains("snapshots"),
             "{text}"
         );
-        assert!(text.contains("0 chunk servers, or 0 failure domains\nwarning: a row does not cover"), "{text}");
+        assert!(text.contains("0 chunk servers, or 0 failure domains\nwarning: if snapshots, backups"), "{text}");
     }
 
     #[test]

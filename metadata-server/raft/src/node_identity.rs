@@ -39,7 +39,10 @@ pub enum IdentityError {
         directory: PathBuf,
     },
     /// The directory already has an identity.
-    #[error("{directory} is already formatted as metadata server {node}; formatting it again would lose its vote")]
+    #[error(
+        "{directory} is already formatted as metadata server {node}; formatting it again would lose its vote. \
+         Use an empty data directory"
+    )]
     AlreadyFormatted {
         /// The data directory.
         directory: PathBuf,

@@ -1,7 +1,7 @@
 //! Computes the state in which the background work ends, without and with a change, and compares the two. Work that is
 //! already pending counts in both, so a change is refused only if it increases the space that is missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin::cluster_report::{bytes, counted};
 use cairn_proto::background_space;
@@ -15,6 +15,7 @@ use cairn_proto::storage_class::StorageClass;
 
 use super::proposal::{Proposal, Settings};
 use super::sizes::{Contents, Size};
+use crate::leader::replication::headroom::part_bytes;
 use crate::placement::{PlacementDisk, settle, tolerated};
 
 /// The space of a disk, as it was last reported.
@@ -67,18 +68,31 @@ impl Forecast<'_> {
     /// Returns what the change does. The sizes assume that unresponsive servers return, but the data must fit before
     /// their return as well.
     pub(super) fn outcome(&self, mut proposal: Proposal) -> Outcome {
-        let at_first = self.compare(&proposal);
+        let mut at_first = self.compare(&proposal);
+        let weakening = self.hidden_weakening(&proposal, &at_first.tolerances);
         let silent = proposal.changed.disks.iter().filter(|disk| !disk.gains).count();
         if silent == 0 {
+            at_first.notes.extend(weakening);
             return at_first;
         }
         proposal.unchanged.disks.iter_mut().chain(&mut proposal.changed.disks).for_each(|disk| disk.gains = true);
         let mut outcome = self.compare(&proposal);
+        outcome.notes.extend(weakening);
         outcome.notes.push(format!(
             "the sizes assume the return of {} whose server is down, and whose present free space is unknown",
             counted(silent as u64, "disk")
         ));
         Outcome { refusal: at_first.refusal.or(outcome.refusal), tolerances: at_first.tolerances, ..outcome }
+    }
+
+    /// Returns a note if the new class is weaker but the tolerances do not show that, as while a server is down.
+    fn hidden_weakening(&self, proposal: &Proposal, tolerances: &[Tolerance]) -> Option<String> {
+        let (former, class) = proposal.unchanged.class.zip(proposal.changed.class)?;
+        let [old, new] = [former, class].map(|class| class.pool.copies(self.table.replicas));
+        let is_shown =
+            tolerances.iter().filter_map(|one| one.before.zip(one.after)).any(|(before, after)| after.0 < before.0);
+        (new < old && !is_shown)
+            .then(|| format!("in a healthy cluster, the class {class} tolerates fewer failures than the present one"))
     }
 
     fn compare(&self, proposal: &Proposal) -> Outcome {
@@ -88,6 +102,9 @@ impl Forecast<'_> {
         let refusal = worse.map(|disk| with.shortage(disk));
         let short = with.disks.iter().find(|disk| refusal.is_none() && disk.missing_bytes() > 0);
         notes.extend(short.map(|disk| format!("some work may wait, because {}", with.shortage(disk))));
+        notes.extend(
+            proposal.changed.class.and_then(|class| with.too_full_to_convert(class.last_pool(self.table.replicas))),
+        );
         let share =
             |disk: &&DiskEnd| (u128::from(disk.used_bytes()) << 32) / u128::from(disk.space.capacity_bytes.max(1));
         let fullest = with.disks.iter().max_by_key(share).map(|disk| FullestDisk {
@@ -185,6 +202,19 @@ impl Forecast<'_> {
 
     fn notes(&self, proposal: &Proposal, without: &End, with: &End) -> Vec<String> {
         let mut notes = Vec::new();
+        let both = proposal.unchanged.disks.iter().zip(&proposal.changed.disks);
+        let undrained = both.filter(|(old, new)| old.weight == 0 && new.weight > 0).count();
+        if undrained > 0 {
+            notes.push(format!("this change cancels the drain of {}", counted(undrained as u64, "disk")));
+        }
+        if proposal.changed.class.is_none() {
+            let explain = |pool: &PoolId| {
+                let (code, copies) = (pool.code()?, pool.copies(self.table.replicas));
+                (copies != self.table.replicas)
+                    .then(|| format!("the class {copies} stores the small and recent blocks of the class {code}"))
+            };
+            notes.extend(BTreeSet::from_iter(proposal.changed.pools.iter().filter_map(explain)));
+        }
         if let Some(scale) = proposal.blocks.iter().filter_map(|(_, scale)| *scale).reduce(f64::max) {
             let unit = bytes((scale * MAX_BLOCK_BYTES as f64) as u64);
             notes.push(format!("the sizes are estimated from a sample, in which one block stands for up to {unit}"));
@@ -232,24 +262,43 @@ impl<'f> End<'f> {
         })
     }
 
+    /// Returns a note if a disk lends its floor, but the third of its free space that it lends at a time is too little.
+    fn too_full_to_convert(&self, pool: PoolId) -> Option<String> {
+        let needed = 3 * part_bytes(pool, MAX_BLOCK_BYTES as u64);
+        let receivers = BTreeSet::from_iter(owners(&self.table, pool).copied());
+        let mut lenders = self.disks.iter().filter(|disk| disk.floor == 0).map(|disk| disk.space);
+        let space = lenders.find(|space| space.free_bytes < needed && receivers.contains(&space.disk))?;
+        (self.moved_bytes > 0).then(|| {
+            format!(
+                "the conversion may wait, because disk {} of {} has {} free; delete files until each disk has {} free",
+                space.disk,
+                space.server,
+                bytes(space.free_bytes),
+                bytes(needed)
+            )
+        })
+    }
+
     /// Describes the space that is missing on a disk and on the others with its label, and the remedy.
     fn shortage(&self, DiskEnd { space, label, gain, floor }: &DiskEnd) -> String {
         let short = || self.disks.iter().filter(|disk| disk.label == *label && disk.missing_bytes() > 0);
+        let keeps = match *floor {
+            0 => String::new(),
+            floor => format!(" and keeps {} for applications", bytes(floor)),
+        };
         let retainers = match self.retained_bytes {
             0 => "",
             _ => ", or the snapshots and metadata backups that retain the replaced blocks",
         };
         format!(
-            "the data does not fit: about {} are missing on {}. Disk {} of {} would gain {}, but has {} free and keeps \
-             {} for applications; add disks {}, or delete files{retainers}. If space is still being reclaimed, try \
-             again later",
+            "the data does not fit: about {} are missing on {}. Disk {} of {} would gain {}, but has {} free{keeps}; \
+             add disks {}, or delete files{retainers}. If space is still being reclaimed, try again later",
             bytes(short().map(DiskEnd::missing_bytes).fold(0, u64::saturating_add)),
             counted(short().count() as u64, "disk"),
             space.disk,
             space.server,
             bytes(unsigned(*gain)),
             bytes(space.free_bytes),
-            bytes(*floor),
             label.map_or("without a label".to_owned(), |_| format!("with the label {}", DiskLabel::word(*label))),
         )
     }

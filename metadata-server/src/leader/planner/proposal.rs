@@ -20,7 +20,7 @@ pub(super) struct Proposal {
     pub(super) blocks: Vec<(BlockId, Option<f64>)>,
     pub(super) unchanged: Settings,
     pub(super) changed: Settings,
-    /// Whether the change only restores full weights. That cancels a drain, so it is never refused.
+    /// Whether the change only restores full weights, or only cancels conversions. Such a change is never refused.
     pub(super) is_reset: bool,
     /// Whether the feature level lets a block stay replicated if its shards would be larger.
     pub(super) can_keep_replicas: bool,
@@ -44,7 +44,7 @@ impl Proposal {
         actions: Vec<Action>,
         limit: usize,
     ) -> Result<Self, StorageError> {
-        let is_reset = actions.iter().all(|action| matches!(action, Action::SetWeight { percent: FULL_WEIGHT, .. }));
+        let undrains = actions.iter().all(|action| matches!(action, Action::SetWeight { percent: FULL_WEIGHT, .. }));
         let directory = actions.iter().find_map(|action| match action {
             Action::SetClass { directory, .. } | Action::SetReplicas { folder: directory, .. } => Some(*directory),
             _ => None,
@@ -62,6 +62,9 @@ impl Proposal {
         };
         let unchanged = Settings::read(view, disks.clone(), directory, destinations(view)?)?;
         let then = if directory.is_some() { destinations(&proposed)? } else { unchanged.destinations.clone() };
+        let adds_nothing =
+            then.iter().zip(&unchanged.destinations).all(|(new, old)| new.new_pools.is_subset(&old.new_pools));
+        let is_reset = undrains || (directory.is_some() && adds_nothing);
         let changed = Settings::read(&proposed, disks, directory, then)?;
         let can_keep_replicas = Features::read(view)?.has(Feature::RevisedWaiting);
         Ok(Self { blocks, unchanged, changed, is_reset, can_keep_replicas })

@@ -70,6 +70,10 @@ impl Cluster {
         Forecast { table, partitions: PARTITIONS, spaces, stored }.outcome(proposal)
     }
 
+    fn notes(&self, action: Action, free_mib: u64) -> String {
+        self.plan(action, free_mib).notes.concat()
+    }
+
     fn fits(&self, action: Action, free_mib: u64) -> bool {
         self.plan(action, free_mib).refusal.is_none()
     }
@@ -198,6 +202,45 @@ fn replicas_that_await_deletion_count_as_free_but_a_blocked_conversion_frees_not
     assert!(!cluster.fits(weight(10), 100));
     cluster.live_bytes = Some(300 * MIB);
     assert!(cluster.fits(weight(10), 100));
+}
+
+#[test]
+fn a_conversion_that_has_not_begun_can_be_cancelled_although_a_pending_move_does_not_fit() {
+    let mut cluster = Cluster::of("abcdef");
+    cluster.machine.act(weight(10));
+    cluster.machine.act(coded(1));
+    let outcome = cluster.plan(class(PoolId::with_replicas(3)), 0);
+    assert!(outcome.refusal.is_none() && outcome.notes.concat().contains("some work may wait"), "{outcome:?}");
+    assert!(!cluster.fits(class(PoolId::with_replicas(6)), 0));
+}
+
+#[test]
+fn a_plan_notes_that_a_conversion_needs_some_space_to_begin() {
+    let cluster = Cluster::of("abcdef");
+    assert_eq!([2, 3].map(|free| cluster.notes(coded(1), free).contains("conversion may wait")), [true, false]);
+}
+
+#[test]
+fn a_plan_notes_a_weaker_class_if_a_failure_hides_the_difference() {
+    let mut cluster = Cluster::of("abcdef");
+    assert!(!cluster.notes(coded(0), 1000).contains("fewer failures"), "the tolerances show it");
+    cluster.disks[0].gains = false;
+    assert_eq!([0, 1].map(|code| cluster.notes(coded(code), 1000).contains("fewer failures")), [true, false]);
+}
+
+#[test]
+fn a_plan_notes_that_a_weight_cancels_a_drain() {
+    let mut cluster = Cluster::of("abcdef");
+    assert!(!cluster.notes(weight(50), 1000).contains("cancels"));
+    cluster.machine.act(weight(0));
+    assert_eq!([0, 50].map(|percent| cluster.notes(weight(percent), 1000).contains("cancels")), [false, true]);
+}
+
+#[test]
+fn a_plan_explains_the_replicated_class_that_a_code_adds() {
+    let mut cluster = Cluster::of("abcdef");
+    cluster.machine.act(coded(0));
+    assert!(cluster.notes(weight(100), 1000).contains("the class 2 stores the small"));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_proto::ids::{DiskId, DiskUuid, RequestId};
+use cairn_proto::ids::{DiskId, DiskUuid, PartitionId, RequestId};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
@@ -77,7 +77,9 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
             Weighed::Disk(_) => servers.iter().find(has).map(|server| server.record.name.clone()),
         };
         let waits_for = match percent == 0 && partitions > 0 {
-            true => server_shortage(&table, &placed, &disks).or_else(|| waits_for(&table, &disks, &obstacles)),
+            true => server_shortage(&table, &placed, &disks)
+                .or_else(|| missing_source(&table, &placed, &disks))
+                .or_else(|| waits_for(&table, &disks, &obstacles)),
             false => None,
         };
         WeightStatus { of, server, percent, partitions_before, partitions, waits_for }
@@ -211,6 +213,22 @@ fn server_shortage(table: &PartitionTable, disks: &[PlacementDisk], drained: &BT
     })
 }
 
+/// Returns the cause and the remedy if a `drained` disk is down, and the working disks cannot supply its data.
+fn missing_source(table: &PartitionTable, disks: &[PlacementDisk], drained: &BTreeSet<DiskId>) -> Option<String> {
+    let working: BTreeSet<DiskId> = disks.iter().filter(|disk| disk.gains).map(|disk| disk.disk).collect();
+    let is_stuck = table.block_pools().any(|pool| {
+        let needed = pool.code().map_or(1, |code| usize::from(code.data()));
+        pool.partitions(table.rows.len() as u32).any(|number| {
+            let owners = PartitionId(number).parts().flat_map(|part| &table.row(part).current).copied();
+            let (up, down): (Vec<DiskId>, Vec<DiskId>) = owners.partition(|disk| working.contains(disk));
+            up.len() < needed && down.iter().any(|disk| drained.contains(disk))
+        })
+    });
+    let reason = "some of the data can be read only from disks that are down; start their servers or, if the disks are \
+                  permanently lost, restore or delete the files that `cairnctl fsck` lists";
+    is_stuck.then(|| reason.to_owned())
+}
+
 /// Why a disk cannot receive data, with the remedy.
 enum Obstacle {
     Full(String),
@@ -304,6 +322,22 @@ mod tests {
         let check =
             |last| check_servers(&table, (2..=last).map(|disk| disk_on(disk, disk)).collect(), &[DiskId(1)].into());
         assert!(check(3).is_err() && check(4).is_ok());
+    }
+
+    #[test]
+    fn a_drain_waits_for_a_disk_that_is_down_only_if_no_others_can_supply_its_data() {
+        let waits = |table: &PartitionTable, first_up: u32| {
+            let disks =
+                Vec::from_iter((1..=4).map(|disk| PlacementDisk { gains: disk >= first_up, ..disk_on(disk, disk) }));
+            missing_source(table, &disks, &[DiskId(1)].into()).is_some()
+        };
+        let single = table_of(1, vec![row(&[1], &[4])]);
+        assert!(!waits(&single, 1) && waits(&single, 2));
+        let mut coded = table_of(1, vec![row(&[2], &[])]);
+        assert!(!waits(&coded, 3), "the drained disk has nothing");
+        coded.folder_pools =
+            PoolId::with_code(Code::ALL[0]).parts().zip((1..).map(|disk| vec![row(&[disk], &[])])).collect();
+        assert!(!waits(&coded, 2) && waits(&coded, 3));
     }
 
     #[test]

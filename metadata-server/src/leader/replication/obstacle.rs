@@ -39,9 +39,7 @@ impl Obstacle {
     fn remedy(&self) -> &'static str {
         match self {
             Self::Paced => "no action is needed",
-            Self::Floor { is_retained: false, .. } => {
-                "delete files, add disks, or choose a class that takes less space"
-            }
+            Self::Floor { is_retained: false, .. } => "delete files, or add disks with the same label",
             Self::Floor { is_retained: true, .. } => {
                 "delete files, add disks, or remove the metadata backups, snapshots and clones that retain the old blocks"
             }

@@ -24,6 +24,8 @@ const THROTTLE_FACTOR: u32 = 4;
 pub(crate) struct ReplicaCount {
     /// The number of lost blocks that was last logged.
     logged: u64,
+    /// The values that the gauges keep until a count finds other blocks or finishes.
+    shown: Vec<u64>,
     /// The time at which the gauges were last set.
     refreshed: Duration,
     /// The count that is in progress.
@@ -56,6 +58,7 @@ impl Worker for ReplicaCount {
             pause = pause.max(context.clock.monotonic().saturating_sub(begun) * THROTTLE_FACTOR);
             if tally.is_finished() {
                 leader.replica_counter.publish(tally);
+                self.shown.clear();
                 self.refresh(term).await?;
             } else {
                 self.unfinished = Some(tally);
@@ -78,10 +81,22 @@ impl ReplicaCount {
     async fn refresh(&mut self, Term { context, leader }: &Term) -> Result<Tally, ServiceError> {
         let count = leader.replica_counter.count(context, &leader.chunk_servers, Duration::ZERO).await?;
         self.logged = log_lost_blocks(&count, self.logged);
-        set_gauges(&count.result.blocks_by_copies);
+        self.shown = gauge_values(&count.result.blocks_by_copies, count.result.is_complete, &self.shown);
+        set_gauges(&self.shown);
         self.refreshed = context.clock.monotonic();
         Ok(count.tally)
     }
+}
+
+/// Returns the new values of the gauges. A zero in an incomplete count proves nothing, so it must not end an alert.
+fn gauge_values(counted: &[u64], is_complete: bool, shown: &[u64]) -> Vec<u64> {
+    let mut values = counted.to_vec();
+    for (value, earlier) in values.iter_mut().zip(shown) {
+        if *value == 0 && !is_complete {
+            *value = *earlier;
+        }
+    }
+    values
 }
 
 /// Sets the gauges for the number of under-replicated blocks with 0, 1, … replicas.
@@ -107,4 +122,15 @@ fn log_lost_blocks(Count { have_reported, result, .. }: &Count, logged: u64) -> 
         None => tracing::info!("every block has at least one replica again"),
     }
     lost
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_incomplete_count_resets_no_gauge() {
+        assert_eq!(gauge_values(&[0, 2, 0], false, &[5, 7]), [5, 2, 0]);
+        assert_eq!(gauge_values(&[0, 2, 0], true, &[5, 7]), [0, 2, 0]);
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::advice;
 use super::finding::{Finding, Severity};
-use crate::cluster_report::report::Report;
+use crate::cluster_report::report::{DiskView, Report};
 use crate::cluster_report::text::{HAS, IS, bytes, counted, counted_with, some_of};
 use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::FULL_WEIGHT;
@@ -19,12 +19,12 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
     if with(0) > 0 {
         let files = copies.damaged_files.iter().take(NAMED_FILES).map(|inode| format!("`find MOUNT -inum {inode}`"));
         let files = files.collect::<Vec<_>>().join(", ");
-        let named = if files.is_empty() { String::new() } else { format!(" (some of them: {files})") };
         let lost = counted_with(with(0), "block", HAS);
-        let versions = match report.snapshots.is_some_and(|snapshots| snapshots.has_history()) {
-            true => ", or their versions in snapshots,",
-            false => "",
+        let (versions, caveat) = match report.snapshots.is_some_and(|snapshots| snapshots.has_history()) {
+            true => (", or their versions in snapshots,", "; this does not find a file that exists only in snapshots"),
+            false => ("", ""),
         };
+        let named = if files.is_empty() { String::new() } else { format!(" (some of them: {files}{caveat})") };
         let text = format!("{lost} no replica on a working disk: the affected files{versions} cannot be read{named}.");
         let action = "start the servers and mount the disks that held them; the cluster then finds the blocks \
                       automatically. If they are permanently lost, restore the files from a backup, or delete them";
@@ -131,15 +131,22 @@ fn are_full(disks: &[String]) -> String {
     format!("{} {} full", some_of(disks), if disks.len() == 1 { "is" } else { "are" })
 }
 
+fn is_nearly_full(disk: &DiskView) -> bool {
+    disk.full || disk.free_bytes < disk.capacity_bytes / 100 * LEAST_FREE_PERCENT
+}
+
 /// Describes how to free up space. Lowering a server's weight helps only if enough other servers have free space for
 /// all replicas.
 fn space_advice(report: &Report) -> String {
     let up = report.nodes.iter().filter(|node| node.role == "chunk" && !node.is_down());
     let (full, others): (Vec<_>, Vec<_>) = up.partition(|node| node.full_disks().next().is_some());
+    let has_room = |disk: &DiskView| disk.failure.is_none() && disk.drain.is_none() && !is_nearly_full(disk);
+    let with_room = others.iter().filter(|node| node.drain.is_none() && node.disks.iter().any(has_room)).count();
     let weight = match full.first() {
-        Some(node) if report.replicas.is_some_and(|replicas| others.len() >= usize::from(replicas)) => {
+        Some(node) if report.replicas.is_some_and(|replicas| with_room >= usize::from(replicas)) => {
             let percent = (node.weight_percent.unwrap_or(FULL_WEIGHT) / 2).max(1);
-            format!("; {} moves data to other servers", report.command(&format!("node weight {} {percent}", node.name)))
+            let command = report.command(&format!("node weight {} {percent}", node.name));
+            format!("; {command} moves data to other servers if it fits there")
         }
         _ => String::new(),
     };
@@ -157,9 +164,7 @@ pub(super) fn add_full_disks(report: &Report, findings: &mut Vec<Finding>) {
     }
     let mut low = Vec::new();
     for node in report.nodes.iter().filter(|node| !node.is_down()) {
-        let is_low = |free: u64, capacity: u64| free < capacity / 100 * LEAST_FREE_PERCENT;
-        let disks = node.disks.iter().filter(|disk| disk.failure.is_none());
-        let disks = disks.filter(|disk| disk.full || is_low(disk.free_bytes, disk.capacity_bytes));
+        let disks = node.disks.iter().filter(|disk| disk.failure.is_none() && is_nearly_full(disk));
         low.extend(disks.map(|disk| (node.name.clone(), disk.disk, disk.free_bytes)));
     }
     if low.is_empty() {

@@ -101,6 +101,15 @@ fn a_full_disk_is_named() {
 }
 
 #[test]
+fn a_lower_weight_is_suggested_only_if_other_servers_have_room() {
+    let mut report = Report { replicas: Some(2), ..well() };
+    (report.nodes[5].disks[0].full, report.nodes[4].disks[0].free_bytes) = (true, 10 * GIB);
+    assert_says(&report, "disks-full", &["node weight chunk3 50", "if it fits"], &[]);
+    report.nodes[4].disks[0].free_bytes -= 1;
+    assert_says(&report, "disks-full", &["delete files"], &["node weight"]);
+}
+
+#[test]
 fn a_server_that_was_given_up_is_not_called_empty() {
     let mut report = degraded(&[], 0, 0);
     report.availability.as_mut().unwrap().owners = vec![1, 3];
@@ -164,11 +173,11 @@ fn a_lost_block_is_not_being_repaired_and_may_belong_to_a_snapshot() {
     assert_says(&report, "damaged-copies", &["no action is needed"], &["cannot"]);
     report.copies = Some(copies(&[1, 0, 0]));
     assert_says(&report, "damaged-copies", &["cannot be repaired"], &["no action is needed"]);
-    assert_says(&report, "lost-blocks", &["the affected files cannot be read"], &[]);
+    assert_says(&report, "lost-blocks", &["the affected files cannot be read"], &["snapshots"]);
     let mut summary = SnapshotSummary::default();
     summary.history.data_bytes = 1;
     report.snapshots = Some(SnapshotsView::of(summary));
-    assert_says(&report, "lost-blocks", &["or their versions in snapshots"], &[]);
+    assert_says(&report, "lost-blocks", &["or their versions in snapshots", "exists only in snapshots"], &[]);
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Detects inodes whose leases move back and forth between clients. An inode is contended when its leases were recalled
 //! several times within a short window. The leader then grants no lease on the inode for one window, and for twice as
 //! long each time that the contention recurs. The module keeps one entry in memory for each inode that was recently
-//! recalled or contended.
+//! recalled, contended or locked locally.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SessionId};
 
 use super::rules::LeaseRules;
 
@@ -31,6 +31,8 @@ struct Heat {
     recalls: Vec<Duration>,
     /// The end and the length of the latest contention.
     latest: Option<(Duration, Duration)>,
+    /// The holder of the exclusive lease, if it has begun to grant locks.
+    locker: Option<SessionId>,
 }
 
 impl Heat {
@@ -46,10 +48,7 @@ impl Contention {
         if self.is_contended(inode, now) {
             return;
         }
-        if self.inodes.len() >= SWEEP_MIN.max(self.swept * 2) {
-            self.sweep(now, rules);
-        }
-        let heat = self.inodes.entry(inode).or_default();
+        let heat = self.heat(inode, now, rules);
         heat.recalls.retain(|at| now.saturating_sub(*at) < rules.hot_window);
         heat.recalls.push(now);
         if heat.recalls.len() >= rules.hot_recalls {
@@ -57,6 +56,15 @@ impl Contention {
             let length = heat.recent_length(now, rules).map_or(rules.hot_window, |length| LONGEST.min(2 * length));
             heat.latest = Some((now + length, length));
         }
+    }
+
+    /// Records that a session grants the inode's locks. A sweep forgets that, and one recall too many is then counted.
+    pub(super) fn set_locker(&mut self, inode: InodeId, session: SessionId, now: Duration, rules: &LeaseRules) {
+        self.heat(inode, now, rules).locker = Some(session);
+    }
+
+    pub(super) fn take_locker(&mut self, inode: InodeId) -> Option<SessionId> {
+        self.inodes.get_mut(&inode)?.locker.take()
     }
 
     pub(super) fn is_contended(&self, inode: InodeId, now: Duration) -> bool {
@@ -72,6 +80,13 @@ impl Contention {
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.inodes.len()
+    }
+
+    fn heat(&mut self, inode: InodeId, now: Duration, rules: &LeaseRules) -> &mut Heat {
+        if self.inodes.len() >= SWEEP_MIN.max(self.swept * 2) {
+            self.sweep(now, rules);
+        }
+        self.inodes.entry(inode).or_default()
     }
 
     fn sweep(&mut self, now: Duration, rules: &LeaseRules) {

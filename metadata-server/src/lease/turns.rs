@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::TURN;
-use cairn_proto::protocol::metadata::AFTER_TURN;
+use cairn_proto::protocol::metadata::{AFTER_TURN, SOLE_WAITER};
 
 use super::pending_mutation::{Kind, MutationId, PendingMutation};
 use super::table::LeaseTable;
@@ -50,12 +50,22 @@ impl LeaseTable {
             && !self.contention.is_contended(inode, now)
     }
 
+    /// Records that the holder of a file's exclusive lease begins to grant the file's locks.
+    pub fn locks_locally(&mut self, holder: SessionId, inode: InodeId, now: Duration) {
+        self.contention.set_locker(inode, holder, now, &self.rules);
+    }
+
     /// Counts the release of an exclusive lease toward contention if the holder has used less than a short turn.
+    ///
+    /// Passing the lease takes two Raft entries, as do one lock and its unlock. A turn with local locks is therefore
+    /// wasted only if several clients wait, which could otherwise lock different ranges at the same time.
     pub(super) fn count_wasted_turn(&mut self, session: SessionId, inode: InodeId, now: Duration) {
+        let has_locked = self.contention.take_locker(inode) == Some(session);
+        let may_be_wasted = |ticket: u64| ticket & AFTER_TURN != 0 && !(has_locked && ticket & SOLE_WAITER != 0);
         let recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(inode));
         let exclusive = recalls.filter(|(_, recall)| recall.kind() == Kind::Exclusive);
         // Any other recall has been counted already.
-        let is_early = exclusive.map(|(ticket, recall)| ticket & AFTER_TURN != 0 && now < recall.issued + TURN);
+        let is_early = exclusive.map(|(ticket, recall)| may_be_wasted(ticket) && now < recall.issued + TURN);
         if is_early.min() == Some(true) {
             self.contention.recalled(inode, now, &self.rules);
         }

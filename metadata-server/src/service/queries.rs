@@ -65,6 +65,13 @@ pub(super) async fn answer(
                 if claim_uses::record(context, &*view, sent.session, claim_uses::of_query(sent.query, &answer)).await? {
                     continue;
                 }
+                // The holder of the exclusive lease asks this before it grants its first lock.
+                if let (Query::LockInTheWay { lock, .. }, Ok(QueryResult::Lock(None))) = (sent.query, &answer)
+                    && cluster::exclusive_holder(&*view, lock.inode).map_err(broken)? == Some(sent.session)
+                {
+                    let now = context.clock.monotonic();
+                    leader.leases.with(|table| table.locks_locally(sent.session, lock.inode, now));
+                }
                 let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
                 let grant = grants.finish(&answer);
                 return Ok(MetadataReply::Answered { answer: complete(context, leader, answer), sequence, grant });

@@ -89,3 +89,25 @@ fn only_wasted_turns_make_an_inode_contended() {
         assert_eq!(table.is_contended(X, ms(4 * length)), is_contended, "turns of {length} ms");
     }
 }
+
+#[test]
+fn a_turn_with_local_locks_is_not_wasted_if_one_client_waits() {
+    for (locking_turns, is_alone, is_contended) in [(5, true, false), (1, true, true), (5, false, true)] {
+        let mut table = table();
+        for (turn, (holder, next)) in (0..5).zip([(A, B), (B, A)].into_iter().cycle()) {
+            if turn < locking_turns {
+                table.locks_locally(holder, X, ms(turn));
+            }
+            let change = table.begin(next);
+            match is_alone {
+                true => table.wait_alone_for_turn(change),
+                false => table.wait_for_turn(change),
+            }
+            table.need(change, &[Need { exclusive: Some(holder), ..changes(X) }], ms(turn));
+            table.released(holder, X, ms(turn));
+            answer(&mut table, holder, false, turn);
+            table.finish(change, &[], ms(turn));
+        }
+        assert_eq!(table.is_contended(X, ms(5)), is_contended, "{locking_turns} turns with locks, alone: {is_alone}");
+    }
+}

@@ -31,6 +31,8 @@ pub struct Turn {
     /// Whether an fsync has followed that call.
     is_synced: bool,
     has_written: bool,
+    /// The number of fsyncs that have had data to store, in the previous turn and since.
+    syncs: (u8, u8),
     /// Whether the latest recall of the exclusive lease allowed this client to finish its turn.
     is_recalled_in_turn: bool,
     /// The number of unfinished recalls that have ended a turn.
@@ -58,6 +60,12 @@ impl Turn {
     /// Records an fsync. An application that syncs its writes gains nothing from buffering, so this counts as a pause.
     pub fn synced(&mut self) {
         self.is_synced = true;
+    }
+
+    /// Records an fsync that has data to store. Returns whether it is likely to be the only one of this turn.
+    pub fn count_sync(&mut self) -> bool {
+        self.syncs.1 = self.syncs.1.saturating_add(1);
+        self.syncs == (1, 1)
     }
 
     /// Returns whether applications on this client have written to the file.
@@ -109,6 +117,9 @@ impl Turn {
     pub fn ended(&mut self, has_released: bool) {
         self.endings -= 1;
         self.releases -= u32::from(has_released);
+        if self.endings == 0 {
+            self.syncs = (self.syncs.1, 0);
+        }
     }
 
     /// Returns whether writes must wait for the next turn. The leader would refuse the lease until the recall has been
@@ -156,6 +167,16 @@ mod tests {
         assert!(!turn.continues(END, START, InCluster) && turn.continues(END, PAUSE, Local));
         turn.wrote(START);
         assert!(turn.continues(END, START, Nothing));
+    }
+
+    #[test]
+    fn a_single_fsync_is_expected_only_after_a_turn_with_one() {
+        let mut turn = recalled();
+        for expected in [&[false][..], &[true], &[true, false], &[false], &[], &[false; 300], &[false]] {
+            assert_eq!(Vec::from_iter(expected.iter().map(|_| turn.count_sync())), expected);
+            turn.begin_ending();
+            turn.ended(false);
+        }
     }
 
     #[test]

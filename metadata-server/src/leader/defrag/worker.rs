@@ -44,7 +44,7 @@ pub(crate) struct Defragmenter {
 struct Pass {
     /// The position in the queue.
     after: Option<DefragItem>,
-    /// Whether the pass has changed anything.
+    /// Whether the pass has rewritten or scanned anything, so that the next one follows at once.
     has_progressed: bool,
     /// Whether a block could not be stored during the pass.
     has_failed: bool,
@@ -143,7 +143,11 @@ impl Pass {
             (self.has_failed, *leader.defrag.failure.lock()) = (true, Some(reason));
             return Ok(next);
         }
-        self.has_progressed = true;
+        self.has_progressed |= bytes > 0 || scans;
+        // Items of removed files become due one by one. Without this pause, each would get its own Raft entry.
+        if self.after.is_none() && !self.has_progressed {
+            return Ok(Next::Idle);
+        }
         Ok(Next::After(pause(bytes, context.clock.monotonic().saturating_sub(begun))))
     }
 }

@@ -32,6 +32,7 @@ mod quotas;
 mod read_ahead;
 mod removed_directories;
 mod replay_rules;
+mod shared_database;
 mod slow_kernel;
 mod slow_reads;
 mod small_files;

@@ -169,6 +169,10 @@ impl MetadataServer {
         Ok(codec::decode(&answer.header).expect("a response"))
     }
 
+    pub(super) fn last_log_index(&self) -> u64 {
+        self.running.lock().as_ref().expect("it runs").server.group.status().last_log_index
+    }
+
     /// Returns a view of the applied state.
     pub(super) fn view(&self) -> Box<dyn ReadView + Send + Sync> {
         self.state.view()

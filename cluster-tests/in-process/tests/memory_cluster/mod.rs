@@ -204,6 +204,11 @@ impl MemoryCluster {
         self.traffic.requests.load(Ordering::SeqCst)
     }
 
+    /// Returns the number of entries that the Raft log has received so far.
+    pub fn raft_entries(&self) -> u64 {
+        self.server.last_log_index()
+    }
+
     /// Queries that have arrived so far.
     pub fn queries(&self) -> u64 {
         self.traffic.queries.load(Ordering::SeqCst)

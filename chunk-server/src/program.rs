@@ -11,6 +11,7 @@ use cairn_net::membership::{KnownServers, RENEWED, follow_access_list, keep_rene
 use cairn_net::transport::quic::QuicTransport;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config::{self, NodeConfig};
+use cairn_runtime::idle_memory::{self, HugePages};
 use cairn_runtime::listen_address;
 use cairn_runtime::locked_storage;
 use cairn_runtime::service_notify::{self, Probe};
@@ -48,6 +49,7 @@ fn is_final(error: &anyhow::Error) -> bool {
 }
 
 fn start() -> anyhow::Result<()> {
+    let managing_memory = idle_memory::manage(HugePages::Always);
     let arguments = Arguments::parse();
     let mut config = config::load(&arguments.config)?;
     let mut options = StoreOptions { keep_free_percent: arguments.keep_free_percent, ..StoreOptions::default() };
@@ -62,6 +64,7 @@ fn start() -> anyhow::Result<()> {
     metric_names::begin_at_zero(&[metric_names::CHUNK_VERIFICATION_FAILURES, metric_names::REPAIR_COPIED_BLOCKS]);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(workers::count()).enable_all().build().context("cannot start threads")?;
+    runtime.spawn(managing_memory);
     let result = runtime.block_on(run(config, options));
     if let Err(error) = &result {
         tracing::error!(error = format!("{error:#}"), "ending");

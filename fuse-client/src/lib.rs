@@ -6,7 +6,6 @@ pub mod arguments;
 pub mod background;
 pub mod fuse_adapter;
 pub mod handover_socket;
-pub mod idle_memory;
 pub mod mount_helper;
 pub mod own_command;
 pub mod program;

@@ -23,6 +23,7 @@ use cairn_net::exit_status::{self, Misconfigured};
 use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::Tunables;
 use cairn_runtime::config::NodeConfig;
+use cairn_runtime::idle_memory::{self, HugePages};
 use cairn_runtime::lifetime::Lifetime;
 use cairn_runtime::mount_control::{self, Ending};
 use cairn_runtime::service_notify::{self, Probe};
@@ -43,7 +44,7 @@ use crate::fuse_adapter::{FuseAdapter, remounts};
 use crate::own_command::OwnCommand;
 use crate::signals::{Received, Signals};
 use crate::supervisor::Supervisor;
-use crate::{handover_socket, idle_memory, mount_helper, protected_directory, recovery_directory};
+use crate::{handover_socket, mount_helper, protected_directory, recovery_directory};
 
 /// The maximum time that the client waits for the kernel to unmount. After this time, the final flush starts anyway.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -54,7 +55,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    let managing_memory = idle_memory::manage();
+    let managing_memory = idle_memory::manage(HugePages::WhileBusy);
     let called: Vec<_> = std::env::args_os().collect();
     if let Some(work) = called.first().and_then(|name| mount_helper::called_as(name)) {
         return work(called);

@@ -23,6 +23,7 @@ use cairn_proto::protocol::Role;
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_runtime::config::{self, NodeConfig};
 use cairn_runtime::durable_file;
+use cairn_runtime::idle_memory::{self, HugePages};
 use cairn_runtime::listen_address;
 use cairn_runtime::locked_storage;
 use cairn_runtime::memory_limit;
@@ -87,8 +88,10 @@ fn start() -> anyhow::Result<()> {
             config.recall_timeout_s = arguments.recall_timeout_s.or(config.recall_timeout_s);
             config.lock_timeout_s = arguments.lock_timeout_s.or(config.lock_timeout_s);
             config.session_timeout_s = arguments.session_timeout_s.or(config.session_timeout_s);
+            let managing_memory = idle_memory::manage(HugePages::Always);
             let mut runtime = tokio::runtime::Builder::new_multi_thread();
             let runtime = runtime.worker_threads(workers::count()).enable_all().build()?;
+            runtime.spawn(managing_memory);
             let background = start_worker_thread(runtime.handle().clone())?;
             runtime.block_on(run(config, background.handle()))
         }

@@ -17,6 +17,7 @@ use cairn_client::settings::MountSettings;
 use cairn_client::startup::{Connector, StartError};
 use cairn_net::exit_status;
 use cairn_proto::tunables::Tunables;
+use cairn_runtime::idle_memory::{self, HugePages};
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::{config, listen_address, telemetry};
 use clap::Parser;
@@ -32,6 +33,7 @@ const DEFAULT_ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 9000);
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
+    let managing_memory = idle_memory::manage(HugePages::Always);
     let arguments = Arguments::parse();
     if let Some(files) = arguments.cached_files {
         Tunables::with_cached_files(files).install_for_process();
@@ -50,6 +52,7 @@ pub fn main() -> ExitCode {
         }
     };
     let begun = Instant::now();
+    runtime.spawn(managing_memory);
     let result = runtime.block_on(run(arguments));
     // Do not wait for tasks that are still waiting for servers.
     runtime.shutdown_background();

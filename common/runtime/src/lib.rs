@@ -13,6 +13,7 @@ pub mod descriptor_store;
 pub mod durable_file;
 pub mod held_mount;
 pub mod help_text;
+pub mod idle_memory;
 pub mod lifetime;
 pub mod listen_address;
 pub mod locked_storage;

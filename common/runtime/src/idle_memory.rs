@@ -1,0 +1,139 @@
+//! Keeps freed memory while a program is busy, and returns it to the kernel once the program is idle. Memory that is
+//! returned too early must be faulted in and zeroed again. The allocator releases memory only during later allocations,
+//! so an idle program would keep it for good.
+
+use std::ffi::{c_int, c_long};
+use std::time::Duration;
+
+use mimalloc as _;
+use rustix::time::{ClockId, clock_gettime};
+
+/// The interval at which the program measures its use of the CPU.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The program is busy if it has used this much CPU time in one interval.
+const BUSY: Duration = Duration::from_millis(25);
+/// The number of consecutive idle intervals after which memory is released.
+const IDLE_INTERVALS: u32 = 20;
+/// The interval at which the allocator returns the freed memory of a busy program. Its default is one second.
+const PURGE_DELAY: Duration = Duration::from_secs(10);
+/// The value of `mi_option_purge_delay`.
+const PURGE_DELAY_OPTION: c_int = 15;
+
+// The `mimalloc` crate links these functions but does not export them.
+unsafe extern "C" {
+    /// Releases the free memory whose delay has expired, or with `force`, all of it.
+    safe fn mi_collect(force: bool);
+    /// Sets an option, unless the environment sets it.
+    safe fn mi_option_set_default(option: c_int, value: c_long);
+}
+
+/// When a program uses huge pages. They make it faster, but keep 2 MiB resident for each byte in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HugePages {
+    /// For servers, whose permanent buffers need them from the start.
+    Always,
+    /// For mounts, of which one machine can have many.
+    WhileBusy,
+}
+
+impl HugePages {
+    fn adapt(self, is_busy: bool) {
+        if self == Self::WhileBusy
+            && let Err(error) = rustix::thread::disable_transparent_huge_pages(!is_busy)
+        {
+            tracing::trace!(%error, "cannot change the use of huge pages");
+        }
+    }
+}
+
+/// What the program does after an interval.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    UseHugePages,
+    Wait,
+    Release,
+}
+
+/// Decides the next step. `idle` counts the idle intervals since the last release.
+fn step(idle: &mut u32, cpu_time: Duration) -> Step {
+    if cpu_time >= BUSY {
+        *idle = 0;
+        return Step::UseHugePages;
+    }
+    *idle = (*idle + 1) % IDLE_INTERVALS;
+    if *idle == 0 { Step::Release } else { Step::Wait }
+}
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+}
+
+/// Configures the allocator, and returns the task that manages memory from then on. Must be called before the program
+/// starts threads or allocates its buffers.
+pub fn manage(huge_pages: HugePages) -> impl Future<Output = ()> {
+    mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY.as_millis() as c_long);
+    huge_pages.adapt(false);
+    async move {
+        let (mut idle, mut before) = (0, cpu_time());
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let now = cpu_time();
+            match step(&mut idle, now.saturating_sub(std::mem::replace(&mut before, now))) {
+                Step::UseHugePages => huge_pages.adapt(true),
+                Step::Wait => {}
+                Step::Release => {
+                    huge_pages.adapt(false);
+                    mi_collect(true);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::alloc::{GlobalAlloc, Layout};
+    use std::time::Instant;
+
+    use mimalloc::MiMalloc;
+
+    use super::*;
+
+    /// Nothing else in this process uses mimalloc.
+    #[tokio::test(start_paused = true)]
+    async fn freed_pages_stay_resident_until_the_program_is_idle() {
+        let (managing, begun) = (manage(HugePages::Always), Instant::now());
+        let layout = Layout::from_size_align(4 << 20, 64 << 10).unwrap();
+        // SAFETY: the block is written within its size, and freed once.
+        let block = unsafe {
+            let block = MiMalloc.alloc(layout);
+            block.write_bytes(1, layout.size());
+            MiMalloc.dealloc(block, layout);
+            block
+        };
+        let resident_pages = || {
+            let mut pages = [0_u8; 1024];
+            // SAFETY: the array has a byte for each page, and the call does not access the block.
+            assert_eq!(unsafe { libc::mincore(block.cast(), layout.size(), pages.as_mut_ptr()) }, 0);
+            pages.iter().filter(|page| **page & 1 == 1).count()
+        };
+        let before = resident_pages();
+        mi_collect(false);
+        std::thread::sleep(Duration::from_millis(1100));
+        mi_collect(false);
+        assert!((before > 0 && resident_pages() == before) || begun.elapsed() >= PURGE_DELAY);
+        let _ = tokio::time::timeout(INTERVAL * IDLE_INTERVALS * 100, managing).await;
+        assert_eq!(resident_pages(), 0);
+    }
+
+    #[test]
+    fn memory_is_released_only_after_enough_idle_intervals() {
+        let (mut idle, little) = (0, BUSY - Duration::from_micros(1));
+        assert!((1..IDLE_INTERVALS).all(|_| step(&mut idle, little) == Step::Wait));
+        assert_eq!(step(&mut idle, BUSY), Step::UseHugePages);
+        for _ in 0..2 {
+            assert!((1..IDLE_INTERVALS).all(|_| step(&mut idle, little) == Step::Wait));
+            assert_eq!(step(&mut idle, little), Step::Release);
+        }
+    }
+}

@@ -71,10 +71,6 @@ impl MetadataGroup {
     /// Opens the log and the state, replays the committed entries, and joins the group. Does not wait for a leader.
     #[boxed]
     pub async fn start(options: GroupOptions) -> Result<Arc<Self>, GroupError> {
-        // The compaction threads are started first, so that they do not inherit the raised priority of the group's
-        // threads. A compaction that ran at the raised priority would delay requests until the compaction had finished.
-        RocksEngine::start_compactions(options.timings.compaction_threads)
-            .map_err(|e| io_error("cannot start threads", io::Error::other(e)))?;
         let runtime = GroupRuntime::start().map_err(|source| io_error("cannot start threads", source))?;
         let Some(handle) = runtime.handle() else {
             return Err(GroupError::Raft("the runtime is not available".into()));

@@ -1,14 +1,19 @@
 //! Dedicated threads for the group, so that CPU load elsewhere does not delay the leader's heartbeats.
 
 use std::io;
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use cairn_runtime::workers;
+use rustix::process::{getpriority_process, setpriority_process};
+use rustix::thread::gettid;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// The maximum number of runtime threads. These threads neither apply entries nor wait for a disk.
 const THREADS: usize = 4;
+/// The name of these threads.
+const WORKER: &str = "raft";
 /// The shutdown timeout. Tasks that have not ended by then are abandoned.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The nice value of the threads, if the process is allowed to raise its priority.
@@ -19,12 +24,14 @@ pub(super) struct GroupRuntime(Option<Runtime>);
 
 impl GroupRuntime {
     pub(super) fn start() -> io::Result<Self> {
+        let (workers, started) = (workers::count().min(THREADS), AtomicUsize::new(0));
+        let normal = getpriority_process(Some(gettid()))?;
+        // The runtime starts all its workers first. Each later thread is for blocking work, and begins with the
+        // priority of the worker that has started it.
+        let name = move || if started.fetch_add(1, Ordering::Relaxed) < workers { WORKER } else { "raft-blocking" };
         let mut builder = Builder::new_multi_thread();
-        builder
-            .worker_threads(workers::count().min(THREADS))
-            .thread_name("raft")
-            .enable_all()
-            .on_thread_start(raise_priority);
+        builder.worker_threads(workers).thread_name_fn(move || name().to_owned()).enable_all();
+        builder.on_thread_start(move || set_nice(if thread::current().name() == Some(WORKER) { NICE } else { normal }));
         builder.build().map(|runtime| Self(Some(runtime)))
     }
 
@@ -43,7 +50,7 @@ impl GroupRuntime {
     /// shutdown.
     fn begin_stop(&mut self) -> Option<JoinHandle<()>> {
         let runtime = self.0.take()?;
-        std::thread::Builder::new().name("raft-stop".into()).spawn(|| runtime.shutdown_timeout(STOP_TIMEOUT)).ok()
+        thread::Builder::new().name("raft-stop".into()).spawn(|| runtime.shutdown_timeout(STOP_TIMEOUT)).ok()
     }
 }
 
@@ -58,8 +65,32 @@ impl Drop for GroupRuntime {
 
 /// Raises the priority of the calling thread if the process is allowed to (CAP_SYS_NICE). Otherwise does nothing.
 pub(super) fn raise_priority() {
-    let thread = rustix::thread::gettid();
-    if let Err(error) = rustix::process::setpriority_process(Some(thread), NICE) {
+    set_nice(NICE);
+}
+
+fn set_nice(nice: i32) {
+    if let Err(error) = setpriority_process(Some(gettid()), nice) {
         tracing::debug!(%error, "raft threads run at normal priority");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nice() -> i32 {
+        getpriority_process(Some(gettid())).unwrap()
+    }
+
+    #[test]
+    fn tasks_have_the_raised_priority_and_their_blocking_work_does_not() {
+        let permitted = thread::spawn(|| {
+            raise_priority();
+            nice()
+        });
+        let runtime = GroupRuntime::start().unwrap();
+        let handle = runtime.handle().unwrap();
+        let task = handle.spawn(async { (nice(), cairn_runtime::blocking::run(nice).await.unwrap()) });
+        assert_eq!(handle.block_on(task).unwrap(), (permitted.join().unwrap(), nice()));
     }
 }

@@ -21,7 +21,7 @@ use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, Env, ErrorKind, Options,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, ErrorKind, Options,
     ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions,
 };
 
@@ -84,13 +84,6 @@ impl RocksEngine {
         let database =
             Database { db: Some(db), directory: directory.to_owned(), retired: AtomicBool::new(false), empty_ranges };
         Ok(Self { database: Arc::new(database), last: Mutex::new(last), durable })
-    }
-
-    /// Starts the compaction threads for all databases in this process, with the caller's priority. Otherwise these
-    /// threads would inherit the priority of the thread that opens the first database.
-    pub fn start_compactions(threads: usize) -> Result<(), StorageError> {
-        Env::new().map_err(|error| read_error(&error))?.set_low_priority_background_threads(threads as i32);
-        Ok(())
     }
 
     /// Returns a function that opens engines which share one cache.

@@ -97,6 +97,13 @@ impl BlockCache {
         done
     }
 
+    /// Returns a range of a block without copying it, if one entry contains all of it.
+    pub fn slice(&self, block: BlockId, offset: u32, length: usize) -> Option<Bytes> {
+        let mut inner = self.inner.lock();
+        let (bytes, start) = inner.touch_entry((block, offset))?;
+        Some(bytes.slice_ref(bytes.get(start..start + length)?))
+    }
+
     /// Returns the offset of the first group in a range that is not cached, or the end of the range. The groups before
     /// it count as used.
     pub fn cached_until(&self, block: BlockId, range: Range<u32>) -> u32 {
@@ -144,14 +151,22 @@ impl Inner {
     }
 
     /// Returns the rest of the entry that contains an offset of a block, and makes that entry the newest.
-    fn touch(&mut self, (block, offset): Key) -> Option<&[u8]> {
+    fn touch(&mut self, key: Key) -> Option<&[u8]> {
+        self.touch_entry(key).map(|(bytes, start)| &bytes[start..])
+    }
+
+    /// Works like [`Self::touch`], but returns the whole entry and the position of the offset in it.
+    fn touch_entry(&mut self, (block, offset): Key) -> Option<(&Bytes, usize)> {
         self.clock += 1;
         let (key, (bytes, stamp)) = self.entries.range_mut((block, 0)..=(block, offset)).next_back()?;
-        let rest = bytes.get((offset - key.1) as usize..).filter(|rest| !rest.is_empty())?;
+        let start = (offset - key.1) as usize;
+        if start >= bytes.len() {
+            return None;
+        }
         self.by_age.remove(stamp);
         *stamp = self.clock;
         self.by_age.insert(self.clock, *key);
-        Some(rest)
+        Some((&*bytes, start))
     }
 
     fn remove(&mut self, key: Key) {
@@ -198,6 +213,14 @@ mod tests {
         assert!(cache.has(id(1), 0));
         cache.clear_if_unused();
         assert!(!cache.has(id(1), 0));
+    }
+
+    #[test]
+    fn only_a_range_within_one_entry_is_shared() {
+        let (cache, bytes) = (BlockCache::new(1 << 20), Bytes::from(b"bytes".to_vec()));
+        cache.adopt(id(1), GROUP, bytes.clone());
+        assert_eq!(cache.slice(id(1), GROUP + 1, 4).unwrap().as_ptr_range(), bytes[1..].as_ptr_range());
+        assert_eq!([cache.slice(id(1), GROUP + 1, 5), cache.slice(id(1), GROUP - 1, 2)], [None, None]);
     }
 
     /// An allocation that is counted for as long as any part of it is referenced.

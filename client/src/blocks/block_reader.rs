@@ -73,8 +73,57 @@ impl BlockReader {
         self.source.usable_disk().is_some()
     }
 
+    /// Works like [`Self::read_range`] without waiting. Returns `None` if any part is neither in the client's memory
+    /// nor in the kernel's page cache.
+    pub(crate) fn try_read_range(&self, extents: &[Extent], range: Range<u64>) -> Option<Bytes> {
+        let length = (range.end - range.start) as usize;
+        if let Some(shared) = sole_block(extents, &range).and_then(|reference| self.share(reference, length)) {
+            return Some(shared);
+        }
+        let mut buffer = vec![0; length];
+        for extent in extents {
+            let part = &mut buffer[(extent.offset - range.start) as usize..][..extent.length as usize];
+            match extent.content {
+                ExtentContent::Inline(ref bytes) => part.copy_from_slice(bytes),
+                ExtentContent::Unwritten => {}
+                ExtentContent::Block(reference) if self.read_cached(reference, part) => {}
+                ExtentContent::Block(_) => return None,
+            }
+        }
+        Some(buffer.into())
+    }
+
+    /// Returns a range of a file, given the extents that lie within it. The result may keep a whole block in memory,
+    /// so it must not be stored.
+    pub(crate) async fn read_range(
+        &self,
+        request: RequestId,
+        extents: &[Extent],
+        range: Range<u64>,
+    ) -> Result<Bytes, ClientError> {
+        let (length, sole) = ((range.end - range.start) as usize, sole_block(extents, &range));
+        let uncached = sole.filter(|reference| !self.cache.has(reference.block, reference.block_offset));
+        let prefetch = uncached.and_then(|reference| self.prefetches.at(reference.block, reference.block_offset));
+        if let Some(prefetch) = &prefetch {
+            prefetch.ended().await;
+        }
+        if let Some(shared) = sole.and_then(|reference| self.share(reference, length)) {
+            return Ok(shared);
+        }
+        let mut buffer = vec![0; length];
+        self.read_extents(request, extents, range.start, &mut buffer).await?;
+        Ok(buffer.into())
+    }
+
+    /// Returns verified data without copying it, if it is in the client's memory in one piece.
+    fn share(&self, BlockReference { block, block_offset, .. }: BlockReference, length: usize) -> Option<Bytes> {
+        let prefetch = self.prefetches.at(block, block_offset);
+        let prefetched = prefetch.and_then(|prefetch| prefetch.slice(block_offset, length));
+        prefetched.or_else(|| self.cache.slice(block, block_offset, length))
+    }
+
     /// Copies data from the client's memory or the kernel's page cache. Returns false if any part is in neither.
-    pub fn read_cached(&self, reference: BlockReference, target: &mut [u8]) -> bool {
+    fn read_cached(&self, reference: BlockReference, target: &mut [u8]) -> bool {
         let (done, _) = self.copy_from_memory(reference.block, reference.block_offset, target);
         let offset = reference.block_offset + done as u32;
         done == target.len() || self.backend.read_local_now(&reference.block, offset, &mut target[done..])
@@ -196,6 +245,13 @@ impl BlockReader {
         let mut needed = needed_ranges(extents).into_iter();
         needed.all(|one| self.prefetches.cover((one.block, one.block_length), one.range, is_cached, held))
     }
+}
+
+/// Returns the block that contains a range of a file, if one extent is exactly that range.
+fn sole_block(extents: &[Extent], range: &Range<u64>) -> Option<BlockReference> {
+    let [extent] = extents else { return None };
+    let ExtentContent::Block(reference) = extent.content else { return None };
+    ((extent.offset..extent.end()) == *range).then_some(reference)
 }
 
 /// Returns the groups that contain the data of extents, with neighbors joined, in the order of their first use.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::RequestId;
 use parking_lot::Mutex;
@@ -134,6 +135,13 @@ impl Prefetch {
     pub(crate) async fn ended(&self) {
         // No value is ever sent, so this returns when the channel is closed.
         let _ = self.ended.clone().changed().await;
+    }
+
+    /// Returns a range of the block without copying it, if all of it has arrived with this prefetch.
+    pub(crate) fn slice(&self, offset: u32, length: usize) -> Option<Bytes> {
+        let data = self.data.get()?;
+        let start = offset.checked_sub(data.offset)? as usize;
+        Some(data.bytes.slice_ref(data.bytes.get(start..start + length)?))
     }
 
     /// Copies the data from an offset in the block to the start of `target`, and returns the number of bytes. That is

@@ -86,7 +86,7 @@ impl MappedPages {
         let range = offset..offset.saturating_add(pages.len() as u64);
         // A write that bypasses the pages may end during the read.
         let before = file.lock().pages.former(&range).into_iter().filter(|(_, former)| *former == Former::Overwritten);
-        let (mut current, _) = self.reader.read_file(request, file, offset, pages.len() as u32, None).await?;
+        let mut current = Vec::from(self.reader.read_file(request, file, offset, pages.len() as u32, None).await?.0);
         let mut outdated = file.lock().pages.former(&range);
         if !outdated.is_empty() {
             // A change by this client looks like that of another client until it has completed.

@@ -312,7 +312,7 @@ impl Filesystem {
     }
 
     /// Works like [`Self::try_read`], but takes a handle number.
-    pub fn try_read_of(&self, handle: u64, offset: u64, length: u32) -> Option<Vec<u8>> {
+    pub fn try_read_of(&self, handle: u64, offset: u64, length: u32) -> Option<Bytes> {
         let handle = self.handles.table().get(handle).ok()?;
         self.reader.try_read(&handle, offset, length)
     }
@@ -555,9 +555,9 @@ forward! { objects: Objects {
 }}
 
 forward! { reader: Reader {
-    fn try_read(handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>>;
-    fn try_read_pages(handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>>;
-    async fn read_pages(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>>;
+    fn try_read(handle: &FileHandle, offset: u64, length: u32) -> Option<Bytes>;
+    fn try_read_pages(handle: &FileHandle, offset: u64, length: u32) -> Option<Bytes>;
+    async fn read_pages(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Bytes>;
     async fn seek(request: RequestId, handle: &FileHandle, offset: u64, data: bool) -> Result<u64>;
     async fn read(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>>;
     async fn attributes(request: RequestId, inode: InodeId) -> Result<Attributes>;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{DataVersion, RequestId};
@@ -52,10 +53,9 @@ pub(crate) trait ExtentSource: Sync {
 }
 
 /// The outcome of [`DataReader::read`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Read {
-    Complete,
-    /// The read must start again with a zeroed buffer, because the data has moved or the file has been truncated.
+    Complete(Bytes),
+    /// The read must start again, because the data has moved or the file has been truncated.
     Restart,
 }
 
@@ -71,17 +71,14 @@ impl DataReader {
         Self { read_ahead: Arc::new(ReadAhead::new(blocks.clone())), blocks }
     }
 
-    /// Fills a zeroed `target` with the bytes at `offset`, as of `version` or a newer data version. Without `streams`,
-    /// nothing is read ahead.
+    /// Reads a range as of `version` or a newer data version. Without `streams`, nothing is read ahead.
     pub(crate) async fn read(
         &self,
         request: RequestId,
         (file, version): (&impl ExtentSource, Option<DataVersion>),
-        offset: u64,
-        target: &mut [u8],
+        Range { start: offset, end }: Range<u64>,
         streams: Option<&Streams>,
     ) -> Result<Read> {
-        let end = offset + target.len() as u64;
         let Some(extents) = find_extents(file, version, offset, end).await? else {
             // The truncated range would otherwise be returned as zeros.
             return Ok(Read::Restart);
@@ -90,10 +87,10 @@ impl DataReader {
         let _prefetched = streams.map(|streams| self.read_ahead(file, streams, offset..end));
         tokio::select! {
             biased;
-            read = self.blocks.read_extents(request, &extents, offset, target) => match read {
+            read = self.blocks.read_range(request, &extents, offset..end) => match read {
                 // If the query fails, its error is returned, because the client cannot conclude that the data is lost.
                 Err(ClientError::NoReplica { .. }) if have_moved(file, &extents, None).await? => {}
-                read => return read.map(|()| Read::Complete),
+                read => return read.map(Read::Complete),
             },
             moved = until_moved(file, &extents, version) => moved?,
         }

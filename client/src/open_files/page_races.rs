@@ -50,15 +50,16 @@ impl PageRaces {
     }
 
     /// Copies the waiting WRITEs into the result of a READ of `range`. Returns whether there were any.
-    pub(crate) fn overlay(&self, range: &Range<u64>, data: &mut Vec<u8>) -> bool {
+    pub(crate) fn overlay(&self, range: &Range<u64>, data: &mut Bytes) -> bool {
         let mut has_changed = false;
         for (offset, written) in &self.writes {
             if let Some(Range { start, end }) = overlap(range, &(*offset..offset.saturating_add(written.len() as u64)))
             {
                 let part = (start - range.start) as usize..(end - range.start) as usize;
-                data.resize(data.len().max(part.end), 0);
-                data[part].copy_from_slice(&written[(start - offset) as usize..(end - offset) as usize]);
-                has_changed = true;
+                let mut changed = Vec::from(std::mem::take(data));
+                changed.resize(changed.len().max(part.end), 0);
+                changed[part].copy_from_slice(&written[(start - offset) as usize..(end - offset) as usize]);
+                (*data, has_changed) = (changed.into(), true);
             }
         }
         has_changed
@@ -82,8 +83,8 @@ mod tests {
         let mut races = PageRaces::default();
         races.begin_write(4, Bytes::from("abcd"));
         let read = |races: &PageRaces, range: Range<u64>, stored: &str| {
-            let mut data = stored.as_bytes().to_vec();
-            (races.overlay(&range, &mut data), String::from_utf8(data).unwrap())
+            let mut data = Bytes::copy_from_slice(stored.as_bytes());
+            (races.overlay(&range, &mut data), String::from_utf8(data.to_vec()).unwrap())
         };
         assert_eq!(read(&races, 0..4, "...."), (false, "....".into()));
         assert_eq!(read(&races, 0..6, ".."), (true, "..\0\0ab".into()));

@@ -100,10 +100,9 @@ impl SnapshotFile {
             extents.confirm(offset).await?;
         }
         loop {
-            let mut buffer = vec![0; (end - offset) as usize];
-            let read = reader.data.read(request, (&extents, Some(self.version)), offset, &mut buffer, streams);
-            if read.await? == Read::Complete {
-                return Ok(buffer);
+            let read = reader.data.read(request, (&extents, Some(self.version)), offset..end, streams);
+            if let Read::Complete(data) = read.await? {
+                return Ok(data.into());
             }
         }
     }

@@ -211,14 +211,14 @@ impl fuser::Filesystem for FuseAdapter {
                 let handle = filesystem.handle(fh.0)?;
                 match fills_pages {
                     true => filesystem.read_pages(request, &handle, offset, size).await,
-                    false => filesystem.read(request, &handle, offset, size).await,
+                    false => filesystem.read(request, &handle, offset, size).await.map(Bytes::from),
                 }
             }
         });
         let pending = self.kernel.releases.begin(Background::Read { handle: fh.0 });
         let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
         self.run("read", request, work, move |result| {
-            measured.transferred(result.as_ref().map_or(0, Vec::len), 0);
+            measured.transferred(result.as_ref().map_or(0, Bytes::len), 0);
             reply_data(reply, result);
             drop((pending, page_lock));
         });

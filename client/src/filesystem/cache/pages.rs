@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_proto::ids::{DataVersion, InodeId};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -313,7 +314,7 @@ impl PageCache {
     }
 
     /// Returns and records what a READ puts into the pages. Returns `None` if a write has overtaken the READ.
-    pub(crate) fn read_into(self: &Arc<Self>, read: &PageRead, mark: PageMark, mut data: Vec<u8>) -> Option<Vec<u8>> {
+    pub(crate) fn read_into(self: &Arc<Self>, read: &PageRead, mark: PageMark, mut data: Bytes) -> Option<Bytes> {
         let (mut is_valid, mut is_early) = (false, false);
         self.record(read.file, |inner| {
             is_valid = inner.races.end_read(read.number);

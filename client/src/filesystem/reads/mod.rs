@@ -8,7 +8,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::tunables::tunables;
@@ -39,12 +38,25 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Copies the dirty bytes into the result of a read at `offset`.
-    fn overlay(&self, offset: u64, buffer: &mut [u8]) {
+    /// Returns the range that a read at `offset` needs of the stored data, if any.
+    fn stored_range(&self, offset: u64) -> Option<Range<u64>> {
+        let end = self.end.min(self.remote_size);
+        (offset < end && !covers(&self.dirty, offset, end)).then_some(offset..end)
+    }
+
+    /// Returns the result of a read at `offset`. The stored data is copied only if it has to be changed.
+    fn overlay(&self, offset: u64, stored: Bytes) -> Bytes {
+        let length = self.end.saturating_sub(offset) as usize;
+        if self.dirty.is_empty() && stored.len() == length {
+            return stored;
+        }
+        let mut buffer = Vec::from(stored);
+        buffer.resize(length, 0);
         for (start, bytes) in &self.dirty {
             let at = (start - offset) as usize;
             buffer[at..at + bytes.len()].copy_from_slice(bytes);
         }
+        buffer.into()
     }
 }
 
@@ -96,7 +108,7 @@ impl Reader {
         offset: u64,
         length: u32,
     ) -> Result<Vec<u8>, ClientError> {
-        Ok(self.read_handle(request, handle, offset, length).await?.0)
+        Ok(self.read_handle(request, handle, offset, length).await?.0.into())
     }
 
     /// Works like [`Self::read`] for a READ that fills the kernel's pages.
@@ -106,7 +118,7 @@ impl Reader {
         handle: &FileHandle,
         offset: u64,
         length: u32,
-    ) -> Result<Vec<u8>, ClientError> {
+    ) -> Result<Bytes, ClientError> {
         let (file, wanted) = (handle.file(), offset.saturating_add(length.into()));
         let mut previous = None;
         loop {
@@ -138,7 +150,7 @@ impl Reader {
         handle: &FileHandle,
         offset: u64,
         length: u32,
-    ) -> Result<(Vec<u8>, PageMark), ClientError> {
+    ) -> Result<(Bytes, PageMark), ClientError> {
         let file = handle.file();
         self.access_times.handle_accessed(handle);
         let size = file.lock().remote_size();
@@ -160,35 +172,24 @@ impl Reader {
         offset: u64,
         length: u32,
         streams: Option<&Streams>,
-    ) -> Result<(Vec<u8>, View), ClientError> {
+    ) -> Result<(Bytes, View), ClientError> {
         let extents = self.extents(request, file);
-        let (view, mut buffer) = loop {
+        let (view, stored) = loop {
             // Getting the attributes ensures that the known data version is the newest, either through a lease or by a
             // query to the leader.
             self.attributes(request, file.inode).await?;
             let view = view(file, offset, u64::from(length));
-            if offset >= view.end {
-                break (view, Vec::new());
+            let Some(range) = view.stored_range(offset) else { break (view, Bytes::new()) };
+            match self.data.read(request, (&extents, view.version), range, streams).await {
+                Ok(Read::Complete(stored)) => break (view, stored),
+                Ok(Read::Restart) => {}
+                // If the file has changed during the read, the block may have been deleted because the file no longer
+                // references it. The read then starts again with the new data version.
+                Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {}
+                Err(error) => return Err(error),
             }
-            let mut buffer = vec![0; (view.end - offset) as usize];
-            let remote_end = view.end.min(view.remote_size);
-            if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
-                let target = &mut buffer[..(remote_end - offset) as usize];
-                match self.data.read(request, (&extents, view.version), offset, target, streams).await {
-                    Ok(Read::Complete) => {}
-                    Ok(Read::Restart) => continue,
-                    // If the file has changed during the read, the block may have been deleted because the file no
-                    // longer references it. The read then starts again with the new data version.
-                    Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {
-                        continue;
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-            break (view, buffer);
         };
-        view.overlay(offset, &mut buffer);
-        Ok((buffer, view))
+        Ok((view.overlay(offset, stored), view))
     }
 
     /// Announces that a file's extents are needed. If an application is working through the file's directory, one query
@@ -228,39 +229,31 @@ impl Reader {
     }
 
     /// Reads from memory. Returns `None` if the read needs the metadata servers or a block that is not in memory.
-    pub fn try_read(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
+    pub fn try_read(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Bytes> {
         Some(self.try_read_handle(handle, offset, length)?.0)
     }
 
     /// Works like [`Self::try_read`] for a READ that fills the kernel's pages.
-    pub fn try_read_pages(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
+    pub fn try_read_pages(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Bytes> {
         let read = PageRead::begin(handle.file(), offset, length);
         let (data, mark) = self.try_read_handle(handle, offset, length)?;
         self.keep_blocks(handle.file(), offset..offset + data.len() as u64);
         self.cache.pages().read_into(&read, mark, data)
     }
 
-    fn try_read_handle(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<(Vec<u8>, PageMark)> {
+    fn try_read_handle(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<(Bytes, PageMark)> {
         let file = handle.file();
         self.cache.try_attributes(file.inode).filter(|_| !self.is_in_doubt(file))?;
         let view = view(file, offset, u64::from(length));
-        let mut buffer = vec![0; view.end.saturating_sub(offset) as usize];
-        let remote_end = view.end.min(view.remote_size);
-        if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
+        let mut stored = Bytes::new();
+        if let Some(range) = view.stored_range(offset) {
             // A search in memory sends no request, so it needs no ID.
             let (extents, version) = (self.extents(RequestId(0), file), view.version?);
-            for extent in extents.search(version, |map| map.lookup(version, offset, remote_end))? {
-                let part = &mut buffer[(extent.offset - offset) as usize..][..extent.length as usize];
-                match extent.content {
-                    ExtentContent::Inline(bytes) => part.copy_from_slice(&bytes),
-                    ExtentContent::Unwritten => {}
-                    ExtentContent::Block(reference) if self.data.blocks.read_cached(reference, part) => {}
-                    ExtentContent::Block(_) => return None,
-                }
-            }
-            self.data.read_ahead(&extents, &handle.streams, offset..remote_end);
+            let found = extents.search(version, |map| map.lookup(version, offset, range.end))?;
+            stored = self.data.blocks.try_read_range(&found, range.clone())?;
+            self.data.read_ahead(&extents, &handle.streams, range);
         }
-        view.overlay(offset, &mut buffer);
+        let buffer = view.overlay(offset, stored);
         self.next_files.advance(file.inode, offset..view.end, view.remote_size);
         self.cache.pages().finished_read(file, view.version);
         self.access_times.handle_accessed(handle);

@@ -59,7 +59,8 @@ impl Mapped {
 
     async fn fault(&self) -> Vec<u8> {
         self.client.reads_into_pages(self.inode);
-        self.client.read_pages(REQUEST, &self.client.handle(self.handle).expect("open"), 0, 4096).await.expect("read")
+        let handle = self.client.handle(self.handle).expect("open");
+        self.client.read_pages(REQUEST, &handle, 0, 4096).await.expect("read").to_vec()
     }
 
     /// Sends a WRITE as the adapter does.

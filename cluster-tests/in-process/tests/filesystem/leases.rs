@@ -50,11 +50,11 @@ async fn what_one_mount_uses_alone_costs_no_query() {
     assert!(cluster.contents(made.inode).is_empty(), "close does not flush");
     assert_eq!(a.lookup(caller(), directory, name("file")).await.unwrap().size, 5);
     let (handle, _) = a.try_open(caller(), made.inode, read_only()).expect("from memory");
-    assert_eq!(a.try_read(&a.handle(handle).unwrap(), 0, 100).expect("from memory"), b"bytes");
+    assert_eq!(a.try_read(&a.handle(handle).unwrap(), 0, 100).expect("from memory"), "bytes");
     assert_eq!(a.try_read_link(link).unwrap(), "where");
     assert!(matches!(a.try_xattr(made.inode, b"user.x"), Some(Err(ClientError::Fs(FsError::NoAttribute)))));
     sync(&a, handle).await.unwrap();
-    assert_eq!(a.try_read(&a.handle(handle).unwrap(), 0, 100).expect("what was committed is known"), b"bytes");
+    assert_eq!(a.try_read(&a.handle(handle).unwrap(), 0, 100).expect("what was committed is known"), "bytes");
     assert_eq!(cluster.queries(), before);
     let listing = a.open_directory(directory);
     for _ in 0..2 {

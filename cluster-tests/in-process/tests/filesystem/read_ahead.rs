@@ -58,7 +58,7 @@ impl Library {
         let (handle, mut waits) = (self.reader.handle(number).expect("a handle"), 0);
         for at in range.step_by(piece as usize) {
             let data = match self.reader.try_read_of(number, at, piece as u32) {
-                Some(data) => data,
+                Some(data) => data.to_vec(),
                 None => {
                     waits += 1;
                     self.reader.read(RequestId::random(), &handle, at, piece as u32).await.expect("read")
@@ -160,4 +160,20 @@ async fn a_failed_prefetch_fails_no_read() {
     library.cluster.failing_reads.store(2, Ordering::SeqCst);
     assert!(library.read(handle, 2 * MIB..8 * MIB, 128 * KIB).await > 0);
     assert_eq!(library.fetched(), 8 * MIB);
+}
+
+/// Two results can have the same address only if neither is a copy.
+#[tokio::test(start_paused = true)]
+async fn prefetched_data_is_copied_only_for_a_read_that_spans_blocks() {
+    let library = Library::of(&[16 * MIB], 96 * MIB).await;
+    let number = library.open(0).await;
+    library.read(number, 0..8 * MIB - 8 * KIB, 8 * KIB).await;
+    let handle = library.reader.handle(number).expect("a handle");
+    for (at, is_shared) in [(8 * MIB - 8 * KIB, true), (8 * MIB - 8 * KIB + 1, false), (8 * MIB + 1, true)] {
+        let awaited = library.reader.read_pages(RequestId::random(), &handle, at, 8 << 10).await.expect("read");
+        let cached = library.reader.try_read_pages(&handle, at, 8 << 10).expect("in memory");
+        let expected = contents(library.files[0], at / KIB * KIB..at / KIB * KIB + 9 * KIB);
+        assert!(awaited == cached && cached == expected[(at % KIB) as usize..][..8 << 10], "wrong data at {at}");
+        assert_eq!(awaited.as_ptr() == cached.as_ptr(), is_shared, "at {at}");
+    }
 }

@@ -50,7 +50,7 @@ impl Listed {
         let number = self.reader.open(caller(), inode, read_only()).await.expect("open");
         let (handle, length) = (self.reader.handle(number).expect("a handle"), self.size as u32);
         let result = match self.reader.try_read_of(number, 0, length) {
-            Some(data) => (data, false),
+            Some(data) => (data.to_vec(), false),
             None => (self.reader.read(RequestId::random(), &handle, 0, length).await.expect("read"), true),
         };
         self.reader.release(number);

@@ -45,7 +45,8 @@ pub fn prepare(path: &Path) -> io::Result<()> {
 /// never uses a bind mount, because systemd would mistake the bind mount for the Cairn mount.
 pub(crate) fn protect_if_in_fstab(path: &Path) -> io::Result<()> {
     let path = real_path(path)?;
-    let fstab = fs::read("/etc/fstab").unwrap_or_default();
+    let fstab =
+        mount_table::read_fstab().map_err(|error| io::Error::other(format!("cannot read /etc/fstab: {error}")))?;
     let is_listed = boot_mount_points(&String::from_utf8_lossy(&fstab))
         .any(|listed| real_path(&listed).is_ok_and(|listed| listed == path));
     if is_listed && is_unused(&path)? { make_immutable(&path) } else { Ok(()) }

@@ -5,11 +5,9 @@
 //! empty directory. This module recognizes such a volume because `/etc/fstab` lists a mount point on which nothing is
 //! mounted.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,6 +16,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use tokio::time::Instant;
 
+use crate::mount_table::{read_fstab, unescape};
 use crate::service_notify;
 
 /// The time between two checks.
@@ -45,20 +44,25 @@ pub enum Locked {
         /// The mount point at or above the server's directory.
         mount_point: PathBuf,
     },
+    /// It is unknown which file system should contain the directory.
+    #[error(
+        "cannot tell whether the volume of {0} is mounted, because /etc/fstab cannot be read ({1}): make it readable"
+    )]
+    UnreadableFstab(PathBuf, io::ErrorKind),
 }
 
 /// Fails if the directory's fscrypt key is missing or its file system is not mounted. The directory need not exist.
 pub fn check(directory: &Path) -> Result<(), Locked> {
     // Check the mount before the key. In the opposite order, a file system that is mounted between the two checks could
     // pass even though its key is missing.
-    check_mounted(directory, &fs::read("/etc/fstab").unwrap_or_default())?;
+    check_mounted(directory, read_fstab())?;
     check_key(directory)
 }
 
 /// Fails if the directory lies beneath a mount point of `/etc/fstab` on which nothing is mounted, even if it has
 /// content. This suits a cache, whose content may be from before its volume was encrypted.
 pub fn check_volume(directory: &Path) -> Result<(), Locked> {
-    check_mount_points(directory, &fs::read("/etc/fstab").unwrap_or_default())
+    check_mount_points(directory, read_fstab())
 }
 
 /// Fails if the directory's fscrypt key is missing. The directory need not exist. Other errors are left to the code
@@ -160,7 +164,7 @@ fn lacks_key(directory: &File) -> io::Result<bool> {
     Ok(key.status != KEY_PRESENT)
 }
 
-fn check_mounted(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
+fn check_mounted(directory: &Path, fstab: io::Result<Vec<u8>>) -> Result<(), Locked> {
     // If the directory is not empty, it is already in use. It therefore counts as mounted, regardless of what fstab
     // says.
     if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -169,10 +173,11 @@ fn check_mounted(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
     check_mount_points(directory, fstab)
 }
 
-fn check_mount_points(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
+fn check_mount_points(directory: &Path, fstab: io::Result<Vec<u8>>) -> Result<(), Locked> {
+    let fstab = fstab.map_err(|error| Locked::UnreadableFstab(directory.to_owned(), error.kind()))?;
     let (_, real) = resolve(directory);
     // Do not access the mount points of unrelated fstab entries, because a network file system may hang.
-    let mut above = mount_points(fstab).filter(|point| real.starts_with(point) || directory.starts_with(point));
+    let mut above = mount_points(&fstab).filter(|point| real.starts_with(point) || directory.starts_with(point));
     match above.find(|point| !is_mounted(point)) {
         Some(mount_point) => Err(Locked::NotMounted { directory: directory.to_owned(), mount_point }),
         None => Ok(()),
@@ -184,27 +189,11 @@ fn mount_points(fstab: &[u8]) -> impl Iterator<Item = PathBuf> {
     fstab.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
         fields.next().filter(|source| !source.starts_with(b"#"))?;
-        let point = PathBuf::from(OsString::from_vec(unescape(fields.next()?)));
+        let point = PathBuf::from(unescape(fields.next()?));
         let mut options = fields.nth(1).unwrap_or_default().split(|byte| *byte == b',');
         let is_bind = options.any(|option| matches!(option, b"bind" | b"rbind"));
         (point.is_absolute() && point.parent().is_some() && !is_bind).then_some(point)
     })
-}
-
-/// Decodes octal escapes such as `\040`.
-fn unescape(mut field: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    loop {
-        let (byte, rest) = match field {
-            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', rest @ ..] => {
-                ((a - b'0') * 64 + (b - b'0') * 8 + (c - b'0'), rest)
-            }
-            [byte, rest @ ..] => (*byte, rest),
-            [] => return bytes,
-        };
-        bytes.push(byte);
-        field = rest;
-    }
 }
 
 /// Returns whether a file system is mounted at `point`. The function compares the device numbers of `point` and its
@@ -224,6 +213,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_unreadable_fstab_matters_only_for_an_empty_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let check = || check_mounted(directory.path(), Err(io::ErrorKind::PermissionDenied.into()));
+        assert!(matches!(check(), Err(Locked::UnreadableFstab(..))));
+        fs::write(directory.path().join("identity.toml"), "").unwrap();
+        assert_eq!(check(), Ok(()));
+    }
+
+    #[test]
     fn only_an_empty_directory_under_a_missing_mount_is_refused() {
         let temporary = tempfile::tempdir().unwrap();
         let root = temporary.path().canonicalize().unwrap();
@@ -233,7 +231,7 @@ mod tests {
              /x {0}/bound none ro,bind\n/dev/mapper/c\t{0}/a\\040volume ext4 noauto 0 2\n",
             root.display()
         );
-        let check = |directory: &Path| check_mounted(directory, fstab.as_bytes());
+        let check = |directory: &Path| check_mounted(directory, Ok(fstab.clone().into_bytes()));
         let refused = |directory: &Path| {
             let expected = Locked::NotMounted { directory: directory.to_owned(), mount_point: point.clone() };
             assert_eq!(check(directory), Err(expected));

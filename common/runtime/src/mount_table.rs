@@ -116,6 +116,14 @@ pub fn real_path(path: &Path) -> io::Result<PathBuf> {
     std::fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
 }
 
+/// Returns the content of `/etc/fstab`, which is empty if the file does not exist.
+pub fn read_fstab() -> io::Result<Vec<u8>> {
+    match std::fs::read("/etc/fstab") {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read,
+    }
+}
+
 /// Decodes a field of the table or of fstab, in which a backslash and three octal digits stand for a byte.
 pub fn unescape(mut field: &[u8]) -> OsString {
     let mut bytes = Vec::with_capacity(field.len());

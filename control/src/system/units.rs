@@ -6,11 +6,11 @@ use std::process::Command;
 
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::Role;
-use cairn_runtime::durable_file;
+use cairn_runtime::{durable_file, mount_table};
 
 use super::directories::{configurable, real};
 use super::programs::{output_of, run};
-use crate::error::ControlError;
+use crate::error::{ControlError, FileContext};
 
 /// The directory in which the units look for configurations.
 pub(crate) const CONFIG_DIRECTORY: &str = "/etc/cairn";
@@ -96,7 +96,7 @@ pub(crate) fn allow_data(unit: &str, data: &Path) -> Result<(), ControlError> {
 
 /// Lets the unit of a chunk server write to its disks. The unit still starts if some of the disks are missing.
 pub(crate) fn allow_disks(unit: &str, disks: &[PathBuf]) -> Result<(), ControlError> {
-    let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
+    let fstab = mount_table::read_fstab().doing("read", "/etc/fstab")?;
     let text = start_after_mounts(disks, &String::from_utf8_lossy(&fstab)) + &writable_paths(disks, "-")?;
     install_drop_in(unit, DISKS, &text)
 }

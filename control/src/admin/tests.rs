@@ -148,6 +148,8 @@ async fn a_detail_that_fails_makes_the_status_incomplete_unless_the_leader_is_to
         let details = client(vec![(1, Err(error))]).details(address(1), BUSY_TIMEOUT).await;
         assert_eq!(details.unanswered > 0, is_incomplete);
     }
+    let wrong_type = client(vec![(1, Ok(status_reply()))]);
+    assert!(wrong_type.details(address(1), BUSY_TIMEOUT).await.unanswered > 0);
     let leader = FakeTransport::answering(|_, _: AdminRequest| Ok(status_reply()));
     leader.set_fault(address(1), Fault::Speaks(WireVersion::V1));
     assert_eq!(client_of(1, leader).details(address(1), BUSY_TIMEOUT).await.unanswered, 0);

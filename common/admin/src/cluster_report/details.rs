@@ -82,44 +82,45 @@ pub struct Details {
 impl Details {
     /// Fetches all details concurrently. `ask` sends one request to the leader.
     pub async fn ask<F: Future<Output = Result<AdminReply, MissingDetail>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
-        let (mut all, unanswered) = (Self::default(), AtomicU64::new(0));
-        let ask = |message| {
-            let (reply, unanswered) = (ask(message), &unanswered);
-            async move {
-                let reply = reply.await;
-                unanswered.fetch_add(matches!(reply, Err(MissingDetail::Unanswered)).into(), Ordering::Relaxed);
-                reply.ok()
-            }
-        };
+        let (mut all, asker) = (Self::default(), Asker { ask, unanswered: AtomicU64::new(0) });
         tokio::join!(
-            fetch(&ask, typed!(AdminRequest::Redundancy), &mut all.redundancy),
-            fetch(&ask, typed!(AdminRequest::Certificates), &mut all.certificates),
-            fetch(&ask, typed!(AdminRequest::Space), &mut all.space),
-            fetch(&ask, typed!(AdminRequest::Compression), &mut all.compression),
-            fetch(&ask, typed!(AdminRequest::SlowDisks), &mut all.slow_disks),
-            fetch(&ask, typed!(AdminRequest::Availability { without: Vec::new() }), &mut all.availability),
-            fetch(&ask, typed!(AdminRequest::Members), &mut all.members),
-            fetch(&ask, typed!(AdminRequest::Weights), &mut all.weights),
-            fetch(&ask, typed!(AdminRequest::AccessStatus), &mut all.access),
-            fetch(&ask, typed!(AdminRequest::RepairOutlook), &mut all.repair),
-            fetch(&ask, typed!(SnapshotRequest::Summary), &mut all.snapshots),
-            fetch(&ask, typed!(QuotaRequest::Summary), &mut all.quotas),
-            fetch(&ask, typed!(CatalogRequest::Summary), &mut all.catalog),
-            fetch(&ask, typed!(AdminRequest::Losses), &mut all.losses),
-            fetch(&ask, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),
-            fetch(&ask, typed!(AdminRequest::SnapshotHealth), &mut all.snapshot_health),
-            fetch(&ask, typed!(AdminRequest::StoredData), &mut all.stored_data),
-            fetch(&ask, typed!(AdminRequest::WaitingWork), &mut all.waiting_work),
-            fetch(&ask, typed!(AdminRequest::FailingWorkers), &mut all.failing_workers)
+            fetch(&asker, typed!(AdminRequest::Redundancy), &mut all.redundancy),
+            fetch(&asker, typed!(AdminRequest::Certificates), &mut all.certificates),
+            fetch(&asker, typed!(AdminRequest::Space), &mut all.space),
+            fetch(&asker, typed!(AdminRequest::Compression), &mut all.compression),
+            fetch(&asker, typed!(AdminRequest::SlowDisks), &mut all.slow_disks),
+            fetch(&asker, typed!(AdminRequest::Availability { without: Vec::new() }), &mut all.availability),
+            fetch(&asker, typed!(AdminRequest::Members), &mut all.members),
+            fetch(&asker, typed!(AdminRequest::Weights), &mut all.weights),
+            fetch(&asker, typed!(AdminRequest::AccessStatus), &mut all.access),
+            fetch(&asker, typed!(AdminRequest::RepairOutlook), &mut all.repair),
+            fetch(&asker, typed!(SnapshotRequest::Summary), &mut all.snapshots),
+            fetch(&asker, typed!(QuotaRequest::Summary), &mut all.quotas),
+            fetch(&asker, typed!(CatalogRequest::Summary), &mut all.catalog),
+            fetch(&asker, typed!(AdminRequest::Losses), &mut all.losses),
+            fetch(&asker, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),
+            fetch(&asker, typed!(AdminRequest::SnapshotHealth), &mut all.snapshot_health),
+            fetch(&asker, typed!(AdminRequest::StoredData), &mut all.stored_data),
+            fetch(&asker, typed!(AdminRequest::WaitingWork), &mut all.waiting_work),
+            fetch(&asker, typed!(AdminRequest::FailingWorkers), &mut all.failing_workers)
         );
-        Self { unanswered: unanswered.load(Ordering::Relaxed), ..all }
+        Self { unanswered: asker.unanswered.load(Ordering::Relaxed), ..all }
     }
 }
 
-async fn fetch<T, F: Future<Output = Option<AdminReply>>>(
-    ask: &impl Fn(AdminRequest) -> F,
+/// Sends the requests, and counts those that get no usable answer.
+struct Asker<A> {
+    ask: A,
+    unanswered: AtomicU64,
+}
+
+async fn fetch<T, F: Future<Output = Result<AdminReply, MissingDetail>>>(
+    asker: &Asker<impl Fn(AdminRequest) -> F>,
     request: Typed<AdminRequest, T>,
     detail: &mut Option<T>,
 ) {
-    *detail = ask(request.message).await.and_then(|reply| request.expected.of(reply).ok());
+    let reply = (asker.ask)(request.message).await;
+    let found = reply.and_then(|reply| request.expected.of(reply).or(Err(MissingDetail::Unanswered)));
+    asker.unanswered.fetch_add(matches!(found, Err(MissingDetail::Unanswered)).into(), Ordering::Relaxed);
+    *detail = found.ok();
 }

@@ -6,11 +6,12 @@ use cairn_proto::block::BlockId;
 use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{DiskId, Generation, InodeId};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::inspection::{BlockPage, PlacedBlock, PlacedPart};
 use cairn_proto::protocol::metadata::{Query, QueryResult};
+use cairn_proto::protocol::{FsError, ServiceError};
 use futures::future::join_all;
 
+use crate::errors::internal;
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::replica_probe::{Probe, probe};
@@ -28,10 +29,10 @@ pub(super) async fn page(
 ) -> Result<Option<BlockPage>, ServiceError> {
     let (view, table) = (context.fresh_view().await?, context.partition_table()?);
     let query = Query::SomeExtents { inode, from, to: u64::MAX, needed_to: 0, spare: PAGE_EXTENTS };
-    let Ok(QueryResult::Extents { extents, complete_to, size, .. }) =
-        read_state(move || namespace::answer(&*view, &query)).await?
-    else {
-        return Ok(None);
+    let (extents, complete_to, size) = match read_state(move || namespace::answer(&*view, &query)).await? {
+        Ok(QueryResult::Extents { extents, complete_to, size, .. }) => (extents, complete_to, size),
+        Err(FsError::Stale | FsError::IsDirectory | FsError::Invalid) => return Ok(None),
+        other => return Err(internal(format!("cannot read the extents of inode {inode}: {other:?}"))),
     };
     let (mut stored, mut inline_bytes) = (Vec::new(), 0);
     for extent in extents {

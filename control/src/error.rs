@@ -19,7 +19,7 @@ use cairn_runtime::locked_storage;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ControlError {
     /// A file operation failed.
-    #[error("cannot {doing} {}: {source}", path.display())]
+    #[error("cannot {doing} {}: {source}{}", path.display(), file_remedy(source))]
     File {
         /// The operation as a verb, such as "read", "write" or "create".
         doing: &'static str,
@@ -480,6 +480,11 @@ impl ControlError {
     pub(crate) fn unusable(path: impl Into<PathBuf>, reason: impl Into<String>) -> Self {
         Self::Unusable { path: path.into(), reason: reason.into() }
     }
+}
+
+fn file_remedy(error: &io::Error) -> &'static str {
+    let lacks_rights = error.kind() == io::ErrorKind::PermissionDenied && !rustix::process::geteuid().is_root();
+    if lacks_rights { "; run the command as the owner, or with sudo" } else { "" }
 }
 
 /// A server that did not become ready, with the end of its log.

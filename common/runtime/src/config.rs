@@ -132,7 +132,7 @@ pub struct IdentityFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("cannot read the configuration {file}: {source}; give the right path with --config")]
+    #[error("cannot read the configuration {file}: {source}; {}", read_remedy(source))]
     Read {
         /// The file.
         file: PathBuf,
@@ -180,6 +180,13 @@ fn default_replicas() -> u8 {
 /// The maximum length of a failure domain's name. The length is limited because a chunk server sends the name in its
 /// registration.
 const MAX_DOMAIN_BYTES: usize = 255;
+
+fn read_remedy(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => "run the program as the file's owner or with sudo",
+        _ => "give the right path with --config",
+    }
+}
 
 /// Reads and validates a configuration file. Relative paths in it are resolved against the file's directory.
 pub fn load(file: &Path) -> Result<NodeConfig, ConfigError> {

@@ -40,14 +40,22 @@ use std::path::PathBuf;
 use cairn_proto::printable::ShellPath;
 use cairn_runtime::durable_file::DurableFileError;
 
+fn file_remedy(error: &DurableFileError) -> &'static str {
+    match error.source.kind() {
+        std::io::ErrorKind::PermissionDenied => {
+            "run the program as the file's owner or with sudo, or correct the owner"
+        }
+        _ => {
+            "`cairnctl cluster init` creates the identity files, and [identity] in the configuration gives their paths"
+        }
+    }
+}
+
 /// An error in creating or loading identity files. Where possible, the message says how to correct the problem.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read or written.
-    #[error(
-        "{0}; `cairnctl cluster init` creates the identity files, and [identity] in the configuration gives \
-             their paths"
-    )]
+    #[error("{0}; {remedy}", remedy = file_remedy(.0))]
     File(#[from] DurableFileError),
     /// A file does not contain PEM data of the expected kind.
     #[error("{path} contains no valid {expected}: {reason}; issue it again with cairnctl")]

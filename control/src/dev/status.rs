@@ -43,6 +43,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
             None => NodeReport::unknown(name.clone(), role, node, address),
         };
         used.extend(index);
+        entry.is_former_member = role == "metadata" && has_leader && index.is_none();
         entry.pid = running(layout, name)?;
         entry.state = match (entry.pid, role) {
             (None, _) => "down",

@@ -154,6 +154,9 @@ pub struct NodeReport {
     pub address: SocketAddr,
     /// The process ID, if the server is part of a local cluster.
     pub pid: Option<u32>,
+    /// Whether this is a metadata server of a local cluster that the group does not list, as after a restore.
+    #[serde(skip)]
+    pub is_former_member: bool,
     /// The number of Raft log entries by which a metadata server lags.
     pub lag_entries: Option<u64>,
     /// How far the server's clock is ahead of the leader's clock, in milliseconds.
@@ -498,6 +501,7 @@ impl NodeReport {
             node,
             address,
             pid: None,
+            is_former_member: false,
             lag_entries: None,
             clock_skew_ms: None,
             program: None,

@@ -53,14 +53,21 @@ fn is_revoked(report: &Report, node: &NodeReport) -> bool {
     report.access.as_ref().is_some_and(|access| access.is_revoked(node.role, &node.name))
 }
 
-/// Reports metadata servers that are down or catching up.
+/// Reports metadata servers that are down, catching up, or no longer members.
 pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
     if report.leader.is_none() {
         return;
     }
-    let down = names(report, "metadata", |node| matches!(node.state, "down" | "lost" | "starting"));
+    let former = names(report, "metadata", |node| node.is_former_member);
+    if !former.is_empty() {
+        let text = format!("{} no longer in the metadata group.", they_are("metadata server", &former));
+        let action = "run `cairnctl dev down`, move the data directory of each such server elsewhere, and run \
+                      `cairnctl dev up`, which adds it as a new member";
+        findings.push(Finding::new("former-member", Severity::Degraded, former, text, action));
+    }
+    let down = names(report, "metadata", |node| node.is_down() && !node.is_former_member);
     if !down.is_empty() {
-        let voters = names(report, "metadata", |node| node.state != "learner").len();
+        let voters = names(report, "metadata", |node| node.state != "learner" && !node.is_former_member).len();
         let spare = (voters - down.len()).saturating_sub(voters / 2 + 1);
         let rest = match spare {
             0 => "if one more fails, the cluster stops".to_owned(),

@@ -215,3 +215,11 @@ fn what_may_fail_is_a_number_only_if_it_is_known() {
     assert!(shown(stored(|data| data.have_reported = false)).contains("may fail  unknown until"));
     assert!(shown(stored(|data| data.pools[0].tolerated = None)).contains("may fail  unknown while"));
 }
+
+#[test]
+fn a_former_member_is_not_to_be_started() {
+    let mut report = well();
+    (report.nodes[1].state, report.nodes[1].is_former_member) = ("down", true);
+    assert_says(&report, "former-member", &["meta2", "new member"], &["start"]);
+    assert_eq!(assess(&report).findings.len(), 1);
+}

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Shape, any_file_contains, cairnctl, is_alive, mounts_under, names, released_programs, run, said,
-    write_synced,
+    DevCluster, Shape, any_file_contains, cairnctl, is_alive, mounts_under, names, program, released_programs, run,
+    said, write_synced,
 };
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -91,6 +91,25 @@ fn a_refused_data_directory_is_not_changed() {
     fs::write(directory.path().join("thesis"), "").expect("write");
     dev("up", directory.path(), 1, "is not empty");
     assert_eq!(names(directory.path()), ["thesis"]);
+    std::os::unix::fs::symlink("cluster.toml", directory.path().join("cluster.toml")).expect("symlink");
+    dev("up", directory.path(), 1, "symbolic links");
+}
+
+#[test]
+fn a_cluster_that_is_out_of_reach_is_not_taken_for_stopped() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    for (flag, reason) in [("--mount-proc", "it is running, but"), ("--mount", "this PID namespace")] {
+        let mut down = Command::new("unshare");
+        down.args(["--pid", "--fork", flag]).arg(program("cairnctl")).args(["dev", "down", "--data"]);
+        let (code, text) = said(down.arg(cluster.data()));
+        assert!(code == 1 && text.contains(reason), "{text}");
+    }
+    // A PID from another namespace means nothing here.
+    let pid = cluster.pid("chunk1").expect("it runs");
+    fs::write(cluster.data().join("run/chunk1.pid"), "2\n").expect("write");
+    dev("down", cluster.data(), 0, "data remains");
+    assert!(!is_alive(pid));
+    cluster.assert_refused(&["dev", "mount", "--mount", utf8(&cluster.outside())], "cairnctl dev up --data");
 }
 
 /// A copy of the directory has no processes and mounts, whereas a renamed directory keeps them.

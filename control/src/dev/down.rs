@@ -17,7 +17,7 @@ use super::settings::{MountEntry, Settings};
 use crate::error::{ControlError, Failure};
 use crate::output;
 use crate::output::progress::Progress;
-use crate::system::directories::is_unused;
+use crate::system::directories::{exists, is_unused};
 
 /// How long a client may take to exit. Without servers, it needs about 20 s to give up and to save its changes locally.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(35);
@@ -30,7 +30,7 @@ pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
     process::resume(&layout, &settings.server_names())?;
     let mut caveats = Vec::new();
     for MountEntry { name, .. } in &settings.mount {
-        if layout.pid_file(name).exists() && running(&layout, name)?.is_none() {
+        if exists(&layout.pid_file(name))? && running(&layout, name)?.is_none() {
             let log = layout.log(name);
             caveats.push(format!("{name} had already exited, and may have lost changes: see {}", ShellPath(&log)));
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::error::{ControlError, FileContext};
-use crate::system::directories::is_unused;
+use crate::system::directories::{exists, is_unused};
 
 /// How long a command waits for another command on the same cluster to finish.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,11 +34,7 @@ impl Layout {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing()),
             found => Self { dir: found.doing("find", dir)? },
         };
-        if layout.cluster_file().try_exists().doing("read", layout.cluster_file())? {
-            Ok(layout)
-        } else {
-            Err(missing())
-        }
+        if exists(&layout.cluster_file())? { Ok(layout) } else { Err(missing()) }
     }
 
     /// Opens the directory of a cluster, and creates it if necessary. Rejects a directory with unrelated files.
@@ -46,8 +42,7 @@ impl Layout {
         fs::create_dir_all(dir).doing("create", dir)?;
         let layout = Self { dir: fs::canonicalize(dir).doing("find", dir)? };
         // Another command may be creating the cluster. It writes the settings before any file that counts as unrelated.
-        let is_new = || !layout.cluster_file().exists();
-        if is_new() && layout.has_unrelated_files()? && is_new() {
+        if !exists(&layout.cluster_file())? && layout.has_unrelated_files()? && !exists(&layout.cluster_file())? {
             return Err(ControlError::NotEmpty { path: layout.dir });
         }
         for directory in [layout.dir.join("run"), layout.dir.join("log"), layout.dir.join("config")] {

@@ -6,19 +6,73 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use cairn_proto::printable::ShellPath;
+use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::layout::Layout;
 use crate::error::{ControlError, FileContext};
 
-/// Returns the PID of the named process, or `None` if it is not running.
+/// How long another command may hold the lock of a log, while it tests the lock or starts the process.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the PID of the named process, or `None` if it is not running. Fails if /proc does not show the process.
 pub(super) fn running(layout: &Layout, name: &str) -> Result<Option<u32>, ControlError> {
-    let file = layout.pid_file(name);
-    let text = if_present(fs::read_to_string(&file)).doing("read", &file)?;
-    let Some(pid) = text.and_then(|text| text.trim().parse().ok()) else { return search(layout, name) };
+    let own = if_present(fs::read_link("/proc/self")).doing("read", "/proc/self")?;
+    if own != Some(std::process::id().to_string().into()) {
+        let reason =
+            "it does not show the processes of this PID namespace; mount a new one, as `unshare --mount-proc` does";
+        return Err(ControlError::unusable("/proc", reason));
+    }
+    let (file, start) = (layout.pid_file(name), Instant::now());
+    loop {
+        let is_last = start.elapsed() > LOCK_TIMEOUT;
+        let text = if_present(fs::read_to_string(&file)).doing("read", &file)?;
+        let recorded: Option<u32> = text.and_then(|text| text.trim().parse().ok());
+        let found = recorded.map_or_else(|| search(layout, name), |pid| confirm(layout, name, pid))?;
+        if found.is_some() || !is_locked(&layout.log(name))? {
+            return Ok(found);
+        }
+        // A process in a nested PID namespace has another PID here.
+        let found = search(layout, name)?;
+        if found.is_some() || recorded.is_some_and(is_exiting) {
+            return Ok(found);
+        }
+        if is_last {
+            let reason = "it is running, but /proc does not show it; run the command as the user and in the container \
+                          or PID namespace that started the cluster";
+            return Err(ControlError::failed(name, reason));
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Returns whether a process holds the lock of a log. Those that releases before 0.5.0 have started do not.
+fn is_locked(log: &Path) -> Result<bool, ControlError> {
+    // Only NFS needs write access for this lock.
+    let opened = fs::File::options().append(true).open(log).or_else(|_| fs::File::open(log));
+    let Some(file) = if_present(opened).doing("open", log)? else { return Ok(false) };
+    match flock(file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(false),
+        Err(Errno::WOULDBLOCK) => Ok(true),
+        Err(other) => Err(io::Error::from(other)).doing("lock", log),
+    }
+}
+
+/// A process loses its command line before it releases its locks. Kernel threads, whose session is 0, and zombies
+/// without other threads have no command line either, but hold no locks.
+fn is_exiting(pid: u32) -> bool {
+    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}"));
+    let Ok(status) = read("status") else { return false };
+    let has_exited = status.contains("State:\tZ") && status.contains("Threads:\t1\n");
+    !has_exited && !status.contains("NSsid:\t0\n") && read("cmdline").is_ok_and(|line| line.is_empty())
+}
+
+/// Returns the PID from a PID file if it is that of the named process.
+fn confirm(layout: &Layout, name: &str, pid: u32) -> Result<Option<u32>, ControlError> {
     let Some(directory) = started_in(name, pid)? else { return Ok(None) };
     // The path of the log follows a rename, whereas the former path may now lead to a copy.
     if let Some(current) = logs_in(name, pid) {
@@ -35,12 +89,12 @@ pub(super) fn running(layout: &Layout, name: &str) -> Result<Option<u32>, Contro
         "cannot tell whether process {pid} belongs to this cluster, because it was started in {}, which is missing. If \
          the cluster was moved from there, run `kill {pid}`. Otherwise remove {}",
         ShellPath(&directory),
-        ShellPath(&file)
+        ShellPath(&layout.pid_file(name))
     );
     Err(ControlError::failed(name, reason))
 }
 
-/// Finds a process whose PID file is missing or damaged.
+/// Finds a process without its PID file.
 fn search(layout: &Layout, name: &str) -> Result<Option<u32>, ControlError> {
     for entry in fs::read_dir("/proc").doing("list", "/proc")? {
         let Ok(pid) = entry.doing("list", "/proc")?.file_name().to_string_lossy().parse() else { continue };

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use cairn_runtime::config::RECOVERY_DIR_VARIABLE;
 use cairn_runtime::durable_file;
+use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit, setsid};
 
@@ -42,8 +43,10 @@ pub(crate) fn raise_file_limit() {
 /// Starts a process that outlives `cairnctl`, and redirects its output to its log file. Returns the PID.
 pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&Path]) -> Result<u32, ControlError> {
     let log_path = layout.log(name);
-    let log = File::options().create(true).append(true).open(&log_path).doing("open", &log_path)?;
-    let second = log.try_clone().doing("open", &log_path)?;
+    let open = || File::options().create(true).read(true).append(true).open(&log_path).doing("open", &log_path);
+    let (log, second) = (open()?, open()?);
+    // The process inherits this lock, which shows that it runs even where /proc does not.
+    flock(&log, FlockOperation::LockShared).map_err(io::Error::from).doing("lock", &log_path)?;
     let mut command = Command::new(program);
     command.arg("--config").arg(layout.config(name)).args(arguments);
     // Disable backtraces for errors. The user sees only the last lines of the log, and a backtrace would push the error

@@ -14,11 +14,11 @@ use super::layout::Layout;
 use super::settings::{MetadataEntry, Settings};
 use crate::admin::AdminClient;
 use crate::admin::connect::connect;
-use crate::error::{ControlError, FileContext};
+use crate::error::ControlError;
 use crate::files::identity_files::identity_config;
 use crate::files::members;
 use crate::output;
-use crate::system::directories::is_unused;
+use crate::system::directories::{exists, is_unused};
 
 /// The variable with which tests give a new cluster fewer partitions, so that it starts faster.
 const TEST_PARTITIONS: &str = "CAIRN_TEST_PARTITIONS";
@@ -40,7 +40,7 @@ pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Contro
     let authority = authority(layout, settings)?;
     let configure = |role, name: &str, metrics| -> Result<NodeConfig, ControlError> {
         let identity = identity(layout, name);
-        if !(identity.certificate.exists() && identity.key.exists()) {
+        if !(exists(&identity.certificate)? && exists(&identity.key)?) {
             authority.issue(role, name)?.write(&identity.certificate, &identity.key)?;
         }
         let mut config = NodeConfig { metrics, identity, ..identity_config(name, &settings.metadata_addresses()) };
@@ -105,7 +105,7 @@ fn identity(layout: &Layout, name: &str) -> IdentityFiles {
 fn authority(layout: &Layout, settings: &Settings) -> Result<ClusterAuthority, ControlError> {
     let pki = layout.pki();
     let (certificate, key) = (pki.join("ca.pem"), pki.join("ca.key"));
-    if certificate.try_exists().doing("read", &certificate)? {
+    if exists(&certificate)? {
         return Ok(ClusterAuthority::load(&certificate, &key)?);
     }
     durable_file::create_directory(&pki)?;
@@ -122,7 +122,7 @@ pub(crate) fn format_new(layout: &Layout, settings: &mut Settings) -> Result<Vec
     let mut directories = Vec::with_capacity(settings.metadata.len());
     for server in &mut settings.metadata {
         let data = layout.data(&server.name);
-        if !server.formatted && !layout.server_identity(&server.name).exists() {
+        if !server.formatted && !exists(&layout.server_identity(&server.name))? {
             format(layout, server, settings.cluster, &layout.members())?;
         }
         directories.push(if is_unused(&data)? { DirectoryState::Wiped } else { DirectoryState::Ready });
@@ -144,7 +144,7 @@ pub(crate) fn format(
     let (name, program) = (server.name.clone(), command.get_program().into());
     let output = command.output().map_err(|source| ControlError::Spawn { name, program, source })?;
     let formatted = layout.server_identity(&server.name);
-    if output.status.success() && formatted.exists() {
+    if output.status.success() && exists(&formatted)? {
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);

@@ -18,6 +18,7 @@ use crate::admin::BUSY_TIMEOUT;
 use crate::error::{ControlError, Failure, FileContext};
 use crate::output;
 use crate::output::progress::Progress;
+use crate::system::directories::exists;
 use crate::system::programs::program;
 
 /// Starts the local cluster that is stored in the directory `data`. Processes that are already running are left alone.
@@ -30,15 +31,15 @@ pub(crate) async fn up(
     requested: RequestedSettings,
 ) -> Result<(), ControlError> {
     let mut progress = Progress::new();
-    let existing = data.join("cluster.toml").exists();
+    let existing = exists(&data.join("cluster.toml"))?;
     // The numbers of servers and replicas are validated before anything is written.
     let fresh = if existing { None } else { Some(Settings::new(requested)?) };
     let layout = Layout::create(data)?;
     let _lock = layout.lock()?;
     // Another command may have created the cluster while this one waited for the lock.
-    let mut settings = match fresh.filter(|_| !layout.cluster_file().exists()) {
-        Some(fresh) => fresh,
-        None => Settings::load(&layout)?,
+    let mut settings = match fresh {
+        Some(fresh) if !exists(&layout.cluster_file())? => fresh,
+        _ => Settings::load(&layout)?,
     };
     settings.check(requested, &layout)?;
     check_not_moved(&layout, &settings.process_names())?;
@@ -102,6 +103,11 @@ pub(crate) async fn up(
 pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> {
     let (layout, _lock, mut settings) = Settings::lock(data)?;
     check_not_moved(&layout, &settings.process_names())?;
+    if settings.metadata.iter().all(|server| matches!(running(&layout, &server.name), Ok(None))) {
+        let (data, path) = (ShellPath(layout.dir()), ShellPath(path));
+        let remedy = format!("start and mount it with `cairnctl dev up --data {data} --mount {path}`");
+        return Err(ControlError::failed("the cluster is not running", remedy));
+    }
     let client = admin_client(&layout, &settings)?;
     client.status(BUSY_TIMEOUT).await?;
     let path = mount_point::absolute(path)?;

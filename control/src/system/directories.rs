@@ -57,6 +57,11 @@ pub(crate) fn configurable(path: &Path) -> Result<PathBuf, ControlError> {
     Ok(path)
 }
 
+/// Returns whether a path exists. Fails if that cannot be determined.
+pub(crate) fn exists(path: &Path) -> Result<bool, ControlError> {
+    path.try_exists().doing("find", path)
+}
+
 /// Returns the paths of a directory's entries. A missing directory has none.
 pub(crate) fn entries(directory: &Path) -> Result<Vec<PathBuf>, ControlError> {
     match std::fs::read_dir(directory) {

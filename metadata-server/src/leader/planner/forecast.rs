@@ -15,6 +15,7 @@ use cairn_proto::storage_class::StorageClass;
 
 use super::proposal::{Proposal, Settings};
 use super::sizes::{Contents, Size};
+use crate::leader::replication::copy_selection::{can_stand_in, shares};
 use crate::leader::replication::headroom::part_bytes;
 use crate::placement::{PlacementDisk, settle, tolerated};
 
@@ -124,13 +125,17 @@ impl Forecast<'_> {
         let is_ready =
             |pool: &PoolId| table.contains(*pool) && owners(&table, *pool).all(|disk| labels.contains_key(disk));
         let ready: Vec<PoolId> = settings.pools.iter().copied().filter(is_ready).collect();
-        let ([present, kept, created], retained_bytes) = self.contents(proposal, settings, &ready);
+        let ([present, kept, created], retained_bytes, growth) = self.contents(proposal, settings, &ready);
         let current = |_: PartitionId, row: &PartitionRow| row.current.clone();
         let copied = kept.by_disk(&table, |partition, row| {
             row.current.iter().copied().filter(|disk| !self.table.row(partition).current.contains(disk)).collect()
         });
-        let former_share = present.spread(self.partitions).by_disk(self.table, current);
-        let shares = [&kept, &created].map(|contents| contents.spread(self.partitions).by_disk(&table, current));
+        let mut share_growth = BTreeMap::<DiskId, i128>::new();
+        for (pool, bytes) in growth {
+            for (disk, share) in shares(if bytes < 0 { self.table } else { &table }, pool) {
+                *share_growth.entry(disk).or_default() += bytes * i128::from(share);
+            }
+        }
         let (kept, created) = (kept.by_disk(&table, current), created.by_disk(&table, current));
         let (least, most) =
             (present.by_disk(self.table, current), present.by_disk(self.table, |_, row| row.write_set()));
@@ -145,7 +150,7 @@ impl Forecast<'_> {
                 .map_or(0, i128::from)
                 .clamp(of(&least), if is_sampled { of(&most) } else { i128::MAX });
             // A disk lends its floor to a conversion that reduces its share, even if it gains a few blocks by chance.
-            let lends = settings.class.is_some() && shares.iter().map(of).sum::<i128>() < of(&former_share);
+            let lends = settings.class.is_some() && of(&share_growth) < 0;
             let floor = if lends { 0 } else { background_space::floor(space.capacity_bytes) };
             disks.push(DiskEnd { space, label, gain: of(&kept) + of(&created) - now, floor });
         }
@@ -153,31 +158,44 @@ impl Forecast<'_> {
     }
 
     /// Returns the present data, the part of it that stays in its pools, and the data that conversions create. Also
-    /// returns the space of the converted blocks that are retained.
-    fn contents(&self, proposal: &Proposal, settings: &Settings, ready: &[PoolId]) -> ([Contents; 3], u64) {
+    /// returns the space of the converted blocks that are retained, and the plain bytes that each pool gains. Only a
+    /// block that may borrow space counts as leaving its pool.
+    fn contents(
+        &self,
+        proposal: &Proposal,
+        settings: &Settings,
+        ready: &[PoolId],
+    ) -> ([Contents; 3], u64, BTreeMap<PoolId, i128>) {
         let [mut present, mut kept, mut created] = <[Contents; 3]>::default();
-        let (default, mut retained) = (self.table.replicas, 0.0);
+        let (default, mut retained, mut growth) = (self.table.replicas, 0.0, BTreeMap::<PoolId, i128>::new());
         let sized = proposal.blocks.iter().zip(Size::of_all(proposal, &self.stored));
         for ((&(block, scale), size), to) in sized.zip(&settings.destinations) {
+            let shards_are_larger = |pool: &PoolId| {
+                pool.code().is_some() && size.in_pool(block.pool, default) < size.in_pool(*pool, default)
+            };
             let keeps_replicas = |pool: &PoolId| {
-                let is_coding = proposal.can_keep_replicas && pool.code().is_some() && block.pool.code().is_none();
-                let is_as_good =
-                    block.pool.label() == pool.label() && block.pool.copies(default) >= pool.copies(default);
-                is_coding && is_as_good && size.in_pool(block.pool, default) < size.in_pool(*pool, default)
+                let may_keep = proposal.can_keep_replicas && can_stand_in(self.table, block.pool, *pool);
+                may_keep && block.pool.code().is_none() && shards_are_larger(pool)
             };
             let pools: Vec<PoolId> =
                 to.new_pools.iter().copied().filter(|pool| ready.contains(pool) && !keeps_replicas(pool)).collect();
             let stays = to.stays || pools.len() < to.new_pools.len();
+            let plain = (size.plain as f64 * scale.unwrap_or(1.0)) as i128;
             present.add(block, size, scale, self.partitions);
             if stays || to.is_retained {
                 kept.add(block, size, scale, self.partitions);
+            } else if !pools.iter().any(shards_are_larger) {
+                *growth.entry(block.pool).or_default() -= plain;
             }
             if to.is_retained && !stays && !pools.is_empty() {
                 retained += size.in_pool(block.pool, default) as f64 * scale.unwrap_or(1.0);
             }
-            pools.into_iter().for_each(|pool| created.add(BlockId { pool, ..block }, size, scale, self.partitions));
+            for pool in pools {
+                created.add(BlockId { pool, ..block }, size, scale, self.partitions);
+                *growth.entry(pool).or_default() += plain;
+            }
         }
-        ([present, kept, created], retained as u64)
+        ([present, kept, created], retained as u64, growth)
     }
 
     /// Returns the tolerated failures of the directory whose class changes, or else of every pool.

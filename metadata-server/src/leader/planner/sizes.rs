@@ -65,7 +65,7 @@ fn data_parts(pool: PoolId) -> u64 {
 /// The size of a block without and with compression.
 #[derive(Clone, Copy)]
 pub(super) struct Size {
-    plain: u64,
+    pub(super) plain: u64,
     stored: u64,
 }
 
@@ -120,16 +120,6 @@ impl Contents {
                 Some(scale) => *self.estimated.entry(part.pool()).or_default() += bytes as f64 * scale / rows as f64,
             }
         }
-    }
-
-    /// Returns the same data, evenly spread over the partitions of each pool.
-    pub(super) fn spread(&self, partitions: u32) -> Self {
-        let mut estimated = self.estimated.clone();
-        for (part, bytes) in &self.counted {
-            *estimated.entry(part.pool()).or_default() +=
-                *bytes as f64 / part.pool().partitions(partitions).len() as f64;
-        }
-        Self { counted: BTreeMap::new(), estimated }
     }
 
     /// Returns the bytes on each disk, if `owners` returns the disks that store a partition.

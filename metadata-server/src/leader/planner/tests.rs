@@ -13,11 +13,11 @@ use rand::{Rng, SeedableRng};
 use super::forecast::{Forecast, Space};
 use super::proposal::Proposal;
 use super::sizes::sources;
-use crate::namespace::cluster;
 use crate::namespace::command::{Action, NewSnapshot};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::test_kit::builders::{inline_extent, whole_block};
 use crate::namespace::test_kit::machine::Machine;
+use crate::namespace::{block_sample, cluster};
 use crate::placement::{PlacementDisk, plan_pool};
 use crate::tests::{block, disk_on, row, table_of};
 
@@ -241,6 +241,23 @@ fn a_plan_explains_the_replicated_class_that_a_code_adds() {
     let mut cluster = Cluster::of("abcdef");
     cluster.machine.act(coded(0));
     assert!(cluster.notes(weight(100), 1000).contains("the class 2 stores the small"));
+}
+
+#[test]
+fn only_so_many_references_to_a_block_are_examined() {
+    for (earlier, is_seen) in [(7, true), (8, false)] {
+        let Cluster { mut machine, file, .. } = Cluster::of("abcdef");
+        let session = machine.open_session();
+        let directory = machine.create(session, InodeId::ROOT, "other", NewNode::Directory, None).inode;
+        let last = machine.create(session, directory, "file", NewNode::File, None).inode;
+        for (inode, number) in (0..earlier).map(|number| (file, number)).chain([(last, 0)]) {
+            let extent = whole_block(number * MIB, block(0), MIB as u32);
+            machine.mutate(session, machine.stored_commit(inode, vec![extent], None)).unwrap();
+        }
+        let pool = PoolId::with_replicas(6);
+        machine.act(Action::SetClass { directory, class: StorageClass { pool, after_s: 0 } });
+        assert_eq!(block_sample::destination(&machine.base, block(0)).unwrap().new_pools.contains(&pool), is_seen);
+    }
 }
 
 #[test]

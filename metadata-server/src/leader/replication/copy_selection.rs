@@ -83,8 +83,7 @@ impl Selection {
 
     /// Returns whether a block may stay in the pool `from` if it would be larger in the pool `to`.
     pub(super) fn may_keep(&self, from: PoolId, to: PoolId) -> bool {
-        let is_safe = self.table.replicas_of(from) >= self.table.replicas_of(to);
-        self.can_keep_replicas && is_safe && from.label() == to.label()
+        self.can_keep_replicas && can_stand_in(&self.table, from, to)
     }
 
     /// Returns the owners of a block, of which there is at least one.
@@ -128,15 +127,22 @@ impl Selection {
     }
 
     fn share(&mut self, pool: PoolId, disk: DiskId) -> u64 {
-        let shares = self.shares.entry(pool).or_insert_with(|| {
-            let mut shares = BTreeMap::new();
-            for rows in pool.parts().map(|part| self.table.rows_of(part)) {
-                for owner in rows.iter().flat_map(|row| if row.next.is_empty() { &row.current } else { &row.next }) {
-                    *shares.entry(*owner).or_default() += part_bytes(pool, 1 << 30) / rows.len() as u64;
-                }
-            }
-            shares
-        });
-        shares.get(&disk).copied().unwrap_or(0)
+        self.shares.entry(pool).or_insert_with(|| shares(&self.table, pool)).get(&disk).copied().unwrap_or(0)
     }
+}
+
+/// Returns whether the pool `from` is as safe as the pool `to`, and uses the same kind of disks.
+pub(crate) fn can_stand_in(table: &PartitionTable, from: PoolId, to: PoolId) -> bool {
+    table.replicas_of(from) >= table.replicas_of(to) && from.label() == to.label()
+}
+
+/// Returns the bytes that each disk stores of a GiB of data in a pool, after the present moves.
+pub(crate) fn shares(table: &PartitionTable, pool: PoolId) -> BTreeMap<DiskId, u64> {
+    let mut shares = BTreeMap::new();
+    for rows in pool.parts().map(|part| table.rows_of(part)) {
+        for owner in rows.iter().flat_map(|row| if row.next.is_empty() { &row.current } else { &row.next }) {
+            *shares.entry(*owner).or_default() += part_bytes(pool, 1 << 30) / rows.len() as u64;
+        }
+    }
+    shares
 }

@@ -187,7 +187,7 @@ fn check_servers(
     server_shortage(table, &disks, drained).map_or(Ok(()), |reason| Err(invalid(reason)))
 }
 
-/// Returns the cause and the remedy if placement cannot do without the `drained` disks, which have weight zero.
+/// Returns the cause and the remedy if placement needs the `drained` disks, which have weight zero.
 fn server_shortage(table: &PartitionTable, disks: &[PlacementDisk], drained: &BTreeSet<DiskId>) -> Option<String> {
     // An unresponsive disk may never return, so it does not count as a destination for the data.
     let disks: Vec<PlacementDisk> = disks.iter().filter(|disk| disk.gains || disk.weight == 0).cloned().collect();

@@ -7,7 +7,7 @@ pub(crate) mod chunk_server_registry;
 pub(crate) mod conversion;
 pub(crate) mod conversion_progress;
 mod copies;
-mod copy_selection;
+pub(crate) mod copy_selection;
 pub(crate) mod drain;
 pub(crate) mod early_repair;
 pub(crate) mod headroom;

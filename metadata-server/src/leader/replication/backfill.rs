@@ -61,6 +61,15 @@ struct Move {
     entries: Option<usize>,
 }
 
+/// Moves of the same priority.
+#[derive(Default)]
+pub(crate) struct Group {
+    /// The moves whose blocks have not been added to the repair queue yet.
+    pub(crate) waiting: Vec<PartitionId>,
+    /// The number of queue entries that the other moves have added.
+    open: usize,
+}
+
 impl Backfill {
     /// Advances the moves. Returns whether any move is in progress.
     pub(crate) async fn step(&mut self, context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceError> {
@@ -71,18 +80,10 @@ impl Backfill {
             return Ok(false);
         }
         let owners = Owners::now(&leader.chunk_servers, &table, &context.options.timings, now);
-        // Moves that wait for space have their own share of the queue, so that they delay no other move. A move from
-        // lost disks alone finishes at once.
         let exhausted = leader.headroom(context).exhausted();
-        let waits = |partition| {
-            let row = table.row(partition);
-            new_owners(row).any(|disk| exhausted.contains(&disk))
-                && row.current.iter().any(|disk| owners.eligible.contains(disk))
-        };
-        for group in [false, true] {
-            let is_urgent = |partition| waits(partition) == group && lacks_owner(&table, partition, &owners.eligible);
-            self.enqueue(context, &table, is_urgent).await?;
-            self.enqueue(context, &table, |partition| waits(partition) == group).await?;
+        for [urgent, others] in self.waiting(&table, &owners.eligible, &exhausted) {
+            let open = self.enqueue(context, &table, &urgent.waiting, urgent.open).await?;
+            self.enqueue(context, &table, &others.waiting, open + others.open).await?;
         }
         leader.replica_counter.queued(table.epoch, self.queued());
         if now < self.next_finish {
@@ -131,18 +132,29 @@ impl Backfill {
         candidates
     }
 
-    /// Returns two values for the moves that `is_selected` accepts: the moves whose blocks have not been added to the
-    /// repair queue yet, and the number of queue entries that the remaining moves have added.
-    pub(crate) fn waiting(&self, is_selected: impl Fn(PartitionId) -> bool) -> (Vec<PartitionId>, usize) {
-        let (mut waiting, mut open) = (Vec::new(), 0);
-        for (partition, known) in self.moves.iter().filter(|(partition, _)| is_selected(**partition)) {
+    /// Returns the moves that have space, and those that wait for it. Each kind has its own share of the repair queue,
+    /// so that a full disk delays no other move. Within a share, the moves that replace a lost owner come first.
+    pub(crate) fn waiting(
+        &self,
+        table: &PartitionTable,
+        eligible: &BTreeSet<DiskId>,
+        exhausted: &BTreeSet<DiskId>,
+    ) -> [[Group; 2]; 2] {
+        let mut shares = <[[Group; 2]; 2]>::default();
+        for (partition, known) in &self.moves {
+            let row = table.row(*partition);
+            // A move from lost disks alone finishes at once.
+            let is_stalled = new_owners(row).any(|disk| exhausted.contains(&disk))
+                && row.current.iter().any(|disk| eligible.contains(disk));
+            let [urgent, others] = &mut shares[usize::from(is_stalled)];
+            let group = if lacks_owner(table, *partition, eligible) { urgent } else { others };
             match known.entries {
-                Some(entries) => open += entries,
-                None => waiting.push(*partition),
+                Some(entries) => group.open += entries,
+                None if group.waiting.len() < PER_STEP => group.waiting.push(*partition),
+                None => {}
             }
         }
-        waiting.truncate(PER_STEP);
-        (waiting, open)
+        shares
     }
 
     /// Records the number of repair queue entries that were added for a move.
@@ -169,15 +181,15 @@ impl Backfill {
         }
     }
 
-    /// Adds the blocks of the selected moves to the repair queue. To keep the queue short, stops once these moves
-    /// together have `queued_for_moves` entries.
+    /// Adds the blocks of moves to the repair queue. To keep the queue short, stops once the number of `open` entries
+    /// reaches `queued_for_moves`. Returns the new number.
     async fn enqueue(
         &mut self,
         context: &Arc<Context>,
         table: &Arc<PartitionTable>,
-        is_selected: impl Fn(PartitionId) -> bool,
-    ) -> Result<(), ServiceError> {
-        let (waiting, mut open) = self.waiting(is_selected);
+        waiting: &[PartitionId],
+        mut open: usize,
+    ) -> Result<usize, ServiceError> {
         let mut batch: Vec<(BlockId, DiskId)> = Vec::new();
         let mut covered: Vec<(PartitionId, usize)> = Vec::new();
         for chunk in waiting.chunks(PER_READ) {
@@ -196,7 +208,7 @@ impl Backfill {
             context.propose(Action::RecordDamage { damaged: entries.to_vec() }).await?;
         }
         covered.into_iter().for_each(|(partition, entries)| self.enqueued(partition, entries));
-        Ok(())
+        Ok(open)
     }
 
     /// Returns the given partitions whose new owners have all blocks. The moves of these partitions can be finished.
@@ -317,5 +329,26 @@ impl Owners {
             if lacks { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         Ok(lacks)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{row, table_of};
+
+    #[test]
+    fn moves_to_a_full_disk_have_their_own_share_of_the_queue() {
+        // Disk 9 is lost.
+        let table = table_of(1, vec![row(&[1], &[2]), row(&[1], &[2]), row(&[1], &[3]), row(&[9], &[2])]);
+        let mut backfill = Backfill::default();
+        backfill.follow(&table, Duration::ZERO);
+        backfill.enqueued(PartitionId(0), 50);
+        let counts = |full| {
+            let shares = backfill.waiting(&table, &[1, 2, 3].map(DiskId).into(), &[DiskId(full)].into());
+            shares.map(|share| share.map(|group| (group.waiting.len(), group.open)))
+        };
+        assert_eq!(counts(1), [[(1, 0), (2, 50)], [(0, 0), (0, 0)]]);
+        assert_eq!(counts(2), [[(1, 0), (1, 0)], [(0, 0), (1, 50)]]);
     }
 }

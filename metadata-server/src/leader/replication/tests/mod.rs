@@ -315,7 +315,8 @@ impl World {
     fn fill(&mut self) {
         let table = self.table();
         self.leader.backfill.follow(&table, self.now);
-        let (waiting, _) = self.leader.backfill.waiting(|_| true);
+        let shares = self.leader.backfill.waiting(&table, &BTreeSet::new(), &BTreeSet::new());
+        let waiting = BTreeSet::from_iter(shares.into_iter().flatten().flat_map(|group| group.waiting));
         // Only a random subset of the moves is queued in each step.
         let some: Vec<_> = waiting.into_iter().filter(|_| self.dice.random_bool(0.5)).collect();
         for (partition, entries) in backfill::entries_of(&self.state.base, &table, &some).unwrap() {

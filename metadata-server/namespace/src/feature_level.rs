@@ -95,6 +95,8 @@ pub enum Feature {
     /// A waiting block records the age of its data, follows a longer delay, may gain replicas while it waits, and may
     /// stay in replicas for good.
     RevisedWaiting,
+    /// The partitions of a pool without referenced blocks change their owners without a move.
+    EmptyPools,
 }
 
 impl Feature {
@@ -125,7 +127,7 @@ impl Feature {
             | Self::Whiteouts
             | Self::InodeFlags
             | Self::StorageClasses => 7,
-            Self::DetailedClaims | Self::RenameTimes | Self::RevisedWaiting => 8,
+            Self::DetailedClaims | Self::RenameTimes | Self::RevisedWaiting | Self::EmptyPools => 8,
         }
     }
 }

@@ -50,6 +50,10 @@ enum Without {
     Asking,
     /// Puts that were placed before a failed disk left the row do not count.
     EpochOfFailure,
+    /// The owners change without a move only while no block is referenced.
+    Emptiness,
+    /// Puts that were placed before such a change do not count.
+    EpochOfReassignment,
 }
 
 #[derive(Clone, Debug)]
@@ -66,6 +70,8 @@ struct Movement {
     failures: u32,
     /// Whether ex-owners delete.
     ex_owners_delete: bool,
+    /// Whether an empty partition may change its owners without a move.
+    reassigns: bool,
 }
 
 impl Model for Movement {
@@ -125,12 +131,12 @@ const THREE: Sets = [&[0, 1, 2], &[0, 3, 4]];
 
 /// Returns a model in which former owners keep their replicas.
 fn built(without: Without, writers: usize, changes: usize, losses: u8) -> Movement {
-    Movement { without, sets: THREE, writers, changes, losses, failures: 0, ex_owners_delete: false }
+    Movement { without, sets: THREE, writers, changes, losses, failures: 0, ex_owners_delete: false, reassigns: false }
 }
 
 /// Returns a model in which former owners delete their replicas.
 fn deleting(without: Without, sets: Sets, writers: usize, changes: usize) -> Movement {
-    Movement { without, sets, writers, changes, losses: 0, failures: 0, ex_owners_delete: true }
+    Movement { without, sets, writers, changes, losses: 0, failures: 0, ex_owners_delete: true, reassigns: false }
 }
 
 #[test]
@@ -147,6 +153,16 @@ fn a_move_loses_nothing() {
         let owners = sets[0].len();
         let name = format!("rebalance, ex-owners delete: {owners} owners, {writers} writers, {changes} changes");
         check::holds(&name, deleting(Without::Nothing, sets, writers, changes));
+    }
+}
+
+#[test]
+fn an_empty_partition_needs_no_move() {
+    let reassigning = |model| Movement { reassigns: true, ..model };
+    check::holds("reassignment", reassigning(built(Without::Nothing, 1, 3, 0)));
+    check::holds("reassignment, ex-owners delete", reassigning(deleting(Without::Nothing, ONE, 2, 3)));
+    for without in [Without::Emptiness, Without::EpochOfReassignment] {
+        check::breaks(&format!("{without:?}"), reassigning(built(without, 1, 2, 0)), "durable");
     }
 }
 

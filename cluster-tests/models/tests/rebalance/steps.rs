@@ -21,6 +21,8 @@ pub(super) enum Step {
     Remove { writer: usize },
     /// The row gets a set of next owners.
     StartMove,
+    /// The row gets the other set of owners without a move.
+    Reassign,
     /// The move is cancelled, and the row keeps its owners.
     CancelMove,
     /// If the block is referenced, it is queued for the new owners.
@@ -73,6 +75,9 @@ pub(super) fn possible(model: &Movement, state: &Partition, steps: &mut Vec<Step
         match state.now().is_moving {
             false => steps.push(Step::StartMove),
             true => steps.push(Step::CancelMove),
+        }
+        if model.reassigns && (!state.is_referenced() || model.without == Without::Emptiness) {
+            steps.push(Step::Reassign);
         }
         if state.filling == Filling::Complete {
             steps.push(Step::FinishMove);
@@ -170,6 +175,13 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
             change(state, Row { is_moving: true, ..state.now() });
             // The row has gained owners.
             state.since = state.epoch();
+        }
+        Step::Reassign => {
+            let before = state.now();
+            change(state, Row { current: 1 - before.current, is_moving: false, ..before });
+            if !before.is_moving && model.without != Without::EpochOfReassignment {
+                state.since = state.epoch();
+            }
         }
         Step::CancelMove => change(state, Row { is_moving: false, ..state.now() }),
         Step::Queue => {

@@ -1,18 +1,19 @@
 //! Changes rows of the partition table with a compare-and-set on the table's epoch.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_proto::ids::{DiskId, PartitionId, PoolId, TableEpoch};
 use cairn_proto::partition_table::PartitionRow;
 
 use crate::command::Outcome;
 use crate::fault::corrupt;
+use crate::feature_level::Feature;
 use crate::keys::{self, Counter, ROWS_PER_CHUNK};
 use crate::records::{Disk, OwnedRow, PartitionRows};
 use crate::state::State;
 use crate::storage::{ReadView, StorageError};
-use crate::{folder_pools, read};
+use crate::{folder_pools, partition_blocks, read};
 
 /// The maximum number of disks in each of a partition's two lists: the current owners, and the owners after a move.
 const ROW_DISKS_MAX: usize = 64;
@@ -31,6 +32,7 @@ pub(crate) fn install_rows(
     if !are_valid(state.view(), cluster.partitions, rows)? {
         return Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: false });
     }
+    let empty = empty_pools(state, cluster.partitions, rows)?;
     let mut chunks: BTreeMap<(PoolId, u32), PartitionRows> = BTreeMap::new();
     for (partition, row) in rows {
         let (pool, number) = (partition.pool(), partition.index() / ROWS_PER_CHUNK);
@@ -38,13 +40,37 @@ pub(crate) fn install_rows(
             Entry::Occupied(read) => read.into_mut(),
             Entry::Vacant(unread) => unread.insert(chunk(state.view(), pool, number, cluster.partitions)?),
         };
-        chunk.0[(partition.index() % ROWS_PER_CHUNK) as usize].install(row, TableEpoch(epoch + 1));
+        let stored = &mut chunk.0[(partition.index() % ROWS_PER_CHUNK) as usize];
+        // If the only change is a move with nothing to copy, the move ends at once. `install` records the epoch of the
+        // new owners, so a block that is being uploaded to the former ones cannot be committed.
+        let is_finished = empty.contains(&pool) && !row.next.is_empty() && row.current == stored.row.current;
+        let finished = is_finished.then(|| PartitionRow { current: row.next.clone(), next: Vec::new() });
+        stored.install(finished.as_ref().unwrap_or(row), TableEpoch(epoch + 1));
     }
     for ((pool, number), chunk) in &chunks {
         state.put(keys::partition_rows(*pool, *number), chunk);
     }
     let epoch = state.next(Counter::TableEpoch, 0)?;
     Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: true })
+}
+
+/// Returns the pools of the moving rows in which no file, snapshot or backup references a block.
+fn empty_pools(
+    state: &mut State<'_, '_>,
+    partitions: u32,
+    rows: &[(PartitionId, PartitionRow)],
+) -> Result<Vec<PoolId>, StorageError> {
+    let mut empty = Vec::new();
+    if state.features()?.has(Feature::EmptyPools) {
+        let moving = rows.iter().filter(|(_, row)| !row.next.is_empty());
+        for pool in BTreeSet::from_iter(moving.map(|(partition, _)| partition.pool())) {
+            let all = pool.partitions(partitions);
+            if partition_blocks::blocks_of_partitions(state.view(), all, partitions, None, 1)?.is_empty() {
+                empty.push(pool);
+            }
+        }
+    }
+    Ok(empty)
 }
 
 fn are_valid(view: &dyn ReadView, partitions: u32, rows: &[(PartitionId, PartitionRow)]) -> Result<bool, StorageError> {

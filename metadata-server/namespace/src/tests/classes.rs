@@ -441,3 +441,35 @@ fn a_block_is_freed_only_if_no_other_file_no_snapshot_and_no_backup_retains_it()
     files.machine.act(Action::BeginBackup { until: Timestamp { seconds: i64::MAX, nanos: 0 } });
     assert_eq!(freed(&files, &[file]), [false; 3]);
 }
+
+impl Files {
+    /// Starts to move the last part of a pool to another disk, and returns whether the move has already ended.
+    fn moves_at_once(&mut self, pool: PoolId, from: u32, to: u32) -> bool {
+        let partition = PartitionId(pool.parts().last().unwrap().partitions(1).start);
+        self.install(vec![(partition, row(&[from], &[to]))]);
+        let now = cluster::partition_table(&self.machine.base).unwrap().row(partition).clone();
+        assert!(now == row(&[from], &[to]) || now == row(&[to], &[]), "{now:?}");
+        now.next.is_empty()
+    }
+}
+
+#[test]
+fn only_an_empty_pool_changes_its_owners_without_a_move() {
+    for pool in [DEFAULT, PoolId::with_replicas(4), coded(0)] {
+        let mut older = Files::with(pool, 0);
+        assert!(!older.moves_at_once(pool, 1, 2));
+
+        let mut files = Files::at_level(Feature::EmptyPools.level());
+        files.set(pool, 0);
+        let file = files.create("file");
+        let (_, in_flight) = files.commit(file, 0, pool, LARGE);
+        assert!(files.moves_at_once(pool, 1, 2));
+        assert_eq!(files.machine.mutate(files.session, in_flight), Err(FsError::PutAgain));
+        files.write(file, 0, pool, LARGE);
+        assert!(!files.moves_at_once(pool, 2, 1));
+        files.snapshot("kept");
+        files.mutate(unlink(ROOT, "file"));
+        assert!(!files.moves_at_once(pool, 2, 1), "a snapshot has the block");
+        assert!(pool == DEFAULT || files.moves_at_once(DEFAULT, 1, 2), "other pools are still empty");
+    }
+}

@@ -15,6 +15,7 @@ use crate::addresses::own_address;
 use crate::slow_machine::tuning;
 use async_trait::async_trait;
 use cairn_admin::may_stop::{self, Verdict};
+use cairn_meta::namespace::feature_level::Feature;
 use cairn_meta::service::ServiceTimings;
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
@@ -362,6 +363,20 @@ async fn servers_register_get_a_table_and_repair_what_is_missing() {
         QueryResult::Statfs(space) => assert_eq!((space.total_bytes, space.free_bytes), (CAPACITY, CAPACITY / 2)),
         other => panic!("{other:?}"),
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_cluster_moves_no_partition_to_its_fourth_server() {
+    let timings = ServiceTimings { table_spread: Duration::from_secs(3600), ..patient() };
+    let (mut cluster, mount, _servers) = with_three_servers(timings).await;
+    cluster.raise_to(Feature::EmptyPools.level()).await;
+    let fourth = ChunkServer::start(&cluster, "c4").await;
+    let rows = until("partitions for the fourth server", || async {
+        Some(table(&mount).await.rows).filter(|rows| rows.iter().any(|row| row.owns(fourth.disk)))
+    })
+    .await;
+    assert_eq!(rows.iter().filter(|row| !row.next.is_empty()).count(), 0);
     cluster.stop().await;
 }
 

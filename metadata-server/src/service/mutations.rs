@@ -121,6 +121,7 @@ pub(super) async fn mutate(
         match outcome {
             Outcome::Mutated { result, changed, remembered } => {
                 leader.locks.changed(context, session, &sent.mutation, &result);
+                leader.defrag.count_commits(&sent.mutation);
                 let stored = if sent.may_be_buffered() { changed.clone() } else { Vec::new() };
                 let may_lease = !remembered && !wait_limit.is_queued();
                 let reply = answer(context, fence, &sent, result, changed, may_lease).map_err(broken)?;

@@ -1,6 +1,10 @@
 //! The progress of defragmentation during one leader's term, for administrators and the metrics.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cairn_proto::extent::ExtentContent;
 use cairn_proto::protocol::defrag::DefragWork;
+use cairn_proto::protocol::metadata::Mutation;
 use cairn_runtime::telemetry::metric_names as names;
 use parking_lot::Mutex;
 
@@ -17,9 +21,24 @@ pub(crate) struct DefragProgress {
     /// The number of ranges that the last pass left in the queue because snapshots share them. That happens only below
     /// the feature level at which such ranges are deferred.
     pub(super) shared_in_queue: Mutex<u64>,
+    /// The bytes of blocks that applications have committed. The worker yields to them.
+    pub(super) committed: AtomicU64,
 }
 
 impl DefragProgress {
+    /// Counts the data that a client's mutation has stored in blocks.
+    pub(crate) fn count_commits(&self, mutation: &Mutation) {
+        match mutation {
+            Mutation::Batch { operations } => operations.iter().for_each(|logged| self.count_commits(&logged.mutation)),
+            Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => {
+                for new in extents.iter().filter(|new| matches!(new.extent.content, ExtentContent::Block(_))) {
+                    self.committed.fetch_add(new.extent.length, Ordering::Relaxed);
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Counts a rewrite that the state machine has performed.
     pub(super) fn count(&self, item: &DefragItem, recipe: &Recipe) {
         let (extents, blocks) = match item {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_proto::block::BlockId;
@@ -11,6 +12,7 @@ use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::ServiceError;
 
 use super::new_blocks::NewBlocks;
+use super::pace::DefragPace;
 use super::status::check_clients;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
@@ -36,6 +38,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Defragmenter {
     pass: Pass,
+    pace: DefragPace,
     deletions: Deletions,
 }
 
@@ -63,9 +66,14 @@ impl Worker for Defragmenter {
             return Ok(Next::Idle);
         }
         leader.second_group.check().map_err(Failure::expected)?;
+        let now = context.clock.monotonic();
+        self.pace.measure(leader.defrag.committed.load(Ordering::Relaxed), now);
+        if self.pace.yields(|| leader.headroom(context).disks_if_ample(), now) {
+            return Ok(Next::After(Self::INTERVAL));
+        }
         let has_resumed = self.resume(context).await?;
         let deletions = features.has(Feature::DeferredDefrag).then_some(&mut self.deletions);
-        let next = self.pass.step(context, leader, deletions).await?;
+        let next = self.pass.step(context, leader, &mut self.pace, deletions).await?;
         Ok(if has_resumed && matches!(next, Next::Idle) { SEARCH_PACE } else { next })
     }
 }
@@ -87,6 +95,7 @@ impl Pass {
         &mut self,
         context: &Arc<Context>,
         leader: &Leader,
+        pace: &mut DefragPace,
         deletions: Option<&mut Deletions>,
     ) -> Result<Next, Failure> {
         if self.after.is_none() {
@@ -148,7 +157,11 @@ impl Pass {
         if self.after.is_none() && !self.has_progressed {
             return Ok(Next::Idle);
         }
-        Ok(Next::After(pause(bytes, context.clock.monotonic().saturating_sub(begun))))
+        let took = context.clock.monotonic().saturating_sub(begun);
+        if bytes > 0 {
+            pace.stepped(took, begun + took);
+        }
+        Ok(Next::After(pause(bytes, took)))
     }
 }
 

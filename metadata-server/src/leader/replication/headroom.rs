@@ -95,6 +95,12 @@ impl Headroom {
         self.disks.iter().filter(|(_, space)| is_short(space)).map(|(disk, _)| *disk).collect()
     }
 
+    /// Returns the number of disks, if each of them has a fifth of its capacity free above its floor.
+    pub(crate) fn disks_if_ample(&self) -> Option<usize> {
+        let is_ample = |space: &Space| space.free >= floor(space.capacity) + space.capacity / 5;
+        self.disks.values().all(is_ample).then_some(self.disks.len())
+    }
+
     /// Returns those of the disks that this much data would take below their floor.
     pub(crate) fn too_full_for(&self, disks: impl IntoIterator<Item = DiskId>, bytes: u64) -> Vec<DiskId> {
         let is_too_full = |space: &Space| space.free < floor(space.capacity) + bytes + RECORD_OVERHEAD;
@@ -168,6 +174,11 @@ mod tests {
     fn with_free(capacity_mib: u64, free_mib: [u64; 2]) -> Headroom {
         let spaces = free_mib.map(|free| Space { server: "a".into(), capacity: capacity_mib * MIB, free: free * MIB });
         Headroom { disks: BOTH.into_iter().zip(spaces).collect(), reclaimed: 0, now: Duration::ZERO }
+    }
+
+    #[test]
+    fn space_is_ample_while_a_quarter_of_every_disk_is_free() {
+        assert_eq!([2499, 2500].map(|free| with_free(10_000, [free, 9000]).disks_if_ample()), [None, Some(2)]);
     }
 
     #[test]

@@ -17,7 +17,8 @@ pub(super) fn log_synced(took: Duration, entries: u64) {
 }
 
 /// Records that a batch of entries was applied.
-pub(super) fn applied(took: Duration, counts: &CommandCounts) {
+pub(super) fn applied(took: Duration, counts: &CommandCounts, keys: usize) {
+    counter!(names::NAMESPACE_WRITTEN_KEYS).increment(keys as u64);
     histogram!(names::NAMESPACE_APPLY_SECONDS).record(took);
     for ((operation, outcome), count) in &counts.0 {
         counter!(names::NAMESPACE_COMMANDS, "operation" => *operation, "outcome" => *outcome).increment(*count);

@@ -106,6 +106,7 @@ impl StateMachine {
         }
         self.clock.observe(applied.time);
         let changes = tx.into_changes();
+        let keys = changes.len();
         // The view is dropped before the commit. An engine must preserve the data that an open view shows. With the
         // view still open, the in-memory engine would have to copy the whole state.
         drop((view, applying));
@@ -116,7 +117,7 @@ impl StateMachine {
         self.slowest.lock().record(&times, committing.elapsed(), metrics::slowest_command);
         drop(waiting);
         self.applied = applied;
-        metrics::applied(start.elapsed(), &counts);
+        metrics::applied(start.elapsed(), &counts, keys);
         for (responder, outcomes) in answers {
             responder.send(outcomes);
         }

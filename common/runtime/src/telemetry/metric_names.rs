@@ -53,6 +53,7 @@ metrics! {
     RAFT_SNAPSHOTS = "cairn_raft_snapshots_total", Counter, Count, "Raft snapshots, by event (made, sent, installed).";
 
     NAMESPACE_COMMANDS = "cairn_namespace_commands_total", Counter, Count, "Commands applied, by operation and outcome (ok, error, refused).";
+    NAMESPACE_WRITTEN_KEYS = "cairn_namespace_written_keys_total", Counter, Count, "Keys that commands have written or deleted in the database.";
     NAMESPACE_APPLY_SECONDS = "cairn_namespace_apply_seconds", Histogram, Seconds, "Time to apply one batch of log entries.";
     NAMESPACE_SLOWEST_COMMAND_SECONDS = "cairn_namespace_slowest_command_seconds", Gauge, Seconds, "Longest time that applying one command has taken since the server started, by operation.";
     NAMESPACE_INODES = "cairn_namespace_inodes", Gauge, Count, "Inodes in the file system.";

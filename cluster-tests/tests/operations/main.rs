@@ -6,6 +6,7 @@ mod backup_recipes;
 mod backups;
 mod block_locations;
 mod boot_and_shutdown;
+mod budgets;
 mod build_scripts;
 mod containers;
 mod csi;

@@ -5,6 +5,7 @@ mod absence_support;
 mod access_times;
 mod acknowledged;
 mod barriers;
+mod budgets;
 mod carried_changes;
 mod change_times;
 mod defects;

@@ -28,7 +28,7 @@ const LOCKED: Result<(), ClientError> = Err(ClientError::Fs(FsError::Locked));
 const FAST: Duration = Duration::from_millis(5);
 
 /// A file of two pages, each byte of which is the number of inserts.
-struct Database {
+pub(super) struct Database {
     cluster: Arc<MemoryCluster>,
     directory: InodeId,
     inode: InodeId,
@@ -39,7 +39,7 @@ struct Database {
 impl Database {
     /// The certificate `limited` has a grant for the database's directory only.
     #[boxed]
-    async fn open(cluster: Arc<MemoryCluster>, certificate: &'static str) -> Self {
+    pub(super) async fn open(cluster: Arc<MemoryCluster>, certificate: &'static str) -> Self {
         let creator = mount(&cluster).await.filesystem;
         let directory = make_directory(&creator, InodeId::ROOT, "data", 0o755).await;
         let inode = store_file(&creator, directory, "db", 0o644, &[0; 2 * PAGE]).await;
@@ -105,10 +105,14 @@ impl Database {
         self.unlock(client, LockRange::WHOLE).await;
     }
 
+    pub(super) async fn insert(&mut self, client: usize) {
+        self.begin(client).await;
+        self.commit(client).await;
+    }
+
     async fn alternate(&mut self, inserts: u64, pause: Duration) {
         for client in (0..2).cycle().take(inserts as usize) {
-            self.begin(client).await;
-            self.commit(client).await;
+            self.insert(client).await;
             sleep(pause).await;
         }
     }

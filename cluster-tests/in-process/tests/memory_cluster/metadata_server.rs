@@ -173,6 +173,10 @@ impl MetadataServer {
         self.running.lock().as_ref().expect("it runs").server.group.status().last_log_index
     }
 
+    pub(super) fn written_keys(&self) -> u64 {
+        self.state.written_keys()
+    }
+
     /// Returns a view of the applied state.
     pub(super) fn view(&self) -> Box<dyn ReadView + Send + Sync> {
         self.state.view()

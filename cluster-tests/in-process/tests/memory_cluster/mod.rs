@@ -81,6 +81,8 @@ pub struct MemoryCluster {
     pub blocks_are_local: AtomicBool,
     /// Messages take up to so many milliseconds, and overtake each other.
     pub jitter_ms: AtomicU32,
+    /// Each message takes at least this many milliseconds.
+    pub latency_ms: AtomicU32,
     /// Each put takes this many milliseconds.
     pub put_ms: AtomicU32,
     /// Mounts ask for no leases and get none.
@@ -132,6 +134,7 @@ impl MemoryCluster {
             deleted_block_reads: tokio::sync::Mutex::default(),
             blocks_are_local: AtomicBool::new(false),
             jitter_ms: AtomicU32::new(0),
+            latency_ms: AtomicU32::new(0),
             put_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
             speaks_only_v2: AtomicBool::new(false),
@@ -207,6 +210,17 @@ impl MemoryCluster {
     /// Returns the number of entries that the Raft log has received so far.
     pub fn raft_entries(&self) -> u64 {
         self.server.last_log_index()
+    }
+
+    /// Returns the number of keys that the metadata server has written or deleted so far.
+    pub fn written_keys(&self) -> u64 {
+        self.server.written_keys()
+    }
+
+    /// Returns [`Self::requests`] without the polls that have brought no event, plus the writes and reads of blocks.
+    pub fn calls(&self) -> u64 {
+        let blocks = u64::from(self.puts.load(Ordering::SeqCst)) + self.gets.load(Ordering::SeqCst);
+        self.requests() - self.traffic.empty_polls.load(Ordering::SeqCst) + blocks
     }
 
     /// Queries that have arrived so far.

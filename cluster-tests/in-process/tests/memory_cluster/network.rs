@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use cairn_net::transport::fake::{self, FakeTransport, Outcome};
 use cairn_net::transport::{Call, TransportError};
@@ -31,6 +32,8 @@ pub(super) struct Traffic {
     /// Files whose exclusive leases are recalled, by session and ticket.
     exclusive_recalls: Mutex<BTreeMap<(SessionId, u64), InodeId>>,
     pub(super) requests: AtomicU64,
+    /// The polls that still wait, or that have ended without an event.
+    pub(super) empty_polls: AtomicU64,
     pub(super) queries: AtomicU64,
     pub(super) extents: AtomicU64,
     pub(super) opens: AtomicU64,
@@ -99,6 +102,10 @@ impl Network {
 
 impl MemoryCluster {
     async fn delay(&self) {
+        let latency = self.latency_ms.load(Ordering::SeqCst);
+        if latency > 0 {
+            tokio::time::sleep(Duration::from_millis(latency.into())).await;
+        }
         let most = self.jitter_ms.load(Ordering::SeqCst);
         if most > 0 {
             tokio::time::sleep(super::random_delay(most)).await;
@@ -128,6 +135,7 @@ impl MemoryCluster {
             MetadataRequest::Mutate { mutation: Mutation::GiveUpExclusive { .. }, .. } => {
                 drop(self.giving_up.lock().await);
             }
+            MetadataRequest::PollEvents { .. } => drop(self.traffic.empty_polls.fetch_add(1, Ordering::SeqCst)),
             MetadataRequest::Query { .. } => drop(self.traffic.queries.fetch_add(1, Ordering::SeqCst)),
             _ => {}
         }
@@ -207,6 +215,7 @@ impl MemoryCluster {
                 self.traffic.extents.fetch_add(extents.len() as u64, Ordering::SeqCst);
             }
             (MetadataRequest::PollEvents { session, .. }, MetadataReply::Events(events)) => {
+                self.traffic.empty_polls.fetch_sub(u64::from(!events.is_empty()), Ordering::SeqCst);
                 for event in events {
                     let SessionEvent::Recall { inode, ticket, exclusive, .. } = event;
                     if *exclusive {

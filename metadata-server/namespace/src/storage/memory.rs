@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut, Bytes};
 use cairn_runtime::durable_file::{self, DurableFileError};
@@ -27,6 +28,7 @@ struct State {
 pub struct MemoryEngine {
     now: Mutex<State>,
     flushed: Mutex<State>,
+    written_keys: AtomicU64,
 }
 
 const CHECKPOINT_FILE: &str = "memory.state";
@@ -59,7 +61,12 @@ impl MemoryEngine {
             map.insert(key, take().ok_or_else(broken)?);
         }
         let state = State { map: Arc::new(map), mark };
-        Ok(Self { now: Mutex::new(state.clone()), flushed: Mutex::new(state) })
+        Ok(Self { now: Mutex::new(state.clone()), flushed: Mutex::new(state), ..Self::default() })
+    }
+
+    /// Returns the number of keys that commits have written or deleted so far.
+    pub fn written_keys(&self) -> u64 {
+        self.written_keys.load(Ordering::Relaxed)
     }
 
     /// Simulates a power loss by reverting to the last flush.
@@ -75,6 +82,7 @@ impl StorageEngine for MemoryEngine {
 
     fn commit(&self, changes: Changes, mark: &Mark) -> Result<(), StorageError> {
         reject_reserved(&changes)?;
+        self.written_keys.fetch_add(changes.len() as u64, Ordering::Relaxed);
         let mut now = self.now.lock();
         let map = Arc::make_mut(&mut now.map);
         for (key, change) in changes {

@@ -65,6 +65,13 @@ fn no_upload_under_way(file: &FileState) -> bool {
     file.lock().dirty.uploads().iter().all(|upload| upload.is_stored())
 }
 
+/// Saves the rewrite of a removed and closed file whose data is all stored inline. Returns whether that was the case.
+fn drop_synced_if_removed(file: &FileState) -> bool {
+    let mut inner = file.lock();
+    let is_removed = inner.known.is_some_and(|known| known.links == 0) && !inner.is_open();
+    is_removed && inner.dirty.owed_bytes() == 0 && inner.dirty.drop_synced_start()
+}
+
 /// The data that a background flush commits.
 pub(crate) enum Scope {
     /// All dirty data.
@@ -109,6 +116,9 @@ impl Writeback {
                     }
                 };
                 let _changing = file.changing.lock().await;
+                if drop_synced_if_removed(file) {
+                    writeback.shared.files.unmark_if_clean(file);
+                }
                 match scope {
                     Scope::All => writeback.flush_sparing(request, file, Duration::ZERO, permits).await,
                     Scope::Old => {

@@ -169,6 +169,10 @@ impl Writeback {
             if !is_large || !inner.exclusive_lease.may_buffer(&self.shared.leases.time()) {
                 return None;
             }
+            // The end of the turn would rewrite the data of its only fsync as a block, with a second commit.
+            if inner.dirty.owed_bytes() > 0 && inner.turn.count_sync() {
+                return None;
+            }
             inner.dirty.sync_inline()?
         };
         let committed = match extents.is_empty() {

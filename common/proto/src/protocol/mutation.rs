@@ -421,7 +421,8 @@ crate::requests! {
 pub struct LoggedOperation {
     /// The time of the mutation as applications saw it, capped at the leader's clock.
     pub time: Timestamp,
-    /// The number of the inode that the mutation creates, from a range that the session has reserved.
+    /// The number of the inode that the mutation creates or [fills](Self::is_contents), from a range that the session
+    /// has reserved.
     pub inode: Option<InodeId>,
     /// The user who performed the mutation, if that is known.
     pub user: Option<u32>,
@@ -431,6 +432,12 @@ pub struct LoggedOperation {
 }
 
 impl LoggedOperation {
+    /// Returns whether the operation stores the first data or attributes of a file that the same batch creates. It is
+    /// then the client's only copy of them, and succeeds exactly if the create does.
+    pub fn is_contents(&self) -> bool {
+        self.inode.is_some() && matches!(self.mutation, Mutation::CommitStored { .. } | Mutation::SetAttributes { .. })
+    }
+
     /// Returns whether an application has already seen the result of the operation. The other operations in a log store
     /// or release a file, and the file's buffers keep their changes until the cluster has responded.
     pub fn is_acknowledged(&self) -> bool {

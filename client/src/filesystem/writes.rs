@@ -405,7 +405,7 @@ impl Writer {
             match self.router.commit_write(request, commit).await {
                 Ok((attributes, _)) => {
                     pieces.iter().for_each(|(_, upload)| upload.committed());
-                    self.writeback.learn(&mut file.lock(), written, attributes);
+                    self.shared.files.committed(&mut file.lock(), written, attributes);
                     return Ok(());
                 }
                 Err(error) => {

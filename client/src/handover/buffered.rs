@@ -88,6 +88,11 @@ impl Change {
     pub(super) fn encode(&self) -> Option<(Head, Vec<u8>)> {
         let (head, bytes) = match self {
             Self::Attributes(inode, attributes) => ([ATTRIBUTES, inode.0, 0], codec::encode(attributes)),
+            // Release 0.4.0 ignores the head, and replays contents as an ordinary flush, which may be in any batch.
+            Self::Operation(contents) if contents.operation.is_contents() => {
+                let mut flush = contents.clone();
+                ([OPERATION, flush.operation.inode.take()?.0, 0], codec::encode(&flush))
+            }
             Self::Operation(operation) => ([OPERATION, 0, 0], codec::encode(operation)),
             Self::Locks(locks) => ([LOCKS, 0, 0], codec::encode(locks)),
             Self::LostName(name) => ([LOST_NAME, 0, 0], codec::encode(name)),
@@ -123,7 +128,11 @@ impl Buffered {
                 ATTRIBUTES => {
                     buffered.files.entry(InodeId(inode)).or_default().attributes = codec::decode(&bytes).ok()?
                 }
-                OPERATION => buffered.operations.push(codec::decode(&bytes).ok()?),
+                OPERATION => {
+                    let mut logged: BufferedOperation = codec::decode(&bytes).ok()?;
+                    logged.operation.inode = logged.operation.inode.or((inode != 0).then_some(InodeId(inode)));
+                    buffered.operations.push(logged);
+                }
                 LOCKS => {
                     let locks: SavedLocks = codec::decode(&bytes).ok()?;
                     locks.spans.iter().all(|(range, ..)| range.is_valid()).then_some(())?;

@@ -139,6 +139,14 @@ impl LeaseCache {
         }
         Some(LoggedMutation { result, effects, made, added })
     }
+
+    /// Records the attributes that a new file has after its logged contents.
+    pub fn logged_contents(&mut self, file: Attributes) {
+        let sequence = self.inodes.get(&file.inode).map(|cached| cached.sequence).unwrap_or_default();
+        let effects = ChangeEffects { sequence, changed: vec![file.inode], held: vec![file], generation: self.epoch };
+        let local = self.begin_mutation(MutationScope { inodes: vec![file.inode], names: Vec::new(), flushes: true });
+        self.mutation_made(local, &effects, Vec::new());
+    }
 }
 
 impl Draft<'_> {

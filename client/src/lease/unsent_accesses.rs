@@ -20,6 +20,11 @@ impl UnsentAccesses {
         attributes.accessed(self.times.get(&attributes.inode).copied())
     }
 
+    /// Returns whether an inode's access time is unsent or in flight.
+    pub fn contains(&self, inode: InodeId) -> bool {
+        self.times.contains_key(&inode)
+    }
+
     /// Returns the number of inodes with an unsent access time.
     pub fn len(&self) -> usize {
         self.times.len()

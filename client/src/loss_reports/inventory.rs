@@ -133,6 +133,7 @@ impl Inventory {
     fn add(&mut self, LoggedOperation { inode: created, mut user, mutation, .. }: LoggedOperation) {
         let (text, subject, target, inode) = match mutation {
             Mutation::Commit { inode, extents, append, .. } | Mutation::CommitStored { inode, extents, append, .. } => {
+                self.writers.extend(created.map(|file| (file, user)));
                 return self.files.entry(inode).or_default().commit(extents, append);
             }
             Mutation::Create { parent, name, node, mode, uid, .. } => {

@@ -5,11 +5,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::OpenMode;
+use cairn_proto::extent::Extent;
+use cairn_proto::ids::{DataVersion, InodeId};
+use cairn_proto::protocol::metadata::{Attributes, OpenMode};
+use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::extent_map::ExtentChange;
 use super::file_state::{FileInner, FileState};
 use super::unreported_losses::{UnreportedLosses, is_loss};
 use crate::cluster::ClientError;
@@ -138,6 +141,35 @@ impl OpenFiles {
         }
     }
 
+    /// Updates a file's cached state after this client has committed these extents. They are empty for an append, whose
+    /// offset the client does not know.
+    pub(crate) fn committed(&self, inner: &mut FileInner, written: Vec<Extent>, attributes: Attributes) {
+        if !written.is_empty() {
+            // The attributes are those right after the commit, which always leads to the next data version.
+            let after = attributes.data_version;
+            let before = DataVersion(after.0.saturating_sub(1));
+            inner.changed_by_kernel(before, attributes.size);
+            inner.extents.changed(after, ExtentChange::Wrote(written));
+            let all = inner.extents.all(after, tunables().cached_extents);
+            self.leases.lock().wrote(attributes.inode, before, after, all);
+        }
+        inner.merge(attributes);
+    }
+
+    /// Records that the release of a registration is stored or logged. The caller holds the file's `registering` lock.
+    pub(crate) fn released(&self, file: &FileState, mode: OpenMode) {
+        {
+            let mut inner = file.lock();
+            inner.registration(mode).registered = false;
+            if mode == OpenMode::Write {
+                self.leases.lock().gave_up(file.inode);
+                inner.exclusive_lease.ended();
+                inner.mark_capability_stale();
+            }
+        }
+        file.exclusive_ended.notify_waiters();
+    }
+
     /// Records that changes to these inodes are lost, for their handles and for the calls that follow.
     pub(crate) fn record_loss(&self, inodes: impl IntoIterator<Item = InodeId>, error: &ClientError) {
         let inodes: Vec<InodeId> = inodes.into_iter().collect();
@@ -156,14 +188,18 @@ impl OpenFiles {
     /// Records that a file has buffered changes. Must be called before the changes are acknowledged.
     pub fn mark_dirty(&self, file: &Arc<FileState>) {
         self.note_changes(file);
-        self.dirty.lock().entry(file.inode).or_insert_with(|| file.clone());
+        // The changes may be logged already, and the state forgotten. It must not hide the file's next state.
+        let mut dirty = self.dirty.lock();
+        if file.is_dirty() {
+            dirty.insert(file.inode, file.clone());
+        }
     }
 
     /// Removes a file from the list of dirty files if it no longer has buffered changes.
     pub fn unmark_if_clean(&self, file: &Arc<FileState>) {
         self.note_changes(file);
         let mut dirty = self.dirty.lock();
-        if !file.is_dirty() {
+        if dirty.get(&file.inode).is_some_and(|listed| !listed.is_dirty()) {
             dirty.remove(&file.inode);
         }
     }
@@ -271,5 +307,9 @@ mod tests {
             Arc::ptr_eq(&files.get(InodeId(7)).unwrap(), reference.file()),
             "it was another one that was forgotten"
         );
+        reference.file().lock().pending = Some(Default::default());
+        [&old, reference.file(), &old].into_iter().for_each(|file| files.mark_dirty(file));
+        files.unmark_if_clean(&old);
+        assert!(matches!(&files.dirty_files()[..], [listed] if Arc::ptr_eq(listed, reference.file())));
     }
 }

@@ -97,6 +97,8 @@ pub enum Feature {
     RevisedWaiting,
     /// The partitions of a pool without referenced blocks change their owners without a move.
     EmptyPools,
+    /// The logged contents of a new file are refused unless the same batch creates the file.
+    CheckedContents,
 }
 
 impl Feature {
@@ -127,7 +129,11 @@ impl Feature {
             | Self::Whiteouts
             | Self::InodeFlags
             | Self::StorageClasses => 7,
-            Self::DetailedClaims | Self::RenameTimes | Self::RevisedWaiting | Self::EmptyPools => 8,
+            Self::DetailedClaims
+            | Self::RenameTimes
+            | Self::RevisedWaiting
+            | Self::EmptyPools
+            | Self::CheckedContents => 8,
         }
     }
 }

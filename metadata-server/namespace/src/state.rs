@@ -176,6 +176,11 @@ impl<'t, 'base> State<'t, 'base> {
         self.tx.put(key, records::encode(record));
     }
 
+    /// See [`Transaction::put_new`].
+    pub(crate) fn put_new<R: Record>(&mut self, key: Vec<u8>, record: &R) {
+        self.tx.put_new(key, records::encode(record));
+    }
+
     /// Deletes an unversioned record.
     pub(crate) fn delete(&mut self, key: Vec<u8>) {
         assert!(!keys::is_versioned(&key), "snapshots would lose the record {key:02x?}; use delete_versioned");

@@ -32,6 +32,9 @@ impl Delegations {
         if is_full {
             self.store_log(newest).await?;
         }
+        if matches!(mutation, Mutation::Create { .. }) {
+            self.new_files().finish_if_many();
+        }
         let made = loop {
             match self.try_perform_locally(mutation, expected) {
                 Ok(made) => break made,
@@ -88,7 +91,10 @@ impl Delegations {
         // If the operation is lost, its user must learn of that.
         let user = if let Mutation::Create { uid, .. } = mutation { Some(*uid) } else { user() };
         let operation = LoggedOperation { time: now, inode: made, user, mutation: mutation.clone() };
-        let (_, first) = log.append(Waiting { operation, touches, answer_to: None });
+        let (number, first) = log.append(Waiting { operation, touches, answer_to: None });
+        if matches!(mutation, Mutation::Create { open: Some(OpenMode::Write), .. }) {
+            log.new_files.extend(made.map(|file| (file, number)));
+        }
         // Pin the inodes, so that the cache does not evict changes that the cluster has not stored yet.
         first.into_iter().for_each(|inode| cache.pin(inode));
         cache.evict();

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::Delegations;
 use super::operation_log::{Next, Sending, Waiting};
-use super::replay::{BatchOutcome, send_batch, subjects};
+use super::replay::{BatchOutcome, is_only_copy, send_batch, subjects};
 use crate::cluster::{Changed, ClientError};
 use crate::loss_reports::Loss;
 use crate::on_behalf_of::user;
@@ -58,6 +58,9 @@ impl Delegations {
     pub(crate) async fn store_log(&self, number: u64) -> Result<(), ClientError> {
         loop {
             let mut progress = self.log.progress();
+            if self.log.lock().would_send(number) {
+                self.new_files().finish();
+            }
             match self.log.next(number) {
                 Next::Stored => return Ok(()),
                 Next::Lost => return Err(self.shared.session_is_over()),
@@ -212,7 +215,7 @@ impl Delegations {
 
     /// Reports operations that the cluster has refused although no other client has interfered.
     fn report_refused(&self, refused: Vec<(LoggedOperation, Vec<InodeId>, FsError)>) {
-        let refused: Vec<_> = refused.into_iter().filter(|(operation, ..)| operation.is_acknowledged()).collect();
+        let refused: Vec<_> = refused.into_iter().filter(|(operation, ..)| is_only_copy(operation)).collect();
         let Some(error) = refused.first().map(|(.., error)| ClientError::from(*error)) else { return };
         let inodes = refused.iter().flat_map(|(operation, touches, _)| subjects(operation, touches));
         self.shared.files.losses.record_operations(refused.iter().map(|(operation, ..)| operation));

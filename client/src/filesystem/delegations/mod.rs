@@ -2,8 +2,10 @@
 //! delegation, the client performs namespace operations locally and commits them later through the operation log. Only
 //! this module and its submodules take the lock of the operation log.
 
+mod batches;
 mod local_mutations;
 mod log_sender;
+mod new_files;
 mod operation_log;
 pub(super) mod replay;
 
@@ -16,6 +18,7 @@ use cairn_proto::tunables::tunables;
 pub(super) use log_sender::signal_when_logged;
 pub use operation_log::LogPosition;
 
+use self::new_files::NewFiles;
 use self::operation_log::{OperationLog, Settling};
 use super::cache::MetadataCache;
 use super::shared::Shared;
@@ -204,6 +207,11 @@ impl Delegations {
     /// Starts to release the oldest delegations if the client holds too many.
     pub(super) fn begin_surplus_release(&self) -> LeaseRelease<'_> {
         self.shared.leases.begin_lease_release(|| self.log.lock().held.release_surplus())
+    }
+
+    /// Returns the files that can still be stored together with their creates.
+    pub(super) fn new_files(&self) -> NewFiles<'_> {
+        NewFiles { shared: &self.shared, log: &self.log }
     }
 
     /// See [`OperationLog::hurry`].

@@ -3,23 +3,25 @@
 //! survive a client crash are therefore a prefix of the changes that the client made.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{Changed, ClientError};
-use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, NewNode};
-use cairn_proto::tunables::{EXTENT_OVERHEAD_BYTES, tunables};
+use cairn_proto::protocol::metadata::{LoggedOperation, Mutation};
+use cairn_proto::tunables::tunables;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
+use super::batches::{batch_length, fitting};
 use crate::handover::{BufferedOperation, Change, JournalLink, Kept, LogProgress};
 use crate::lease::DelegatedInodes;
 
-/// The size of an operation in bytes, excluding file names and file data.
-const OPERATION_BYTES: usize = 96;
+/// The number of batches that the contents of new files may fill. An fsync waits for them, so further contents stay in
+/// their buffers until a background flush.
+const BATCHES_OF_CONTENTS: u64 = 3;
 
 /// How long the client delays an operation so that other operations can join the same batch. The delay applies only if
 /// no application is waiting for the operation. Another call that changes the same file would have to wait for the
@@ -104,12 +106,16 @@ pub(super) struct LogState {
     touched: HashMap<InodeId, u64>,
     /// The files for which the response to a flush has arrived but has not been applied to the client's state yet.
     unsettled: HashSet<InodeId>,
-    /// Counts the calls of `settled`.
+    /// Counts the flushes whose results have been applied to their files.
     settlements: u64,
     /// The bytes that the unstored operations may add to a quota, each after the operation's number.
     added: VecDeque<(u64, u64)>,
     /// The sum of the bytes in `added`.
     added_bytes: u64,
+    /// The files that were recently created for writing, each with the number of its create.
+    pub(super) new_files: Vec<(InodeId, u64)>,
+    /// The numbers of the newest operations that must share a batch.
+    inseparable: Range<u64>,
     is_sending: bool,
     journal: JournalLink,
     /// The journal's records of the operations, each after the operation's number.
@@ -243,6 +249,31 @@ impl LogState {
     pub(super) fn charge_next(&mut self, bytes: u64) {
         self.added.extend((bytes > 0).then_some((self.newest + 1, bytes)));
         self.added_bytes += bytes;
+    }
+
+    /// Returns whether a task that waits for this operation would now send a batch.
+    pub(super) fn would_send(&self, number: u64) -> bool {
+        self.progress.stored < number && !self.is_sending
+    }
+
+    /// Appends the contents of a new file, which add `bytes` to a quota, if they can share a batch with the operation
+    /// `create`. Returns whether they could.
+    pub(super) fn append_contents(&mut self, create: u64, contents: Vec<LoggedOperation>, bytes: u64) -> bool {
+        let first = if create < self.inseparable.end { self.inseparable.start } else { create };
+        let Some(index) = first.checked_sub(self.position().sent + 1).filter(|_| first <= create) else { return false };
+        let earlier = self.waiting.range(index as usize..).map(|(_, waiting)| &waiting.operation);
+        let length = earlier.len() + contents.len();
+        let limit = tunables().log_added_bytes.min(BATCHES_OF_CONTENTS * tunables().batch_bytes as u64);
+        if self.added_bytes + bytes > limit || fitting(earlier.chain(&contents)) < length {
+            return false;
+        }
+        self.charge_next(bytes);
+        for operation in contents {
+            self.append(Waiting { touches: Vec::from_iter(operation.inode), operation, answer_to: None });
+        }
+        self.inseparable = first..self.newest + 1;
+        self.settlements += 1;
+        true
     }
 
     /// Records that the response to a flush has arrived with the current state of these files. The files must not be
@@ -443,43 +474,11 @@ impl Drop for Sending<'_> {
     }
 }
 
-/// Returns how many of these operations fit into one batch.
-pub(super) fn batch_length<'o>(operations: impl Iterator<Item = &'o LoggedOperation>) -> usize {
-    let (mut bytes, mut work) = (0, 0);
-    let fits = |(index, operation): &(usize, &LoggedOperation)| {
-        bytes += size(&operation.mutation);
-        work += if matches!(operation.mutation, Mutation::Unlink { .. }) { tunables().unlink_cost } else { 1 };
-        *index == 0 || (bytes <= tunables().batch_bytes && work <= tunables().operations_per_batch)
-    };
-    operations.enumerate().take_while(fits).count()
-}
-
-/// Returns the approximate size of an operation in a message, in bytes.
-fn size(mutation: &Mutation) -> usize {
-    OPERATION_BYTES
-        + match mutation {
-            Mutation::Create { name, node: NewNode::Symlink(target), .. } => name.as_bytes().len() + target.len(),
-            Mutation::Create { name, .. }
-            | Mutation::Link { name, .. }
-            | Mutation::Unlink { name, .. }
-            | Mutation::RemoveDirectory { name, .. } => name.as_bytes().len(),
-            Mutation::Rename { name, new_name, .. } => name.as_bytes().len() + new_name.as_bytes().len(),
-            Mutation::CommitStored { extents, .. } => {
-                let data = extents.iter().map(|new| match &new.extent.content {
-                    ExtentContent::Inline(bytes) => bytes.len(),
-                    _ => 0,
-                });
-                data.sum::<usize>() + extents.len() * EXTENT_OVERHEAD_BYTES
-            }
-            Mutation::Release { opens } => opens.len() * 8,
-            _ => 0,
-        }
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_proto::clock::Timestamp;
     use cairn_proto::name::Name;
+    use cairn_proto::tunables::Tunables;
 
     use super::*;
 
@@ -514,6 +513,39 @@ mod tests {
         let mutation = Mutation::RemoveDirectory { parent: InodeId(1), name: Name::new(&b"name"[..]).unwrap() };
         let operation = LoggedOperation { mutation, ..unlink(&[]).operation };
         assert_eq!(batch_length(std::iter::repeat(&operation)), tunables().operations_per_batch);
+    }
+
+    /// Tries every sequence of seven creates, contents and batches for four files.
+    #[test]
+    fn contents_always_share_the_batch_of_their_create() {
+        Tunables { operations_per_batch: 5, unlink_cost: 1, ..Tunables::PRODUCTION }.install();
+        let of_file = |file, mutation| LoggedOperation { inode: Some(file), mutation, ..unlink(&[]).operation };
+        let send = |log: &OperationLog| {
+            let newest = log.lock().newest();
+            let Next::Send(mut sending) = log.next(newest) else { return false };
+            let batch = Vec::from_iter(sending.batch.iter().map(|waiting| &waiting.operation));
+            let has_create = |file| batch.iter().any(|other| other.inode == file && !other.is_contents());
+            assert!((1..=5).contains(&batch.len()) && batch.iter().all(|operation| has_create(operation.inode)));
+            sending.stored();
+            true
+        };
+        let mut outcomes = HashSet::new();
+        for order in 0..5u64.pow(7) {
+            let (log, mut creates) = (OperationLog::new(JournalLink::default()), HashMap::new());
+            for inode in (0..7).map(|step| InodeId(order / 5u64.pow(step) % 5)) {
+                if inode == InodeId(0) {
+                    send(&log);
+                } else if let Some(&create) = creates.get(&inode) {
+                    let mutation = Mutation::SetAttributes { inode, changes: Default::default() };
+                    outcomes.insert(log.lock().append_contents(create, vec![of_file(inode, mutation)], 0));
+                } else {
+                    let operation = of_file(inode, unlink(&[]).operation.mutation);
+                    creates.insert(inode, log.lock().append(Waiting { operation, ..unlink(&[]) }).0);
+                }
+            }
+            while send(&log) {}
+        }
+        assert_eq!(outcomes.len(), 2);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Sends the batches of an operation log, whether this client has written the log or replays it for a predecessor.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,7 +10,7 @@ use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, Covered, Logged
 use cairn_proto::typed;
 use tokio::sync::watch;
 
-use super::operation_log::batch_length;
+use super::batches::batch_length;
 use crate::backend::Backend;
 use crate::cluster::{ClientError, SenderMemory};
 use crate::handover::{BufferedOperation, LogProgress, SentBatch};
@@ -82,37 +83,51 @@ pub(crate) async fn replay(
     progress: &Arc<LogProgress>,
     log: &[BufferedOperation],
 ) -> Result<Option<(Vec<BufferedOperation>, ClientError)>, ClientError> {
-    let mut rest = unstored(progress, log);
+    let all = unstored(progress, log);
+    let mut rest = &all[..];
     while !rest.is_empty() {
         let batch = &rest[..batch_length(rest.iter().map(|buffered| &buffered.operation))];
-        let operations = batch.iter().map(|buffered| buffered.operation.clone()).collect();
+        // After a conflict, the cluster refuses every create, even one that it has already applied with its contents.
+        // Those must not be written again, because no lease protects them.
+        let sent = Vec::from_iter(batch.iter().filter(|it| !(it.operation.is_contents() && progress.has_conflict())));
+        let operations = sent.iter().map(|buffered| buffered.operation.clone()).collect();
         let refused = match send_batch(backend, progress, operations, batch[batch.len() - 1].number).await {
             Ok(outcome) => outcome.refused,
             Err(error) if backend.is_fenced() => return Err(error),
             Err(error) => return Ok(Some((acknowledged(rest), error))),
         };
         // A refused flush loses nothing, because the file's buffers are stored after the log.
-        let is_acknowledged = |index: u32| batch.get(index as usize).is_some_and(|op| op.operation.is_acknowledged());
-        let first_refused = refused.into_iter().find(|(index, _)| is_acknowledged(*index));
-        let stored = first_refused.map_or(batch.len(), |(index, _)| index as usize);
-        progress.settle(batch[..stored].last().map_or(0, |last| last.number));
-        rest = &rest[stored..];
-        if let Some((_, error)) = first_refused {
-            return Ok(Some((acknowledged(rest), error.into())));
+        let mut refused = refused.into_iter().filter_map(|(index, error)| Some((*sent.get(index as usize)?, error)));
+        if let Some((first, error)) = refused.find(|(refused, _)| is_only_copy(&refused.operation)) {
+            let create =
+                batch.iter().find(|it| first.operation.is_contents() && it.operation.inode == first.operation.inode);
+            progress.settle(create.unwrap_or(first).number.saturating_sub(1));
+            return Ok(Some((acknowledged(&unstored(progress, rest)), error.into())));
         }
+        progress.settle(batch[batch.len() - 1].number);
+        rest = &rest[batch.len()..];
     }
     Ok(None)
 }
 
-/// Returns the operations that are not known to be stored.
-pub(crate) fn unstored<'l>(progress: &LogProgress, log: &'l [BufferedOperation]) -> &'l [BufferedOperation] {
+/// Returns the operations that are not known to be stored. The contents of a new file are stored with its create, even
+/// if an operation between them was refused.
+pub(crate) fn unstored(progress: &LogProgress, log: &[BufferedOperation]) -> Vec<BufferedOperation> {
     let stored = progress.stored();
-    &log[log.partition_point(|buffered| buffered.number <= stored)..]
+    let rest = log.iter().filter(|buffered| buffered.number > stored);
+    let created =
+        BTreeSet::from_iter(rest.clone().filter(|it| !it.operation.is_contents()).map(|it| it.operation.inode));
+    rest.filter(|it| created.contains(&it.operation.inode)).cloned().collect()
+}
+
+/// Returns whether the refusal of an operation loses a change that an application has seen.
+pub(super) fn is_only_copy(operation: &LoggedOperation) -> bool {
+    operation.is_acknowledged() || operation.is_contents()
 }
 
 /// Returns the operations whose results applications have seen.
 pub(crate) fn acknowledged(log: &[BufferedOperation]) -> Vec<BufferedOperation> {
-    log.iter().filter(|buffered| buffered.operation.is_acknowledged()).cloned().collect()
+    log.iter().filter(|buffered| is_only_copy(&buffered.operation)).cloned().collect()
 }
 
 /// Returns the inodes that an operation changes, other than the directories in which it changes entries.

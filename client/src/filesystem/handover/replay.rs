@@ -125,7 +125,7 @@ async fn mark_file_at(core: &Filesystem, name: LostName) {
 }
 
 fn unstored(remains: &Remains) -> (Vec<BufferedOperation>, Vec<(InodeId, &BufferedFile)>) {
-    let operations = replay::acknowledged(replay::unstored(&remains.progress, &remains.buffered.operations));
+    let operations = replay::acknowledged(&replay::unstored(&remains.progress, &remains.buffered.operations));
     (operations, remains.buffered.files.iter().map(|(inode, file)| (*inode, file)).collect())
 }
 

@@ -165,16 +165,7 @@ async fn release(registrations: &Registrations, mut batch: Vec<Candidate>, twice
         Err(error) => tracing::error!(%error, count, "cannot release the registrations of idle files"),
     }
     for (file, mode, guard) in batch {
-        {
-            let mut inner = file.lock();
-            inner.registration(mode).registered = false;
-            if mode == OpenMode::Write {
-                registrations.shared.leases.lock().gave_up(file.inode);
-                inner.exclusive_lease.ended();
-                inner.mark_capability_stale();
-            }
-        }
-        file.exclusive_ended.notify_waiters();
+        registrations.shared.files.released(&file, mode);
         drop(guard);
         registrations.shared.files.forget_if_idle(&file);
     }

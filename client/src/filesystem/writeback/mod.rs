@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::extent::{Extent, NewExtent};
-use cairn_proto::ids::{DataVersion, Generation, InodeId, PoolId, RequestId};
+use cairn_proto::ids::{Generation, InodeId, PoolId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_proto::protocol::metadata::{Attributes, Mutation};
@@ -34,7 +34,6 @@ use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
 use crate::loss_reports::Loss;
 use crate::open_files::dirty_map::Committing;
-use crate::open_files::extent_map::ExtentChange;
 use crate::open_files::{FileInner, FileState};
 
 /// The time for which the client caches the pool that the leader has chosen for a file's new blocks.
@@ -306,7 +305,7 @@ impl Writeback {
         {
             let mut inner = file.lock();
             inner.dirty.committed(parts);
-            self.learn(&mut inner, committed.written, committed.attributes);
+            self.shared.files.committed(&mut inner, committed.written, committed.attributes);
         }
         self.shared.files.unmark_if_clean(file);
         Ok(())
@@ -339,21 +338,6 @@ impl Writeback {
         });
         let (attributes, _) = self.router.apply(request, commit).await?;
         Ok(Committed { attributes, written })
-    }
-
-    /// Updates a file's cached state after this client has committed these extents. They are empty for an append, whose
-    /// offset the client does not know.
-    pub(super) fn learn(&self, inner: &mut FileInner, written: Vec<Extent>, attributes: Attributes) {
-        if !written.is_empty() {
-            // The attributes are those right after the commit, which always leads to the next data version.
-            let after = attributes.data_version;
-            let before = DataVersion(after.0.saturating_sub(1));
-            inner.changed_by_kernel(before, attributes.size);
-            inner.extents.changed(after, ExtentChange::Wrote(written));
-            let all = inner.extents.all(after, tunables().cached_extents);
-            self.shared.leases.lock().wrote(attributes.inode, before, after, all);
-        }
-        inner.merge(attributes);
     }
 
     /// Sends the buffered attribute changes. They must be sent after the data, because a commit also sets some

@@ -113,6 +113,7 @@ impl Writeback {
         request: RequestId,
         file: &Arc<FileState>,
     ) -> Result<(), ClientError> {
+        self.delegations.new_files().log_contents_of(file);
         let is_small = {
             let inner = file.lock();
             inner.dirty.owed_bytes() <= tunables().synced_inline_bytes && inner.exclusive_lease.owns_memory()
@@ -204,7 +205,7 @@ impl Writeback {
             // If all dirty bytes are now stored, no remaining write needs to clear the setuid and setgid bits. A later
             // write sets `clear_suid_sgid` again if necessary.
             inner.clear_suid_sgid &= inner.dirty.owed_bytes() > 0;
-            self.learn(&mut inner, committed.written, committed.attributes);
+            self.shared.files.committed(&mut inner, committed.written, committed.attributes);
         })
     }
 }

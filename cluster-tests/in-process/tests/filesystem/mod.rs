@@ -25,6 +25,7 @@ mod locked_pages;
 mod locks;
 mod logged_mutations;
 mod neighbours;
+mod new_files;
 mod objects;
 mod opens;
 mod overdue_pages;

@@ -329,6 +329,10 @@ fn perform_logged(
     keep_open: Option<&[SessionId]>,
 ) -> Result<MutationResult, Fault> {
     let LoggedOperation { mutation, inode, .. } = operation;
+    let is_created = mutation.inode().is_some_and(|file| state.affected.created.contains(&file));
+    if operation.is_contents() && !is_created && state.features()?.has(Feature::CheckedContents) {
+        return Err(FsError::Stale.into());
+    }
     let work = |state: &mut State<'_, '_>| perform(state, session, mutation, *inode, keep_open);
     let Some(lapse) = lapse else { return work(state) };
     if operation.is_acknowledged() && (lapse.has_conflict || claims::conflicts(state, session, lapse, mutation)?) {

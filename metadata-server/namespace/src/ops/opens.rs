@@ -186,11 +186,11 @@ pub(super) fn register_made(
     exclusive_lease: bool,
 ) -> Result<bool, StorageError> {
     let is_writer = mode == OpenMode::Write;
-    state.put(keys::open(id, session), &Open { readers: u32::from(!is_writer), writers: u32::from(is_writer) });
-    state.put(keys::session_open(session, id), &Marker);
+    state.put_new(keys::open(id, session), &Open { readers: u32::from(!is_writer), writers: u32::from(is_writer) });
+    state.put_new(keys::session_open(session, id), &Marker);
     let holds = exclusive_lease && is_writer && !usage::forbids_lease(state, id)?;
     if holds {
-        state.put(keys::exclusive(id), &Number(session.0));
+        state.put_new(keys::exclusive(id), &Number(session.0));
     }
     Ok(holds)
 }

@@ -61,6 +61,8 @@ pub struct Transaction<'base> {
     base: &'base dyn ReadView,
     /// The latest change of each changed key.
     changes: Vec<Option<Bytes>>,
+    /// For each item of `changes`, whether the base view is known to lack the key.
+    is_new: Vec<bool>,
     /// The changed keys with their positions in `changes`. Only scans and the first write of a key search this map.
     order: BTreeMap<Bytes, usize>,
     /// The undo log. It has one item for each write since the outermost [`Savepoint`].
@@ -86,6 +88,7 @@ impl<'base> Transaction<'base> {
         Self {
             base,
             changes: Vec::new(),
+            is_new: Vec::new(),
             order: BTreeMap::new(),
             undo: Vec::new(),
             savepoints: 0,
@@ -101,19 +104,25 @@ impl<'base> Transaction<'base> {
 
     /// Puts a key.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.change(key.into(), Some(value.into()));
+        self.change(key.into(), Some(value.into()), false);
+    }
+
+    /// Puts a key that the base view cannot have. If the transaction deletes it again, the engine writes nothing.
+    pub fn put_new(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+        self.change(key.into(), Some(value.into()), true);
     }
 
     /// Deletes a key, which does not have to exist.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
-        self.change(key.into(), None);
+        self.change(key.into(), None, false);
     }
 
-    fn change(&mut self, key: Bytes, change: Option<Bytes>) {
+    fn change(&mut self, key: Bytes, change: Option<Bytes>, mut is_new: bool) {
         let (known, next) = (self.known.get_mut(), self.changes.len());
         let position = match known.get_mut(&key[..]) {
             Some(Known::Changed(position)) => *position,
             Some(read) => {
+                is_new = matches!(read, Known::Read(None));
                 *read = Known::Changed(next);
                 next
             }
@@ -130,6 +139,7 @@ impl<'base> Transaction<'base> {
             Some(earlier) => Undo::Restore(key, position, std::mem::replace(earlier, change)),
             None => {
                 self.changes.push(change);
+                self.is_new.push(is_new);
                 self.order.insert(key.clone(), position);
                 Undo::Forget(key)
             }
@@ -162,6 +172,7 @@ impl<'base> Transaction<'base> {
                 Undo::Restore(_, position, change) => self.changes[position] = change,
                 Undo::Forget(key) => {
                     self.changes.pop();
+                    self.is_new.pop();
                     self.order.remove(&key);
                     self.known.get_mut().remove(&key);
                 }
@@ -170,8 +181,9 @@ impl<'base> Transaction<'base> {
         self.savepoints -= 1;
     }
 
-    /// Returns the changes, for the engine to commit.
+    /// Returns the changes, for the engine to commit. They omit the deletion of keys that it is known to lack.
     pub fn into_changes(mut self) -> Changes {
+        self.order.retain(|_, position| self.changes[*position].is_some() || !self.is_new[*position]);
         self.order.into_iter().map(|(key, position)| (key, self.changes[position].take())).collect()
     }
 

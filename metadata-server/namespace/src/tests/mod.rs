@@ -32,6 +32,7 @@ mod model_files;
 mod model_names;
 mod model_snapshots;
 mod mutation_fence;
+mod new_files;
 mod operations;
 mod paths;
 mod protected_names;

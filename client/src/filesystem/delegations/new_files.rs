@@ -1,0 +1,140 @@
+//! Stores a small new file in one batch. While its create is unsent, its buffered data and attributes can move into the
+//! log as its *contents*, because they cannot fail unless the create does. If the release joins that batch too, the
+//! metadata servers never write the file's registration and lease.
+
+use std::sync::Arc;
+
+use cairn_proto::charge;
+use cairn_proto::extent::NewExtent;
+use cairn_proto::ids::InodeId;
+use cairn_proto::mode::{SETGID, SETUID};
+use cairn_proto::protocol::metadata::{Attributes, LoggedOperation, Mutation, OpenMode};
+use cairn_proto::tunables::tunables;
+use tokio::sync::OwnedMutexGuard;
+
+use super::operation_log::{OperationLog, Waiting};
+use crate::blocks::upload::inline_extent;
+use crate::filesystem::shared::Shared;
+use crate::open_files::{FileInner, FileState};
+
+/// The files whose creates may be unsent.
+pub(crate) struct NewFiles<'d> {
+    pub(super) shared: &'d Shared,
+    pub(super) log: &'d OperationLog,
+}
+
+impl NewFiles<'_> {
+    /// Calls [`Self::finish`] when the new files could fill a good third of a batch, so that two such groups
+    /// fit into one. Until then, applications can reopen or remove the files at no cost.
+    pub(super) fn finish_if_many(&self) {
+        let count = self.log.lock().new_files.len();
+        if count * tunables().inline_bytes >= tunables().batch_bytes * 3 / 8 {
+            self.finish();
+        }
+    }
+
+    /// Logs the contents and the releases of the new files that are closed. The others are flushed and released later.
+    pub(super) fn finish(&self) {
+        let new_files = std::mem::take(&mut self.log.lock().new_files);
+        let finish = |(inode, create)| {
+            let file = self.shared.files.get(inode).filter(|file| !file.is_open())?;
+            self.log_contents(&file, create);
+            Some((self.end_registration(&file)?, file))
+        };
+        let (registering, files): (Vec<_>, Vec<_>) = new_files.into_iter().filter_map(finish).unzip();
+        for files in files.chunks(tunables().release_batch) {
+            let touches = Vec::from_iter(files.iter().map(|file| file.inode));
+            let mutation = Mutation::Release { opens: touches.iter().map(|inode| (*inode, OpenMode::Write)).collect() };
+            let time = self.shared.leases.clock().time_of_day();
+            let operation = LoggedOperation { time, inode: None, user: None, mutation };
+            let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
+            log.append(Waiting { operation, touches, answer_to: None })
+                .1
+                .into_iter()
+                .for_each(|inode| cache.pin(inode));
+        }
+        files.iter().for_each(|file| self.shared.files.released(file, OpenMode::Write));
+        drop(registering);
+        files.iter().for_each(|file| self.shared.files.forget_if_idle(file));
+    }
+
+    /// Logs the contents of a file if it is new and small.
+    pub(crate) fn log_contents_of(&self, file: &Arc<FileState>) {
+        let new = self.log.lock().new_files.iter().copied().rfind(|(inode, _)| *inode == file.inode);
+        if let Some((_, create)) = new {
+            self.log_contents(file, create);
+        }
+    }
+
+    /// Moves a file's buffered changes into the log if their result is certain. `create` is the number of its create.
+    fn log_contents(&self, file: &Arc<FileState>, create: u64) {
+        let (Ok(_ordering), Ok(_changing)) = (file.ordering.try_lock(), file.changing.try_lock()) else { return };
+        let (inode, mut inner) = (file.inode, file.lock());
+        let time = self.shared.leases.time();
+        let (Some(known), &[user]) = (inner.certain(), &inner.writers[..]) else { return };
+        let is_plain = !known.xattrs.others && known.mode & (SETUID | SETGID) == 0 && known.links > 0;
+        let is_small = known.size == 0 && inner.size() <= tunables().inline_bytes as u64;
+        if inner.is_clean() || !is_plain || !is_small || !inner.exclusive_lease.is_unseen(&time) {
+            return;
+        }
+        let (extents, mutations) = contents(inode, &inner);
+        let mut stored = inner.shown(known);
+        stored.data_version.0 += u64::from(!extents.is_empty());
+        // The cluster limits a ctime to the time of its operation.
+        let at = self.shared.leases.clock().time_of_day().max(stored.ctime);
+        let logged = |mutation| LoggedOperation { time: at, inode: Some(inode), user, mutation };
+        {
+            let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
+            // The two differ while another task is changing the file's names.
+            let is_known = |cached| Attributes { atime: known.atime, ..cached } == known;
+            let sets_atime = inner.pending.is_some_and(|pending| pending.atime.is_some());
+            let is_certain = log.is_on()
+                && log.held.place_of(inode).is_some()
+                && cache.attributes(inode, &time).is_some_and(is_known)
+                && !(sets_atime && cache.accesses().contains(inode));
+            let operations = mutations.into_iter().map(logged).collect();
+            if !is_certain || !log.append_contents(create, operations, charge::of_data(stored.allocated)) {
+                return;
+            }
+            cache.logged_contents(stored);
+        }
+        inner.discard_changes();
+        (inner.local_mtime, inner.clear_suid_sgid) = (None, false);
+        self.shared.files.committed(&mut inner, extents.into_iter().map(|new| new.extent).collect(), stored);
+        drop(inner);
+        self.shared.files.unmark_if_clean(file);
+    }
+
+    /// Stops using the registration and the lease of a file that needs neither. The caller then logs the release.
+    fn end_registration(&self, file: &FileState) -> Option<OwnedMutexGuard<()>> {
+        let registering = file.registering.clone().try_lock_owned().ok()?;
+        // The journal must have dropped the file's writes, because only the lease protects their replay.
+        let _changing = file.changing.try_lock().ok()?;
+        let (shared, mut inner) = (self.shared, file.lock());
+        // An empty file is often a placeholder that is written next.
+        let is_unused = !inner.is_open()
+            && inner.size() > 0
+            && inner.is_clean()
+            && inner.exclusive_lease.is_unseen(&shared.leases.time())
+            && shared.unlocks.get(file.inode).is_none()
+            && shared.locks.end_keeping(file.inode);
+        is_unused.then(|| inner.exclusive_lease.leave()).map(|()| registering)
+    }
+}
+
+/// Returns the extents of a small file's buffered data, and the mutations that store all its buffered changes.
+fn contents(inode: InodeId, file: &FileInner) -> (Vec<NewExtent>, Vec<Mutation>) {
+    let data = file.dirty.snapshot(0, u64::MAX).into_iter();
+    let (extents, generations): (Vec<_>, _) = data.map(|(offset, bytes)| inline_extent(offset, bytes)).unzip();
+    let commit = (!extents.is_empty()).then(|| Mutation::CommitStored {
+        inode,
+        extents: extents.clone(),
+        generations,
+        append: false,
+        minimum_size: file.size(),
+        mtime: file.local_mtime,
+        clear_suid_sgid: file.clear_suid_sgid,
+    });
+    let attributes = file.pending.map(|pending| Mutation::SetAttributes { inode, changes: pending.to_send() });
+    (extents, commit.into_iter().chain(attributes).collect())
+}

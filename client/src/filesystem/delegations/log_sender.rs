@@ -22,6 +22,13 @@ use crate::on_behalf_of::user;
 tokio::task_local! {
     /// Notified when the current flush has put a file's data into the operation log.
     static LOGGED: Mutex<Option<oneshot::Sender<()>>>;
+    /// Whether no application waits for the current flush.
+    static MAY_GATHER: bool;
+}
+
+/// Runs a background flush. With `may_gather`, its operations wait briefly for others that can share their batch.
+pub(crate) fn gathering<F: Future>(may_gather: bool, flush: F) -> impl Future<Output = F::Output> {
+    MAY_GATHER.scope(may_gather, flush)
 }
 
 /// Runs a flush, and signals `logged` as soon as the flush has put the file's data into the operation log.
@@ -46,7 +53,7 @@ impl Delegations {
         };
         let nobody_waits =
             is_certain && LOGGED.try_with(|logged| logged.lock().take().map(|logged| logged.send(()))).is_ok();
-        if nobody_waits {
+        if nobody_waits || MAY_GATHER.try_with(|may| *may) == Ok(true) {
             self.log.gather(number).await;
         }
         self.store_log(number).await?;

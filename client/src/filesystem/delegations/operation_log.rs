@@ -12,7 +12,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{LoggedOperation, Mutation};
 use cairn_proto::tunables::tunables;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::batches::{batch_length, fitting};
@@ -79,7 +79,8 @@ pub(super) enum Next<'l> {
 pub(super) struct OperationLog {
     state: Mutex<LogState>,
     progress: watch::Sender<Progress>,
-    hurried: Notify,
+    /// The number of tasks that wait in [`Self::hurry`].
+    hurrying: watch::Sender<usize>,
     /// What a successor needs to know about the batch that is in flight.
     pub(super) replay_progress: Arc<LogProgress>,
 }
@@ -129,6 +130,9 @@ pub(crate) struct Settling<'l> {
     inode: InodeId,
 }
 
+/// Counts a task in [`OperationLog::hurrying`] until it is dropped.
+struct Hurrying<'l>(&'l OperationLog);
+
 /// A batch of operations that is in flight. If this value is dropped before the batch is [stored](Self::stored), the
 /// log stops.
 pub(super) struct Sending<'l> {
@@ -145,7 +149,7 @@ impl OperationLog {
             replay_progress: Arc::new(LogProgress::new(journal.clone())),
             state: Mutex::new(LogState { journal, ..LogState::default() }),
             progress: watch::Sender::new(Progress::default()),
-            hurried: Notify::new(),
+            hurrying: watch::Sender::new(0),
         }
     }
 
@@ -168,9 +172,9 @@ impl OperationLog {
     /// Waits briefly so that other operations can join the same batch as the operation `number`. Returns early if
     /// another task stores or needs that operation.
     pub(super) async fn gather(&self, number: u64) {
-        let mut progress = self.progress();
+        let (mut progress, mut hurrying) = (self.progress(), self.hurrying.subscribe());
         tokio::select! {
-            () = self.hurried.notified() => {}
+            _ = hurrying.wait_for(|tasks| *tasks > 0) => {}
             _ = progress.wait_for(|progress| progress.is_lost || progress.stored >= number) => {}
             () = tokio::time::sleep(GATHER) => {}
         }
@@ -182,7 +186,8 @@ impl OperationLog {
         match lock.try_lock() {
             Ok(guard) => guard,
             Err(_) => {
-                self.hurried.notify_waiters();
+                self.hurrying.send_modify(|tasks| *tasks += 1);
+                let _hurrying = Hurrying(self);
                 lock.lock().await
             }
         }
@@ -409,6 +414,12 @@ impl Waiting {
 
     fn buffered(&self, number: u64) -> BufferedOperation {
         BufferedOperation { number, operation: self.operation.clone(), touches: self.touches.clone() }
+    }
+}
+
+impl Drop for Hurrying<'_> {
+    fn drop(&mut self) {
+        self.0.hurrying.send_modify(|tasks| *tasks -= 1);
     }
 }
 

@@ -13,6 +13,7 @@ use super::Writeback;
 use super::flush_queue::FlushPermits;
 use crate::blocks::upload::Upload;
 use crate::cluster::ClientError;
+use crate::filesystem::delegations::gathering;
 use crate::open_files::FileState;
 
 /// The interval at which the age of dirty data is checked.
@@ -122,7 +123,10 @@ impl Writeback {
                 match scope {
                     Scope::All => writeback.flush_sparing(request, file, Duration::ZERO, permits).await,
                     Scope::Old => {
-                        writeback.flush_sparing(request, file, writeback.shared.settings.flush_interval, permits).await
+                        // Uploads end one by one, so each commit would otherwise take a Raft entry of its own.
+                        let may_gather = permits.uploading.is_some() && !file.is_open();
+                        let spared = writeback.shared.settings.flush_interval;
+                        gathering(may_gather, writeback.flush_sparing(request, file, spared, permits)).await
                     }
                     Scope::Stored => writeback.commit_stored(request, file).await,
                 }

@@ -154,3 +154,17 @@ async fn an_fsync_at_any_time_of_a_burst_finds_few_unsent_names() {
         assert!(unsent <= 400, "{unsent} of {first} names are unsent");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_background_commits_of_closed_files_share_batches() {
+    for (closes, entries) in [(true, 1..=3), (false, 16..=64)] {
+        let write_release_delay = Duration::from_secs(60);
+        let client = Client::with(MountSettings { uploads_at_once: 1, write_release_delay, ..impatient(true) }).await;
+        client.cluster.put_ms.store(4, Ordering::SeqCst);
+        let (files, before) = (client.create("file", 64, &[7; 8192]).await, client.cluster.raft_entries());
+        files.iter().filter(|_| closes).for_each(|(_, handle)| client.filesystem.release(*handle));
+        until("every file is flushed", || client.stored(&files) == files.len()).await;
+        let used = client.cluster.raft_entries() - before;
+        assert!(entries.contains(&used), "{used} entries");
+    }
+}

@@ -10,6 +10,7 @@ use cairn_proto::protocol::metadata::{
     AccessRule, AttributeChanges, Attributes, Mutation, NewNode, NodeKind, OpenMode,
 };
 use cairn_proto::typed;
+use parking_lot::Mutex;
 
 use super::Caller;
 use super::access_times::AccessTimes;
@@ -21,6 +22,7 @@ use super::shared::Shared;
 use super::updates::Updates;
 use crate::cluster::ClientError;
 use crate::handover::Key;
+use crate::open_files::lone_writes::{LoneWrites, WriteHistory};
 use crate::open_files::{FileHandle, FileState, HandleTable, KernelPages, OpenOptions, OpenReference};
 
 component! {
@@ -35,6 +37,7 @@ component! {
         locks: Arc<Locks>,
     } with {
         table: HandleTable<FileHandle> = HandleTable::default(),
+        lone_writes: Mutex<LoneWrites> = Mutex::default(),
     }
 }
 
@@ -51,14 +54,35 @@ impl Handles {
 
     /// Opens a file and returns the handle's number.
     pub async fn open(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Result<u64, ClientError> {
-        let reference = self.shared.files.reference(inode, options.mode());
+        let mut reference = self.shared.files.reference(inode, options.mode());
         let is_first = !reference.file().lock().registration(OpenMode::Write).registered;
+        if is_first
+            && options.write_only
+            && let Some(known) = self.open_for_lone_write(&mut reference)
+        {
+            return Ok(self.add_handle(caller.user(), reference, options, Some(known))?.0);
+        }
         let known = self.registrations.keep_open(caller.request, &reference).await?;
         // A new registration has brought current attributes, which usually show that the file has no flags.
         if !is_first || reference.file().lock().known.is_none_or(|known| known.xattrs.others) {
             self.updates.check_flags(caller, inode, options).await?;
         }
         Ok(self.add_handle(caller.user(), reference, options, known)?.0)
+    }
+
+    /// Opens a file under its shared lease if a lone write is expected, and then returns its attributes.
+    fn open_for_lone_write(&self, reference: &mut OpenReference) -> Option<Attributes> {
+        let (inode, lease_time) = (reference.file().inode, self.shared.settings.write_release_delay);
+        reference.file().lock().history = WriteHistory::Opened;
+        if !self.cache.may_write_unregistered() || !self.lone_writes.lock().predict(inode, lease_time) {
+            return None;
+        }
+        // The reader must exist before the lease is checked, so that a later recall finds it.
+        let reader = self.shared.files.reference(inode, OpenMode::Read);
+        // A file with other extended attributes may have flags or capabilities.
+        let known = self.cache.opens_from_memory(&reader)?.attributes.filter(|known| !known.xattrs.others)?;
+        reference.count_as_reader();
+        Some(known)
     }
 
     /// Opens a file from memory, and returns the handle with its number. Returns `None` if the open needs the cluster.
@@ -226,6 +250,10 @@ impl Handles {
         self.shared.files.losses.barriers.end_locks(|lost| lost.handle == handle);
         if let Some(closed) = self.table.remove(handle) {
             self.shared.journal.remove(Key::handle(handle));
+            if closed.writable {
+                let history = std::mem::take(&mut closed.file().lock().history);
+                self.lone_writes.lock().closed(history);
+            }
             self.locks.release_locks(closed.file().inode, handle);
         }
     }

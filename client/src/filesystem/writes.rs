@@ -10,7 +10,7 @@ use cairn_proto::extent::{Extent, NewExtent};
 use cairn_proto::ids::{Generation, RequestId};
 use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::Mutation;
+use cairn_proto::protocol::metadata::{Mutation, OpenMode};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
@@ -140,9 +140,11 @@ impl Writer {
     ) -> Result<u32, ClientError> {
         let failures = file.lock().failures;
         let _call = Call::begin(&self.shared, file);
-        if self.buffer_under_lease(caller, file, (place, Requires::Nothing), &data, true).await? {
+        let is_lone = is_unregistered(file) && file.lock().history.allows(data.len());
+        if !is_lone && self.buffer_under_lease(caller, file, (place, Requires::Nothing), &data, true).await? {
             return Ok(data.len() as u32);
         }
+        file.lock().history.wrote(data.len());
         loop {
             match self.write_direct(caller, file, &[(place, data.clone())], failures).await {
                 Err(ClientError::Fs(FsError::Conflict)) => {
@@ -319,6 +321,7 @@ impl Writer {
             }
             inner.dirty_since.get_or_insert_with(Instant::now);
             inner.turn.wrote(time.now);
+            inner.history.wrote(data.len());
             let now = self.shared.leases.clock().time_of_day();
             inner.written(now, caller.keeps_suid_sgid);
             let mut window = offset / tunables().block_bytes * tunables().block_bytes;
@@ -426,6 +429,11 @@ fn check_no_loss(file: &FileState, failures: u64) -> Result<(), ClientError> {
     inner.last_failure.clone().filter(|_| inner.failures > failures).map_or(Ok(()), Err)
 }
 
+/// Returns whether a file was opened for a lone write, and has not been registered since.
+fn is_unregistered(file: &FileState) -> bool {
+    file.lock().registration(OpenMode::Write).is_missing()
+}
+
 /// Returns the end offset of a write, or an error if it exceeds the maximum file size.
 fn end_of(offset: u64, bytes: usize) -> Result<u64, ClientError> {
     let end = offset.checked_add(bytes as u64).filter(|end| *end <= FILE_MAX_BYTES);
@@ -439,7 +447,11 @@ fn split(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
         Place::At(offset) => {
             (offset, file.lock().size().max(offset + data.len() as u64) <= tunables().inline_bytes as u64)
         }
-        Place::End => (0, data.len() <= tunables().inline_bytes),
+        Place::End => {
+            // No flush turns a lone append into a block, so a growing log would stay in the metadata.
+            let would_pile_up = is_unregistered(file) && file.lock().size() >= tunables().synced_inline_bytes;
+            (0, data.len() <= tunables().inline_bytes && !would_pile_up)
+        }
     };
     let mut pieces = Vec::new();
     while !data.is_empty() {

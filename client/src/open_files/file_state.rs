@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::file_guard::{FileGuard, Interruptible};
 use super::kept_changes::KeptChanges;
+use super::lone_writes::WriteHistory;
 use super::page_origins::{PageOrigins, WHOLE_FILE};
 use super::page_races::PageRaces;
 use crate::cluster::{ClientError, LeaseClock};
@@ -88,6 +89,8 @@ pub struct FileInner {
     pub exclusive_lease: ExclusiveLease,
     /// The recent writes and lock requests, which decide how long this client lets other writers wait.
     pub turn: Turn,
+    /// The writes and syncs that tell whether the file has needed its registration.
+    pub(crate) history: WriteHistory,
     /// The time of the last read that updated the access time. Attributes that were fetched before that read do not
     /// reflect it.
     accessed: Option<Timestamp>,
@@ -156,6 +159,11 @@ pub struct Registration {
 }
 
 impl Registration {
+    /// Returns whether the file is open in this mode without the cluster's knowledge.
+    pub fn is_missing(&self) -> bool {
+        self.references > 0 && !self.registered
+    }
+
     /// Returns whether the client must send a release after the last reference has been dropped.
     pub fn needs_release(&self) -> bool {
         self.registered || self.may_be_registered
@@ -195,6 +203,7 @@ impl FileState {
                 is_sending_pending: false,
                 exclusive_lease: ExclusiveLease::default(),
                 turn: Turn::default(),
+                history: WriteHistory::default(),
                 accessed: None,
                 dirty_since: None,
                 last_block_since: None,

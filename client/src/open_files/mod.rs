@@ -9,6 +9,7 @@ pub mod file_guard;
 pub mod file_state;
 pub mod handles;
 mod kept_changes;
+pub(crate) mod lone_writes;
 mod open_options;
 pub(crate) mod page_changes;
 pub(crate) mod page_origins;

@@ -7,6 +7,8 @@ use cairn_proto::protocol::metadata::OpenMode;
 pub struct OpenOptions {
     /// Whether O_WRONLY or O_RDWR is set.
     pub write: bool,
+    /// Whether O_WRONLY is set, so that the file cannot be mapped.
+    pub write_only: bool,
     /// Whether O_APPEND is set and the file is opened for writing.
     pub append: bool,
     /// Whether O_EXCL and O_CREAT are both set.

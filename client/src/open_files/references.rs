@@ -37,6 +37,8 @@ pub struct OpenReference {
     files: Arc<OpenFiles>,
     file: Arc<FileState>,
     mode: OpenMode,
+    /// See [`Self::count_as_reader`].
+    _as_reader: Option<Box<Self>>,
 }
 
 impl OpenFiles {
@@ -58,7 +60,7 @@ impl OpenFiles {
             registration.idle_since = None;
             self.leases.lock().pin(inode);
         }
-        OpenReference { files: self.clone(), file, mode }
+        OpenReference { files: self.clone(), file, mode, _as_reader: None }
     }
 
     /// Returns a reference to a file if applications have the file open for reading.
@@ -239,6 +241,11 @@ impl OpenReference {
     /// Returns the state of the file.
     pub fn file(&self) -> &Arc<FileState> {
         &self.file
+    }
+
+    /// Also counts a writer as a reader, so that a shared lease keeps the file until the writer is registered.
+    pub(crate) fn count_as_reader(&mut self) {
+        self._as_reader = Some(Box::new(self.files.reference(self.file.inode, OpenMode::Read)));
     }
 
     pub(super) fn journal(&self) -> &JournalLink {

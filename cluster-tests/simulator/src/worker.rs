@@ -514,7 +514,7 @@ impl Worker {
         if let Some(open) = self.open.get(&inode).copied().filter(|_| !append) {
             return mounted.write(request, open, offset, bytes).await.map(|()| Reply::Done);
         }
-        let options = OpenOptions { write: true, append, ..OpenOptions::default() };
+        let options = OpenOptions { write: true, write_only: append, append, ..OpenOptions::default() };
         let number = mounted.open(request, InodeId(inode), options).await?;
         let written = mounted.write(request, number, offset, bytes).await;
         if !append && self.dice.random_bool(0.4) {
@@ -522,7 +522,7 @@ impl Worker {
             return written.map(|()| Reply::Done);
         }
         let closed = match written {
-            Ok(()) => mounted.flush(request, number, false).await,
+            Ok(()) => mounted.flush(request, number, append && inode.is_multiple_of(2)).await,
             Err(error) => Err(error),
         };
         mounted.release(number);

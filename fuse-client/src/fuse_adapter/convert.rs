@@ -99,6 +99,7 @@ pub(super) fn open_options(flags: i32) -> OpenOptions {
     let write = OpenFlags(flags).acc_mode() != OpenAccMode::O_RDONLY;
     OpenOptions {
         write,
+        write_only: OpenFlags(flags).acc_mode() == OpenAccMode::O_WRONLY,
         append: write && flags & libc::O_APPEND != 0,
         exclusive: flags & libc::O_EXCL != 0,
         truncate: flags & libc::O_TRUNC != 0,

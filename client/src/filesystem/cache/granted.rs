@@ -4,6 +4,7 @@
 
 use cairn_proto::grant_rules::{InodeFacts, Need, limit_changes, need_to_change};
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes};
 
 use super::MetadataCache;
@@ -16,6 +17,13 @@ impl MetadataCache {
     pub(super) fn may_read_unregistered(&self, file: &Attributes) -> bool {
         let known = &self.shared.settings.grant;
         !known.is_subdirectory && InodeFacts::of(*file).allow(&known.grant, Need::Read)
+    }
+
+    /// Works like [`Self::may_read_unregistered`] for writing. Under a grant for some users, only the registration
+    /// keeps the file writable after a change of its mode or owner.
+    pub(crate) fn may_write_unregistered(&self) -> bool {
+        let known = &self.shared.settings.grant;
+        !known.is_subdirectory && !known.grant.read_only && known.grant.users == Grant::ALL.users
     }
 
     /// Returns whether the grant allows these attribute changes, so that the server will apply them unmodified. The

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_runtime::boxed;
+use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::inventory;
@@ -79,6 +80,7 @@ async fn settle(core: &Arc<Filesystem>, snapshots: &SnapshotTree) -> Result<Reco
     if !core.cache.pages().inherited().is_empty() {
         return Err(HandoverError::Unsettled { reason: "the kernel still has pages from an earlier session".into() });
     }
+    detached(register_writers(core.clone())).await?;
     detached(store(core.clone())).await?;
     let pages = page_versions(core);
     loop {
@@ -103,6 +105,16 @@ async fn detached(step: impl Future<Output = Result<(), ClientError>> + Send + '
         Err(panic) => panic.to_string(),
     };
     Err(HandoverError::Unsettled { reason })
+}
+
+/// Registers the files that were opened for a lone write, because a successor expects that of every writer.
+async fn register_writers(core: Arc<Filesystem>) -> Result<(), ClientError> {
+    let mut writers = core.handles.table().all();
+    writers.retain(|(_, handle)| handle.writable && handle.file().lock().registration(handle.mode()).is_missing());
+    let register =
+        Vec::from_iter(writers.iter().map(|(_, it)| core.registrations.register(RequestId::random(), it.reference())));
+    // The cluster refuses a file that has become immutable, and then refuses its writes and its removal too.
+    join_all(register).await.into_iter().filter(|result| !matches!(result, Err(ClientError::Fs(_)))).collect()
 }
 
 /// Stores all changes. A flush that discards data is not an error here, because the successor reports the loss.

@@ -104,7 +104,7 @@ impl Locks {
         let is_wanted = {
             let (now, mut inner) = (self.shared.leases.time().now, file.lock());
             (lock.write || inner.turn.has_written())
-                && inner.registration(OpenMode::Write).registered
+                && (inner.registration(OpenMode::Write).registered || inner.registration(OpenMode::Write).is_missing())
                 && inner.exclusive_lease.may_ask(now)
         };
         is_wanted && self.shared.settings.delays_names && self.delegations.is_offered()

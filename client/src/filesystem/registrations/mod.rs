@@ -108,18 +108,27 @@ impl Registrations {
             self.router.query(request, Query::Attributes { inode: reference.file().inode }).await?;
             return Ok(());
         }
-        self.delegations.leave_lease_to_file(reference.file().inode);
-        let mutation =
-            typed!(Mutation::Open { inode: reference.file().inode, mode, exclusive_lease: mode == OpenMode::Write });
-        self.open_in_cluster(request, reference.file(), mode, mutation).await?;
+        self.register_locked(request, reference.file(), mode).await
+    }
+
+    /// Registers a file. The caller holds its `registering` lock.
+    async fn register_locked(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: &Arc<FileState>,
+        mode: OpenMode,
+    ) -> Result<(), ClientError> {
+        self.delegations.leave_lease_to_file(file.inode);
+        let mutation = typed!(Mutation::Open { inode: file.inode, mode, exclusive_lease: mode == OpenMode::Write });
+        self.open_in_cluster(request, file, mode, mutation).await?;
         if mode == OpenMode::Write {
-            reference.file().lock().exclusive_lease.end_delay();
+            file.lock().exclusive_lease.end_delay();
         }
         Ok(())
     }
 
-    /// Requests the exclusive lease on a file that is registered for writing. Does nothing if the lease is already held
-    /// or was recently refused. Returns whether writes may be buffered.
+    /// Requests the exclusive lease on a file that is open for writing. Does nothing if the lease is already held or
+    /// was recently refused. Returns whether writes may be buffered.
     pub(super) async fn acquire_exclusive(
         self: &Arc<Self>,
         request: RequestId,
@@ -127,6 +136,11 @@ impl Registrations {
     ) -> Result<bool, ClientError> {
         forbid_in_release("the registration of a file");
         let _registering = file.registering.lock().await;
+        if file.lock().registration(OpenMode::Write).is_missing() {
+            // The writer may close the file meanwhile, and only the end of a reference leads to a release.
+            let _reference = self.shared.files.reference(file.inode, OpenMode::Write);
+            self.register_locked(request, file, OpenMode::Write).await?;
+        }
         {
             let mut inner = file.lock();
             let time = self.shared.leases.time();

@@ -61,6 +61,7 @@ impl Writeback {
         handle: &FileHandle,
         wanted: SyncScope,
     ) -> Option<Result<(), ClientError>> {
+        handle.file().lock().history.synced();
         let result = self.sync_handle(request, handle, wanted).await;
         // A call that has timed out can no longer report a failure to the application.
         let report = || check_deadline("fsync").and_then(|()| handle.take_failure().map_or(result, Err));

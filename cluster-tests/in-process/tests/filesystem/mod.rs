@@ -24,6 +24,7 @@ mod lock_limits;
 mod locked_pages;
 mod locks;
 mod logged_mutations;
+mod lone_writes;
 mod neighbours;
 mod new_files;
 mod objects;

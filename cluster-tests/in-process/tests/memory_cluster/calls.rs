@@ -34,7 +34,7 @@ pub fn read_write() -> OpenOptions {
 
 /// For appending.
 pub fn append() -> OpenOptions {
-    OpenOptions { write: true, append: true, ..OpenOptions::default() }
+    OpenOptions { write: true, write_only: true, append: true, ..OpenOptions::default() }
 }
 
 /// A name.

@@ -36,6 +36,11 @@ pub(crate) fn signal_when_logged<F: Future>(logged: oneshot::Sender<()>, flush: 
     LOGGED.scope(Mutex::new(Some(logged)), flush)
 }
 
+/// Cancels the signal of [`signal_when_logged`], because the current flush has failed to store its data.
+pub(crate) fn cancel_signal() {
+    let _ = LOGGED.try_with(|logged| logged.lock().take());
+}
+
 impl Delegations {
     /// Appends a mutation to the end of the operation log, and waits for the mutation's result.
     #[boxed]

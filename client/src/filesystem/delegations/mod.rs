@@ -15,7 +15,7 @@ use std::sync::Arc;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::tunables::tunables;
-pub(super) use log_sender::{gathering, signal_when_logged};
+pub(super) use log_sender::{cancel_signal, gathering, signal_when_logged};
 pub use operation_log::LogPosition;
 
 use self::new_files::NewFiles;

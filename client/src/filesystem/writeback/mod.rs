@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use self::flush_queue::{FlushPermits, FlushQueue};
 use super::access_times::AccessTimes;
-use super::delegations::Delegations;
+use super::delegations::{Delegations, cancel_signal};
 use super::router::Router;
 use super::shared::Shared;
 use crate::blocks::block_reader::BlockReader;
@@ -241,7 +241,10 @@ impl Writeback {
             // The attribute changes are sent even though the upload has failed, because they need no chunk server. If
             // another client is waiting for this flush, that client proceeds despite the error. The attribute changes
             // must be stored before that client makes its own changes.
-            Err(error) => self.send_pending(request, file).await.and(Err(error)),
+            Err(error) => {
+                cancel_signal();
+                self.send_pending(request, file).await.and(Err(error))
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! Small files whose create, contents and release share one batch.
 
+use std::sync::atomic::Ordering;
+
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{AttributeChanges, TimeChange};
@@ -7,7 +9,7 @@ use tokio::time::sleep;
 
 use super::absence_support::{ABSENCES, Absence, Scene, files, sparse_copy};
 use super::handover_support::{REQUEST, SECOND, lock, open};
-use crate::memory_cluster::{caller, name, read, sync};
+use crate::memory_cluster::{caller, chmod, name, read, sync};
 
 impl Scene {
     async fn closed(&self, text: &str, data: &[u8]) -> InodeId {
@@ -128,4 +130,14 @@ async fn contents_are_not_written_again_if_the_client_dies_before_the_response()
         assert_eq!(scene.client.core().sync_directory(caller()).await.is_err(), has_conflict);
         assert_eq!(cluster.contents(first), b"theirs");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rename_fails_if_only_the_attributes_of_its_file_can_be_stored() {
+    let scene = Scene::start(SECOND).await;
+    scene.client.cluster.failing_puts.store(u32::MAX, Ordering::SeqCst);
+    let file = scene.closed("draft", &[7; 8192]).await;
+    sleep(3 * SECOND / 2).await;
+    chmod(&scene.client.core(), file, 0o666).await;
+    scene.rename("draft", "file").await.expect_err("the data is not stored");
 }

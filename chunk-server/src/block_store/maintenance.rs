@@ -99,7 +99,8 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         }
         let elapsed = ticked.elapsed().min(Duration::from_secs(1));
         ticked = Instant::now();
-        pace.served(shared.served_bytes.swap(0, Ordering::Relaxed), elapsed, ticked);
+        let served = shared.served_bytes.swap(0, Ordering::Relaxed);
+        pace.served(served, elapsed, ticked);
         // Reclaim nothing until the disk has a base generation, which it gets when the cluster starts collecting
         // garbage. Until then, the server may still be downgraded to version 0.1.0, and that version expects every
         // segment to exist.
@@ -108,7 +109,7 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         }
         let budget = shared.options.scrub_bytes_per_second as f64 * elapsed.as_secs_f64();
         if budget >= 1.0 && shared.health.failure().is_none() {
-            scrub.run(shared, budget as u64);
+            scrub.run(shared, budget as u64, served);
         }
     }
 }

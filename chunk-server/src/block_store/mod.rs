@@ -53,6 +53,7 @@ pub mod recovery;
 mod rewrite;
 pub mod scan;
 mod scrub;
+mod scrub_pace;
 mod segment_usage;
 pub mod segments;
 mod shared;

@@ -2,11 +2,14 @@
 //! damaged records in the index, and the metadata leader then schedules their repair. The scrub's position is stored in
 //! the index, so the position survives a restart once the index has been flushed.
 
+use std::time::Instant;
+
 use cairn_proto::block::BlockId;
 
 use super::disk::SegmentId;
 use super::index_entry::IndexEntry;
 use super::scan::{Condition, Found, Scan, ScanError};
+use super::scrub_pace::ScrubPace;
 use super::shared::Shared;
 use cairn_runtime::telemetry::metric_names;
 
@@ -19,17 +22,21 @@ pub(super) struct Scrub {
     debt: u64,
     /// The number of records found in this segment, or `None` if the scrub resumed in the middle of the segment.
     records: Option<u64>,
+    pace: ScrubPace,
 }
 
 impl Scrub {
     /// Creates a scrub that resumes at the stored position.
     pub(super) fn new(shared: &Shared) -> Self {
         let (segment, offset) = shared.index.scrub_position().unwrap_or_default();
-        Self { segment, offset, debt: 0, records: (offset == 0).then_some(0) }
+        Self { segment, offset, debt: 0, records: (offset == 0).then_some(0), pace: ScrubPace::default() }
     }
 
-    /// Verifies approximately `budget` bytes of records.
-    pub(super) fn run(&mut self, shared: &Shared, budget: u64) {
+    /// Verifies approximately `budget` bytes of records. The disk has served `served` bytes since the previous call.
+    pub(super) fn run(&mut self, shared: &Shared, budget: u64, served: u64) {
+        if self.pace.yields(served, Instant::now()) {
+            return;
+        }
         let mut left = budget.saturating_sub(self.debt);
         self.debt = self.debt.saturating_sub(budget);
         if left == 0 {
@@ -68,6 +75,7 @@ impl Scrub {
                 self.find_lost_records(shared)?;
             }
             self.go_to(SegmentId(0));
+            self.pace.passed(Instant::now());
             return Ok(None);
         }
         let file = match shared.segments.file(self.segment) {

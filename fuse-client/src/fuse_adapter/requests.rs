@@ -236,7 +236,7 @@ impl fuser::Filesystem for FuseAdapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.cpu_affinity.writes(data.len());
+        self.cpu_affinity.waits();
         let (begun, measured) = (Instant::now(), load::take());
         // The writeback of a mapping is simply repeated after a crash, because it stores the current contents of its pages.
         let journal = self.journal.as_ref().filter(|_| !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE));

@@ -51,8 +51,6 @@ const OTHERS: u32 = 8;
 /// that `OTHERS` allows. Such requests occur when one process exits and the next process needs data that is not cached
 /// yet.
 const OTHERS_AT_FIRST: u32 = 2;
-/// Buffering a write of up to this length takes less time than the wake-ups that pinning saves.
-const SMALL_WRITE_BYTES: usize = 32 << 10;
 
 /// Tracks the incoming requests and the FUSE threads that serve them.
 #[derive(Debug, Default)]
@@ -140,13 +138,6 @@ impl CpuAffinity {
     pub(super) fn waits(&self) {
         self.streak.store(0, Ordering::Relaxed);
         self.others.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Records a write of this length.
-    pub(super) fn writes(&self, bytes: usize) {
-        if bytes > SMALL_WRITE_BYTES {
-            self.waits();
-        }
     }
 
     /// Returns the thread that has sent all recent requests, if there is one.
@@ -268,10 +259,9 @@ mod tests {
             assert_eq!(cpu_affinity.sole_sender(), None);
             cpu_affinity.count_request(7);
         }
-        cpu_affinity.writes(SMALL_WRITE_BYTES);
         assert_eq!(cpu_affinity.sole_sender(), Some(7));
-        cpu_affinity.writes(SMALL_WRITE_BYTES + 1);
-        assert_eq!(cpu_affinity.sole_sender(), None, "a large request counts as one that waits");
+        cpu_affinity.waits();
+        assert_eq!(cpu_affinity.sole_sender(), None, "it had to wait");
         for round in 0..STREAK * 8 {
             cpu_affinity.count_request(7 + round / 3 % 2);
             assert_eq!(cpu_affinity.sole_sender(), None, "two in turn: each has a processor");

@@ -299,7 +299,8 @@ impl Filesystem {
             // Until a resumed session confirms its lease epoch, the leader keeps every deleted file for it, so a reader
             // needs no registration. The confirmation then obtains leases on all open files at once.
             let is_registered = handle.file().lock().registration(handle.mode()).registered;
-            let is_protected = holdings.is_some() && !handle.writable && !self.shared.settings.grant.is_subdirectory;
+            let is_like_reader = !handle.writable || (handle.reference().counts_as_reader() && !was_locked);
+            let is_protected = holdings.is_some() && is_like_reader && !self.shared.settings.grant.is_subdirectory;
             is_accessible =
                 is_accessible && (is_registered || is_protected || self.keep_inherited(handle.reference()).await?);
         }

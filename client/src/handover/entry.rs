@@ -91,9 +91,10 @@ impl Entry {
                 pages,
                 reported_failures,
                 user,
+                is_lone,
             }) => {
-                let bits = [write, append, no_atime, synchronous].into_iter().enumerate();
-                // Release 0.4.0 ignores the user.
+                let bits = [write, append, no_atime, synchronous, is_lone].into_iter().enumerate();
+                // Release 0.4.0 ignores the last bit and the user.
                 let flags = bits.map(|(bit, is_set)| u64::from(is_set) << bit).sum::<u64>() | (user_word(user) << 8);
                 let pages = match pages {
                     KernelPages::Keep => 0,
@@ -133,6 +134,7 @@ impl Entry {
                     .get(usize::try_from(third).ok()?)?,
                 reported_failures: fourth,
                 user: user_of_word(second >> 8),
+                is_lone: second & 16 != 0,
             }),
             DIRECTORY => Self::Directory(id, InodeId(first)),
             CHANGES => {

@@ -491,6 +491,7 @@ mod tests {
                 pages,
                 reported_failures: 1,
                 user: None,
+                is_lone: false,
             }),
             Entry::Directory(8, InodeId::ROOT),
             Entry::Changes(inode, Changes { is_unstored: true, failures: 2, pages: None }),

@@ -199,6 +199,7 @@ mod tests {
             Failure::Other("other".into()),
         ];
         let handle = |(number, pages)| SavedHandle {
+            is_lone: false,
             number,
             inode,
             write: true,

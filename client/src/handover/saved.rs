@@ -50,6 +50,9 @@ pub(crate) struct SavedHandle {
     /// See [`FileHandle::user`](crate::open_files::FileHandle::user). Only the journal has this field.
     #[serde(skip)]
     pub(crate) user: Option<u32>,
+    /// Whether the file was opened for a lone write. Only the journal has this field.
+    #[serde(skip)]
+    pub(crate) is_lone: bool,
 }
 
 /// The handle of an open directory. The kernel knows the position of the listing.

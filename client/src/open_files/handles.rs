@@ -74,12 +74,15 @@ impl FileHandle {
 
     /// Recreates a handle that an earlier session or an earlier process has given to the kernel.
     pub(crate) fn restore(files: &Arc<OpenFiles>, saved: &SavedHandle) -> Self {
-        let SavedHandle { number, inode, write, append, no_atime, synchronous, pages, reported_failures, user } =
+        let SavedHandle { number, inode, write, append, no_atime, synchronous, pages, reported_failures, user, .. } =
             *saved;
         let options = OpenOptions { write, append, no_atime, synchronous, ..OpenOptions::default() };
         let mut handle = Self::with(files.reference(inode, options.mode()), options, pages, true);
         (handle.number, handle.reported_failures) = (number.into(), reported_failures.into());
         handle.set_user(user);
+        if saved.is_lone {
+            handle.reference.count_as_reader();
+        }
         // The predecessor may have seen a close.
         handle.note_close();
         handle
@@ -97,6 +100,7 @@ impl FileHandle {
             pages: self.pages,
             reported_failures: self.reported_failures.load(Ordering::Acquire),
             user: self.user(),
+            is_lone: self.reference.counts_as_reader(),
         }
     }
 

@@ -38,7 +38,7 @@ pub struct OpenReference {
     file: Arc<FileState>,
     mode: OpenMode,
     /// See [`Self::count_as_reader`].
-    _as_reader: Option<Box<Self>>,
+    as_reader: Option<Box<Self>>,
 }
 
 impl OpenFiles {
@@ -60,7 +60,7 @@ impl OpenFiles {
             registration.idle_since = None;
             self.leases.lock().pin(inode);
         }
-        OpenReference { files: self.clone(), file, mode, _as_reader: None }
+        OpenReference { files: self.clone(), file, mode, as_reader: None }
     }
 
     /// Returns a reference to a file if applications have the file open for reading.
@@ -245,7 +245,12 @@ impl OpenReference {
 
     /// Also counts a writer as a reader, so that a shared lease keeps the file until the writer is registered.
     pub(crate) fn count_as_reader(&mut self) {
-        self._as_reader = Some(Box::new(self.files.reference(self.file.inode, OpenMode::Read)));
+        self.as_reader = Some(Box::new(self.files.reference(self.file.inode, OpenMode::Read)));
+    }
+
+    /// Returns whether this writer [counts as a reader](Self::count_as_reader).
+    pub(crate) fn counts_as_reader(&self) -> bool {
+        self.as_reader.is_some()
     }
 
     pub(super) fn journal(&self) -> &JournalLink {

@@ -56,7 +56,6 @@ pub(crate) async fn suspend(
     snapshots: &SnapshotTree,
     within: Duration,
 ) -> Result<Vec<u8>, HandoverError> {
-    core.shared.paused.send_replace(true);
     let reason = format!("its changes were not stored within {within:?}");
     let settled = tokio::time::timeout(within, settle(core, snapshots)).await;
     let record = settled.unwrap_or(Err(HandoverError::Unsettled { reason }));
@@ -80,7 +79,9 @@ async fn settle(core: &Arc<Filesystem>, snapshots: &SnapshotTree) -> Result<Reco
     if !core.cache.pages().inherited().is_empty() {
         return Err(HandoverError::Unsettled { reason: "the kernel still has pages from an earlier session".into() });
     }
+    // A registration can wait for another client that is being suspended, so recalls are still answered.
     detached(register_writers(core.clone())).await?;
+    core.shared.paused.send_replace(true);
     detached(store(core.clone())).await?;
     let pages = page_versions(core);
     loop {

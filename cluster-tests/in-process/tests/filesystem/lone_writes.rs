@@ -10,7 +10,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::inode_flags::InodeFlags;
 use tokio::time::sleep;
 
-use super::absence_support::{ABSENCES, Scene};
+use super::absence_support::{ABSENCES, Absence, Scene};
 use super::handover::hand_over;
 use super::handover_support::{REQUEST, SECOND, lock, open};
 use crate::memory_cluster::{
@@ -149,4 +149,39 @@ async fn a_client_with_a_limited_grant_registers_every_writer() {
         append_and_sync(&core, file, &[1]).await;
         assert_eq!(cluster.opens() - before, opens, "{path}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_suspensions_do_not_wait_for_each_other() {
+    let (scene, core, files) = start(b"old").await;
+    let other = &scene.other;
+    let first = other.lookup(caller(), scene.directory, name("0")).await.expect("lookup").inode;
+    append_and_sync(other, first, &[1]).await;
+    for (lone, holder, file, text) in [(&core, other, files[0], "1"), (other, &core, files[1], "2")] {
+        look_up(lone, scene.directory, text).await;
+        lone.open(caller(), file, append()).await.expect("open");
+        scene.put(holder, text, b"new").await;
+        assert_eq!(scene.client.cluster.exclusive_holder(file), Some(holder.backend().session()));
+    }
+    let snapshots = Default::default();
+    let (one, two) = tokio::join!(core.suspend(&snapshots, 2 * SECOND), other.suspend(&snapshots, 2 * SECOND));
+    one.and(two).expect("both are suspended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_does_not_wait_for_the_holder_of_a_lone_file_and_keeps_the_file() {
+    let (mut scene, core, [file, _]) = start(b"old").await;
+    let handle = core.open(caller(), file, append()).await.expect("open");
+    let (_, theirs) = scene.put(&scene.other, "1", b"theirs").await;
+    scene.client.leave(Absence::Crash).await;
+    scene.client.cluster.cut_off(scene.other.backend().session(), true);
+    tokio::time::timeout(2 * SECOND, scene.client.recover()).await.expect("the recovery needs no other client");
+    scene.client.cluster.cut_off(scene.other.backend().session(), false);
+    sync(&scene.other, theirs).await.expect("fsync");
+    scene.other.release(theirs);
+    scene.other.unlink(caller(), scene.directory, name("1")).await.expect("unlink");
+    sleep(15 * SECOND).await;
+    write(&scene.client.core(), handle, 0, b" mine").await;
+    sync(&scene.client.core(), handle).await.expect("fsync");
+    assert_eq!(scene.client.cluster.contents(file), b"theirs mine");
 }

@@ -10,7 +10,7 @@ use cairn_net::transport::{Call, Transport};
 use cairn_proto::clock::Clock;
 use cairn_proto::codec;
 use cairn_proto::protocol::Service;
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Query, SessionEvent, is_wake_ticket};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, SessionEvent, is_wake_ticket};
 
 use crate::clock::MachineClock;
 use crate::workload::Workload;
@@ -32,6 +32,11 @@ async fn count(
     match (call.service == Service::Metadata).then(|| codec::decode(&call.header)) {
         Some(Ok(MetadataRequest::Query { query: Query::Neighbors { .. }, .. })) => {
             workload.reached("query for neighbors");
+        }
+        Some(Ok(MetadataRequest::Mutate { mutation: Mutation::Batch { operations }, .. }))
+            if operations.iter().any(|operation| operation.is_contents()) =>
+        {
+            workload.reached("contents of a new file");
         }
         Some(Ok(MetadataRequest::RecallsDone { recalls, .. })) => {
             workload.reached("shared acknowledgment");

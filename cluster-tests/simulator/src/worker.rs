@@ -142,8 +142,8 @@ impl Worker {
         self.mount.enter().await.release(handle);
     }
 
-    /// Creates files in a new directory while its default ACL comes and goes. The directory is probably still delegated
-    /// to this client. The history does not record ACLs.
+    /// Writes files into a new directory while its default ACL comes and goes. The directory is probably still
+    /// delegated to this client. The history does not record ACLs.
     async fn fill_under_acl(&mut self, directory: Inode) {
         for number in 0..FILE_NAMES {
             if number == 0 || self.dice.random_bool(0.25) {
@@ -152,7 +152,11 @@ impl Worker {
                 let set = mounted.set_default_acl(RequestId::random(), InodeId(directory), is_set);
                 drop(tokio::time::timeout(CALL_TIMEOUT, set).await);
             }
-            self.record(Call::Create { directory, name: format!("f{number}"), exclusive: true }).await;
+            let create = Call::Create { directory, name: format!("f{number}"), exclusive: true };
+            if let Reply::Node(inode) = self.record(create).await {
+                let (value, cells) = self.workload.content(1, &mut self.dice);
+                self.record(Call::Write { inode, cell: 0, cells, value }).await;
+            }
         }
     }
 
@@ -514,7 +518,8 @@ impl Worker {
         if let Some(open) = self.open.get(&inode).copied().filter(|_| !append) {
             return mounted.write(request, open, offset, bytes).await.map(|()| Reply::Done);
         }
-        let options = OpenOptions { write: true, write_only: append, append, ..OpenOptions::default() };
+        let syncs = inode.is_multiple_of(2);
+        let options = OpenOptions { write: true, write_only: append || syncs, append, ..OpenOptions::default() };
         let number = mounted.open(request, InodeId(inode), options).await?;
         let written = mounted.write(request, number, offset, bytes).await;
         if !append && self.dice.random_bool(0.4) {
@@ -522,7 +527,7 @@ impl Worker {
             return written.map(|()| Reply::Done);
         }
         let closed = match written {
-            Ok(()) => mounted.flush(request, number, append && inode.is_multiple_of(2)).await,
+            Ok(()) => mounted.flush(request, number, syncs).await,
             Err(error) => Err(error),
         };
         mounted.release(number);

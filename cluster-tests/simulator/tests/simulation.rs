@@ -117,7 +117,7 @@ fn the_workload_reaches_the_paths_for_large_directories_and_default_acls() {
     for path in ["query for neighbors", "local create under a default ACL", "shared acknowledgment"]
         .into_iter()
         .chain(of_snapshots)
-        .chain(["hit in a disk cache", "corrupt cache file", "dropped cache write"])
+        .chain(["hit in a disk cache", "corrupt cache file", "dropped cache write", "contents of a new file"])
     {
         assert!(said.contains(path), "no seed has reached this path: {path}");
     }

@@ -17,6 +17,7 @@ pub mod idle_memory;
 pub mod lifetime;
 pub mod listen_address;
 pub mod locked_storage;
+pub mod machine;
 pub mod memory_limit;
 pub mod mount_control;
 pub mod mount_table;

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use cairn_proto::limits::{DATABASE_LOG_FILE_BYTES, DATABASE_LOG_FILES, DATABASE_MANIFEST_BYTES};
 use cairn_proto::tunables::tunables;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, ErrorKind, Options,
@@ -54,6 +54,9 @@ const CACHED_BACKGROUND_KEYS: usize = 16;
 /// An engine that keeps the state in a RocksDB directory.
 pub struct RocksEngine {
     database: Arc<Database>,
+    /// The state after the last commit. All readers share it, because RocksDB takes its global mutex to create a
+    /// snapshot, and again to release it.
+    current: RwLock<Arc<RocksView>>,
     last: Mutex<Option<Mark>>,
     durable: AtomicU64,
 }
@@ -83,7 +86,9 @@ impl RocksEngine {
         let empty_ranges = SharedEmptyRanges::new(tunables().empty_ranges);
         let database =
             Database { db: Some(db), directory: directory.to_owned(), retired: AtomicBool::new(false), empty_ranges };
-        Ok(Self { database: Arc::new(database), last: Mutex::new(last), durable })
+        let database = Arc::new(database);
+        let current = RwLock::new(Arc::new(RocksView::new(database.clone())));
+        Ok(Self { database, current, last: Mutex::new(last), durable })
     }
 
     /// Returns a function that opens engines which share one cache.
@@ -101,7 +106,7 @@ impl RocksEngine {
 
 impl StorageEngine for RocksEngine {
     fn view(&self) -> Box<dyn ReadView + Send + Sync> {
-        Box::new(RocksView::new(self.database.clone()))
+        Box::new(SharedView(self.current.read().clone()))
     }
 
     fn commit(&self, changes: Changes, mark: &Mark) -> Result<(), StorageError> {
@@ -127,15 +132,14 @@ impl StorageEngine for RocksEngine {
         let mut last = self.last.lock();
         self.database.empty_ranges.before_put(self.database.open().latest_sequence_number() + 1, put);
         self.database.open().write_opt(batch, &without_log).map_err(|e| self.database.error(&e))?;
+        // The view is published before this call returns, and thus before any response is sent or any fence is lifted.
+        let view = Arc::new(RocksView::new(self.database.clone()));
+        let previous = std::mem::replace(&mut *self.current.write(), view.clone());
         *last = Some(mark.clone());
-        drop(last);
+        drop((last, previous));
         // Add the deleted ranges to the cache of empty ranges now. Otherwise the first scan would step over all
         // tombstones of many large commits.
-        if !deleted_runs.is_empty() {
-            let view = RocksView::new(self.database.clone());
-            deleted_runs.into_iter().try_for_each(|run| view.record_if_empty(run))?;
-        }
-        Ok(())
+        deleted_runs.into_iter().try_for_each(|run| view.record_if_empty(run))
     }
 
     fn mark(&self) -> Option<Mark> {
@@ -345,20 +349,23 @@ fn read_error(error: &rocksdb::Error) -> StorageError {
     StorageError::Engine(error.to_string())
 }
 
-impl ReadView for RocksView {
+/// One reader's reference to a snapshot.
+struct SharedView(Arc<RocksView>);
+
+impl ReadView for SharedView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        match self.snapshot.get_pinned(key) {
+        match self.0.snapshot.get_pinned(key) {
             Ok(value) => Ok(value.map(|value| Bytes::copy_from_slice(&value))),
             Err(error) => Err(read_error(&error)),
         }
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        skipping_scan::scan(self, ScanRange::new(from, to, false), visit)
+        skipping_scan::scan(&*self.0, ScanRange::new(from, to, false), visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        skipping_scan::scan(self, ScanRange::new(from, to, true), visit)
+        skipping_scan::scan(&*self.0, ScanRange::new(from, to, true), visit)
     }
 }
 
@@ -408,6 +415,25 @@ mod tests {
         let kept: usize = after.iter().filter(|(name, _)| before.contains_key(*name)).map(|(_, size)| size).sum();
         let all: usize = before.values().sum();
         assert!(kept > all / 3, "{kept} of {all} bytes were left alone");
+    }
+
+    #[test]
+    fn the_views_of_one_commit_share_a_snapshot() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
+        let snapshots = || engine.database.open().property_int_value("rocksdb.num-snapshots").unwrap();
+        let mut views = Vec::new();
+        for index in 1..=3u64 {
+            let value = Some(Bytes::from(index.to_string()));
+            let changes = Changes::from([(Bytes::from_static(b"key"), value.clone())]);
+            engine.commit(changes, &Mark { index, detail: Bytes::new() }).unwrap();
+            views.extend((0..10).map(|_| (engine.view(), value.clone())));
+            assert_eq!(snapshots(), Some(index));
+        }
+        for (view, value) in views {
+            assert_eq!(view.get(b"key").unwrap(), value);
+        }
+        assert_eq!(snapshots(), Some(1), "no old state is kept without a reader");
     }
 
     /// Writes a table file of about 4 MiB.

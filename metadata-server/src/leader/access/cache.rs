@@ -1,24 +1,21 @@
 //! The leader's caches for authorization: the grant of each client certificate, the certificate that owns each session,
 //! and the inodes that are inside granted directories. Every request needs this information.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::Grant;
 use parking_lot::{Mutex, RwLock};
 
+use super::locations::Locations;
 use crate::errors::forbidden;
 use crate::leader::context::{Context, broken};
-use crate::namespace::snapshots::SubtreeCache;
-use crate::namespace::{access, ancestry, cluster};
-use crate::storage::{ReadView, StorageError};
+use crate::namespace::{access, cluster};
 
 /// The maximum number of cached certificates, and of cached sessions. A full cache is cleared.
 const MAX_CACHED_ENTRIES: usize = 100_000;
-/// The maximum number of cached inodes in granted directories. A full cache is cleared.
-const MAX_CACHED_INODES: usize = 500_000;
 
 /// The authorization caches.
 #[derive(Default)]
@@ -27,24 +24,6 @@ pub(crate) struct Access {
     owners: RwLock<HashMap<SessionId, Option<String>>>,
     addresses: Mutex<HashMap<SessionId, SocketAddr>>,
     pub(crate) locations: Locations,
-}
-
-/// Determines whether inodes are inside granted directories, and caches the results. The results are valid only for the
-/// state from which they were read. A dry run works on a temporary copy of the state, and must therefore use a separate
-/// `Locations`.
-#[derive(Default)]
-pub(crate) struct Locations {
-    within: Mutex<Within>,
-    /// The locations of inodes in snapshots.
-    pub(crate) in_snapshots: SubtreeCache,
-}
-
-/// Whether inodes are inside granted directories. The answers are valid until any inode is moved. A file that is outside
-/// has no answer, because a new hard link could bring it inside.
-#[derive(Default)]
-struct Within {
-    moves: u64,
-    known: HashMap<(InodeId, InodeId), bool>,
 }
 
 impl Access {
@@ -142,44 +121,5 @@ impl Access {
     /// Clears the cache of grants. Must be called after a grant has changed.
     pub(crate) fn forget_grants(&self) {
         self.grants.write().clear();
-    }
-}
-
-impl Locations {
-    /// Returns whether an inode is inside the subtree of a directory.
-    pub(crate) fn lies_within(
-        &self,
-        view: &dyn ReadView,
-        inode: InodeId,
-        ancestor: InodeId,
-    ) -> Result<bool, StorageError> {
-        if ancestor == InodeId::ROOT || inode == ancestor {
-            return Ok(true);
-        }
-        let moves = ancestry::moves(view)?;
-        {
-            let mut within = self.within.lock();
-            if within.moves != moves {
-                *within = Within { moves, known: HashMap::new() };
-            }
-            if let Some(lies) = within.known.get(&(ancestor, inode)) {
-                return Ok(*lies);
-            }
-        }
-        let cached = |at| {
-            let within = self.within.lock();
-            within.known.get(&(ancestor, at)).copied().filter(|_| within.moves == moves)
-        };
-        let mut visited = BTreeMap::from([(ancestor, true)]);
-        let lies = ancestry::is_in_cached_subtree(view, inode, &mut visited, &cached)?;
-        visited.extend(lies.then_some((inode, true)));
-        let mut within = self.within.lock();
-        if within.moves == moves {
-            if within.known.len() + visited.len() > MAX_CACHED_INODES {
-                within.known.clear();
-            }
-            within.known.extend(visited.into_iter().map(|(at, lies)| ((ancestor, at), lies)));
-        }
-        Ok(lies)
     }
 }

@@ -9,4 +9,5 @@ pub(crate) mod key_changes;
 pub(crate) mod key_records;
 pub(crate) mod list_cache;
 pub(crate) mod list_edits;
+pub(crate) mod locations;
 pub(crate) mod update_queue;

@@ -4,7 +4,7 @@
 use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, OpenMode};
 
 use super::check::{Check, NO_INODE, Refusal};
-use crate::leader::access::cache::Locations;
+use crate::leader::access::locations::Locations;
 use crate::namespace::access;
 use crate::namespace::dry_run::DryRun;
 

@@ -6,7 +6,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::Attributes;
 
-use crate::leader::access::cache::Locations;
+use crate::leader::access::locations::Locations;
 use crate::namespace::snapshots::SnapshotView;
 use crate::namespace::{self, access};
 use crate::storage::{ReadView, StorageError};

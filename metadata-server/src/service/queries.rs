@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 use cairn_proto::protocol::metadata::{LeaseGrant, MetadataReply, NodeKind, Query, QueryResult};
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
@@ -269,11 +269,13 @@ struct LeaseGrants<'a> {
     leader: &'a Leader,
     sent: &'a QueryRequest<'a>,
     granted: BTreeSet<InodeId>,
+    /// The lease epoch of the first grant. If another epoch begins, the client uses none of the response's leases.
+    epoch: Option<LeaseGeneration>,
 }
 
 impl<'a> LeaseGrants<'a> {
     fn new(context: &'a Context, leader: &'a Leader, sent: &'a QueryRequest<'a>) -> Self {
-        Self { context, leader, sent, granted: BTreeSet::new() }
+        Self { context, leader, sent, granted: BTreeSet::new(), epoch: None }
     }
 
     fn take(&mut self, inodes: &BTreeSet<InodeId>) {
@@ -282,8 +284,12 @@ impl<'a> LeaseGrants<'a> {
         }
         let wanted: Vec<InodeId> = inodes.difference(&self.granted).copied().collect();
         let now = self.context.clock.monotonic();
-        let refused = self.leader.leases.with(|table| table.grant(self.sent.session, &wanted, now));
-        self.granted.extend(wanted.iter().filter(|inode| !refused.contains(inode)));
+        let mut refused: Vec<InodeId> = Vec::new();
+        self.leader.leases.in_pieces(&wanted, |table, piece| {
+            self.epoch = self.epoch.or_else(|| table.epoch(self.sent.session));
+            refused.extend(table.grant(self.sent.session, piece, now));
+        });
+        self.granted.extend(wanted.into_iter().filter(|inode| refused.binary_search(inode).is_err()));
     }
 
     /// Returns the leases to include in the response. A granted lease that this response omits still stays in the lease
@@ -292,18 +298,16 @@ impl<'a> LeaseGrants<'a> {
         if self.granted.is_empty() {
             return None;
         }
-        let leases = &self.leader.leases;
         if let (Some(inode), Err(FsError::Stale)) = (subject(self.sent.query), answer) {
             // The inode is permanently deleted, so no response will ever include a lease on the inode. The lease can
             // therefore be removed from the lease table.
-            leases.with(|table| table.release(self.sent.session, &[inode]));
+            self.leader.leases.with(|table| table.release(self.sent.session, &[inode]));
             return None;
         }
         let returned = returned_inodes(self.sent.query, answer);
         let refused: Vec<InodeId> = returned.difference(&self.granted).copied().collect();
         metrics::counter!(names::LEASE_GRANTS).increment((returned.len() - refused.len()) as u64);
-        let epoch = leases.with(|table| table.epoch(self.sent.session))?;
-        Some(LeaseGrant { generation: epoch, refused })
+        Some(LeaseGrant { generation: self.epoch?, refused })
     }
 }
 

@@ -78,6 +78,7 @@ metrics! {
     LEASE_GRANTS = "cairn_lease_grants_total", Counter, Count, "Shared leases issued with responses.";
     LEASE_RECALLS = "cairn_lease_recalls_total", Counter, Count, "Recalls sent to clients, including repeated ones.";
     LEASE_RECALL_SECONDS = "cairn_lease_recall_seconds", Histogram, Seconds, "Time from a recall to the client's response.";
+    LEASE_TABLE_WAIT_SECONDS = "cairn_lease_table_wait_seconds", Histogram, Seconds, "Time that a thread of the leader waited because another thread had locked the lease table.";
     LEASE_GIVEN_UP = "cairn_lease_given_up_total", Counter, Count, "Times that the leader invalidated a client's shared leases because the client did not respond.";
     LOAD_REPORTS = "cairn_load_reports_total", Counter, Count, "Reports that clients have sent for `cairnctl top`.";
     LEASE_EVICTIONS = "cairn_lease_evictions_total", Counter, Count, "Sessions that were evicted.";

@@ -144,6 +144,8 @@ tunables! {
     extent_page_inline_bytes: usize = 1 << 20, small 8..=2048;
     /// The maximum number of entries or inodes in one page of a listing.
     server_page_entries: u32 = 4096, small 1..=4;
+    /// A query that needs more records than this leaves the threads that handle requests.
+    short_read_records: usize = 64, small 3..=8;
     /// The maximum number of recalls in one response to a poll.
     recalls_per_poll: usize = 1024, small 1..=3;
     /// The maximum number of blocks that one command marks for deletion or releases. The leader limits the rate of
@@ -349,6 +351,14 @@ impl Tunables {
     pub fn install(self) {
         self.check();
         CURRENT.set(Box::leak(Box::new(self)));
+    }
+
+    /// Runs `work` with these values, which are those of the thread that has handed the work over.
+    pub fn during<T>(&'static self, work: impl FnOnce() -> T) -> T {
+        let own = CURRENT.replace(self);
+        let result = work();
+        CURRENT.set(own);
+        result
     }
 
     /// Asserts the relations that the code relies on.

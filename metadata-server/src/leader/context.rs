@@ -15,6 +15,7 @@ use super::access::joining_authority::JoiningAuthority;
 use super::access::list_cache::AccessLists;
 use super::cluster::data_directory::DataDirectory;
 use super::options::ServiceOptions;
+use super::read_queue::ReadQueue;
 use super::replication::table_cache::TableCache;
 use crate::errors::{internal, invalid};
 use crate::namespace::cluster;
@@ -30,6 +31,8 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: ServiceOptions,
     pub(crate) table: TableCache,
+    /// The queries that read too much for a thread that handles requests.
+    pub(crate) long_queries: ReadQueue,
     pub(crate) access_lists: Arc<AccessLists>,
     /// The certificates that are reported to administrators. A simulated server has no certificates.
     pub(crate) certificates: OnceLock<KnownCertificates>,
@@ -50,7 +53,8 @@ impl Context {
     ) -> Self {
         let (certificates, audit, data) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
         let (table, access_lists, joining) = (TableCache::default(), Arc::default(), OnceLock::new());
-        Self { group, transport, clock, options, table, access_lists, certificates, audit, data, joining }
+        let long_queries = ReadQueue::for_this_runtime();
+        Self { group, transport, clock, options, table, long_queries, access_lists, certificates, audit, data, joining }
     }
 
     /// Returns the CA with which this server issues certificates.

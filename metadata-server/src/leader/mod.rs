@@ -14,6 +14,7 @@ pub(crate) mod leadership;
 pub(crate) mod options;
 pub(crate) mod planner;
 pub(crate) mod quotas;
+pub(crate) mod read_queue;
 pub(crate) mod recent_reports;
 pub(crate) mod replication;
 pub(crate) mod sessions;

@@ -45,6 +45,7 @@ mod resumption;
 mod router;
 mod scope;
 mod sessions;
+mod short_read;
 mod snapshot_admin;
 mod snapshot_reads;
 mod status;

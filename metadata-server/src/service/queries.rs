@@ -10,16 +10,18 @@ use std::sync::Arc;
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 use cairn_proto::protocol::metadata::{LeaseGrant, MetadataReply, NodeKind, Query, QueryResult};
 use cairn_proto::protocol::{FsError, ServiceError};
+use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
-use super::claim_uses;
+use super::{claim_uses, short_read};
 use crate::errors::unavailable;
-use crate::leader::context::{Context, broken, read_state, require_session};
+use crate::leader::context::{Context, broken, require_session};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::{MutationFence, WaitLimit, still_held};
-use crate::namespace::{self, cluster};
-use crate::storage::{ReadView, StorageError};
+use crate::namespace::command::Use;
+use crate::namespace::{self, claims, cluster};
+use crate::storage::{ReadView, StorageError, in_background};
 
 type View = Box<dyn ReadView + Send + Sync>;
 type Answer = Result<QueryResult, FsError>;
@@ -33,7 +35,7 @@ pub(super) struct QueryRequest<'q> {
 
 /// Serves a read, after other clients have flushed the files that appear in the response.
 pub(super) async fn answer(
-    context: &Context,
+    context: &Arc<Context>,
     leader: &Arc<Leader>,
     wait_limit: &WaitLimit,
     sent: &QueryRequest<'_>,
@@ -47,22 +49,15 @@ pub(super) async fn answer(
     {
         recall_exclusive(context, leader, wait_limit, sent.session, inode, holder).await?;
     }
+    let mut is_long = false;
     loop {
-        let mut grants = LeaseGrants::new(context, leader, sent);
-        grants.take(&subject(sent.query).into_iter().collect());
-        let view = context.fresh_view().await?;
-        require_session(&*view, sent.session)?;
-        let (view, listed) = match *sent.query {
-            // The scan for the names also reads the values, which can take long.
-            Query::Xattrs { inode } => {
-                read_state(move || namespace::answer(&*view, &Query::Xattrs { inode }).map(|names| (view, Some(names))))
-                    .await?
-            }
-            _ => (view, None),
+        let Some(outcome) = attempt(context, leader, wait_limit, sent, is_long).await? else {
+            is_long = true;
+            continue;
         };
-        match read(context, &mut grants, view, listed).map_err(broken)? {
-            Read::Answer { answer, view } => {
-                if claim_uses::record(context, &*view, sent.session, claim_uses::of_query(sent.query, &answer)).await? {
+        match outcome {
+            Read::Answer { answer, view, grants, uses } => {
+                if claim_uses::record(context, &*view, sent.session, uses).await? {
                     continue;
                 }
                 // The holder of the exclusive lease asks this before it grants its first lock.
@@ -73,7 +68,7 @@ pub(super) async fn answer(
                     leader.leases.with(|table| table.locks_locally(sent.session, lock.inode, now));
                 }
                 let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
-                let grant = grants.finish(&answer);
+                let grant = grants.finish(leader, sent.query, &answer);
                 return Ok(MetadataReply::Answered { answer: complete(context, leader, answer), sequence, grant });
             }
             Read::Exclusive { inode, holder } => {
@@ -108,29 +103,60 @@ pub(super) async fn recall_exclusive(
 }
 
 /// The result of reading the state.
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 enum Read {
     Answer {
         answer: Answer,
         view: View,
+        grants: LeaseGrants,
+        /// The uses of claimed inodes that must be recorded before the response is sent.
+        uses: Vec<(InodeId, Use)>,
     },
     /// Another session holds the exclusive lease on the file, so only that session knows the file's current state.
-    Exclusive {
-        inode: InodeId,
-        holder: SessionId,
-    },
+    Exclusive { inode: InodeId, holder: SessionId },
 }
 
-/// `known` is the response if it has been read from this view already. It must concern only the query's own inode.
+/// Grants the leases and reads the response once. Unless the query is known to be long, this happens on the caller's
+/// thread, and the result is None if the query turns out to be long.
+async fn attempt(
+    context: &Arc<Context>,
+    leader: &Arc<Leader>,
+    wait_limit: &WaitLimit,
+    sent: &QueryRequest<'_>,
+    is_long: bool,
+) -> Result<Option<Read>, ServiceError> {
+    let QueryRequest { session, query, lease } = *sent;
+    // The wait comes first, so that a waiting query keeps no view, and its confirmation of leadership does not age.
+    let permit = if is_long { Some(context.long_queries.enter(session, wait_limit.deadline).await?) } else { None };
+    let mut grants = LeaseGrants { session, lease, granted: BTreeSet::new(), epoch: None };
+    grants.take(context, leader, &subject(query).into_iter().collect());
+    let view = context.fresh_view().await?;
+    require_session(&*view, session)?;
+    let Some(permit) = permit else {
+        // The remaining work is proportional to the first read.
+        let first = short_read::attempt(&*view, |view| first_read(view, query, lease)).map_err(broken)?;
+        return first.map(|first| read(context, leader, query, grants, view, first).map_err(broken)).transpose();
+    };
+    let (context, leader, query, limits) = (context.clone(), leader.clone(), query.clone(), tunables());
+    let work = move || {
+        let first = first_read(&*view, &query, lease)?;
+        read(&context, &leader, &query, grants, view, first)
+    };
+    permit.run(move || limits.during(work).map(Some).map_err(broken)).await
+}
+
+/// Completes the response that [`first_read`] has read from this view.
 fn read(
     context: &Context,
-    grants: &mut LeaseGrants<'_>,
+    leader: &Leader,
+    query: &Query,
+    mut grants: LeaseGrants,
     mut view: View,
-    known: Option<Answer>,
+    mut answer: Answer,
 ) -> Result<Read, StorageError> {
-    let QueryRequest { session, query, lease } = *grants.sent;
-    let may_name_others = known.is_none();
-    let mut answer = known.map_or_else(|| namespace::answer(&*view, &first_query(query, lease)), Ok)?;
-    if lease && may_name_others {
+    let session = grants.session;
+    // A list of extended attributes names no other inode, and can be too expensive to read twice.
+    if grants.lease && !matches!(query, Query::Xattrs { .. }) {
         // Some inodes, such as the inode that a lookup finds, are known only from the result of the read. Leases must
         // be granted before reading, so the leader grants leases on these inodes and then repeats the read.
         let mut found = returned_inodes(query, &answer);
@@ -140,7 +166,7 @@ fn read(
                     found.remove(&inode);
                 }
             }
-            grants.take(&found);
+            grants.take(context, leader, &found);
             view = context.group.view();
             answer = namespace::answer(&*view, query)?;
         }
@@ -177,7 +203,8 @@ fn read(
             }
         }
     }
-    Ok(Read::Answer { answer, view })
+    let uses = claims::unrecorded(&*view, session, claim_uses::of_query(query, &answer))?;
+    Ok(Read::Answer { answer, view, grants, uses })
 }
 
 /// Returns the inode that a query is about. Returns None for a lock query, because leases do not cover locks and open
@@ -186,16 +213,16 @@ fn subject(query: &Query) -> Option<InodeId> {
     query.inode().filter(|_| !matches!(query, Query::LockInTheWay { .. }))
 }
 
-/// Returns the query for the first read. If leases are requested, a directory is listed twice, and the first listing
+/// Reads a response for the first time. If leases are requested, a directory is listed twice, and the first listing
 /// serves only to find the inodes.
-fn first_query(query: &Query, lease: bool) -> std::borrow::Cow<'_, Query> {
-    use std::borrow::Cow;
-    match query {
+fn first_read(view: &dyn ReadView, query: &Query, lease: bool) -> Result<Answer, StorageError> {
+    match *query {
         Query::ReadDirectory { inode, after, up_to, limit, attributes: true } if lease => {
-            let (inode, after, up_to, limit) = (*inode, *after, *up_to, *limit);
-            Cow::Owned(Query::ReadDirectory { inode, after, up_to, limit, attributes: false })
+            namespace::answer(view, &Query::ReadDirectory { inode, after, up_to, limit, attributes: false })
         }
-        other => Cow::Borrowed(other),
+        // The scan for the names also reads the values, which must not fill the engine's cache.
+        Query::Xattrs { .. } => in_background(|| namespace::answer(view, query)),
+        _ => namespace::answer(view, query),
     }
 }
 
@@ -264,47 +291,43 @@ fn shows_state(query: &Query, inode: InodeId) -> bool {
 }
 
 /// The leases that are granted for one response.
-struct LeaseGrants<'a> {
-    context: &'a Context,
-    leader: &'a Leader,
-    sent: &'a QueryRequest<'a>,
+struct LeaseGrants {
+    session: SessionId,
+    /// Whether the client has asked for leases.
+    lease: bool,
     granted: BTreeSet<InodeId>,
     /// The lease epoch of the first grant. If another epoch begins, the client uses none of the response's leases.
     epoch: Option<LeaseGeneration>,
 }
 
-impl<'a> LeaseGrants<'a> {
-    fn new(context: &'a Context, leader: &'a Leader, sent: &'a QueryRequest<'a>) -> Self {
-        Self { context, leader, sent, granted: BTreeSet::new(), epoch: None }
-    }
-
-    fn take(&mut self, inodes: &BTreeSet<InodeId>) {
-        if !self.sent.lease || inodes.is_empty() {
+impl LeaseGrants {
+    fn take(&mut self, context: &Context, leader: &Leader, inodes: &BTreeSet<InodeId>) {
+        if !self.lease || inodes.is_empty() {
             return;
         }
         let wanted: Vec<InodeId> = inodes.difference(&self.granted).copied().collect();
-        let now = self.context.clock.monotonic();
+        let now = context.clock.monotonic();
         let mut refused: Vec<InodeId> = Vec::new();
-        self.leader.leases.in_pieces(&wanted, |table, piece| {
-            self.epoch = self.epoch.or_else(|| table.epoch(self.sent.session));
-            refused.extend(table.grant(self.sent.session, piece, now));
+        leader.leases.in_pieces(&wanted, |table, piece| {
+            self.epoch = self.epoch.or_else(|| table.epoch(self.session));
+            refused.extend(table.grant(self.session, piece, now));
         });
         self.granted.extend(wanted.into_iter().filter(|inode| refused.binary_search(inode).is_err()));
     }
 
     /// Returns the leases to include in the response. A granted lease that this response omits still stays in the lease
     /// table. The client may receive the same lease in the response to another query.
-    fn finish(self, answer: &Answer) -> Option<LeaseGrant> {
+    fn finish(self, leader: &Leader, query: &Query, answer: &Answer) -> Option<LeaseGrant> {
         if self.granted.is_empty() {
             return None;
         }
-        if let (Some(inode), Err(FsError::Stale)) = (subject(self.sent.query), answer) {
+        if let (Some(inode), Err(FsError::Stale)) = (subject(query), answer) {
             // The inode is permanently deleted, so no response will ever include a lease on the inode. The lease can
             // therefore be removed from the lease table.
-            self.leader.leases.with(|table| table.release(self.sent.session, &[inode]));
+            leader.leases.with(|table| table.release(self.session, &[inode]));
             return None;
         }
-        let returned = returned_inodes(self.sent.query, answer);
+        let returned = returned_inodes(query, answer);
         let refused: Vec<InodeId> = returned.difference(&self.granted).copied().collect();
         metrics::counter!(names::LEASE_GRANTS).increment((returned.len() - refused.len()) as u64);
         Some(LeaseGrant { generation: self.epoch?, refused })

@@ -9,6 +9,7 @@ mod chunk_control;
 mod collection;
 mod defrag;
 mod leases;
+mod listings;
 mod loss_reports;
 mod maintenance;
 mod resumption;

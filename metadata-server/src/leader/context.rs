@@ -24,6 +24,10 @@ use crate::namespace::feature_level::{Feature, Features};
 use crate::raft::MetadataGroup;
 use crate::storage::{ReadView, StorageError, in_background};
 
+/// The maximum number of reads in [`Context::unbounded_reads`] that run at once. This is half of the threads that tokio
+/// starts for blocking work.
+const UNBOUNDED_READS: usize = 256;
+
 /// The resources of all handlers and background tasks.
 pub(crate) struct Context {
     pub(crate) group: Arc<MetadataGroup>,
@@ -33,6 +37,8 @@ pub(crate) struct Context {
     pub(crate) table: TableCache,
     /// The queries that read too much for a thread that handles requests.
     pub(crate) long_queries: ReadQueue,
+    /// The reads of snapshots, holds and usage. No page limits their work, so queries must not wait behind them.
+    pub(crate) unbounded_reads: ReadQueue,
     pub(crate) access_lists: Arc<AccessLists>,
     /// The certificates that are reported to administrators. A simulated server has no certificates.
     pub(crate) certificates: OnceLock<KnownCertificates>,
@@ -53,8 +59,21 @@ impl Context {
     ) -> Self {
         let (certificates, audit, data) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
         let (table, access_lists, joining) = (TableCache::default(), Arc::default(), OnceLock::new());
-        let long_queries = ReadQueue::for_this_runtime();
-        Self { group, transport, clock, options, table, long_queries, access_lists, certificates, audit, data, joining }
+        let (long_queries, unbounded_reads) = (ReadQueue::for_this_runtime(), ReadQueue::new(UNBOUNDED_READS));
+        Self {
+            group,
+            transport,
+            clock,
+            options,
+            table,
+            long_queries,
+            unbounded_reads,
+            access_lists,
+            certificates,
+            audit,
+            data,
+            joining,
+        }
     }
 
     /// Returns the CA with which this server issues certificates.

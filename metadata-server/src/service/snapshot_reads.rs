@@ -4,11 +4,13 @@
 use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, SessionId, SnapshotId};
+use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::{MetadataReply, Mutation, Query};
 use cairn_proto::protocol::snapshot_changes::{ChangeCursor, Comparison};
 use cairn_proto::protocol::{FsError, ServiceError};
+use tokio::time::Instant;
 
 use super::scope;
 use crate::errors::{internal, invalid};
@@ -99,10 +101,9 @@ pub(super) async fn find_source(context: &Context, mutation: &Mutation) -> Resul
     if !context.features()?.has(Feature::BoundedSnapshotWork) {
         return Ok(None);
     }
-    read_apart(context.group.view(), move |live| {
-        reads::source_extents(live, (snapshot, source), source_offset, length).map_err(broken)
-    })
-    .await
+    let live = context.group.view();
+    let find = move || reads::source_extents(&*live, (snapshot, source), source_offset, length);
+    cairn_runtime::blocking::run(find).await.map_err(internal)?.map_err(broken)
 }
 
 /// Adds the result of [`find_source`] to the command for a mutation.
@@ -121,15 +122,8 @@ pub(super) async fn read_for<T: Send + 'static>(
     session: SessionId,
     read: impl FnOnce(&dyn ReadView) -> Result<T, ServiceError> + Send + 'static,
 ) -> Result<T, ServiceError> {
+    let permit = context.unbounded_reads.enter(session, Instant::now() + ATTEMPT_TIMEOUT).await?;
     let view = context.fresh_view().await?;
     require_session(&*view, session)?;
-    read_apart(view, read).await
-}
-
-async fn read_apart<T: Send + 'static>(
-    view: Box<dyn ReadView + Send + Sync>,
-    read: impl FnOnce(&dyn ReadView) -> Result<T, ServiceError> + Send + 'static,
-) -> Result<T, ServiceError> {
-    let done = cairn_runtime::blocking::run(move || read(&*view)).await;
-    done.map_err(|error| internal(format!("cannot read the metadata: {error}")))?
+    permit.run(move || read(&*view)).await
 }

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{OpenMode, Query, QueryResult};
+use cairn_proto::limits::ATTEMPT_TIMEOUT;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, OpenMode, Query, QueryResult};
 use cairn_proto::tunables::Tunables;
 use futures::future::join_all;
+use tokio::runtime::{Builder, Runtime};
 
 use super::support::{Cluster, Mount, chmod, lookup, quick};
 
@@ -21,11 +24,35 @@ async fn create_files(mount: &Mount, count: u32) -> Vec<InodeId> {
     files
 }
 
+fn with_one_blocking_thread() -> Runtime {
+    Builder::new_current_thread().enable_all().start_paused(true).max_blocking_threads(1).build().unwrap()
+}
+
+#[test]
+fn a_session_starts_only_four_unbounded_reads() {
+    with_one_blocking_thread().block_on(async {
+        let (cluster, [mount]) = Cluster::with_mounts(1, quick(), ["mount"]).await;
+        mount.attributes(InodeId::ROOT).await;
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let _occupied = tokio::task::spawn_blocking(move || released.recv_timeout(Duration::from_secs(60)));
+        let usage = MetadataRequest::Usage { session: mount.session, inode: InodeId::ROOT };
+        let ask = |_| mount.client.ask::<_, MetadataReply>(cluster.address(0), Service::Metadata, &usage);
+        let stall = async {
+            // The paused clock does not advance automatically while the thread is occupied.
+            for _ in 0..ATTEMPT_TIMEOUT.as_millis() {
+                tokio::task::yield_now().await;
+                tokio::time::advance(Duration::from_millis(1)).await;
+            }
+            release.send(()).unwrap();
+        };
+        let (replies, ()) = tokio::join!(join_all((0..6).map(ask)), stall);
+        assert_eq!(replies.iter().filter(|reply| reply.is_ok()).count(), 4, "{replies:?}");
+    });
+}
+
 #[test]
 fn small_requests_are_answered_while_large_listings_wait() {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().start_paused(true).max_blocking_threads(1).build().unwrap();
-    runtime.block_on(async {
+    with_one_blocking_thread().block_on(async {
         let (_cluster, [mount]) = Cluster::with_mounts(1, quick(), ["mount"]).await;
         let _running = (mount.beat(), mount.obey(false));
         create_files(&mount, 100).await;

@@ -146,6 +146,32 @@ impl Experiments {
         cluster.administer(&["snapshot", "schedule", "/writers", "--off"]).await
     }
 
+    /// Times `mkdir` beside clients that each send one full batch after another.
+    pub(crate) async fn send_full_batches(&self, clients: usize) -> Result<()> {
+        let mut writers = self.fleet.add_writers(0..clients, &self.mount).await?;
+        try_join_all(writers.iter_mut().map(|writer| writer.create(1))).await?;
+        let (begun, mut files, mut slowest) = (Instant::now(), 0, Duration::ZERO);
+        let create = async |writer: &mut Writer| {
+            let mut files = 0;
+            while begun.elapsed() < self.duration {
+                files += writer.create(MAX_OPERATIONS_PER_BATCH as u64).await?.len();
+            }
+            anyhow::Ok(files)
+        };
+        let creates = try_join_all(writers.iter_mut().map(create));
+        let work = async {
+            let (times, created) = tokio::try_join!(time_mkdir(&self.mount, self.duration), creates)?;
+            (files, slowest) = (created.iter().sum::<usize>(), self.fleet.counts.peek().slowest_change);
+            anyhow::Ok(times)
+        };
+        measure(&self.fleet, &format!("{clients} busy clients"), work).await?;
+        println!(
+            "    {:.0} creates a second, slowest batch {slowest:.1?}",
+            files as f64 / begun.elapsed().as_secs_f64()
+        );
+        Ok(())
+    }
+
     pub(crate) async fn fail_over(&mut self) -> Result<()> {
         let cluster = &self.fleet.cluster;
         let kill = async {

@@ -51,6 +51,9 @@ struct Arguments {
     /// The number of files that the experiment `creates` creates
     #[arg(long, default_value_t = 1_000_000)]
     creates: u64,
+    /// Measures only `mkdir` beside this many clients that send full batches, without growing the cluster
+    #[arg(long, value_name = "CLIENTS", conflicts_with_all = ["clients", "first", "then"])]
+    busy: Option<usize>,
     /// The time after which the program gives up
     #[arg(long, default_value_t = 30)]
     limit_minutes: u64,
@@ -77,6 +80,9 @@ async fn main() -> Result<()> {
 async fn run(arguments: Arguments) -> Result<()> {
     let fleet = Fleet::new(LocalCluster::open(&arguments.data, &arguments.cairnctl)?)?;
     let mut experiments = Experiments::new(fleet, arguments.mount, Duration::from_secs(arguments.seconds));
+    if let Some(clients) = arguments.busy {
+        return experiments.send_full_batches(clients).await;
+    }
     let last = usize::from(arguments.clients);
     for clients in std::iter::successors(Some(last.min(arguments.first.into())), |size| {
         (*size < last).then(|| last.min(size * 10))

@@ -1,10 +1,17 @@
-//! The queue of proposals. Proposals accumulate while Raft entries are in flight. The next entry takes all waiting
-//! proposals, up to 1 MiB, and each proposal receives the next timestamp of the hybrid clock. One entry and one log
-//! sync therefore serve many callers.
+//! The queue of proposals. Proposals accumulate while Raft entries are in flight. The next entry takes the waiting
+//! proposals, up to 1 MiB and a limit on their work, and each proposal receives the next timestamp of the hybrid clock.
+//! One entry and one log sync therefore serve many callers.
+//!
+//! A session's proposal may overtake others, but only while their callers wait. Once a call has ended, even by a timeout
+//! or a cancellation, its command is applied before all later proposals or not at all.
 //!
 //! Timestamps increase along the Raft log. A leader proposes only after it has applied an entry of its own term. By
 //! then, the leader's clock has advanced past all timestamps in earlier entries. A proposal is valid only in the term
-//! in which the leader timestamped it.
+//! in which it was made, because the leases and fences that it relies on end with that term.
+
+mod fair_queue;
+mod window;
+mod work;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,22 +21,26 @@ use cairn_proto::codec::{self, CodecError};
 use cairn_proto::ids::RequestId;
 use cairn_proto::limits::{MAX_ENTRY_BYTES, MAX_HEADER_BYTES};
 use cairn_proto::protocol::ServiceError;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::clock_watch::Compared;
 use super::handle::RaftHandle;
 use super::metrics;
-use super::types::{CommandBatch, TypeConfig};
+use super::types::{CommandBatch, OutcomeBatch, TypeConfig};
 use crate::errors::{internal, invalid, unavailable};
 use cairn_meta_namespace::command::{Action, Command, Outcome};
+use fair_queue::{FairQueue, Queued};
+use window::Window;
+use work::{Lane, Size, UnitTimes};
 
-/// The maximum number of entries that are proposed but not yet applied. A higher limit would put fewer commands into
-/// each entry. A lower limit would leave the disk idle while an entry is being replicated.
-const ENTRIES_UNDER_WAY: usize = 4;
-/// The maximum number of queued proposals. Further callers wait for space in the queue.
+/// The maximum number of proposals on their way to the fair queue. Further callers wait.
 const QUEUE_LENGTH: usize = 8192;
 /// The maximum overhead of a command in an entry: the bytes that the command needs in addition to its action.
 const COMMAND_OVERHEAD_BYTES: usize = 32;
@@ -39,13 +50,33 @@ type Answer = oneshot::Sender<Result<Outcome, ServiceError>>;
 struct Proposal {
     request: RequestId,
     action: Action,
+    term: Option<u64>,
     bytes: usize,
+    size: Size,
     answer: Answer,
+}
+
+/// What remains of a proposal while its entry is in flight.
+struct Submitted {
+    lane: Lane,
+    charged: Duration,
+    size: Size,
+    answer: Answer,
+}
+
+/// An entry that is no longer in flight.
+struct Finished {
+    proposals: Vec<Submitted>,
+    work: Duration,
+    /// The time until the entry was committed.
+    commit: Option<Duration>,
+    result: Option<ClientWriteResult<TypeConfig>>,
 }
 
 /// Accepts proposals.
 pub(super) struct Proposer {
     queue: mpsc::Sender<Proposal>,
+    leadership: watch::Receiver<Option<u64>>,
     timeout: Duration,
 }
 
@@ -59,9 +90,18 @@ impl Proposer {
         timeout: Duration,
     ) -> Self {
         let (queue, proposals) = mpsc::channel(QUEUE_LENGTH);
-        let batcher = Batcher { raft, clock, compared, leadership, proposals, left_over: None };
-        cairn_runtime::task::spawn(batcher.run());
-        Self { queue, timeout }
+        let batcher = Batcher {
+            raft,
+            clock,
+            compared,
+            leadership: leadership.clone(),
+            waiting: FairQueue::new(),
+            unit_times: UnitTimes::default(),
+            window: Window::default(),
+            in_flight: FuturesUnordered::new(),
+        };
+        cairn_runtime::task::spawn(batcher.run(proposals));
+        Self { queue, leadership, timeout }
     }
 
     /// Proposes the action and waits until it is applied or the timeout expires.
@@ -73,7 +113,8 @@ impl Proposer {
             )));
         }
         let (answer, outcome) = oneshot::channel();
-        let proposal = Proposal { request, action, bytes, answer };
+        let (term, size) = (*self.leadership.borrow(), Size::of(&action));
+        let proposal = Proposal { request, action, term, bytes, size, answer };
         let wait = async {
             self.queue.send(proposal).await.map_err(|_| stopped())?;
             outcome.await.unwrap_or_else(|_| Err(stopped()))
@@ -97,103 +138,118 @@ struct Batcher {
     clock: Arc<HybridClock>,
     compared: Compared,
     leadership: watch::Receiver<Option<u64>>,
-    proposals: mpsc::Receiver<Proposal>,
-    left_over: Option<Proposal>,
+    waiting: FairQueue<Lane, Proposal>,
+    unit_times: UnitTimes,
+    window: Window,
+    in_flight: FuturesUnordered<BoxFuture<'static, Finished>>,
 }
 
 impl Batcher {
-    async fn run(mut self) {
-        let under_way = Arc::new(Semaphore::new(ENTRIES_UNDER_WAY));
+    async fn run(mut self, mut proposals: mpsc::Receiver<Proposal>) {
         loop {
-            let first = match self.left_over.take() {
-                Some(proposal) => proposal,
-                None => match self.proposals.recv().await {
-                    Some(proposal) => proposal,
-                    None => return,
-                },
-            };
-            let Ok(permit) = under_way.clone().acquire_owned().await else { return };
-            let batch = self.gather(first);
-            if !batch.is_empty() {
-                self.submit(batch, permit).await;
+            // Proposals time out in order of arrival, so this bounds the queue while no entry finishes.
+            self.waiting.drop_oldest(|proposal| proposal.answer.is_closed());
+            let may_submit = !self.waiting.is_empty() && !self.window.room().is_zero();
+            tokio::select! {
+                biased;
+                Some(finished) = self.in_flight.next() => self.finish(finished),
+                received = proposals.recv() => {
+                    let Some(item) = received else { return };
+                    let (lane, may_overtake) = work::lane_of(&item.action);
+                    self.waiting.push(Queued { lane, may_overtake, work: self.unit_times.estimate(item.size), item });
+                }
+                () = std::future::ready(()), if may_submit => self.submit().await,
             }
         }
     }
 
-    /// Collects the waiting proposals, up to the maximum size of an entry. Skips a proposal if its caller has stopped
-    /// waiting.
-    fn gather(&mut self, first: Proposal) -> Vec<Proposal> {
-        let mut bytes = 0;
-        let mut batch = Vec::new();
-        let mut next = Some(first);
-        while let Some(proposal) = next {
-            if bytes + proposal.bytes > MAX_ENTRY_BYTES {
-                self.left_over = Some(proposal);
-                break;
+    /// Collects the proposals for the next entry, and returns them with their work. Skips a proposal if its caller has
+    /// stopped waiting, and refuses it unless this server has been the leader since it was made.
+    fn gather(&mut self, term: Option<u64>) -> (Vec<Queued<Lane, Proposal>>, Duration) {
+        let (mut batch, mut bytes, mut work, room) = (Vec::new(), 0, Duration::ZERO, self.window.room());
+        self.waiting.age();
+        while work < room
+            && let Some(next) = self.waiting.pop_if(|proposal| bytes + proposal.bytes <= MAX_ENTRY_BYTES)
+        {
+            if next.item.answer.is_closed() || term.is_none() || next.item.term != term {
+                self.waiting.correct(next.lane, next.work, Duration::ZERO);
+                drop(next.item.answer.send(Err(self.raft.not_leader())));
+                continue;
             }
-            if !proposal.answer.is_closed() {
-                bytes += proposal.bytes;
-                batch.push(proposal);
-            }
-            next = self.proposals.try_recv().ok();
+            bytes += next.item.bytes;
+            // The estimate may have improved while the proposal was waiting.
+            work += self.unit_times.estimate(next.item.size);
+            batch.push(next);
         }
-        batch
+        (batch, work)
     }
 
-    async fn submit(&mut self, batch: Vec<Proposal>, permit: OwnedSemaphorePermit) {
-        let Some(term) = *self.leadership.borrow() else {
-            let error = self.raft.not_leader();
-            batch.into_iter().for_each(|proposal| drop(proposal.answer.send(Err(error.clone()))));
-            return;
-        };
+    async fn submit(&mut self) {
+        let term = *self.leadership.borrow();
+        let (batch, work) = self.gather(term);
+        let Some(term) = term.filter(|_| !batch.is_empty()) else { return };
         self.compared.wait().await;
-        let mut answers = Vec::with_capacity(batch.len());
+        let mut proposals = Vec::with_capacity(batch.len());
         let mut commands = Vec::with_capacity(batch.len());
-        for Proposal { request, action, answer, .. } in batch {
+        for Queued { lane, work: charged, item: Proposal { request, action, size, answer, .. }, .. } in batch {
             commands.push(Command { time: self.clock.now(), request, action });
-            answers.push(answer);
+            proposals.push(Submitted { lane, charged, size, answer });
         }
         metrics::proposed(commands.len());
         let entry = match CommandBatch::new(commands) {
             Ok(entry) => entry,
-            Err(error) => return answer_all(answers, &internal(error)),
+            Err(error) => return answer_all(proposals, &internal(error)),
         };
-        let (responder, result) = ProgressResponder::complete_only();
+        let ((responder, committed, result), begun) = (ProgressResponder::new(), Instant::now());
         if let Err(fatal) = self.raft.raft().write(entry).with_leader(term).responder(responder).await {
-            return answer_all(answers, &internal(fatal));
+            return answer_all(proposals, &internal(fatal));
         }
-        let raft = self.raft.clone();
-        cairn_runtime::task::spawn(async move {
-            match result.await {
-                Ok(result) => deliver(&raft, answers, result),
-                Err(_) => answer_all(answers, &stopped()),
+        self.window.begin(work);
+        self.in_flight.push(Box::pin(async move {
+            let commit = committed.await.is_ok().then(|| begun.elapsed());
+            Finished { proposals, work, commit, result: result.await.ok() }
+        }));
+    }
+
+    fn finish(&mut self, Finished { proposals, work, commit, result }: Finished) {
+        self.window.end(work, commit);
+        let error = match result {
+            Some(Ok(response)) => return self.deliver(proposals, response.data),
+            Some(Err(ClientWriteError::ForwardToLeader(_))) => self.raft.not_leader(),
+            Some(Err(ClientWriteError::LogEntryDiscarded(_))) => {
+                unavailable("the leader changed; the operation may or may not have been applied")
             }
-            drop(permit);
-        });
+            Some(Err(error)) => internal(error),
+            None => stopped(),
+        };
+        answer_all(proposals, &error);
+    }
+
+    fn deliver(&mut self, proposals: Vec<Submitted>, OutcomeBatch(outcomes): OutcomeBatch) {
+        let (results, commands) = (outcomes.len(), proposals.len());
+        if results != commands {
+            let error = internal(format!("the state machine returned {results} results for {commands} commands"));
+            return answer_all(proposals, &error);
+        }
+        for (Submitted { lane, charged, size, answer }, (outcome, took)) in proposals.into_iter().zip(outcomes) {
+            // The paused clock of a simulation measures nothing.
+            if !took.is_zero() {
+                self.waiting.correct(lane, charged, took);
+                // A mutation that was not executed says nothing about others of its size.
+                if !matches!(
+                    outcome,
+                    Outcome::Mutated { remembered: true, .. } | Outcome::Fenced | Outcome::BadSequence
+                ) {
+                    self.unit_times.record(size, took);
+                }
+            }
+            drop(answer.send(Ok(outcome)));
+        }
     }
 }
 
-fn deliver(raft: &RaftHandle, answers: Vec<Answer>, result: ClientWriteResult<TypeConfig>) {
-    let error = match result {
-        Ok(response) => {
-            let outcomes = response.data.0;
-            if outcomes.len() == answers.len() {
-                answers.into_iter().zip(outcomes).for_each(|(answer, outcome)| drop(answer.send(Ok(outcome))));
-                return;
-            }
-            internal(format!("the state machine returned {} results for {} commands", outcomes.len(), answers.len()))
-        }
-        Err(ClientWriteError::ForwardToLeader(_)) => raft.not_leader(),
-        Err(ClientWriteError::LogEntryDiscarded(_)) => {
-            unavailable("the leader changed; the operation may or may not have been applied")
-        }
-        Err(error) => internal(error),
-    };
-    answer_all(answers, &error);
-}
-
-fn answer_all(answers: Vec<Answer>, error: &ServiceError) {
-    answers.into_iter().for_each(|answer| drop(answer.send(Err(error.clone()))));
+fn answer_all(proposals: Vec<Submitted>, error: &ServiceError) {
+    proposals.into_iter().for_each(|proposal| drop(proposal.answer.send(Err(error.clone()))));
 }
 
 fn stopped() -> ServiceError {

@@ -16,6 +16,12 @@ impl CommandTimes {
     pub(super) fn add(&mut self, action: &Action, took: Duration, keys: usize) {
         self.0.push((operation(action), took, keys));
     }
+
+    /// Returns the operation and the duration of each command, given the time to write the transaction.
+    pub(super) fn durations(&self, write: Duration) -> impl Iterator<Item = (&'static str, Duration)> {
+        let all_keys = self.0.iter().map(|(_, _, keys)| keys).sum::<usize>().max(1) as f64;
+        self.0.iter().map(move |&(operation, apply, keys)| (operation, apply + write.mul_f64(keys as f64 / all_keys)))
+    }
 }
 
 /// The longest duration so far for each operation.
@@ -31,9 +37,7 @@ impl SlowestCommands {
         write: Duration,
         mut report: impl FnMut(&'static str, Duration),
     ) {
-        let all_keys = times.0.iter().map(|(_, _, keys)| keys).sum::<usize>().max(1);
-        for (operation, apply, keys) in &times.0 {
-            let took = *apply + write.mul_f64(*keys as f64 / all_keys as f64);
+        for (operation, took) in times.durations(write) {
             let slowest = self.0.entry(operation).or_default();
             if took > *slowest {
                 *slowest = took;

@@ -5,7 +5,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
 
 use cairn_proto::clock::HybridClock;
 use cairn_proto::tunables::tunables;
@@ -14,6 +13,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::command_counts::CommandCounts;
 use super::log::entry_bytes;
@@ -80,7 +80,7 @@ impl StateMachine {
             && let Some((entry, responder)) = entries.next()
         {
             applied.last = Some(entry.log_id());
-            let mut outcomes = OutcomeBatch::default();
+            let mut outcomes = Vec::new();
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Membership(membership) => {
@@ -88,21 +88,19 @@ impl StateMachine {
                 }
                 EntryPayload::Normal(batch) => {
                     let commands = batch.commands().map_err(io::Error::other)?;
-                    outcomes.0.reserve(commands.len());
+                    outcomes.reserve(commands.len());
                     for command in commands {
                         applied.time = applied.time.max(command.time);
                         let (begun, keys_before) = (Instant::now(), tx.changed_keys());
                         let outcome = self.logic.apply(&mut tx, command).map_err(io::Error::other)?;
                         times.add(&command.action, begun.elapsed(), tx.changed_keys().saturating_sub(keys_before));
                         counts.add(&command.action, &outcome);
-                        outcomes.0.push(outcome);
+                        outcomes.push(outcome);
                     }
                     self.store.count_applied(entry_bytes(&entry));
                 }
             }
-            if let Some(responder) = responder {
-                answers.push((responder, outcomes));
-            }
+            answers.push((responder, outcomes));
         }
         self.clock.observe(applied.time);
         let changes = tx.into_changes();
@@ -114,12 +112,17 @@ impl StateMachine {
         let waiting = (self.store.disk_wait().begin(), stalls::begin(Activity::Write));
         let committing = Instant::now();
         engine.commit(changes, &applied.mark()?).map_err(io::Error::other)?;
-        self.slowest.lock().record(&times, committing.elapsed(), metrics::slowest_command);
+        let write = committing.elapsed();
+        self.slowest.lock().record(&times, write, metrics::slowest_command);
         drop(waiting);
         self.applied = applied;
         metrics::applied(start.elapsed(), &counts, keys);
+        let mut durations = times.durations(write).map(|(_, took)| took);
         for (responder, outcomes) in answers {
-            responder.send(outcomes);
+            let outcomes = OutcomeBatch(outcomes.into_iter().zip(&mut durations).collect());
+            if let Some(responder) = responder {
+                responder.send(outcomes);
+            }
         }
         Ok(())
     }

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_proto::codec::{self, CodecError};
@@ -135,6 +136,7 @@ impl<'de> Deserialize<'de> for CommandBatch {
     }
 }
 
-/// Outcomes of the commands of one entry, in their order; empty for entries without commands.
+/// Outcomes of the commands of one entry, in their order, each with the time to apply and write it. They are neither
+/// stored nor sent to other members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutcomeBatch(pub Vec<Outcome>);
+pub struct OutcomeBatch(pub Vec<(Outcome, Duration)>);

@@ -3,6 +3,7 @@
 mod addresses;
 mod placement;
 mod raft_catch_up;
+mod raft_fairness;
 mod raft_group;
 mod raft_lineage;
 mod raft_past;

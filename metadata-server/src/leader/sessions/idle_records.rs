@@ -45,8 +45,8 @@ impl IdleRecords {
 }
 
 impl IdleRecord {
-    /// Changes the record, unless it is known to have this value. Proposals are applied in order, so this also
-    /// overrides an earlier proposal whose outcome is unknown.
+    /// Changes the record, unless it is known to have this value. A session's proposals are applied in order, so this
+    /// also overrides an earlier proposal whose outcome is unknown.
     pub(crate) async fn set(&mut self, context: &Context, is_idle: bool) -> Result<(), ServiceError> {
         if *self.recorded != Some(is_idle) {
             *self.recorded = None;

@@ -13,7 +13,7 @@ use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::metadata::{
-    Covered, LoggedOperation, MetadataRequest, Mutation, MutationAttempt, NewNode, Stamp,
+    Covered, LoggedOperation, MetadataRequest, Mutation, MutationAttempt, NewNode, Query, Stamp,
 };
 use cairn_proto::typed;
 
@@ -61,6 +61,15 @@ impl Writer {
         let (_, refused) = self.apply(typed!(Mutation::Batch { operations })).await?;
         ensure!(refused.is_empty(), "the leader has refused creates: {:?}", refused.first());
         Ok(inodes)
+    }
+
+    /// Lists the first files of the directory, with their attributes and leases.
+    pub async fn list(&self, limit: u32) -> Result<()> {
+        let query = Query::ReadDirectory { inode: InodeId::ROOT, after: 0, up_to: u64::MAX, limit, attributes: true };
+        let request = typed!(MetadataRequest::Query { session: self.client.session, query, lease: true });
+        let (answer, ..) = self.client.member.ask("listing", request).await?.context("the leader is busy")?;
+        answer?;
+        Ok(())
     }
 
     /// Fetches the partition table.

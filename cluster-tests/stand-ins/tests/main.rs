@@ -2,6 +2,8 @@
 
 #![allow(clippy::expect_used, reason = "a test")]
 
+mod listings;
+
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, allow_many_open_files, program};

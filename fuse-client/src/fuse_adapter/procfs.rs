@@ -41,3 +41,8 @@ pub(super) fn open_own(name: &str) -> Option<File> {
 pub(super) fn stat_field(stat: &str, number: usize) -> Option<&str> {
     stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)
 }
+
+/// Returns the directories of the client's own threads.
+pub(super) fn own_threads() -> Vec<PathBuf> {
+    fs::read_dir("/proc/self/task").into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}

@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -73,6 +74,28 @@ impl Reader {
     }
 }
 
+/// Returns whether the thread with this directory in /proc reads requests, but has not registered yet. Such a thread
+/// still has the name that fuser gave it.
+fn is_unregistered(thread: &Path) -> bool {
+    let name = std::fs::read_to_string(thread.join("comm")).unwrap_or_default();
+    name.trim_end().strip_prefix("fuser-").is_some_and(|number| number.parse::<usize>().is_ok())
+}
+
+/// Waits until every thread that has read its first request has registered. fuser runs none of the client's code on a
+/// thread before that request.
+async fn first_requests_started() {
+    let mut polls = Polls::default();
+    for path in procfs::own_threads() {
+        if is_unregistered(&path) {
+            let [stat, syscall] = ["stat", "syscall"].map(|name| File::open(path.join(name)).ok());
+            let thread = Reader { steps: AtomicU64::new(0), stat, syscall };
+            while !thread.awaits_a_request() && is_unregistered(&path) {
+                polls.pause().await;
+            }
+        }
+    }
+}
+
 /// The pauses of a wait for the threads. Most such waits last a few microseconds, and a timer takes a millisecond.
 #[derive(Default)]
 pub(super) struct Polls(u32);
@@ -110,6 +133,8 @@ impl Readers {
                 let [stat, syscall] = ["stat", "syscall"].map(procfs::open_own);
                 let thread = Arc::new(Reader { steps: AtomicU64::new(0), stat, syscall });
                 self.threads.lock().push(thread.clone());
+                // With its old name, the thread would only make `first_requests_started` wait until it is idle.
+                let _ = rustix::thread::set_name(c"fuse-reader");
                 Reading { readers: self.clone(), thread }
             });
             reading.thread.steps.fetch_add(1, Ordering::Release);
@@ -127,6 +152,10 @@ impl Readers {
 
     /// Waits until the threads have dispatched all requests that they have already read from the kernel's queue.
     pub(super) async fn dispatched(&self) {
+        let registered = self.threads.lock().len();
+        if registered < THREADS {
+            first_requests_started().await;
+        }
         let (mut threads, mut polls) = (self.snapshot(), Polls::default());
         // If the caller is one of the threads, it has read only the request that it is handling.
         READING
@@ -269,5 +298,23 @@ mod tests {
         readers.answer().await;
         thread.join().unwrap();
         readers.answer().await;
+    }
+
+    #[tokio::test]
+    async fn a_thread_that_has_not_registered_may_have_read_its_first_request() {
+        let readers = Readers::default();
+        let ((begun, wait_for_begin), (go_on, wait)) = (mpsc::channel(), mpsc::channel::<()>());
+        let (mut device, kernel) = std::io::pipe().unwrap();
+        let thread = std::thread::Builder::new().name("fuser-15".to_owned()).spawn(move || {
+            begun.send(()).unwrap();
+            wait.recv().unwrap();
+            device.read(&mut [0]).unwrap()
+        });
+        wait_for_begin.recv().unwrap();
+        assert!(tokio::time::timeout(POLL_INTERVAL * 4, readers.dispatched()).await.is_err());
+        go_on.send(()).unwrap();
+        readers.dispatched().await;
+        drop(kernel);
+        assert_eq!(thread.unwrap().join().unwrap(), 0);
     }
 }

@@ -14,7 +14,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::{geteuid, getgid, getuid};
 
 use super::guarded::Guarded;
-use super::readers::THREADS;
+use super::readers::thread_count;
 use cairn_client::settings::MountSettings;
 
 /// Returns the configuration of the fuser library, without mount options. If the mount `is_transferable` to another
@@ -23,7 +23,7 @@ use cairn_client::settings::MountSettings;
 pub(super) fn config(settings: &MountSettings, is_transferable: bool) -> Config {
     let mut config = Config::default();
     config.acl = if geteuid().is_root() || settings.allow_other { SessionACL::All } else { SessionACL::Owner };
-    config.n_threads = Some(THREADS);
+    config.n_threads = Some(thread_count());
     config.clone_fd = !is_transferable;
     config
 }

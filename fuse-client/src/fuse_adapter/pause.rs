@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::in_flight::InFlight;
 use super::lock_queue::{LockQueue, WaitingLock};
 use super::lock_waiters::LockWaiters;
-use super::readers::{Readers, THREADS};
+use super::readers::{Readers, thread_count};
 
 /// The time limits of successive attempts to pause. A request in progress can depend on a request that is still in the
 /// kernel's queue, for example if it waits for a page that the other request has locked. The client therefore serves
@@ -40,13 +40,13 @@ impl Traffic {
     /// Pauses the mount at `path`, whose connection is `device`.
     pub(super) async fn pause(&self, path: PathBuf, device: BorrowedFd<'_>) -> io::Result<Pause> {
         // These threads wait for responses from this client, so they must not share its descriptors.
-        let callers = LockWaiters::start("wake-readers", THREADS, device)?;
+        let callers = LockWaiters::start("wake-readers", thread_count(), device)?;
         for limit in ATTEMPTS {
             self.readers.pause();
             self.lock_queue.suspend();
             let (pause, begun) = (Pause(self.clone()), Instant::now());
             while begun.elapsed() < limit {
-                if self.readers.parked() < THREADS {
+                if self.readers.parked() < thread_count() {
                     self.wake_a_reader(&callers, path.clone());
                 } else if self.in_flight.is_empty() {
                     return Ok(pause);
@@ -65,7 +65,7 @@ impl Traffic {
     fn wake_a_reader(&self, callers: &LockWaiters, path: PathBuf) {
         let readers = self.readers.clone();
         callers.run(move |_, _| {
-            if readers.is_paused() && readers.parked() < THREADS {
+            if readers.is_paused() && readers.parked() < thread_count() {
                 // Only the request matters, not its result.
                 let _ = rustix::fs::statfs(&path);
             }

@@ -10,12 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_runtime::machine::Machine;
 use parking_lot::{Condvar, Mutex};
 
 use super::procfs;
 
-/// The number of threads that read the kernel's queue. They never block, so a few are enough.
-pub(super) const THREADS: usize = 2;
 /// When a mount ends normally, all its threads exit within this time of each other.
 const TOGETHER: Duration = Duration::from_secs(1);
 /// The interval between checks of whether a thread has made progress.
@@ -24,6 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 thread_local! {
     /// The registration of this thread. A thread reads requests for only one mount.
     static READING: RefCell<Option<Reading>> = const { RefCell::new(None) };
+}
+
+/// Returns the number of threads that read the kernel's queue. They never block, but they copy the data of buffered
+/// writes and of cached reads.
+pub(super) fn thread_count() -> usize {
+    Machine::current().defaults(0).fuse_threads
 }
 
 /// All threads that read the queue of one mount.
@@ -153,7 +158,7 @@ impl Readers {
     /// Waits until the threads have dispatched all requests that they have already read from the kernel's queue.
     pub(super) async fn dispatched(&self) {
         let registered = self.threads.lock().len();
-        if registered < THREADS {
+        if registered < thread_count() {
             first_requests_started().await;
         }
         let (mut threads, mut polls) = (self.snapshot(), Polls::default());
@@ -163,7 +168,7 @@ impl Readers {
         for (thread, then) in threads {
             // A thread that is between two requests may already have read the next request. Such a thread therefore
             // counts as idle only if it waits for the kernel, or if all threads have stopped for a pause.
-            let waits = || thread.awaits_a_request() || self.parked() >= THREADS;
+            let waits = || thread.awaits_a_request() || self.parked() >= thread_count();
             let is_idle = || then % 2 == 0 && waits() && thread.steps() == then;
             while thread.steps() <= (then | 1) && !is_idle() {
                 polls.pause().await;

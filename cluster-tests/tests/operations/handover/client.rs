@@ -108,6 +108,16 @@ impl Client {
 
     /// Does the same with another build of `cairn-mount`.
     pub(super) fn of_program(cluster: &DevCluster, build: &Path, release: Option<&str>, flags: &[&str]) -> Self {
+        Self::with_variable(cluster, build, release.map(|release| ("CAIRN_MOUNT_AS_LINUX", release)), flags)
+    }
+
+    /// Starts a client with an environment variable, which only the successors that it causes itself inherit.
+    pub(super) fn with_variable(
+        cluster: &DevCluster,
+        build: &Path,
+        variable: Option<(&str, &str)>,
+        flags: &[&str],
+    ) -> Self {
         let (outside, sockets) = (cluster.outside(), tempfile::tempdir_in("/dev/shm").expect("a directory"));
         let mut this = Self {
             point: outside.join("kept"),
@@ -127,7 +137,7 @@ impl Client {
         symlink(build, &this.program).expect("symlink");
         fs::create_dir(&this.point).expect("mkdir");
         let mut command = this.command(&[]);
-        command.envs(release.map(|release| ("CAIRN_MOUNT_AS_LINUX", release)));
+        command.envs(variable);
         this.spawn(command);
         this.hold();
         if flags.contains(&"--supervise") {

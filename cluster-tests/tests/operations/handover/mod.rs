@@ -2,6 +2,7 @@
 
 mod client;
 mod crashes;
+mod large_machine;
 mod load;
 mod planned;
 mod refusals;

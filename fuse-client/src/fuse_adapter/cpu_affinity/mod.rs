@@ -187,10 +187,13 @@ impl CpuAffinity {
 
     /// Pins the FUSE threads to the CPU on which `thread` runs. If `thread` has exited, the FUSE threads stay on their
     /// current CPU.
-    fn pin_beside(&self, thread: u32, yields: bool, placement: &Placement, at: &mut Option<(usize, bool)>) {
+    fn pin_beside(&self, thread: u32, yields: bool, placement: &Placement, at: &mut Option<(usize, bool, usize)>) {
         let Some(processor) = ThreadState::of(thread).map(|state| state.processor) else { return };
-        if at.replace((processor, yields)) != Some((processor, yields)) {
-            for answering in self.answering.lock().iter() {
+        // A FUSE thread becomes known with its first request, which may come after the others were pinned.
+        let known = self.answering.lock();
+        let wanted = (processor, yields, known.len());
+        if at.replace(wanted) != Some(wanted) {
+            for answering in known.iter() {
                 placement.pin(processor, yields, *answering);
             }
         }
@@ -298,6 +301,19 @@ mod tests {
                 assert!(begun.elapsed() < TIMEOUT, "it is not let go");
                 std::thread::sleep(Duration::from_millis(1));
             }
+        });
+        answering.join().unwrap();
+    }
+
+    #[test]
+    fn a_thread_that_becomes_known_later_is_pinned_too() {
+        let answering = std::thread::spawn(|| {
+            let (cpu_affinity, placement, mut at) = (CpuAffinity::default(), Placement::of_this_thread(), None);
+            let me = gettid().as_raw_nonzero().get() as u32;
+            cpu_affinity.pin_beside(me, false, &placement, &mut at);
+            cpu_affinity.count_request(me);
+            cpu_affinity.pin_beside(me, false, &placement, &mut at);
+            assert!(!Placement::of_this_thread().has_choice());
         });
         answering.join().unwrap();
     }

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::backend::{Backend, Cluster};
+use crate::blocks::upload_slots::most_slots;
 use crate::chosen_root::{self, RootError};
 use crate::cluster::{
     ChunkClient, ChunkClientSettings, ClientError, MetadataClient, MetadataClientSettings, TableSource, succession,
@@ -239,6 +240,7 @@ impl Connector {
             call_timeout: settings.call_timeout,
             reads_local_files: settings.reads_local_files,
             compresses: settings.compresses,
+            most_uploads: most_slots(settings.uploads_at_once, settings.dirty_limit_bytes),
             ..ChunkClientSettings::default()
         };
         let tables: Arc<dyn TableSource> = Arc::new(metadata.clone());

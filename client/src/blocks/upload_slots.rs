@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::cluster::permits::{Permits, Taken};
 use crate::cluster::put_queue::SMALL_BLOCK_BYTES;
 
 /// The time within which all buffered data should be stored.
@@ -22,14 +22,25 @@ const MIN_SAMPLE_BYTES: usize = 1 << 20;
 /// concurrent uploads store only 400 blocks per second. That rate is too low for a source tree, which has thousands of
 /// small blocks.
 const SMALL_PER_SLOT: usize = 4;
+/// Slots are added only while an upload takes less than this. On a slow link, more uploads would only delay each other.
+const QUICK_UPLOAD: Duration = Duration::from_millis(500);
+/// The uploads of full blocks may hold half of the buffers, so that applications can fill the other half meanwhile.
+const BUFFERED_BYTES_PER_SLOT: u64 = 8 << 20;
+/// With more slots, one client could stage more blocks than three chunk servers keep in memory.
+const MAX_SLOTS: u64 = 128;
+
+/// Returns the number of slots to which `count` slots can grow if `most_bytes` may be buffered.
+pub(crate) fn most_slots(count: usize, most_bytes: u64) -> usize {
+    count.max((most_bytes / BUFFERED_BYTES_PER_SLOT).min(MAX_SLOTS) as usize)
+}
 
 /// Limits the number of concurrent block uploads. Small blocks have a limit of their own, so that a small synced write
 /// does not wait behind a large write.
 #[derive(Debug)]
 pub struct UploadSlots {
-    small: Semaphore,
-    large: Semaphore,
-    /// The maximum number of concurrent uploads of large blocks.
+    small: Permits,
+    large: Permits,
+    /// The initial and lowest number of slots for large blocks.
     count: usize,
     most_bytes: u64,
     /// The combined throughput of all uploads, in bytes per second.
@@ -39,7 +50,7 @@ pub struct UploadSlots {
 impl UploadSlots {
     /// Creates `count` slots, and limits buffered data to at most `most_bytes`.
     pub fn new(count: usize, most_bytes: u64) -> Self {
-        let (small, large) = (Semaphore::new(count * SMALL_PER_SLOT), Semaphore::new(count));
+        let (small, large) = (Permits::new(count * SMALL_PER_SLOT), Permits::new(count));
         Self { small, large, count, most_bytes, rate: Mutex::default() }
     }
 
@@ -49,20 +60,23 @@ impl UploadSlots {
         drained.map_or(FIRST_BYTES, |drained| drained.max(LEAST_BYTES)).min(self.most_bytes)
     }
 
-    /// Waits until the limit on concurrent uploads allows a block of this size to be uploaded. In practice the result
-    /// is never `None`. If it were, the only effect would be that the upload bypasses the limit.
-    pub(super) async fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+    /// Waits until the limit on concurrent uploads allows a block of this size to be uploaded.
+    pub(super) async fn take(&self, bytes: usize) -> Taken<'_> {
         let slots = if bytes <= SMALL_BLOCK_BYTES { &self.small } else { &self.large };
-        slots.acquire().await.ok()
+        slots.take(1).await
     }
 
-    /// Updates the measured throughput after a block has been stored. The caller must still hold the permit that `take`
-    /// returned.
+    /// Updates the measured throughput and the number of slots after a block has been stored. The caller must still hold
+    /// the permit that `take` returned.
     pub(super) fn stored(&self, bytes: usize, took: Duration) {
         if bytes < MIN_SAMPLE_BYTES {
             return;
         }
-        let at_once = self.count.saturating_sub(self.large.available_permits()).max(1);
+        let at_once = self.large.in_use().max(1);
+        self.large.change_limit(|slots| {
+            let wanted = if took < QUICK_UPLOAD { slots + usize::from(at_once >= slots) } else { slots - 1 };
+            wanted.clamp(self.count, most_slots(self.count, self.most_bytes))
+        });
         let now = bytes as f64 * at_once as f64 / took.as_secs_f64().max(1e-3);
         let mut rate = self.rate.lock();
         *rate = Some(rate.map_or(now, |before| (3.0 * before + now) / 4.0));
@@ -107,5 +121,22 @@ mod tests {
         slots.stored(4096, Duration::from_secs(9));
         assert_eq!(slots.buffered_bytes_max(), 64 << 20);
         assert_eq!(UploadSlots::new(8, 1000).buffered_bytes_max(), 1000);
+    }
+
+    #[test]
+    fn slots_grow_with_the_buffers_only_while_all_are_used_and_uploads_are_quick() {
+        for (mib, most) in [(8, 8), (64, 8), (72, 9), (256, 32), (1024, 128), (4096, 128)] {
+            let slots = UploadSlots::new(8, mib << 20);
+            let take_all = || std::iter::from_fn(|| slots.take(4 << 20).now_or_never()).collect::<Vec<_>>();
+            slots.stored(4 << 20, Duration::ZERO);
+            assert_eq!(take_all().len(), 8);
+            for (millis, expected) in [(500, 8), (499, most), (500, 8)] {
+                for _ in 0..200 {
+                    let _running = take_all();
+                    slots.stored(4 << 20, Duration::from_millis(millis));
+                }
+                assert_eq!(take_all().len(), expected, "{mib} MiB, {millis} ms");
+            }
+        }
     }
 }

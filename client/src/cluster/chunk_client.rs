@@ -61,6 +61,8 @@ pub struct ChunkClientSettings {
     pub reads_local_files: bool,
     /// Whether blocks are compressed, once the cluster's feature level allows that.
     pub compresses: bool,
+    /// The maximum number of large blocks that the caller uploads concurrently.
+    pub most_uploads: usize,
 }
 
 impl Default for ChunkClientSettings {
@@ -73,6 +75,7 @@ impl Default for ChunkClientSettings {
             hedge_after: Duration::from_millis(100),
             reads_local_files: false,
             compresses: true,
+            most_uploads: 8,
         }
     }
 }
@@ -113,11 +116,11 @@ impl ChunkClient {
     /// Creates a client that places blocks according to the partition tables from `tables`.
     pub fn new(transport: Arc<dyn Transport>, tables: Arc<dyn TableSource>, settings: ChunkClientSettings) -> Self {
         let health = Arc::new(ServerHealth::default());
-        let puts = PutQueues::new(transport.clone(), health.clone(), settings.put_timeout);
+        let puts = PutQueues::new(transport.clone(), health.clone(), settings.put_timeout, settings.most_uploads);
         let (duplicates, hedges, reported) = (Duplicates::default(), Hedges::default(), Mutex::default());
         let local = settings.reads_local_files.then(|| LocalBlocks::start(transport.clone()));
         let gets = GetQueues::new(transport.clone(), settings.get_timeout);
-        let forwarding = Forwarding::new(transport.clone(), health.clone(), puts.clone());
+        let forwarding = Forwarding::new(transport.clone(), health.clone(), puts.clone(), settings.most_uploads);
         let shared =
             Shared { transport, tables, settings, health, puts, forwarding, gets, duplicates, hedges, local, reported };
         Self { shared: Arc::new(shared) }

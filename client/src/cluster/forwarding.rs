@@ -10,20 +10,22 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use tokio::sync::Semaphore;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::first_owners::FirstOwners;
+use super::permits::Permits;
 use super::put_queue::{PutJob, PutQueues};
 use super::server_health::ServerHealth;
 use cairn_net::transport::{Transport, TransportError};
 use cairn_proto::ids::{DiskId, Generation};
+use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::protocol::chunk::{ChunkRequest, PutOutcome};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names::MOUNT_FORWARD_FAILURES;
 
-/// The maximum number of bytes on their way to first owners, which is half of what the upload slots hold. Blocks that
+/// This many bytes may be on their way to first owners, or half of the uploads in progress if that is more. Blocks that
 /// share a link arrive at the same time. If all blocks were sent at once, the link would be idle while the servers
 /// forward and store them.
 const WINDOW_BYTES: usize = 16 << 20;
@@ -40,13 +42,45 @@ pub(super) struct Forwarding {
     health: Arc<ServerHealth>,
     puts: Arc<PutQueues>,
     first_owners: FirstOwners,
-    window: Semaphore,
+    window: Permits,
+    /// The size of the blocks that are being forwarded.
+    bytes: Mutex<usize>,
+    most_uploads: usize,
+}
+
+/// A block of this size that widens the window until this value is dropped.
+struct InProgress<'f>(&'f Forwarding, usize);
+
+impl<'f> InProgress<'f> {
+    fn begin(forwarding: &'f Forwarding, bytes: usize) -> Self {
+        forwarding.count(|total| total + bytes);
+        Self(forwarding, bytes)
+    }
+}
+
+impl Drop for InProgress<'_> {
+    fn drop(&mut self) {
+        self.0.count(|total| total - self.1);
+    }
 }
 
 impl Forwarding {
-    pub(super) fn new(transport: Arc<dyn Transport>, health: Arc<ServerHealth>, puts: Arc<PutQueues>) -> Arc<Self> {
-        let (first_owners, window) = (FirstOwners::default(), Semaphore::new(WINDOW_BYTES));
-        Arc::new(Self { transport, health, puts, first_owners, window })
+    pub(super) fn new(
+        transport: Arc<dyn Transport>,
+        health: Arc<ServerHealth>,
+        puts: Arc<PutQueues>,
+        most_uploads: usize,
+    ) -> Arc<Self> {
+        let (first_owners, window) = (FirstOwners::default(), Permits::new(WINDOW_BYTES));
+        Arc::new(Self { transport, health, puts, first_owners, window, bytes: Mutex::new(0), most_uploads })
+    }
+
+    fn count(&self, change: impl FnOnce(usize) -> usize) {
+        let mut bytes = self.bytes.lock();
+        *bytes = change(*bytes);
+        // Blocks whose put has been given up may still be counted.
+        let uploading = (*bytes).min(self.most_uploads * MAX_BLOCK_BYTES);
+        self.window.change_limit(|_| WINDOW_BYTES.max(uploading / 2));
     }
 
     /// Starts the deliveries, which must all be of the same block. A small block is sent to each owner, because it
@@ -65,6 +99,7 @@ impl Forwarding {
     }
 
     async fn forward(self: Arc<Self>, mut deliveries: Vec<Delivery>) {
+        let in_progress = InProgress::begin(&self, deliveries.first().map_or(0, |(_, job)| job.content.sent_bytes()));
         let Some(first) = self.stage_somewhere(&mut deliveries).await else { return self.send_directly(deliveries) };
         let store = |delivery: Delivery| {
             let disk = delivery.1.disk;
@@ -76,6 +111,7 @@ impl Forwarding {
         if stores.next().await == Some(disk) && timeout(self.stall_period(address), stores.next()).await.is_err() {
             self.first_owner_failed(address, "it forwards blocks slowly");
         }
+        drop(in_progress);
         while stores.next().await.is_some() {}
     }
 
@@ -86,8 +122,7 @@ impl Forwarding {
         // The hash spreads the role of the first owner evenly.
         let (bytes, turn) = (job.content.sent_bytes(), usize::from(job.block.hash.0[31]) % deliveries.len());
         deliveries.rotate_left(turn);
-        // The semaphore is never closed.
-        let _window = self.window.acquire_many(bytes.min(WINDOW_BYTES) as u32).await;
+        let _window = self.window.take(bytes.min(WINDOW_BYTES)).await;
         for _ in 0..deliveries.len() {
             deliveries.retain(|(_, job)| !job.outcome.is_closed());
             if deliveries.len() < 2 {

@@ -23,6 +23,7 @@ mod load_meter;
 mod load_reports;
 pub mod metadata_client;
 mod metadata_settings;
+pub(crate) mod permits;
 pub mod put_content;
 pub mod put_queue;
 mod replica_read;

@@ -29,7 +29,8 @@ use cairn_runtime::telemetry::metric_names::MOUNT_PUT_BYTES;
 
 /// The maximum size of a small block, in bytes. Latency rather than bandwidth limits the uploads of such blocks.
 pub(crate) const SMALL_BLOCK_BYTES: usize = 128 << 10;
-/// The maximum number of concurrent requests from one queue.
+/// The maximum number of concurrent requests from one queue. Large blocks may use three quarters of the client's
+/// uploads if that is more.
 const REQUESTS_PER_QUEUE: usize = 6;
 /// The maximum total plain size of the blocks in one request, in bytes. A larger block is sent in a request of its own.
 const BATCH_BYTES: usize = 4 << 20;
@@ -77,6 +78,7 @@ pub struct PutQueues {
     transport: Arc<dyn Transport>,
     health: Arc<ServerHealth>,
     attempt_timeout: Duration,
+    most_uploads: usize,
     queues: Mutex<HashMap<QueueKey, Queue>>,
     /// The newest garbage collection generation that any response has reported.
     newest: AtomicU64,
@@ -96,11 +98,17 @@ struct Queue {
 
 impl PutQueues {
     /// Creates an empty set of queues.
-    pub fn new(transport: Arc<dyn Transport>, health: Arc<ServerHealth>, attempt_timeout: Duration) -> Arc<Self> {
+    pub fn new(
+        transport: Arc<dyn Transport>,
+        health: Arc<ServerHealth>,
+        attempt_timeout: Duration,
+        most_uploads: usize,
+    ) -> Arc<Self> {
         Arc::new(Self {
             transport,
             health,
             attempt_timeout,
+            most_uploads,
             queues: Mutex::new(HashMap::new()),
             newest: AtomicU64::new(FIRST_GENERATION.0),
         })
@@ -114,7 +122,8 @@ impl PutQueues {
         let queue = queues.entry(key).or_default();
         queue.waiting.retain(|waiting| !waiting.outcome.is_closed());
         queue.waiting.push_back(job);
-        if queue.under_way < REQUESTS_PER_QUEUE {
+        let share = if key.has_small_blocks { 0 } else { self.most_uploads * 3 / 4 };
+        if queue.under_way < REQUESTS_PER_QUEUE.max(share) {
             queue.under_way += 1;
             let queues = self.clone();
             // When the task finds the queue empty, it decrements `under_way` and exits.
@@ -259,11 +268,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_small_block_overtakes_a_full_queue_of_large_blocks() {
+        overtake(8, REQUESTS_PER_QUEUE).await;
+        overtake(32, 24).await;
+    }
+
+    async fn overtake(most_uploads: usize, requests: usize) {
         let server = FakeTransport::hanging();
-        let queues = PutQueues::new(server.clone(), Arc::default(), Duration::from_secs(60));
+        let queues = PutQueues::new(server.clone(), Arc::default(), Duration::from_secs(60), most_uploads);
         let mut outcomes = Vec::new();
-        let large = [BATCH_BYTES; REQUESTS_PER_QUEUE];
-        for length in large.into_iter().chain([SMALL_BLOCK_BYTES + 1, SMALL_BLOCK_BYTES]) {
+        let large = vec![BATCH_BYTES; requests];
+        for length in large.iter().copied().chain([SMALL_BLOCK_BYTES + 1, SMALL_BLOCK_BYTES]) {
             let (outcome, receiver) = oneshot::channel();
             outcomes.push(receiver);
             let job = PutJob {

@@ -129,6 +129,7 @@ impl Servers {
             hedge_after: Duration::from_millis(40),
             reads_local_files: false,
             compresses: true,
+            most_uploads: 8,
         };
         ChunkClient::new(self.transport.clone(), self.clone(), settings)
     }

@@ -54,12 +54,16 @@ fn first_owners(servers: &Servers) -> Vec<u16> {
 
 /// Stores blocks of 4 MiB with eight uploads at once, as a mount does. Returns how long that took.
 async fn stream(client: &ChunkClient, count: u8) -> Duration {
+    stream_with(client, count, 8).await
+}
+
+async fn stream_with(client: &ChunkClient, count: u8, at_once: usize) -> Duration {
     let begun = Instant::now();
     let uploads = futures::stream::iter(0..count).map(|seed| {
         let bytes = Bytes::from(vec![seed; 4 * MIB]);
         missed(client, BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) }, bytes)
     });
-    let results: Vec<_> = uploads.buffer_unordered(8).collect().await;
+    let results: Vec<_> = uploads.buffer_unordered(at_once).collect().await;
     assert!(results.iter().all(|missed| *missed == Ok(Vec::new())), "{results:?}");
     begun.elapsed()
 }
@@ -197,4 +201,19 @@ async fn four_full_blocks_are_on_their_way_to_first_owners_and_the_fifth_waits()
     };
     tokio::join!(stream(&client, 5), observe);
     assert_eq!(first_owners(&servers).len(), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn half_of_the_uploads_in_progress_are_on_their_way_to_first_owners() {
+    for (most_uploads, count, sent) in [(32, 8_u8, 4), (32, 32, 16), (8, 12, 4)] {
+        let (servers, settings) = (Servers::new(), ChunkClientSettings { most_uploads, ..Default::default() });
+        let client = ChunkClient::new(servers.transport.clone(), servers.clone(), settings);
+        let busy_link = servers.link.lock().await;
+        let observe = async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert_eq!(first_owners(&servers).len(), sent, "{count} of {most_uploads} uploads");
+            drop(busy_link);
+        };
+        tokio::join!(stream_with(&client, count, count.into()), observe);
+    }
 }

@@ -45,5 +45,6 @@ mod sync_after_burst;
 mod turns;
 mod two_mounts;
 mod unleased_pages;
+mod upload_window;
 mod write_reserve;
 mod writes;

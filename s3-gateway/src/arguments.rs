@@ -77,6 +77,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = UPLOAD_IDLE.as_secs(), value_name = "SECONDS", help_heading = "Limits")]
     #[arg(value_parser = value_parser!(u64).range(1..=u64::from(u32::MAX)))]
     pub upload_expiry: u64,
+    /// Buffer at most this many MiB of uploads that are not yet stored in the cluster. Values below 8 are treated as 8
+    #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Limits")]
+    #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
+    pub dirty_limit_mib: u32,
     /// Use at most this many MiB for reading ahead and for caching data that has been read
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Limits")]
     #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
@@ -101,6 +105,7 @@ mod tests {
             ("--header-timeout", MAX_TIMEOUT_S),
             ("--idle-timeout", MAX_TIMEOUT_S),
             ("--upload-expiry", u32::MAX.into()),
+            ("--dirty-limit-mib", 1 << 20),
             ("--read-memory-mib", 1 << 20),
         ];
         for (flag, most) in flags {

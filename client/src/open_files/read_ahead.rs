@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_proto::extent::Extent;
 use cairn_proto::tunables::tunables;
+use cairn_runtime::throughput::Throughput;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
@@ -19,6 +20,16 @@ use crate::blocks::prefetch::Prefetch;
 
 /// The interval at which a window checks whether its stream has read anything. If not, the window is closed.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The budget for prefetches with the default memory. A larger budget allows a proportionally longer window.
+const USUAL_BUDGET_BYTES: u64 = 64 << 20;
+/// A window is at most this many times as long as with the default memory.
+const MAX_GROWTH: u64 = 16;
+
+/// Returns the length that the window of a fast stream can reach with this budget for prefetches.
+pub(crate) fn longest_window(budget: u64) -> u64 {
+    let counted = budget.clamp(USUAL_BUDGET_BYTES, MAX_GROWTH * USUAL_BUDGET_BYTES);
+    (tunables().read_ahead_bytes * counted / USUAL_BUDGET_BYTES).min(budget / 2)
+}
 
 /// The sequential streams of one handle.
 #[derive(Default)]
@@ -35,6 +46,8 @@ struct Window {
     /// The prefetches in the order of the file, each with the offset at which the stream no longer needs it.
     held: VecDeque<(u64, Arc<Prefetch>)>,
     held_bytes: u64,
+    /// How fast the stream passes prefetched data.
+    speed: Throughput,
     /// The offset up to which the file has been prefetched.
     end: u64,
     is_used: bool,
@@ -103,7 +116,14 @@ impl ReadAhead {
 
     fn open_window(&self, stream: &mut Stream<OpenWindow>) -> Arc<Mutex<Window>> {
         let share = self.shares.clone();
-        let window = Window { held: VecDeque::new(), held_bytes: 0, end: 0, is_used: true, _share: share };
+        let window = Window {
+            held: VecDeque::new(),
+            held_bytes: 0,
+            speed: Throughput::default(),
+            end: 0,
+            is_used: true,
+            _share: share,
+        };
         let window = Arc::new(Mutex::new(window));
         let owned = window.clone();
         let task = cairn_runtime::task::spawn_on(&self.runtime, async move {
@@ -124,13 +144,16 @@ impl ReadAhead {
     ) {
         window.is_used = true;
         let behind = read.start.saturating_sub(tolerance(&read));
+        let held_before = window.held_bytes;
         while let Some((_, prefetch)) = window.held.pop_front_if(|(end, _)| *end <= behind) {
             window.held_bytes -= prefetch.bytes();
         }
         let (budget, windows) = (self.blocks.prefetch_budget(), Arc::strong_count(&self.shares) - 1);
         let (share, run) = (budget / windows.max(1) as u64, passed.end - passed.start);
+        // A long window holds only half a second of data. On a slow link, its blocks would delay each other.
+        let useful = (window.speed.add(held_before - window.held_bytes) / 2).max(tunables().read_ahead_bytes);
         // The other half of the share is for the data that is being read.
-        let length = (run.min(share) / 2).min(tunables().read_ahead_bytes);
+        let length = (run.min(share) / 2).min(useful).min(longest_window(budget));
         // The window moves in aligned steps, so that it needs few requests, and each asks for a part of one block.
         let step = (1_u64 << (length / 2).max(1).ilog2()).min(tunables().block_bytes);
         let wanted = window.end.max(read.start)..((passed.end + length) / step * step).min(size);

@@ -193,7 +193,7 @@ tunables! {
     read_ahead_after_bytes: u64 = 1 << 20, small 16..=4096;
     /// An application that reads no more than this from the beginning of a file is not expected to need the rest.
     header_bytes: u64 = 32 << 10, small 1..=64;
-    /// The most bytes that the client reads ahead of one stream.
+    /// The most bytes that the client reads ahead of one stream, unless the stream is fast and has extra memory.
     read_ahead_bytes: u64 = 16 << 20, small 64..=16_384;
     /// The most extents whose data one read adds to the read-ahead.
     read_ahead_extents: usize = 256, small 1..=4;

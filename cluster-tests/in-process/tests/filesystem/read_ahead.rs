@@ -9,7 +9,8 @@ use crate::memory_cluster::{MemoryCluster, caller, create, impatient, mount_as, 
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_proto::ids::{InodeId, RequestId};
-use tokio::time::sleep;
+use cairn_proto::tunables::Tunables;
+use tokio::time::{Instant, sleep};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -176,4 +177,36 @@ async fn prefetched_data_is_copied_only_for_a_read_that_spans_blocks() {
         assert!(awaited == cached && cached == expected[(at % KIB) as usize..][..8 << 10], "wrong data at {at}");
         assert_eq!(awaited.as_ptr() == cached.as_ptr(), is_shared, "at {at}");
     }
+}
+
+/// Reads a stream while each fetch takes `get_ms`, with blocks and windows of a sixteenth of their size. Returns the
+/// time that 64 blocks in the middle take on the paused clock, and the number of blocks that are then read ahead.
+async fn delayed_stream(memory: u64, get_ms: u32) -> (Duration, u64) {
+    const BLOCK: u64 = 256 * KIB;
+    Tunables { block_bytes: BLOCK, pack_below_bytes: BLOCK, read_ahead_bytes: 4 * BLOCK, ..Tunables::PRODUCTION }
+        .install();
+    let library = Library::of(&[208 * BLOCK], memory).await;
+    let handle = library.open(0).await;
+    library.cluster.get_ms.store(get_ms, Ordering::SeqCst);
+    library.read(handle, 0..72 * BLOCK, BLOCK / 2).await;
+    let begun = Instant::now();
+    library.read(handle, 72 * BLOCK..136 * BLOCK, BLOCK / 2).await;
+    let took = begun.elapsed();
+    sleep(Duration::from_secs(2)).await;
+    let ahead = library.fetched() / BLOCK - 136;
+    eprintln!("{} MiB, {get_ms} ms for a block: 64 blocks in {took:?}, {ahead} ahead", memory / MIB);
+    (took, ahead)
+}
+
+#[tokio::test(start_paused = true)]
+async fn four_times_the_memory_reads_three_times_as_fast() {
+    let (usual, larger) = (delayed_stream(96 * MIB, 200).await, delayed_stream(384 * MIB, 200).await);
+    assert!(larger.0 * 3 <= usual.0);
+    assert_eq!((usual.1, larger.1), (4, 16));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_stream_keeps_the_usual_window_and_a_fast_one_has_a_limit() {
+    assert_eq!(delayed_stream(6144 * MIB, 600).await.1, 4);
+    assert_eq!(delayed_stream(6144 * MIB, 0).await.1, 64);
 }

@@ -106,7 +106,10 @@ impl Backend for MemoryBackend {
         offset: u32,
         length: u32,
     ) -> Result<VerifiedRange, ClientError> {
-        tokio::task::yield_now().await;
+        match self.cluster.get_ms.load(Ordering::SeqCst) {
+            0 => tokio::task::yield_now().await,
+            millis => tokio::time::sleep(Duration::from_millis(millis.into())).await,
+        }
         if took(&self.cluster.failing_reads) {
             return Err(timed_out());
         }

@@ -85,6 +85,8 @@ pub struct MemoryCluster {
     pub latency_ms: AtomicU32,
     /// Each put takes this many milliseconds.
     pub put_ms: AtomicU32,
+    /// Each read of a block takes this many milliseconds.
+    pub get_ms: AtomicU32,
     /// Mounts ask for no leases and get none.
     pub no_leases: AtomicBool,
     /// Requests that `cairn/2` does not have fail, as they do with a leader of release 0.2.0.
@@ -136,6 +138,7 @@ impl MemoryCluster {
             jitter_ms: AtomicU32::new(0),
             latency_ms: AtomicU32::new(0),
             put_ms: AtomicU32::new(0),
+            get_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
             speaks_only_v2: AtomicBool::new(false),
             lacks_restores: AtomicBool::new(false),

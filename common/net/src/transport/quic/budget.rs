@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::CLOSE_TOO_MANY;
 use crate::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
+use cairn_runtime::machine::{Defaults, Machine};
 
 /// Messages up to this size do not count against the budget. Their memory is still bounded, because a connection can
 /// carry only a limited number of messages at once. Exempting small messages prevents a deadlock. Large requests could
@@ -23,19 +24,12 @@ use cairn_proto::protocol::Role;
 const SMALL_BYTES: usize = 16 << 10;
 /// The unit in which memory is counted.
 const UNIT_BYTES: usize = 1 << 10;
-/// The budget of one peer in each direction, which is enough for six requests of the maximum size.
-const PEER_BYTES: usize = 128 << 20;
-/// The total budget in each direction is the machine's memory divided by this number, clamped to `ALL_BYTES`.
-const PART_OF_MEMORY: u64 = 8;
-const ALL_BYTES: (u64, u64) = (256 << 20, 4 << 30);
 /// The maximum number of connections of one peer from one address. Several processes may use the same certificate.
 const PEER_CONNECTIONS: usize = 256;
 /// At that limit, a new connection replaces one that has carried neither a request nor a ping for this long. The
 /// process that opened the older connection may have been killed.
 const REPLACEABLE_AFTER: Duration = Duration::from_secs(2);
-/// The number of connections of one peer that get the full receive window. The peer's other connections get
-/// `NARROW_WINDOW_BYTES`.
-const WIDE_CONNECTIONS: usize = 6;
+/// The receive window of a peer's connections beyond `Defaults::wide_connections`.
 const NARROW_WINDOW_BYTES: u32 = 1 << 20;
 /// The maximum number of connections of all peers together.
 const ALL_CONNECTIONS: usize = 50_000;
@@ -45,6 +39,7 @@ type BudgetOwner = (Role, String, IpAddr);
 
 /// The budgets of a server.
 pub(super) struct Budgets {
+    limits: Defaults,
     room: Budget,
     connections: AtomicUsize,
     accounts: Mutex<HashMap<BudgetOwner, Arc<Account>>>,
@@ -95,10 +90,12 @@ impl Budget {
 }
 
 impl Budgets {
-    pub(super) fn new() -> Arc<Self> {
-        let memory = cairn_runtime::memory_limit::bytes();
-        let all = (memory / PART_OF_MEMORY).clamp(ALL_BYTES.0, ALL_BYTES.1);
-        Arc::new(Self { room: Budget::new(all as usize), connections: AtomicUsize::new(0), accounts: Mutex::default() })
+    pub(super) fn new(machine: Machine) -> Arc<Self> {
+        let limits = machine.defaults(0);
+        let (peer_mib, all_peers_mib) = (limits.peer_bytes >> 20, limits.all_peers_bytes >> 20);
+        tracing::info!(peer_mib, all_peers_mib, wide_connections = limits.wide_connections, "limits chosen for peers");
+        let room = Budget::new(limits.all_peers_bytes);
+        Arc::new(Self { limits, room, connections: AtomicUsize::new(0), accounts: Mutex::default() })
     }
 
     /// Registers a connection. Returns None if there are too many connections.
@@ -106,7 +103,7 @@ impl Budgets {
         let mut member = self.admit((peer.role, peer.name.clone(), connection.remote_address().ip()))?;
         member.id = connection.stable_id();
         member.account.used.lock().insert(member.id, (Instant::now(), connection.clone()));
-        if member.account.connections.load(Ordering::Relaxed) > WIDE_CONNECTIONS {
+        if member.account.connections.load(Ordering::Relaxed) > self.limits.wide_connections {
             connection.set_receive_window(VarInt::from_u32(NARROW_WINDOW_BYTES));
         }
         Some(member)
@@ -119,7 +116,7 @@ impl Budgets {
         }
         let new = || {
             Arc::new(Account {
-                room: Budget::new(PEER_BYTES),
+                room: Budget::new(self.limits.peer_bytes),
                 connections: AtomicUsize::new(0),
                 used: Mutex::default(),
             })
@@ -155,12 +152,12 @@ impl Member {
 
     /// Waits until memory for a request is available, and reserves it.
     pub(super) async fn request(&self, bytes: usize) -> Taken {
-        take(&self.account.room.requests, &self.budgets.room.requests, bytes).await
+        take(&self.account.room.requests, &self.budgets.room.requests, bytes.min(self.budgets.limits.peer_bytes)).await
     }
 
     /// Waits until memory for a response is available, and reserves it.
     pub(super) async fn answer(&self, bytes: usize) -> Taken {
-        take(&self.account.room.answers, &self.budgets.room.answers, bytes).await
+        take(&self.account.room.answers, &self.budgets.room.answers, bytes.min(self.budgets.limits.peer_bytes)).await
     }
 }
 
@@ -171,7 +168,7 @@ async fn take(own: &Arc<Semaphore>, common: &Arc<Semaphore>, bytes: usize) -> Ta
     if bytes <= SMALL_BYTES {
         return Taken { _permits: None };
     }
-    let units = bytes.min(PEER_BYTES).div_ceil(UNIT_BYTES) as u32;
+    let units = bytes.div_ceil(UNIT_BYTES) as u32;
     // This fails only if a semaphore is closed, and these are never closed.
     let own = own.clone().acquire_many_owned(units).await;
     let common = common.clone().acquire_many_owned(units).await;
@@ -190,12 +187,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_uses_its_room_up_waits_and_nobody_else_does() {
-        let budgets = Budgets::new();
+        use_up(Machine::SMALL, 128 << 20).await;
+        use_up(Machine { cores: 64, memory_bytes: 256 << 30 }, 1 << 30).await;
+    }
+
+    async fn use_up(machine: Machine, peer_bytes: usize) {
+        let budgets = Budgets::new(machine);
         let (greedy, again) = (budgets.admit(sharer("greedy")).unwrap(), budgets.admit(sharer("greedy")).unwrap());
         let modest = budgets.admit(sharer("modest")).unwrap();
         let largest = 16 << 20;
         let mut held = Vec::new();
-        for _ in 0..PEER_BYTES / largest {
+        for _ in 0..peer_bytes / largest {
             held.push(greedy.request(largest).await);
         }
         let soon = Duration::from_secs(1);
@@ -209,7 +211,7 @@ mod tests {
 
     #[test]
     fn connections_are_limited_and_forgotten() {
-        let budgets = Budgets::new();
+        let budgets = Budgets::new(Machine::SMALL);
         let mut members: Vec<_> = (0..PEER_CONNECTIONS).map(|_| budgets.admit(sharer("one")).unwrap()).collect();
         assert!(budgets.admit(sharer("one")).is_none() && budgets.admit(sharer("other")).is_some());
         members.pop();

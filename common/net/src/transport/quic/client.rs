@@ -13,7 +13,7 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ReadError, RecvStream, SendStream, WriteError};
 
 use super::admission::Admission;
-use super::lane::Lane;
+use super::lane::{BulkLanes, Lane};
 use super::link::{Link, LinkMaker, unsent};
 use super::observed::Observed;
 use super::pool::{Key, Pool};
@@ -34,7 +34,7 @@ use cairn_runtime::telemetry::metric_names as names;
 /// Sends requests over QUIC. Must be used inside a tokio runtime. Dropping it closes its connections.
 pub struct QuicTransport {
     pool: Arc<Pool>,
-    bulk_connections: u8,
+    bulk_lanes: BulkLanes,
     unused_timeout: Duration,
     turn: AtomicUsize,
     observed: Arc<Observed>,
@@ -83,7 +83,7 @@ impl QuicTransport {
         };
         Ok(Self {
             pool: Pool::new(cluster, maker),
-            bulk_connections: tuning.bulk_connections,
+            bulk_lanes: BulkLanes::new(tuning.machine.defaults(0).bulk_connections),
             unused_timeout: tuning.unused_timeout,
             turn: AtomicUsize::new(0),
             observed,
@@ -142,7 +142,8 @@ impl Transport for QuicTransport {
         // Metadata servers provide the `Admin` service.
         let role = call.service.server_role().unwrap_or(Role::Metadata);
         let is_in_use = |lane| self.pool.is_in_use(Key { address, role, lane });
-        let lane = Lane::of(call.service, payload_bytes(&call.payload), (self.bulk_connections, turn), is_in_use);
+        let bytes = payload_bytes(&call.payload);
+        let lane = Lane::of(call.service, bytes, (self.bulk_lanes.allowed(address), turn), is_in_use);
         let key = Key { address, role, lane };
         let sent = AtomicBool::new(false);
         let time_limit = TransferTimeout::new(self, Some(address), call.timeout);
@@ -157,6 +158,9 @@ impl Transport for QuicTransport {
                 })
             }
         };
+        if let Ok(answer) = &result {
+            self.bulk_lanes.moved(address, bytes + payload_bytes(&answer.payload));
+        }
         let took = started.elapsed();
         if matches!(result, Ok(_) | Err(TransportError::Refused { .. })) {
             self.observed.note_response(address, took);

@@ -15,6 +15,7 @@ use crate::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Tra
 use cairn_proto::ids::{ClusterId, RequestId};
 use cairn_proto::limits::MAX_PAYLOAD_BYTES;
 use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_runtime::machine::Machine;
 
 /// Without a budget, this many requests would occupy about 750 MiB.
 const REQUESTS: usize = 48;
@@ -39,7 +40,7 @@ async fn half_sent_requests_take_a_peers_share_and_no_more() {
     let folder = tempfile::tempdir().unwrap();
     let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
     let identity = |role, name| Identity::load(&authority.issue_into(folder.path(), role, name).unwrap()).unwrap();
-    let tuning = Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, ..Tuning::default() };
+    let tuning = Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, machine: Machine::SMALL, ..Tuning::default() };
     let (address, served) = ("127.0.0.1:0".parse().unwrap(), identity(Role::Chunk, "chunk1"));
     let server = QuicServer::serve_with(address, &served, Arc::new(Echo), tuning.clone()).unwrap();
 

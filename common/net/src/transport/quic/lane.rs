@@ -1,12 +1,47 @@
 //! Chooses which of the connections to a server carries a request. This module performs no I/O.
 
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
 use cairn_proto::protocol::{Role, Service};
+use cairn_runtime::throughput::Throughput;
+use parking_lot::Mutex;
 
 use super::tuning::{Side, Tuning};
 
 /// If the payload of a Raft message exceeds this many bytes, the message does not use the connection that carries
 /// heartbeats.
 const RAFT_BULK_BYTES: usize = 256 << 10;
+/// File data may use this many connections to a server however little of it there is.
+const USUAL_BULK_LANES: u64 = 4;
+/// A further connection is allowed if the others carry this many bytes per second each.
+const BUSY_LANE_BYTES: u64 = 100 << 20;
+
+/// Decides how many connections to each server may carry file data. Only heavy traffic gets more than four, because each
+/// costs a handshake, a descriptor and a buffer. A small or older server also gives only six a full window.
+pub(super) struct BulkLanes {
+    most: u64,
+    traffic: Mutex<HashMap<SocketAddr, Throughput>>,
+}
+
+impl BulkLanes {
+    pub(super) fn new(most: usize) -> Self {
+        Self { most: most as u64, traffic: Mutex::default() }
+    }
+
+    /// Counts the payloads of a finished request.
+    pub(super) fn moved(&self, server: SocketAddr, bytes: usize) {
+        if self.most > USUAL_BULK_LANES && bytes > 0 {
+            self.traffic.lock().entry(server).or_default().add(bytes as u64);
+        }
+    }
+
+    pub(super) fn allowed(&self, server: SocketAddr) -> u8 {
+        let rate = self.traffic.lock().get_mut(&server).map_or(0, |traffic| traffic.add(0));
+        let wanted = USUAL_BULK_LANES.max(rate / BUSY_LANE_BYTES + 1);
+        u8::try_from(wanted.min(self.most)).unwrap_or(u8::MAX)
+    }
+}
 
 /// A lane is a separate connection to the same server. Requests in one lane do not wait for requests in another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -88,5 +123,17 @@ mod tests {
     fn a_further_connection_for_data_is_used_only_while_the_others_are() {
         let lane = |in_use: u8| Lane::of(Service::Chunk, 0, (4, 7), |lane| matches!(lane, Lane::Bulk(n) if n < in_use));
         assert_eq!([0, 1, 4].map(lane), [0, 1, 3].map(Lane::Bulk));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_heavy_traffic_to_a_server_gets_more_than_four_connections() {
+        let [busy, other] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        for (most, mib, allowed) in [(1, 4000, 1), (16, 399, 4), (16, 400, 5), (16, 4000, 16)] {
+            let lanes = BulkLanes::new(most);
+            lanes.moved(busy, mib << 20);
+            assert_eq!((lanes.allowed(busy), lanes.allowed(other)), (allowed, allowed.min(4)));
+            tokio::time::advance(std::time::Duration::from_secs(20)).await;
+            assert_eq!(lanes.allowed(busy), allowed.min(4));
+        }
     }
 }

@@ -116,7 +116,7 @@ impl QuicServer {
             // its request has been carried out.
             connect_timeout: 5 * tuning.connect_timeout,
             admission: Admission::of(identity),
-            budgets: Budgets::new(),
+            budgets: Budgets::new(tuning.machine),
             active: watch::Sender::new(0),
         });
         let socket = TunedSocket::bind(address, &tuning).map_err(opened)?;

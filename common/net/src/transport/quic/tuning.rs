@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::congestion::{ASSUMED_ROUND_TRIP, NoiseTolerant};
 use super::reset_key::RandomConnectionIds;
+use cairn_runtime::machine::Machine;
 use quinn::congestion::CubicConfig;
 use quinn::crypto::HmacKey;
 use quinn::{AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
@@ -78,15 +79,14 @@ pub struct Tuning {
     pub keep_alive: Duration,
     /// A connection without requests is closed after this long.
     pub unused_timeout: Duration,
-    /// The maximum number of connections per server for file data.
-    pub bulk_connections: u8,
+    /// The machine that determines the number of connections for file data, and a server's memory budgets.
+    pub machine: Machine,
     /// The size of the socket's send buffer and of its receive buffer, in bytes. The kernel may grant less.
     pub socket_buffer_bytes: usize,
 }
 
 impl Default for Tuning {
     fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
         Self {
             loopback_mtu_bytes: 65_000,
             network_mtu_bytes: 8972,
@@ -97,8 +97,7 @@ impl Default for Tuning {
             idle_timeout: Duration::from_secs(2),
             keep_alive: Duration::from_millis(400),
             unused_timeout: Duration::from_secs(20),
-            // The value is at most four, so the cast is safe.
-            bulk_connections: (cores / 2).clamp(1, 4) as u8,
+            machine: Machine::current(),
             socket_buffer_bytes: 4 << 20,
         }
     }

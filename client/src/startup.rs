@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::backend::{Backend, Cluster};
+use crate::blocks::block_cache::BlockCache;
 use crate::blocks::upload_slots::most_slots;
 use crate::chosen_root::{self, RootError};
 use crate::cluster::{
@@ -34,6 +35,7 @@ use crate::filesystem::Filesystem;
 use crate::filesystem::session_recovery::KernelLeftovers;
 use crate::handover::{HandoverError, Journal, Record, Remains};
 use crate::kernel_caches::KernelCaches;
+use crate::open_files::read_ahead::longest_window;
 use crate::serving::Serving;
 use crate::settings::MountSettings;
 use crate::snapshots::SnapshotTree;
@@ -153,6 +155,12 @@ impl Connector {
         let client = format!("{host}:{} ({})", mount_point.display(), config.name);
         let mut metadata = MetadataClientSettings::new(servers, client);
         metadata.call_timeout = settings.call_timeout;
+        cairn_runtime::machine::log();
+        tracing::info!(
+            most_uploads = most_slots(settings.uploads_at_once, settings.dirty_limit_bytes),
+            read_ahead_kib = longest_window(BlockCache::budget_of(settings.read_memory_bytes) as u64) >> 10,
+            "limits chosen for the memory options"
+        );
         let (cluster, certificate) = (identity.peer().cluster, identity.peer().name.clone());
         Ok(Self {
             transport,

@@ -26,7 +26,7 @@ use cairn_runtime::durable_file;
 use cairn_runtime::idle_memory::{self, HugePages};
 use cairn_runtime::listen_address;
 use cairn_runtime::locked_storage;
-use cairn_runtime::memory_limit;
+use cairn_runtime::machine::{self, Machine};
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::telemetry::{self, AuditLog, Health, metric_names};
 use cairn_runtime::workers;
@@ -270,7 +270,11 @@ impl Server {
             name: config.name.clone(),
             address: listen,
         };
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let Machine { cores, memory_bytes } = Machine::current();
+        let group_timings = GroupTimings::for_server(config, memory_bytes, cores);
+        let (cache_mib, compaction_threads) = (group_timings.cache_bytes >> 20, group_timings.compaction_threads);
+        machine::log();
+        tracing::info!(cache_mib, compaction_threads, "limits chosen for the databases");
         let group = MetadataGroup::start(GroupOptions {
             data: data.to_path_buf(),
             cluster: node.cluster,
@@ -280,7 +284,7 @@ impl Server {
             transport: transport.clone(),
             clock: clock.clone(),
             logic: Arc::new(namespace::apply),
-            timings: GroupTimings::for_server(config, memory_limit::bytes(), processors),
+            timings: group_timings,
         })
         .await
         .with_context(|| format!("cannot start the metadata group from {}", data.display()))?;

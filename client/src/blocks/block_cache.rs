@@ -64,7 +64,12 @@ impl BlockCache {
 
     /// Returns the most bytes that can be reserved.
     pub fn budget(&self) -> usize {
-        self.limit / 3 * 2
+        Self::budget_of(self.limit)
+    }
+
+    /// Returns the budget of a cache with this limit.
+    pub(crate) fn budget_of(limit: usize) -> usize {
+        limit / 3 * 2
     }
 
     /// Takes memory away from the cache. Returns false if that would exceed the budget.

@@ -102,3 +102,5 @@ RELEASE_PARTS=(
     's3-and-csi test(/^(s3|csi)::/)'
     'operations all()'
 )
+# The last part, `large-machine`, repeats the mounted tests of CI with the defaults for these cores and GiB of memory.
+LARGE_MACHINE=64,256

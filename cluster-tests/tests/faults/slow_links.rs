@@ -2,9 +2,9 @@
 //! fails while bytes move.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
     DevCluster, FarMachine, Link, NEAR, OwnMount, Seed, Shape, own_network, random_bytes, size,
@@ -48,4 +48,37 @@ fn a_mount_behind_a_thin_link_is_slow_and_not_dead() {
 fn a_mount_behind_a_link_that_loses_packets_works() {
     let link = Link { delay: Duration::from_millis(2), mbit: 200.0, lost_percent: 1.0 };
     both_ways(link, Seed::new("lossy_link"));
+}
+
+fn seconds(work: impl FnOnce()) -> f64 {
+    let begun = Instant::now();
+    work();
+    begun.elapsed().as_secs_f64()
+}
+
+#[test]
+fn more_memory_delays_no_first_read_fsync_or_recall_on_a_slow_link_in_time() {
+    own_network();
+    let seed = Seed::new("memory_on_slow_link");
+    let machine = FarMachine::behind(Link { delay: Duration::from_millis(10), mbit: 80.0, lost_percent: 0.0 }, seed);
+    let cluster = DevCluster::with_shape(Shape { meta: 1, address: Some(NEAR), ..Shape::STANDARD });
+    let (near, mut dice) = (cluster.mount(1), seed.rng(0));
+    write(&near.join("read"), &random_bytes(&mut dice, 64 << 20), true);
+    let [usual, larger] = [1, 4].map(|factor| {
+        let flags = [format!("--dirty-limit-mib={}", 64 * factor), format!("--read-memory-mib={}", 96 * factor)];
+        let name = format!("far{factor}");
+        let far = OwnMount::of_cluster(&cluster, &machine, &name, &flags.each_ref().map(String::as_str));
+        let (mut file, mut start) = (File::open(far.point().join("read")).expect("open"), vec![0; 8 << 20]);
+        let read = seconds(|| file.read_exact(&mut start).expect("read"));
+        let bytes = random_bytes(&mut dice, 128 << 20);
+        let (synced, recalled) = bytes.split_at(48 << 20);
+        let fsync = seconds(|| write(&far.point().join(format!("{name}-synced")), synced, true));
+        let mut open = File::create(far.point().join(&name)).expect("create");
+        open.write_all(recalled).expect("write");
+        let recall = seconds(|| assert_eq!(fs::metadata(near.join(&name)).expect("stat").len(), 80 << 20));
+        eprintln!("{flags:?}: first 8 MiB {read:.2} s, 48 MiB with fsync {fsync:.2} s, recall {recall:.2} s");
+        assert!(recall < 10.0, "the buffers must drain within an exclusive lease");
+        [read, fsync]
+    });
+    assert!(usual.into_iter().zip(larger).all(|(usual, larger)| larger < 1.25 * usual), "{usual:?} {larger:?}");
 }

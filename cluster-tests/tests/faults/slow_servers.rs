@@ -51,5 +51,8 @@ fn compactions_do_not_run_before_requests() {
         let numbers = named.filter_map(|at| Pid::from_raw(at.file_name().to_str()?.parse().ok()?));
         numbers.filter_map(|thread| getpriority_process(Some(thread)).ok()).collect()
     };
-    assert_eq!(niceness("rocksdb:low"), niceness("cairn-meta")[..1]);
+    let mut compactions = niceness("rocksdb:low");
+    // A large machine has several such threads.
+    compactions.dedup();
+    assert_eq!(compactions, niceness("cairn-meta")[..1]);
 }

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, Raise, Seed, Usage, is_alive, size, wait_until};
+use cairn_runtime::machine::Machine;
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -46,7 +47,8 @@ const POOLED_THREADS: usize = 64;
 
 fn stated(name: &str) -> f64 {
     if name.ends_with(" threads") {
-        return (POOLED_THREADS + std::thread::available_parallelism().map_or(1, usize::from)) as f64;
+        let more_fuse_threads = Machine::current().defaults(0).fuse_threads - Machine::SMALL.defaults(0).fuse_threads;
+        return (POOLED_THREADS + Machine::current().cores + more_fuse_threads) as f64;
     }
     let stated = STATED.iter().find(|(program, _)| name.starts_with(program) && name.ends_with(" memory"));
     stated.map_or(0.0, |(_, limit)| *limit)

@@ -9,6 +9,7 @@ use cairn_proto::limits;
 use cairn_proto::protocol::access::{Grant, KnownGrant};
 use cairn_proto::protocol::metadata::AccessRule;
 use cairn_proto::tunables::tunables;
+use cairn_runtime::rate_options::Rates;
 
 use crate::disk_cache::DiskCache;
 use crate::lease::CacheLimits;
@@ -87,6 +88,8 @@ pub struct MountSettings {
     pub idmap: bool,
     /// Whether the kernel is told not to offer file handles.
     pub no_export: bool,
+    /// The rate limits for the kernel's requests.
+    pub rates: Rates,
     /// The name that the kernel's mount table shows as the source.
     pub source: String,
     /// The delay before updated access times are sent to the cluster.
@@ -159,6 +162,7 @@ impl Default for MountSettings {
             allow_other: false,
             idmap: false,
             no_export: false,
+            rates: Rates::default(),
             source: "cairn".to_owned(),
             access_time_delay: Duration::from_secs(1),
             uploads_at_once: 8,

@@ -9,6 +9,7 @@ use cairn_proto::limits;
 use cairn_proto::protocol::metadata::AccessRule;
 use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::help_text::examples;
+use cairn_runtime::rate_options::{self, Rates};
 use cairn_runtime::{address, cache_options};
 use clap::Parser;
 
@@ -93,6 +94,20 @@ pub struct Arguments {
     /// Fail a file system call with ETIMEDOUT after this many seconds without progress
     #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Network")]
     pub call_timeout_s: u64,
+    /// Let applications read at most this many bytes per second, such as 200M. Reads from the kernel's page cache do
+    /// not count. 0 means no limit
+    #[arg(long, default_value_t = 0, value_name = "RATE", help_heading = "Rate limits")]
+    #[arg(value_parser = rate_options::bytes, overrides_with = "read_limit")]
+    pub read_limit: u64,
+    /// Let applications write at most this many bytes per second, such as 100M. 0 means no limit
+    #[arg(long, default_value_t = 0, value_name = "RATE", help_heading = "Rate limits")]
+    #[arg(value_parser = rate_options::bytes, overrides_with = "write_limit")]
+    pub write_limit: u64,
+    /// Let applications make at most this many changes such as create, rename, unlink and chmod per second. 0 means no
+    /// limit
+    #[arg(long, default_value_t = 0, value_name = "RATE", help_heading = "Rate limits")]
+    #[arg(value_parser = rate_options::operations, overrides_with = "op_limit")]
+    pub op_limit: u64,
     /// Use this directory of the cluster as the root of the mount
     #[arg(long, default_value = "/", value_name = "PATH")]
     pub folder: PathBuf,
@@ -218,6 +233,7 @@ impl Arguments {
             allow_other: self.allow_other,
             idmap: self.idmap,
             no_export: self.noexport,
+            rates: Rates { read_bytes: self.read_limit, write_bytes: self.write_limit, operations: self.op_limit },
             source: self.source.clone(),
             ..MountSettings::default()
         }
@@ -227,6 +243,13 @@ impl Arguments {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_value_of_a_rate_limit_applies() {
+        let line = "cairn-mount --config=c --read-limit=1M --op-limit=2k --read-limit=2M /mnt";
+        let rates = Arguments::try_parse_from(line.split(' ')).unwrap().settings().rates;
+        assert_eq!(rates, Rates { read_bytes: 2 << 20, write_bytes: 0, operations: 2000 });
+    }
 
     #[test]
     fn the_sizes_for_reading_are_accepted_up_to_their_bounds() {

@@ -10,7 +10,7 @@ use tokio::sync::RwLockReadGuard;
 
 use super::Caller;
 use super::cache::MetadataCache;
-use super::cache::pages::Overwrite;
+use super::cache::pages::{InProgress, Overwrite};
 use super::gate::Gate;
 use super::handles::Handles;
 use super::mapped_pages::MappedPages;
@@ -91,6 +91,19 @@ impl Drop for Growth<'_> {
     }
 }
 
+/// Marks a WRITE as waiting for a rate limit while its bytes are already in the kernel's pages.
+pub struct DelayedWrite {
+    file: Arc<FileState>,
+    offset: u64,
+    _counted: InProgress,
+}
+
+impl Drop for DelayedWrite {
+    fn drop(&mut self) {
+        self.file.lock().races.end_write(self.offset);
+    }
+}
+
 component! {
     /// Performs WRITE requests, and keeps the kernel's pages consistent with their results.
     pub struct KernelWrites {
@@ -150,6 +163,23 @@ impl KernelWrites {
             self.mapped_pages.note_writeback(file);
         }
         Some(Ok(written))
+    }
+
+    /// Records that a WRITE waits for a rate limit, so that a READ does not bring the old bytes back into its pages.
+    /// Drop the result once [`Self::write_for_kernel`] has been polled.
+    pub fn delay_write(&self, write: &KernelWrite, data: &Bytes) -> Option<DelayedWrite> {
+        let file = self.shared.files.get(write.inode).filter(|_| !write.past_pages)?;
+        let _counted = self.cache.pages().write_is_delayed(write.inode);
+        self.cache.pages().fills_pages(write.inode);
+        file.lock().races.begin_write(write.offset, data.clone());
+        file.lock().pages.begin_fill(&write.range(data.len()));
+        Some(DelayedWrite { file, offset: write.offset, _counted })
+    }
+
+    /// Returns whether only a notification can drop the pages that no lease covers. The kernel discards all attributes
+    /// during a WRITE that extends the file, and a rate limit can make that WRITE last for seconds.
+    pub fn delay_keeps_stale_pages(&self, inode: InodeId) -> bool {
+        self.cache.pages().has_delayed_write(inode) && self.cache.pages().has_unleased_pages(inode)
     }
 
     /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.

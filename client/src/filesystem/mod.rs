@@ -68,7 +68,7 @@ use self::gate::{Access, Gate};
 use self::handles::Handles;
 use self::handover::suspension::{self, Suspension};
 use self::idle_caches::Resting;
-use self::kernel_writes::{KernelWrite, KernelWrites};
+use self::kernel_writes::{DelayedWrite, KernelWrite, KernelWrites};
 use self::locations::{Location, Locations};
 use self::locks::owners::LockOrigin;
 use self::locks::{Locked, LockingHandle, Locks};
@@ -577,5 +577,7 @@ forward! { writer: Writer {
 
 forward! { kernel_writes: KernelWrites {
     fn try_write_for_kernel(caller: Caller, write: &KernelWrite, data: &[u8]) -> Option<Result<u32>>;
+    fn delay_write(write: &KernelWrite, data: &Bytes) -> Option<DelayedWrite>;
+    fn delay_keeps_stale_pages(inode: InodeId) -> bool;
     async fn write_for_kernel(caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32>;
 }}

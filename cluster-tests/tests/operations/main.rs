@@ -49,6 +49,7 @@ mod plans;
 mod program_version;
 mod quiet_logs;
 mod quotas;
+mod rate_limits;
 mod raw_text;
 mod released;
 mod repair;

@@ -25,6 +25,7 @@ pub mod page_cache;
 pub mod persistent;
 pub mod program_version;
 pub mod quantity;
+pub mod rate_options;
 pub mod service_notify;
 pub mod supervision;
 pub mod task;

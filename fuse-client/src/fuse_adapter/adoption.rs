@@ -72,22 +72,26 @@ pub(super) fn watch_write(journal: &Arc<Journal>, request: &Request) -> Option<W
 /// Returns whether a request makes a change that a dead client may already have made. Such a request must fail, because
 /// a rename, for example, must not happen twice. Lock requests can be repeated, and a WRITE has [`watch_write`].
 pub(super) fn may_be_done_already(request: &Request, operation: &str) -> bool {
-    request.request_id().0 & UNIQUE_RESEND != 0
-        && matches!(
-            operation,
-            "setattr"
-                | "mknod"
-                | "mkdir"
-                | "symlink"
-                | "link"
-                | "create"
-                | "tmpfile"
-                | "unlink"
-                | "rmdir"
-                | "rename"
-                | "fallocate"
-                | "copy_file_range"
-                | "setxattr"
-                | "removexattr"
-        )
+    request.request_id().0 & UNIQUE_RESEND != 0 && is_change(operation)
+}
+
+/// Returns whether a kind of request changes the file system, and is not a WRITE.
+pub(super) fn is_change(operation: &str) -> bool {
+    matches!(
+        operation,
+        "setattr"
+            | "mknod"
+            | "mkdir"
+            | "symlink"
+            | "link"
+            | "create"
+            | "tmpfile"
+            | "unlink"
+            | "rmdir"
+            | "rename"
+            | "fallocate"
+            | "copy_file_range"
+            | "setxattr"
+            | "removexattr"
+    )
 }

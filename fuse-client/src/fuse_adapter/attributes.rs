@@ -6,6 +6,7 @@ use std::ffi::OsStr;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use cairn_client::kernel_caches::KernelCaches;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
@@ -70,7 +71,9 @@ impl FuseAdapter {
         let begun = self.begun(request);
         let (for_read, invalidation) = reads.then(|| self.kernel.overdue_pages.begin_request(inode(ino))).unzip();
         let invalidation = invalidation.flatten();
+        let must_notify = reads && self.kernel.limits.is_some() && self.core().delay_keeps_stale_pages(inode(ino));
         if invalidation.is_none()
+            && !must_notify
             && let Some((attributes, ttl)) = self.core().cached_attributes(inode(ino))
             && !self.kernel.must_see_requests(inode(ino))
             && !self.core().is_growing(inode(ino))
@@ -93,6 +96,9 @@ impl FuseAdapter {
         let work = async move {
             if let Some(mut invalidation) = invalidation {
                 let _ = invalidation.changed().await;
+            }
+            if must_notify {
+                kernel.invalidate_pages(inode(ino)).await;
             }
             kernel.names_forgotten(inode(ino)).await;
             kernel.follow_moves(pid, inode(ino)).await;

@@ -10,6 +10,7 @@ use cairn_client::errno::errno;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::gate::Access;
 use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::FsError;
 use fuser::Errno;
 use futures::FutureExt;
 
@@ -63,10 +64,16 @@ impl FuseAdapter {
         // The future is several kilobytes in size. Without the box, each wrapping future would copy those bytes,
         // and would be compiled again for each kind of work.
         let work = Access::during(work).boxed();
-        self.begin(
-            operation,
-            answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), undo),
-        );
+        let (delay, bound, answer) = (self.take_delay(), self.bound.clone(), answer(operation, request, reply));
+        self.begin(operation, async move {
+            if let Some(delay) = delay
+                && !delay.await
+            {
+                let _ = answer(Err(FsError::Io.into()));
+                return;
+            }
+            answer_within(bound, operation, work, answer, undo).await;
+        });
     }
 
     /// Like `run`, for work that enforces its own timeout and sends its own reply. The caller wraps the part that needs

@@ -53,7 +53,10 @@ impl Guarded {
     /// Starts handling a request. If the reply object is dropped, the kernel receives EIO.
     fn begin(&self, operation: &'static str, request: &Request, ino: INodeNo, answer: impl FnOnce(&FuseAdapter)) {
         request_arrived(request.pid(), operation);
-        let answer = || self.adapter.measure(operation, request, InodeId(ino.0), answer);
+        let answer = || {
+            self.adapter.limit_operation(operation, request, InodeId(ino.0));
+            self.adapter.measure(operation, request, InodeId(ino.0), answer);
+        };
         self.readers.at_work(|| {
             if may_be_done_already(request, operation) {
                 tracing::warn!(operation, "the previous client died during this change; responding with EIO");
@@ -132,6 +135,9 @@ impl fuser::Filesystem for Guarded {
 
     fn interrupt(&self, _request: &Request, interrupted: fuser::RequestId) -> Result<(), Errno> {
         self.adapter.lock_queue.interrupt(interrupted.0);
+        if let Some(limits) = &self.adapter.kernel.limits {
+            limits.interrupt(interrupted.0);
+        }
         Ok(())
     }
 
@@ -203,7 +209,7 @@ impl fuser::Filesystem for Guarded {
             ino: INodeNo, fh: FileHandle, offset: u64, size: u32, flags: OpenFlags, lock_owner: Option<LockOwner>,
             reply: ReplyData
         ) needs Need::Handle(fh.0),
-            if in_snapshot(ino) => adapter.read_snapshot_file(fh, offset, size, reply);
+            if in_snapshot(ino) => adapter.read_snapshot_file(request, fh, offset, size, reply);
         // The gate checks a WRITE later, because a refused one must drop or save its pages.
         write(
             ino: INodeNo, fh: FileHandle, offset: u64, data: &[u8], write_flags: WriteFlags, flags: OpenFlags,

@@ -13,6 +13,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_runtime::rate_options::Rates;
 use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
 use futures::FutureExt;
 use parking_lot::RwLockReadGuard;
@@ -26,6 +27,7 @@ use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
 use super::overdue_pages::OverduePages;
 use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
+use super::rate_limits::{Exemption, RateLimits, Resource};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::release_barrier::ReleaseBarrier;
 use cairn_client::kernel_caches::KernelCaches;
@@ -62,6 +64,8 @@ pub(super) struct Kernel {
     pub(super) overdue_pages: OverduePages,
     pub(super) recent_replies: RecentReplies,
     pub(super) releases: Arc<ReleaseBarrier>,
+    /// The rate limits, if the mount has any.
+    pub(super) limits: Option<Arc<RateLimits>>,
     changes: ChangeTracker,
     /// The result of FUSE_INIT.
     pub(super) agreement: OnceLock<Agreement>,
@@ -72,6 +76,15 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
+    pub(super) fn new(rates: Rates) -> Self {
+        Self { limits: RateLimits::new(rates), ..Self::default() }
+    }
+
+    /// Keeps the rate limits from blocking a resource, until the result is dropped.
+    pub(super) fn exempt(&self, resource: Resource) -> Option<Exemption> {
+        self.limits.as_ref().map(|limits| limits.exempt(resource))
+    }
+
     /// Sets the notifier. Once the notifier is set, the kernel may cache responses.
     pub(super) fn mounted(&self, notifier: Notifier, mount_point: PathBuf) {
         self.mount_point.get_or_init(|| mount_point);
@@ -402,12 +415,14 @@ impl KernelCaches for Kernel {
     }
 
     async fn invalidate_pages(&self, inode: InodeId) {
+        let _exemption = self.exempt(Resource::Pages(inode));
         let Some(notifier) = self.notifier() else { return };
         let (begun, result) = (Instant::now(), notifier.invalidate_pages(inode).await);
         or_wait("pages", inode, self.pages_invalidated(&notifier, inode, begun, result).await).await;
     }
 
     async fn invalidate_pages_unless_late(&self, inode: InodeId, latest_start: tokio::time::Instant) -> bool {
+        let _exemption = self.exempt(Resource::Pages(inode));
         let Some(notifier) = self.notifier() else { return true };
         let begun = Instant::now();
         let result = notifier.invalidate_pages_unless_late(inode, latest_start.into_std()).await;
@@ -417,6 +432,7 @@ impl KernelCaches for Kernel {
     }
 
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool {
+        let _exemption = self.exempt(Resource::Pages(inode));
         let Some(notifier) = self.notifier() else { return true };
         let notified = notifier.invalidate_pages_of(inode, offset.cast_signed(), length.cast_signed()).await;
         self.writebacks(Some(inode)).await;
@@ -424,6 +440,7 @@ impl KernelCaches for Kernel {
     }
 
     async fn raise_size(&self, inode: InodeId, size: u64) {
+        let _exemption = self.exempt(Resource::Pages(inode));
         if let Some(notifier) = self.notifier()
             && let Err(error) = notifier.raise_size(inode, size).await
         {
@@ -433,6 +450,11 @@ impl KernelCaches for Kernel {
 
     async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>) {
         let Some(notifier) = self.notifier() else { return gone() };
+        let exemption = self.exempt(Resource::Pages(inode));
+        let gone = move || {
+            drop(exemption);
+            gone();
+        };
         if !self.agreement.get().is_some_and(|agreed| agreed.copies_pages()) {
             return notifier.begin_to_invalidate_pages(inode, gone).await;
         }
@@ -446,6 +468,7 @@ impl KernelCaches for Kernel {
     }
 
     async fn await_releases(&self, handles: &[u64]) {
+        let _exemptions = Vec::from_iter(handles.iter().filter_map(|handle| self.exempt(Resource::Handle(*handle))));
         self.releases.pass(handles).await;
     }
 

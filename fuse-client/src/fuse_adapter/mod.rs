@@ -15,6 +15,7 @@ mod caller_task;
 mod convert;
 mod copy_up;
 pub mod cpu_affinity;
+mod delays;
 mod directory_dentries;
 mod dispatch;
 mod flags;
@@ -45,6 +46,7 @@ mod overlays;
 mod own_lookup;
 mod pause;
 mod procfs;
+mod rate_limits;
 mod readers;
 mod recent_replies;
 mod release_barrier;
@@ -57,6 +59,7 @@ mod snapshot_names;
 mod snapshot_reads;
 mod space;
 mod task_status;
+mod token_bucket;
 mod unmounting;
 pub mod virtual_xattrs;
 
@@ -115,6 +118,7 @@ impl FuseAdapter {
     pub fn new(filesystem: Arc<Filesystem>, runtime: tokio::runtime::Handle) -> Self {
         let (bound, maps_ids) = (filesystem.bound(), filesystem.settings().idmap);
         let refuses_handles = filesystem.settings().no_export;
+        let kernel = Arc::new(Kernel::new(filesystem.settings().rates));
         let (serving, in_flight) = (Arc::new(Serving::new(filesystem)), InFlight::default());
         Self {
             lock_queue: Arc::new(LockQueue::new(serving.clone(), in_flight.clone())),
@@ -122,7 +126,7 @@ impl FuseAdapter {
             snapshots: Arc::default(),
             runtime,
             bound,
-            kernel: Arc::default(),
+            kernel,
             cpu_affinity: CpuAffinity::start(),
             space: Arc::default(),
             unmount_guard: Arc::default(),

@@ -19,6 +19,7 @@ use super::guarded::Guarded;
 use super::kernel::Kernel;
 use super::notifier::Notifier;
 use super::pause::{Pause, Traffic};
+use super::rate_limits::Resource;
 use super::{FuseAdapter, adoption, mount_call, mount_point};
 use crate::mount_helper::unmount::with_fusermount;
 
@@ -154,6 +155,7 @@ impl Mounted {
             let path = self.path.display();
             return Err(io::Error::other(format!("the mount was detached from {path}, or another mount hides it")));
         }
+        let _exemption = self.kernel.exempt(Resource::Mount);
         self.traffic.pause(self.path.clone(), self.connection.as_fd()).await
     }
 
@@ -203,8 +205,13 @@ impl Mounted {
     /// mount is detached. Their writes must fail after the client's last flush, because the client will never store
     /// those writes.
     pub fn request_stopper(&self) -> impl FnOnce() + Send + use<> {
-        let readers = self.traffic.readers.clone();
-        move || readers.dismiss()
+        let (readers, limits) = (self.traffic.readers.clone(), self.kernel.limits.clone());
+        move || {
+            readers.dismiss();
+            if let Some(limits) = limits {
+                limits.dismiss();
+            }
+        }
     }
 
     /// Makes every call fail from now on. The mount stays in place, even after this process exits.

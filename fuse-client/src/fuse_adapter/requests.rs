@@ -190,8 +190,13 @@ impl fuser::Filesystem for FuseAdapter {
     ) {
         let (begun, measured) = (self.begun(req), load::take());
         let (core, fills_pages) = (self.core(), !goes_past_pages(lock_owner));
-        let cached = if fills_pages {
+        let (is_delayed, settle) = self.limit_read(req, (fh, fills_pages.then(|| inode(ino))), size);
+        if fills_pages {
             core.reads_into_pages(inode(ino));
+        }
+        let cached = if is_delayed {
+            None
+        } else if fills_pages {
             core.handle(fh.0).ok().and_then(|handle| core.try_read_pages(&handle, offset, size))
         } else {
             core.try_read_of(fh.0, offset, size)
@@ -199,6 +204,7 @@ impl fuser::Filesystem for FuseAdapter {
         if let Some(data) = cached {
             meters::count("read", true, begun.elapsed());
             measured.transferred(data.len(), 0);
+            settle(data.len());
             return reply.data(&data);
         }
         self.cpu_affinity.waits();
@@ -218,7 +224,9 @@ impl fuser::Filesystem for FuseAdapter {
         let pending = self.kernel.releases.begin(Background::Read { handle: fh.0 });
         let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
         self.run("read", request, work, move |result| {
-            measured.transferred(result.as_ref().map_or(0, Bytes::len), 0);
+            let length = result.as_ref().map_or(0, Bytes::len);
+            measured.transferred(length, 0);
+            settle(length);
             reply_data(reply, result);
             drop((pending, page_lock));
         });
@@ -267,8 +275,9 @@ impl fuser::Filesystem for FuseAdapter {
         // does not belong to any system call.
         let change = (!write.stores_mapping).then(|| self.kernel.begin_change(write.inode));
         // If the write fits into the buffer, it is handled here without a handoff to the runtime.
-        let core = self.core();
-        if (write.stores_mapping || !core.may_lose_setgid(caller, write.inode))
+        let (core, is_delayed) = (self.core(), self.limit_write(req, &write, data.len() as u32));
+        if !is_delayed
+            && (write.stores_mapping || !core.may_lose_setgid(caller, write.inode))
             && let Some(result) =
                 WatchedWrite::during_call(watched.clone(), || core.try_write_for_kernel(caller, &write, data))
         {
@@ -276,12 +285,15 @@ impl fuser::Filesystem for FuseAdapter {
             return reply(finish("write", caller.request, begun, result));
         }
         let (data, task) = (Bytes::copy_from_slice(data), CallerTask::of(req.pid()));
+        let delayed = if is_delayed { core.delay_write(&write, &data) } else { None };
         let page_lock = (!write.past_pages).then(|| self.kernel.page_locks.begin(write.inode));
         let writeback = write.stores_mapping.then(|| self.kernel.releases.begin(Background::Writeback(write.inode)));
         let work = async move {
             let _pending = (change, page_lock, writeback);
             let (filesystem, inode, stores_mapping) = (serving.ready().await?, write.inode, write.stores_mapping);
-            let written = filesystem.write_for_kernel(caller, write, data).await?;
+            // The write records its bytes for READs before its first wait, so there is no gap between the two records.
+            let writing = filesystem.write_for_kernel(caller, write, data);
+            let written = futures::future::join(writing, async move { drop(delayed) }).await.0?;
             if !stores_mapping {
                 filesystem.clear_setgid_after_change(caller, inode, groups_of(task)).await?;
             }

@@ -78,13 +78,16 @@ impl FuseAdapter {
         self.run_or_undo("open", request, work, reply, move |handle| async move { closing.release(handle) });
     }
 
-    pub(super) fn read_snapshot_file(&self, fh: FileHandle, offset: u64, size: u32, reply: ReplyData) {
+    pub(super) fn read_snapshot_file(&self, req: &Request, fh: FileHandle, offset: u64, size: u32, reply: ReplyData) {
+        let (_, settle) = self.limit_read(req, (fh, None), size);
         let (serving, file, request) = (self.serving.clone(), self.snapshots.file(fh.0), RequestId::random());
         let work = async move { file?.read(serving.ready().await?.snapshots(), request, offset, size).await };
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.
         let (pending, measured) = (self.kernel.releases.begin(Background::Read { handle: fh.0 }), load::take());
         self.run("read", request, work, move |result| {
-            measured.transferred(result.as_ref().map_or(0, Vec::len), 0);
+            let length = result.as_ref().map_or(0, Vec::len);
+            measured.transferred(length, 0);
+            settle(length);
             reply_data(reply, result);
             drop(pending);
         });

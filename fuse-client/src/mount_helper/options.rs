@@ -33,7 +33,7 @@ const OF_OTHERS: [&str; 23] = [
 /// Options that users cannot set. For a remount, mount(8) copies these options from the kernel's mount table.
 const OF_THE_KERNEL: [&str; 4] = ["user_id", "group_id", "max_read", "blksize"];
 /// The flags of `cairn-mount` that can be given as mount options with a value.
-const VALUES: [&str; 13] = [
+const VALUES: [&str; 16] = [
     "metadata",
     "metrics",
     "dirty-limit-mib",
@@ -47,6 +47,9 @@ const VALUES: [&str; 13] = [
     "cache-free",
     "cached-files",
     "idle-after-s",
+    "read-limit",
+    "write-limit",
+    "op-limit",
 ];
 
 /// The options of a mount or a remount. If two options conflict, the last one takes effect.
@@ -200,6 +203,7 @@ mod tests {
         assert_eq!(flags("call-timeout-s=5,dirty_limit_mib=9"), "--call-timeout-s=5 --dirty-limit-mib=9");
         assert_eq!(flags("read_memory_mib=512,read_ahead_kb=64"), "--read-memory-mib=512 --read-ahead-kb=64");
         assert_eq!(flags("idmap,X-mount.idmap=b:0:1000:1,noexport"), "--idmap --noexport");
+        assert_eq!(flags("read_limit=2M,write_limit=1M,op_limit=9"), "--read-limit=2M --write-limit=1M --op-limit=9");
         assert_eq!(flags("local_files=false"), "--local-files=false");
         assert_eq!(flags("compress,nocompress"), "--nocompress");
         assert_eq!(flags("recovery_dir=/srv/lost_data"), "--recovery-dir=/srv/lost_data");

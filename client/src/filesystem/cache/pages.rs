@@ -39,6 +39,8 @@ component! {
         fills: AtomicU64 = AtomicU64::default(),
         /// The number of WRITEs per file that are waiting for the cluster.
         writes: FileCounts = FileCounts::default(),
+        /// The number of WRITEs per file that have filled pages, and are waiting for a rate limit.
+        delayed_writes: FileCounts = FileCounts::default(),
         /// The number of invalidations per file that recalls have started and the kernel has not finished.
         invalidations: FileCounts = FileCounts::default(),
         /// The files for which the kernel has pages from an earlier session.
@@ -301,6 +303,22 @@ impl PageCache {
         self.writes.begin(inode)
     }
 
+    /// Counts a WRITE as waiting for a rate limit.
+    pub(crate) fn write_is_delayed(&self, inode: InodeId) -> InProgress {
+        self.delayed_writes.begin(inode)
+    }
+
+    /// Returns whether a WRITE that has filled pages is waiting for a rate limit.
+    pub(crate) fn has_delayed_write(&self, inode: InodeId) -> bool {
+        self.delayed_writes.has_any(inode)
+    }
+
+    /// Returns whether a WRITE is waiting for the cluster, or will do so after its rate limit.
+    fn has_slow_write(&self, inode: InodeId) -> bool {
+        let buffers = || self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.owns_memory());
+        self.writes.has_any(inode) || (self.has_delayed_write(inode) && !buffers())
+    }
+
     /// Records a READ that fills pages. Must be called before any data is read, because a GETATTR that arrives in the
     /// meantime waits for the READ.
     pub(crate) fn reads_into_pages(&self, inode: InodeId) {
@@ -410,7 +428,7 @@ impl PageCache {
         // While an invalidation is unfinished, a read that drops the pages may be blocked on the same page. Further
         // reads must not overtake it, so every reply tells the kernel to drop the pages. During a write that extends the
         // file, the kernel discards every reply.
-        let is_busy = self.invalidations.has_any(inode) || self.writes.has_any(inode);
+        let is_busy = self.invalidations.has_any(inode) || self.writes.has_any(inode) || self.has_delayed_write(inode);
         if !is_busy && std::mem::replace(&mut pages.is_notified, true) {
             // This is the second reply that tells the kernel to drop the pages. The kernel discards at most one of the
             // two replies, so the pages are certain to be dropped and the record can be removed.
@@ -475,7 +493,7 @@ impl PageCache {
         }
         // The kernel keeps the pages of a WRITE locked until the reply. If a WRITE is waiting for the cluster, an
         // invalidation would probably only use up the time.
-        if self.writes.has_any(inode) || !self.invalidate_until(inode, deadline).await {
+        if self.has_slow_write(inode) || !self.invalidate_until(inode, deadline).await {
             // The remaining pages are dropped before the kernel serves them to a read. They are recorded first, so that
             // no reply after the invalidation of the attributes has a TTL.
             self.fills_unleased(inode);

@@ -158,6 +158,7 @@ metrics! {
     MOUNT_REPLAYED_CHANGES = "cairn_mount_replayed_changes_total", Counter, Count, "Files and logged operations that the client stored after it had resumed its session.";
     MOUNT_LOSSES = "cairn_mount_losses_total", Counter, Count, "Files and namespace operations whose acknowledged changes could not be stored, and files whose locks were lost.";
     MOUNT_KERNEL_TIMEOUTS = "cairn_mount_kernel_timeouts_total", Counter, Count, "Waits for the kernel that a time limit has ended, by wait.";
+    MOUNT_LIMIT_WAIT_SECONDS = "cairn_mount_limit_wait_seconds", Histogram, Seconds, "Time that a request waited for a rate limit of the mount, by limit (read, write, op).";
     MOUNT_NAME_WAITS = "cairn_mount_name_waits_total", Counter, Count, "Requests and renames delayed, for about a second at most, until the kernel had dropped a directory entry that another client changed.";
 
     DEFRAG_MERGED_EXTENTS = "cairn_defrag_merged_extents_total", Counter, Count, "Small extents that defragmentation has merged.";

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_runtime::cache_options;
+use cairn_runtime::{cache_options, rate_options};
 use tonic::Status;
 
 use crate::messages::VolumeCapability;
@@ -15,6 +15,8 @@ const READ_ONLY: &str = "--read-only";
 /// The mount option, parameter and volume attribute that allows ID-mapped mounts.
 pub(crate) const IDMAP: &str = "idmap";
 const IDMAP_FLAG: &str = "--idmap";
+/// The mount options, parameters and volume attributes that limit a rate.
+pub(crate) const LIMITS: [&str; 3] = ["read_limit", "write_limit", "op_limit"];
 /// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
 const OPTIONS: [(&str, Option<&str>); 15] = [
     ("ro", Some(READ_ONLY)),
@@ -81,20 +83,27 @@ impl Access {
             return unsupported("the file system type must be `cairn`; remove `fsType` or correct it");
         }
         let mut flags = BTreeSet::new();
-        let mut cached_files = None;
+        let (mut cached_files, mut limits) = (None, BTreeMap::new());
         for option in mount.mount_flags.iter().flat_map(|options| options.split(',')) {
             if let Some(value) = option.strip_prefix("cached_files=") {
                 let refusal = |reason| Refusal::Unsupported(format!("the mount option cached_files: {reason}"));
                 cached_files = Some(cache_options::cached_files(value).map_err(refusal)?);
                 continue;
             }
+            if let Some((name, value)) = option.split_once('=').filter(|(name, _)| LIMITS.contains(name)) {
+                let refusal = |reason| Refusal::Unsupported(format!("the mount option {name}: {reason}"));
+                limits.insert(name, limit_flag(name, value).map_err(refusal)?);
+                continue;
+            }
             // The specification forbids repeating the option, because it might be a secret.
             let Some((_, flag)) = OPTIONS.iter().find(|(known, _)| *known == option) else {
                 let known = OPTIONS.map(|(known, _)| known).join(", ");
-                return unsupported(&format!("a mount option is not supported; use only {known}, cached_files=N"));
+                let valued = format!("cached_files=N, {}=RATE", LIMITS.join("=RATE, "));
+                return unsupported(&format!("a mount option is not supported; use only {known}, {valued}"));
             };
             flags.extend(flag.map(str::to_owned));
         }
+        flags.extend(limits.into_values());
         flags.extend(cached_files.map(|files| format!("--cached-files={files}")));
         if flags.contains("--noatime") && flags.contains("--strictatime") {
             return unsupported("the mount options noatime and strictatime exclude each other; remove one");
@@ -110,9 +119,15 @@ impl Access {
         Ok(Self { flags, group, is_exclusive })
     }
 
-    /// Adds the flags that the attributes of a volume call for.
+    /// Adds the flags that the attributes of a volume call for. A mount option overrides a rate limit among them,
+    /// because Kubernetes cannot change attributes.
     pub(crate) fn with_attributes(mut self, attributes: &BTreeMap<String, String>) -> Result<Self, Status> {
         self.flags.extend(wants_idmap(attributes)?.then(|| IDMAP_FLAG.to_owned()));
+        for flag in limit_flags(attributes)? {
+            if !self.flags.iter().any(|given| given.split('=').next() == flag.split('=').next()) {
+                self.flags.insert(flag);
+            }
+        }
         Ok(self)
     }
 
@@ -125,6 +140,19 @@ impl Access {
 pub(crate) fn wants_idmap(given: &BTreeMap<String, String>) -> Result<bool, Status> {
     let Some(value) = given.get(IDMAP) else { return Ok(false) };
     value.parse().map_err(|_| Status::invalid_argument(format!("{IDMAP} must be true or false, not {value:?}")))
+}
+
+/// Returns the flags for the rate limits among the parameters or the attributes of a volume.
+pub(crate) fn limit_flags(given: &BTreeMap<String, String>) -> Result<Vec<String>, Status> {
+    let flag = |(name, value): (&String, &String)| {
+        limit_flag(name, value).map_err(|reason| Status::invalid_argument(format!("{name} is {value:?}: {reason}")))
+    };
+    given.iter().filter(|(name, _)| LIMITS.contains(&name.as_str())).map(flag).collect()
+}
+
+fn limit_flag(name: &str, value: &str) -> Result<String, String> {
+    let rate = if name == "op_limit" { rate_options::operations(value) } else { rate_options::bytes(value) }?;
+    Ok(format!("--{}={rate}", name.replace('_', "-")))
 }
 
 /// Parses a user ID or a group ID. Linux reserves the largest value.
@@ -168,6 +196,15 @@ mod tests {
         for options in ["cache_dir=/etc", "cache_size=1T", "cache_free=0%", "cached_files=1048577", "cached_files"] {
             assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");
         }
+    }
+
+    #[test]
+    fn a_mount_option_overrides_the_rate_limit_of_an_attribute() {
+        let attributes = [("read_limit", "1Mi"), ("op_limit", "5")].map(|(key, value)| (key.into(), value.into()));
+        let options = access(5, "op_limit=1,write_limit=64K op_limit=2k", "").unwrap();
+        let flags = options.with_attributes(&BTreeMap::from(attributes)).unwrap().flags;
+        assert_eq!(Vec::from_iter(flags), ["--op-limit=2000", "--read-limit=1048576", "--write-limit=65536"]);
+        assert!(matches!(access(5, "read_limit=200", ""), Err(Refusal::Unsupported(_))));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::mark::Mark;
 use super::parameters::{DIRECTORY, Parameters};
 use super::snapshots::{self, Found};
 use super::state::{CREATING, Controller};
-use crate::access::{Access, IDMAP};
+use crate::access::{Access, IDMAP, LIMITS};
 use crate::cluster::{Files, status_of};
 use crate::grpc::caller_has_left;
 use crate::handles::{VolumeHandle, file_name};
@@ -128,7 +128,11 @@ pub(super) async fn create_volume(
     let volume = Volume {
         capacity_bytes: bytes.unwrap_or(0).try_into().unwrap_or(i64::MAX),
         volume_id: VolumeHandle { cluster: files.cluster, inode }.to_string(),
-        volume_context: request.parameters.into_iter().filter(|(key, _)| key == IDMAP).collect(),
+        volume_context: request
+            .parameters
+            .into_iter()
+            .filter(|(key, _)| key == IDMAP || LIMITS.contains(&key.as_str()))
+            .collect(),
         content_source: request.volume_content_source,
     };
     Ok(CreateVolumeResponse { volume: Some(volume) })

@@ -6,7 +6,7 @@ use cairn_proto::name::Name;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
-use crate::access::{IDMAP, parse_id, wants_idmap};
+use crate::access::{IDMAP, LIMITS, limit_flags, parse_id, wants_idmap};
 
 /// The sidecars add parameters with this prefix.
 const KUBERNETES_PREFIX: &str = "csi.storage.k8s.io/";
@@ -45,8 +45,10 @@ impl Parameters {
                 }
                 DIRECTORY => {}
                 IDMAP => wants_idmap(given).map(drop)?,
+                name if LIMITS.contains(&name) => limit_flags(given).map(drop)?,
                 _ => {
-                    let remedy = "use only mode, uid, gid, inodes, directory and idmap";
+                    let remedy =
+                        "use only mode, uid, gid, inodes, directory, idmap, read_limit, write_limit and op_limit";
                     return Err(Status::invalid_argument(format!("the parameter {key:?} is unknown; {remedy}")));
                 }
             }

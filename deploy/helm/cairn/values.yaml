@@ -28,7 +28,8 @@ storageClass:
   name: cairn
   isDefault: false
   reclaimPolicy: Delete
-  # mode, uid, gid, inodes, directory and idmap. Put the mode in quotes, as in "0770".
+  # mode, uid, gid, inodes, directory, idmap, read_limit, write_limit and op_limit.
+  # Put the mode in quotes, as in "0770".
   parameters: {}
   mountOptions: []
 

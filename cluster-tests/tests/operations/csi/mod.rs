@@ -10,6 +10,7 @@ mod groups;
 mod kubelet;
 mod lost_mounts;
 mod node;
+mod rate_limits;
 mod registration;
 mod restarts;
 mod stored_volume;

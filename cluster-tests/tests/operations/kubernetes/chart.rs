@@ -161,6 +161,12 @@ fn only_the_mounts_get_the_cache_and_a_volume_cannot_move_it() {
 }
 
 #[test]
+fn rate_limits_are_parameters_or_mount_options() {
+    let (status, text) = with_values("storageClass: {parameters: {op_limit: 2000}, mountOptions: [read_limit=200Mi]}");
+    assert!(status == 0 && text.contains("op_limit: \"2000\"") && text.contains("read_limit=200Mi"), "{text}");
+}
+
+#[test]
 fn the_values_of_the_previous_release_stay_valid() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     run(Command::new("sh").arg("-ec").arg(extract_released_chart(directory.path())).current_dir(repository("")));

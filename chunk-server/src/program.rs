@@ -14,6 +14,7 @@ use cairn_runtime::config::{self, NodeConfig};
 use cairn_runtime::idle_memory::{self, HugePages};
 use cairn_runtime::listen_address;
 use cairn_runtime::locked_storage;
+use cairn_runtime::machine::{self, Defaults, Machine};
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::telemetry::{self, Health, metric_names};
 use cairn_runtime::workers;
@@ -21,12 +22,15 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::arguments::Arguments;
-use crate::block_store::{DiskStore, StoreOptions};
+use crate::block_store::{DiskQueues, DiskStore, StoreOptions};
 use crate::disk_set::{DiskSet, DiskSlot};
 use crate::identity::{DataDirectory, DirectoryError};
 use crate::opening::Opening;
 use crate::reopening;
 use crate::server::{ChunkServer, ServerSettings};
+
+/// The number of threads for blocking work that remain if all disks hang.
+const SPARE_THREADS: usize = 512;
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
@@ -62,7 +66,13 @@ fn start() -> anyhow::Result<()> {
     options.capacity_bytes = config.capacity_bytes;
     telemetry::init("cairn-chunk", &config.name);
     metric_names::begin_at_zero(&[metric_names::CHUNK_VERIFICATION_FAILURES, metric_names::REPAIR_COPIED_BLOCKS]);
+    let disks = config.disks.len().max(1);
+    options.limits = Machine::current().defaults(disks);
+    let Defaults { reads_per_disk, storing_bytes_per_disk, repairs, .. } = options.limits;
+    machine::log();
+    tracing::info!(disks, reads_per_disk, storing_bytes_per_disk, repairs, "limits chosen for the disks");
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.max_blocking_threads(SPARE_THREADS + disks * DiskQueues::threads(options.limits));
     let runtime = runtime.worker_threads(workers::count()).enable_all().build().context("cannot start threads")?;
     runtime.spawn(managing_memory);
     let result = runtime.block_on(run(config, options));

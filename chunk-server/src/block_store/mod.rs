@@ -11,10 +11,12 @@
 //! - `committer`, which runs on the thread of `writer`, is the only code that appends records.
 //! - `reader` verifies the data that it reads, and `scrub` searches for corruption.
 //! - `client_reads` serves clients, which verify the data themselves, with proofs from `proof_tree`.
+//! - `queues` limits the work that waits for the disk, with `fair_permits`, and `activity` notices a stall.
 //!
 //! Durability: the segments are authoritative, and a record is durable once its fdatasync has returned. The index is
 //! updated afterwards.
 
+mod activity;
 mod admission;
 mod client_read_state;
 mod client_reads;
@@ -22,6 +24,7 @@ mod committer;
 mod dead_records;
 mod direct_io;
 pub mod disk;
+mod fair_permits;
 pub mod file_disk;
 mod free_space;
 pub mod health;
@@ -44,6 +47,7 @@ pub mod options;
 pub mod prepared;
 pub mod progress;
 mod proof_tree;
+mod queues;
 mod reader;
 mod reclaim;
 mod reclaim_pace;
@@ -62,9 +66,11 @@ mod sync_times;
 mod writer;
 
 pub use client_reads::ClientReads;
+pub(crate) use fair_permits::Peer;
 pub use index_listing::HeldRecord;
 pub use options::StoreOptions;
 pub use prepared::PreparedBlock;
 pub use progress::Progress;
+pub(crate) use queues::{DiskQueues, QueueError};
 pub use reader::{Accepted, ReadOutcome};
 pub use store::{DiskStore, StoreError, StoreReport, StoreUsage};

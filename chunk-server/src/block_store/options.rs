@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use cairn_runtime::machine::{Defaults, Machine};
+
 /// The number of segments that should fit into the write reserve. This value applies only on file systems where holes
 /// do not free space. There, the store frees space by copying a segment's live records and removing the segment.
 const SEGMENTS_IN_RESERVE: u64 = 8;
@@ -39,6 +41,8 @@ pub struct StoreOptions {
     pub index_flush_interval: Duration,
     /// The threads on which the store does its work.
     pub threads: Threads,
+    /// The limits on concurrent work.
+    pub limits: Defaults,
 }
 
 impl Default for StoreOptions {
@@ -51,6 +55,7 @@ impl Default for StoreOptions {
             scrub_bytes_per_second: 8 << 20,
             index_flush_interval: Duration::from_secs(5),
             threads: Threads::Own,
+            limits: Machine::SMALL.defaults(1),
         }
     }
 }

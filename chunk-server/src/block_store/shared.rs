@@ -1,6 +1,7 @@
 //! The state that the writer, the readers, the scrub and the reports of one disk share. It owns no thread, and does I/O
 //! only on behalf of its callers.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use super::index_error::IndexError;
 use super::index_flushes::IndexFlushes;
 use super::occupancy::Occupancy;
 use super::options::StoreOptions;
+use super::queues::DiskQueues;
 use super::segments::Segments;
 use super::sync_times::SyncTimes;
 
@@ -33,6 +35,7 @@ pub(super) struct Shared {
     pub(super) health_reports: PendingHealthReports,
     /// Indicates when the writer's thread is waiting for the disk.
     pub(super) disk_wait: DiskWait,
+    pub(super) queues: Arc<DiskQueues>,
     pub(super) occupancy: Occupancy,
     pub(super) admission: Admission,
     pub(super) sync_times: SyncTimes,
@@ -62,6 +65,7 @@ impl Shared {
             health: Health::default(),
             health_reports: PendingHealthReports::default(),
             disk_wait: DiskWait::default(),
+            queues: Arc::new(DiskQueues::new(options.limits)),
             occupancy,
             admission: Admission::default(),
             sync_times: SyncTimes::default(),

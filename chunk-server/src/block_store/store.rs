@@ -32,6 +32,7 @@ use super::occupancy::Occupancy;
 use super::options::{StoreOptions, Threads};
 use super::prepared::PreparedBlock;
 use super::progress::Progress;
+use super::queues::DiskQueues;
 use super::reader::{self, Accepted, ReadOutcome};
 use super::reclaim::Reclaimer;
 use super::recovery::{Recovered, RecoveryError, recover};
@@ -406,6 +407,11 @@ impl DiskStore {
         limit: usize,
     ) -> Result<(Vec<BlockId>, bool), IndexError> {
         self.shared.index.list(partition, partitions, after, limit)
+    }
+
+    /// Returns the queues through which asynchronous code must call the methods that block.
+    pub(crate) fn queues(&self) -> Arc<DiskQueues> {
+        self.shared.queues.clone()
     }
 
     /// Returns the disk's UUID.

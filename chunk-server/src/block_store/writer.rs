@@ -61,7 +61,9 @@ impl Writer {
             let guard = FailOnPanic { shared, queue: queue_of_thread.clone() };
             while let Some(jobs) = queue_of_thread.take() {
                 let blocks: Vec<&[PreparedBlock]> = jobs.iter().map(|job| job.blocks.as_slice()).collect();
+                let call = guard.shared.queues.commits.begin();
                 let outcomes = committer.commit(&blocks);
+                drop(call);
                 for (job, outcomes) in jobs.into_iter().zip(outcomes) {
                     // The receiver is gone if the caller has timed out. The blocks are stored regardless.
                     let _ = job.done.send(outcomes);

@@ -12,8 +12,8 @@ use cairn_proto::protocol::chunk::ChunkReply;
 use cairn_proto::protocol::classes::Compression;
 use cairn_runtime::blocking;
 
-use super::{ChunkService, ending};
-use crate::block_store::HeldRecord;
+use super::{ChunkService, ending, unfinished};
+use crate::block_store::{HeldRecord, Peer};
 use crate::disk_set::DiskSet;
 
 /// The content of a `Collect` request from the leader.
@@ -30,6 +30,7 @@ impl ChunkService {
     /// local replicas may be deleted at any time.
     pub(super) async fn held(
         &self,
+        peer: Peer,
         epoch: TableEpoch,
         disk: DiskId,
         blocks: Vec<(BlockId, Generation)>,
@@ -38,6 +39,7 @@ impl ChunkService {
         let Some(store) = self.disks.store(disk).filter(|_| table.epoch >= epoch) else {
             return Answer::message(&ChunkReply::Held(vec![None; blocks.len()]));
         };
+        let queues = store.queues();
         let look = move || {
             let mut held = store.held(&blocks);
             for ((block, _), held) in blocks.iter().zip(&mut held) {
@@ -45,7 +47,7 @@ impl ChunkService {
             }
             held
         };
-        Answer::message(&ChunkReply::Held(blocking::run(look).await.map_err(ending)?))
+        Answer::message(&ChunkReply::Held(queues.index.run(peer, look).await.map_err(unfinished)?))
     }
 
     pub(super) async fn collect(&self, collection: Collection) -> Result<Answer, ServiceError> {
@@ -94,10 +96,13 @@ impl ChunkService {
         let store = store.ok_or_else(|| ServiceError::Internal {
             reason: format!("disk {disk} is not on this server or has failed"),
         })?;
+        let queues = store.queues();
         let list = move || store.inventory(after.as_ref(), limit);
-        let (records, end) = blocking::run(list)
+        let (records, end) = queues
+            .index
+            .run(Peer::Servers, list)
             .await
-            .map_err(ending)?
+            .map_err(unfinished)?
             .map_err(|error| ServiceError::Internal { reason: error.to_string() })?;
         Answer::message(&ChunkReply::Inventory { blocks: records.into_iter().map(held_block).collect(), end })
     }

@@ -18,7 +18,7 @@ use cairn_proto::typed;
 
 use super::put::{check_length, count_refused, cut, from_client, owns, refuse_shard};
 use super::{ChunkService, ending};
-use crate::block_store::PreparedBlock;
+use crate::block_store::{Peer, PreparedBlock};
 
 /// How long a server waits for the first owner while no data arrives from it.
 const FIRST_OWNER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,6 +49,7 @@ impl ChunkService {
     /// the block.
     pub(super) async fn store_staged(
         &self,
+        peer: Peer,
         id: RequestId,
         epoch: TableEpoch,
         put: PutBlock,
@@ -58,8 +59,12 @@ impl ChunkService {
         check_length(&put, MAX_BLOCK_BYTES)?;
         refuse_shard(&put.block)?;
         // The request is small, so the transport's budget does not cover the block. A holder of these permits waits
-        // only for its disk and for `get_staged`, which needs none. The semaphore is never closed.
-        let _room = self.storing.acquire_many(put.stored_bytes).await;
+        // only for its disk and for `get_staged`, which needs none.
+        let Some(queues) = self.writable_store(put.disk).map(|store| store.queues()) else {
+            count_refused(1);
+            return Ok(Some((PutOutcome::NoDisk, Generation(0))));
+        };
+        let _room = queues.storing.acquire(peer, put.stored_bytes as usize).await;
         let newest = self.generations.newest();
         let table = self.confirm_table(epoch).await?;
         let stored = match self.owning_store(&table, put.disk, &put.block) {

@@ -9,61 +9,106 @@ use cairn_net::transport::Answer;
 use cairn_proto::ids::DiskId;
 use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_PAYLOAD_BYTES, VERIFY_GROUP_BYTES};
 use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::{ChunkReply, GetRange, GotRange};
-use cairn_proto::protocol::{Role, ServiceError};
 use cairn_runtime::telemetry::metric_names;
 
-use super::{ChunkService, ending};
+use super::{ChunkService, unfinished};
 use crate::block_store::health_reports::BlockHealth;
-use crate::block_store::{Accepted, ClientReads, DiskStore, ReadOutcome};
+use crate::block_store::{Accepted, ClientReads, DiskStore, Peer, QueueError, ReadOutcome};
 
 impl ChunkService {
     pub(super) async fn get(
         &self,
-        role: Role,
+        peer: Peer,
         ranges: Vec<GetRange>,
         accepted: Accepted,
     ) -> Result<Answer, ServiceError> {
         let stores: Vec<_> = ranges.iter().map(|range| self.disks.store(range.disk)).collect();
         let table = self.tables.current();
         // Client reads keep all their data in memory at once, so they are used only if the ranges fit into a response.
-        if role != Role::Mount || most_bytes(&ranges) > MAX_PAYLOAD_BYTES {
-            let read = move |store: &DiskStore, range: &GetRange| {
-                store.read_as(&range.block, range.offset, range.length, accepted)
-            };
-            return self.on_reading_thread(move || respond(role, &table, &ranges, &stores, read)).await?;
-        }
-        let mut reads = ClientReads::default();
-        for (range, store) in ranges.iter().zip(&stores) {
-            if let Some(store) = store {
-                reads.push(store.clone(), range.block, range.offset, range.length, accepted);
+        let verifies = peer == Peer::Servers || most_bytes(&ranges) > MAX_PAYLOAD_BYTES;
+        let (mut outcomes, mut start, mut bytes) = (Vec::new(), 0, 0);
+        // A request usually names only one disk.
+        while let Some(first) = ranges.get(start) {
+            let count = ranges[start..].iter().take_while(|range| range.disk == first.disk).count();
+            if let Some(store) = &stores[start] {
+                let of_disk = &ranges[start..start + count];
+                let read = match verifies {
+                    true => read_verified(peer, store.clone(), of_disk.to_vec(), accepted, bytes).await,
+                    false => read_for_client(peer, store, of_disk, accepted).await,
+                };
+                let read = failed_if_stalled(read, count)?;
+                bytes += read.iter().map(size_in_payload).sum::<usize>();
+                outcomes.extend(read);
             }
+            start += count;
         }
-        reads.poll().await;
-        let outcomes =
-            if reads.is_complete() { reads.finish() } else { self.on_reading_thread(|| reads.finish()).await? };
-        let mut outcomes = outcomes.into_iter();
-        respond(role, &table, &ranges, &stores, |_, _| outcomes.next().unwrap_or(ReadOutcome::Failed))
+        respond(&table, &ranges, &stores, outcomes)
     }
 
     /// Returns a range of a shard with all chaining values. The data is verified here as far as possible, because such
     /// reads are rare, and the reader may not be able to tell which shard was wrong.
-    pub(super) async fn get_shard(&self, role: Role, range: GetRange) -> Result<Answer, ServiceError> {
+    pub(super) async fn get_shard(&self, peer: Peer, range: GetRange) -> Result<Answer, ServiceError> {
         if range.block.pool.shard().is_none() {
             return Err(ServiceError::Invalid { reason: format!("{} is not the name of a shard", range.block) });
         }
         let (stores, table) = ([self.disks.store(range.disk)], self.tables.current());
-        let read = |store: &DiskStore, range: &GetRange| store.read_shard(&range.block, range.offset, range.length);
-        self.on_reading_thread(move || respond(role, &table, &[range], &stores, read)).await?
+        let mut outcomes = Vec::new();
+        if let Some(store) = stores[0].clone() {
+            let (queues, GetRange { block, offset, length, .. }) = (store.queues(), range.clone());
+            let read = move || vec![store.read_shard(&block, offset, length)];
+            outcomes = failed_if_stalled(queues.reads.run(peer, read).await, 1)?;
+        }
+        respond(&table, &[range], &stores, outcomes)
     }
+}
 
-    async fn on_reading_thread<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, ServiceError> {
-        // The semaphore is never closed.
-        let _turn = self.reads.acquire().await.map_err(|error| ServiceError::Internal { reason: error.to_string() })?;
-        cairn_runtime::blocking::run(work).await.map_err(ending)
+type Outcomes = Result<Vec<ReadOutcome>, QueueError>;
+
+async fn read_for_client(peer: Peer, store: &Arc<DiskStore>, ranges: &[GetRange], accepted: Accepted) -> Outcomes {
+    let mut reads = ClientReads::default();
+    for range in ranges {
+        reads.push(store.clone(), range.block, range.offset, range.length, accepted);
+    }
+    reads.poll().await;
+    if reads.is_complete() { Ok(reads.finish()) } else { store.queues().reads.run(peer, || reads.finish()).await }
+}
+
+/// Reads for a response that already has `bytes`. Nothing more is read once the response is too large to be sent.
+async fn read_verified(
+    peer: Peer,
+    store: Arc<DiskStore>,
+    ranges: Vec<GetRange>,
+    accepted: Accepted,
+    mut bytes: usize,
+) -> Outcomes {
+    let queues = store.queues();
+    let read = move |range: GetRange| {
+        if bytes > MAX_PAYLOAD_BYTES {
+            return ReadOutcome::Failed;
+        }
+        let outcome = store.read_as(&range.block, range.offset, range.length, accepted);
+        bytes += size_in_payload(&outcome);
+        outcome
+    };
+    queues.reads.run(peer, move || ranges.into_iter().map(read).collect()).await
+}
+
+/// Reports a stalled disk for each range. An error for the request would make the client avoid the whole server.
+fn failed_if_stalled(outcomes: Outcomes, count: usize) -> Result<Vec<ReadOutcome>, ServiceError> {
+    match outcomes {
+        Err(QueueError::Stalled) => Ok(vec![ReadOutcome::Failed; count]),
+        other => other.map_err(unfinished),
+    }
+}
+
+fn size_in_payload(outcome: &ReadOutcome) -> usize {
+    match outcome {
+        ReadOutcome::Found { data, proof, .. } | ReadOutcome::Compressed { data, proof, .. } => {
+            data.len() + proof.len()
+        }
+        ReadOutcome::Missing | ReadOutcome::Damaged | ReadOutcome::Failed => 0,
     }
 }
 
@@ -72,14 +117,14 @@ pub(super) fn most_bytes(ranges: &[GetRange]) -> usize {
     ranges.iter().map(|range| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES).sum()
 }
 
-/// Builds the response. `read` is called in order for each range whose disk is available.
+/// Builds the response. `outcomes` has one entry for each range whose disk is available.
 fn respond(
-    role: Role,
     table: &PartitionTable,
     ranges: &[GetRange],
     stores: &[Option<Arc<DiskStore>>],
-    mut read: impl FnMut(&DiskStore, &GetRange) -> ReadOutcome,
+    outcomes: Vec<ReadOutcome>,
 ) -> Result<Answer, ServiceError> {
+    let mut outcomes = outcomes.into_iter();
     let mut got = Vec::with_capacity(ranges.len());
     let mut payload: Vec<Bytes> = Vec::with_capacity(ranges.len() * 2);
     let mut payload_bytes = 0;
@@ -93,7 +138,7 @@ fn respond(
             payload.extend(pieces.into_iter().filter(|piece| !piece.is_empty()));
             (if is_whole { "whole" } else { "part" }, got)
         };
-        let (outcome, answer) = match read(store, range) {
+        let (outcome, answer) = match outcomes.next().unwrap_or(ReadOutcome::Failed) {
             ReadOutcome::Found { block_bytes, data_offset, data, proof } => {
                 let (data_bytes, proof_bytes) = (data.len() as u32, proof.len() as u32);
                 let got = GotRange::Found { block_bytes, data_offset, data_bytes, proof_bytes };
@@ -109,7 +154,7 @@ fn respond(
                 // block. The server therefore reports the missing block to the leader as damaged, so that the block
                 // gets repaired. If the block has arrived by the time the leader orders a repair, the server reports
                 // the block as repaired.
-                if matches!(role, Role::Mount | Role::Chunk) && owns(table, range) {
+                if owns(table, range) {
                     store.health_reports().add(range.block, BlockHealth::Damaged);
                 }
                 ("missing", GotRange::Missing)

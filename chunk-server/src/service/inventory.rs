@@ -7,17 +7,19 @@ use cairn_proto::limits::MAX_BLOCKS_PER_REQUEST;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::ChunkReply;
 
-use super::{ChunkService, ending};
+use super::{ChunkService, unfinished};
+use crate::block_store::Peer;
 
 impl ChunkService {
     /// Reports which of the given blocks are stored on a disk. An unknown or unavailable disk is treated as having no
     /// blocks.
-    pub(super) async fn has(&self, disk: DiskId, blocks: Vec<BlockId>) -> Result<Answer, ServiceError> {
+    pub(super) async fn has(&self, peer: Peer, disk: DiskId, blocks: Vec<BlockId>) -> Result<Answer, ServiceError> {
         let held = match self.disks.store(disk) {
             None => vec![false; blocks.len()],
             Some(store) => {
+                let queues = store.queues();
                 let look = move || blocks.iter().map(|block| store.has(block)).collect();
-                cairn_runtime::blocking::run(look).await.map_err(ending)?
+                queues.index.run(peer, look).await.map_err(unfinished)?
             }
         };
         Answer::message(&ChunkReply::Has(held))
@@ -42,10 +44,13 @@ impl ChunkService {
         let store = self.disks.store(disk).filter(|store| store.failure().is_none()).ok_or_else(|| {
             ServiceError::Internal { reason: format!("disk {disk} is not on this server or has failed") }
         })?;
+        let queues = store.queues();
         let list = move || store.list(partition, partitions, after.as_ref(), limit);
-        let (blocks, end) = cairn_runtime::blocking::run(list)
+        let (blocks, end) = queues
+            .index
+            .run(Peer::Servers, list)
             .await
-            .map_err(ending)?
+            .map_err(unfinished)?
             .map_err(|error| ServiceError::Internal { reason: error.to_string() })?;
         Answer::message(&ChunkReply::Listed { blocks, end })
     }

@@ -29,19 +29,15 @@ use tokio::task::JoinError;
 
 use self::block_gc::Collection;
 use self::staging::Staging;
-use crate::block_store::Accepted;
+use crate::block_store::{Accepted, Peer, QueueError};
 use crate::collector::Generations;
 use crate::compat;
 use crate::disk_set::DiskSet;
 use crate::re_replication::{Replicator, Traffic};
 use crate::report::TableKeeper;
 
-/// The maximum number of requests that read from disks concurrently. Further requests wait.
-const PARALLEL_READS: usize = 128;
 /// The maximum number of blocks that this server converts concurrently. Further requests wait.
 const PARALLEL_CONVERSIONS: usize = 8;
-/// The maximum total size of the staged blocks that are being fetched and stored. Further requests wait.
-const STORING_BYTES: usize = 128 << 20;
 
 /// The handler of the chunk server.
 pub struct ChunkService {
@@ -49,11 +45,8 @@ pub struct ChunkService {
     tables: Arc<TableKeeper>,
     traffic: Arc<Traffic>,
     generations: Arc<Generations>,
-    reads: Semaphore,
     conversions: Semaphore,
     staging: Staging,
-    /// One permit for each byte of `STORING_BYTES`.
-    storing: Semaphore,
     replicator: Option<Arc<Replicator>>,
     /// The incarnation of the data directory. If it is `None`, the server rejects `Identify` requests.
     incarnation: Option<Incarnation>,
@@ -69,17 +62,14 @@ impl ChunkService {
         traffic: Arc<Traffic>,
         generations: Arc<Generations>,
     ) -> Self {
-        let reads = Semaphore::new(PARALLEL_READS);
         let (gate, local_connections) = Default::default();
         Self {
             disks,
             tables,
             traffic,
             generations,
-            reads,
             conversions: Semaphore::new(PARALLEL_CONVERSIONS),
             staging: Staging::default(),
-            storing: Semaphore::new(STORING_BYTES),
             replicator: None,
             incarnation: None,
             gate,
@@ -116,6 +106,10 @@ impl ChunkService {
         let message = incoming.message()?;
         access::check(&self.gate, peer, &message, incoming.timeout).await?;
         let _user = (peer.role == Role::Mount).then(|| self.traffic.begin());
+        let sender = match peer.role {
+            Role::Mount => Peer::client(&peer.name, incoming.from.map(|from| from.ip())),
+            _ => Peer::Servers,
+        };
         match message {
             ChunkRequest::Put { table, blocks } => {
                 check_count(blocks.len())?;
@@ -132,7 +126,7 @@ impl ChunkService {
             }
             ChunkRequest::StoreStaged { table, block, at_least, from } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
-                let stored = self.store_staged(incoming.request, table, block, at_least, from).await?;
+                let stored = self.store_staged(sender, incoming.request, table, block, at_least, from).await?;
                 Answer::message(&ChunkReply::StoredStaged(stored))
             }
             ChunkRequest::GetStaged { block, taker } => self.get_staged(block, taker),
@@ -158,7 +152,7 @@ impl ChunkService {
                 check_count(blocks.len())?;
                 let newest = blocks.iter().map(|(_, at_least)| *at_least).max();
                 self.confirm_generations(peer.role, newest).await?;
-                self.held(table, disk, blocks).await
+                self.held(sender, table, disk, blocks).await
             }
             ChunkRequest::Collect { run, newest, floor, deletes } => {
                 self.collect(Collection { run, newest, floor, deletes }).await
@@ -167,9 +161,9 @@ impl ChunkService {
             ChunkRequest::Get { ranges } => {
                 check_count(ranges.len())?;
                 let accepted = if incoming.version >= WireVersion::V4 { Accepted::Any } else { Accepted::Plain };
-                self.get(peer.role, ranges, accepted).await
+                self.get(sender, ranges, accepted).await
             }
-            ChunkRequest::GetShard(range) => self.get_shard(peer.role, range).await,
+            ChunkRequest::GetShard(range) => self.get_shard(sender, range).await,
             ChunkRequest::PutShard { table, shard, at_least } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
                 Answer::message(&ChunkReply::PutNewer(self.put_shard(table, shard, at_least, incoming.payload).await?))
@@ -197,7 +191,7 @@ impl ChunkService {
             ChunkRequest::Compression => Answer::message(&ChunkReply::Compression(self.compression().await?)),
             ChunkRequest::Has { disk, blocks } => {
                 check_count(blocks.len())?;
-                self.has(disk, blocks).await
+                self.has(sender, disk, blocks).await
             }
             ChunkRequest::List { disk, partition, partitions, after, limit } => {
                 self.list(disk, partition, partitions, after, limit).await
@@ -263,5 +257,14 @@ fn check_count(count: usize) -> Result<(), ServiceError> {
 
 /// Converts the failure of a blocking task into a service error.
 fn ending(error: JoinError) -> ServiceError {
-    ServiceError::Internal { reason: format!("a worker of the chunk server failed: {error}") }
+    unfinished(error.into())
+}
+
+/// Converts the failure of work on a disk into a service error.
+fn unfinished(error: QueueError) -> ServiceError {
+    let reason = error.to_string();
+    match error {
+        QueueError::Stalled => ServiceError::Unavailable { reason },
+        QueueError::Worker(_) => ServiceError::Internal { reason },
+    }
 }

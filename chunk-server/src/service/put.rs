@@ -80,6 +80,11 @@ impl ChunkService {
         Ok(outcomes)
     }
 
+    /// Returns the store of a disk, unless its writer has stalled and waiting for it could delay other disks.
+    pub(super) fn writable_store(&self, disk: DiskId) -> Option<Arc<DiskStore>> {
+        self.disks.store(disk).filter(|store| self.disks.slots().len() == 1 || !store.queues().commits.is_stalled())
+    }
+
     /// Returns the store of a disk that may store the block, or the reason why it may not.
     pub(super) fn owning_store(
         &self,
@@ -87,7 +92,7 @@ impl ChunkService {
         disk: DiskId,
         block: &BlockId,
     ) -> Result<Arc<DiskStore>, PutOutcome> {
-        let store = self.disks.store(disk).ok_or(PutOutcome::NoDisk)?;
+        let store = self.writable_store(disk).ok_or(PutOutcome::NoDisk)?;
         if owns(table, disk, block) { Ok(store) } else { Err(PutOutcome::NotOwner) }
     }
 }

@@ -3,6 +3,7 @@
 //! One server converts a block. It reads the block once, computes all shards, decodes them as a check, and sends each
 //! shard to its owners. The replicas are deleted afterwards, so a wrong shard could not be corrected later.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,14 +18,18 @@ use cairn_proto::typed;
 use cairn_runtime::blocking;
 use futures::future::try_join_all;
 
-use super::{ChunkService, ending};
-use crate::block_store::{PreparedBlock, ReadOutcome};
+use super::{ChunkService, ending, unfinished};
+use crate::block_store::{DiskStore, Peer, PreparedBlock, ReadOutcome};
 
 /// The timeout for storing one shard on another server.
 const PUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn unavailable(reason: String) -> ServiceError {
     ServiceError::Unavailable { reason }
+}
+
+async fn read_whole(store: Arc<DiskStore>, name: BlockId) -> Result<ReadOutcome, ServiceError> {
+    store.queues().reads.run(Peer::Servers, move || store.read_shard(&name, 0, u32::MAX)).await.map_err(unfinished)
 }
 
 impl ChunkService {
@@ -115,7 +120,7 @@ impl ChunkService {
         let failed = || unavailable(format!("disk {disk} cannot be read; see the log of its chunk server"));
         let store = self.disks.store(disk).ok_or_else(failed)?;
         let _turn = self.conversion_turn().await;
-        match blocking::run(move || store.read_shard(&name, 0, u32::MAX)).await.map_err(ending)? {
+        match read_whole(store, name).await? {
             ReadOutcome::Found { .. } | ReadOutcome::Compressed { .. } => Ok(ShardState::Intact),
             ReadOutcome::Damaged => Ok(ShardState::Damaged),
             ReadOutcome::Missing => Ok(ShardState::Missing),
@@ -134,8 +139,8 @@ impl ChunkService {
         let unreadable = || unavailable(format!("disk {disk} has no readable shard {name}"));
         let store = self.owning_store(&table, disk, &name).map_err(|_| unreadable())?;
         let _turn = self.conversion_turn().await;
-        let (right, reading) = (self.sources()?.rebuild(name).await.map_err(unavailable)?, store.clone());
-        let stored = blocking::run(move || reading.read_shard(&name, 0, u32::MAX)).await.map_err(ending)?;
+        let right = self.sources()?.rebuild(name).await.map_err(unavailable)?;
+        let stored = read_whole(store.clone(), name).await?;
         let is_wrong = match &stored {
             ReadOutcome::Found { block_bytes, data, .. } | ReadOutcome::Compressed { block_bytes, data, .. } => {
                 (*block_bytes, data) != (right.logical_bytes(), right.data())

@@ -16,4 +16,5 @@ mod mixed_records;
 mod rebuild;
 mod server;
 mod shards;
+mod stalled_disk;
 mod support;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IoSlice};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_proto::block::BlockId;
@@ -67,6 +67,9 @@ struct State {
     knows_no_holes: bool,
     holes_keep_space: bool,
     sync_time: Duration,
+    /// The disk hangs while this value has an owner.
+    stall: Weak<()>,
+    begun_reads: u64,
     free_bytes: Option<u64>,
     syncs: u64,
     directory_syncs: u64,
@@ -168,6 +171,24 @@ impl FaultyDisk {
     /// Makes each sync of a segment block its thread for this long.
     pub fn set_sync_time(&self, time: Duration) {
         self.0.lock().sync_time = time;
+    }
+
+    /// Makes reads, syncs and queries of the free space hang until the result is dropped.
+    pub fn stall(&self) -> Arc<()> {
+        let stall = Arc::new(());
+        self.0.lock().stall = Arc::downgrade(&stall);
+        stall
+    }
+
+    fn wait_while_stalled(&self) {
+        while self.0.lock().stall.strong_count() > 0 {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Returns the number of reads, including those that hang.
+    pub fn begun_reads(&self) -> u64 {
+        self.0.lock().begun_reads
     }
 
     /// Fixes the free space that the disk reports.
@@ -334,6 +355,7 @@ impl Disk for Opened {
     }
 
     fn space(&self) -> io::Result<Space> {
+        self.disk.wait_while_stalled();
         let used = self.disk.length();
         let free_bytes = self.disk.0.lock().free_bytes.unwrap_or(TOTAL_BYTES - used);
         Ok(Space { total_bytes: TOTAL_BYTES, free_bytes, file_system: 0 })
@@ -381,6 +403,8 @@ impl SegmentFile for Segment {
     }
 
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        self.disk.state()?.begun_reads += 1;
+        self.disk.disk.wait_while_stalled();
         let state = &mut *self.disk.begin(Operation::Read)?;
         let rest = state.file(self.id)?.now.get(offset as usize..).unwrap_or_default();
         let bytes = rest[..length.min(rest.len())].to_vec();
@@ -394,8 +418,8 @@ impl SegmentFile for Segment {
     fn read_cached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut state = self.disk.state()?;
         state.cached_reads += 1;
-        if state.cache_misses > 0 {
-            state.cache_misses -= 1;
+        if state.cache_misses > 0 || state.stall.strong_count() > 0 {
+            state.cache_misses = state.cache_misses.saturating_sub(1);
             return Err(ErrorKind::WouldBlock.into());
         }
         drop(state);
@@ -403,6 +427,7 @@ impl SegmentFile for Segment {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        self.disk.disk.wait_while_stalled();
         let time = self.disk.state()?.sync_time;
         if !time.is_zero() {
             std::thread::sleep(time);

@@ -39,6 +39,8 @@ pub(crate) struct LeaderState {
     pub epoch: u64,
     /// The only disk that owns anything; None: all do.
     pub owner: Option<DiskId>,
+    /// Owners besides the first disk of each server.
+    pub more_owners: Vec<DiskId>,
     /// Whether the table allows compression, and has a 2+1 pool whose position n is on server n.
     pub has_classes: bool,
     pub refuses_reports: bool,
@@ -46,7 +48,7 @@ pub(crate) struct LeaderState {
     pub table_requests: u32,
 }
 
-/// A metadata leader: server n gets number n, its one disk number 10·n.
+/// A metadata leader: server n gets number n, and its disks the numbers from 10·n.
 #[derive(Default)]
 pub(crate) struct Leader(pub Mutex<LeaderState>);
 
@@ -59,7 +61,7 @@ impl LeaderState {
         let disks: BTreeMap<_, _> = self.servers.iter().enumerate().map(disk).collect();
         let current = match self.owner {
             Some(owner) => vec![owner],
-            None => disks.keys().copied().collect(),
+            None => disks.keys().chain(&self.more_owners).copied().collect(),
         };
         let rows = vec![PartitionRow { current, next: Vec::new() }; 4];
         let of_position =
@@ -95,7 +97,7 @@ impl RequestHandler for Leader {
                 state.epoch += 1;
                 ChunkControlReply::Registered {
                     node: ChunkNodeId(number as u32),
-                    disks: vec![DiskId(10 * number as u32)],
+                    disks: (0..registration.disks.len()).map(|disk| DiskId((10 * number + disk) as u32)).collect(),
                 }
             }
             ChunkControlRequest::Heartbeat(heartbeat) | ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => {

@@ -1,0 +1,77 @@
+//! The queues in which work waits for one disk. Each disk has its own, so a disk that hangs occupies only its own
+//! permits and threads. A stalled queue refuses new work, because a waiting request also occupies memory and streams of
+//! the transport, which all disks share.
+
+use std::sync::Arc;
+
+use cairn_runtime::blocking;
+use cairn_runtime::machine::Defaults;
+use tokio::task::JoinError;
+
+use super::activity::Activity;
+use super::fair_permits::{FairPermits, Peer};
+
+/// The reason why work has no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueueError {
+    #[error("the disk does not respond; check the device and the kernel's log on the chunk server")]
+    Stalled,
+    #[error("a worker of the chunk server failed: {0}")]
+    Worker(#[from] JoinError),
+}
+
+/// The kinds of work are separate, because a disk that cannot write may still read.
+pub(crate) struct DiskQueues {
+    pub(crate) reads: WorkQueue,
+    /// Lookups, listings and changes of the index.
+    pub(crate) index: WorkQueue,
+    /// The group commits, whose queue belongs to the writer.
+    pub(crate) commits: Activity,
+    /// One permit for each byte of the staged blocks that are being fetched and stored.
+    pub(crate) storing: FairPermits,
+}
+
+impl DiskQueues {
+    pub(super) fn new(limits: Defaults) -> Self {
+        Self {
+            reads: WorkQueue::new(limits.reads_per_disk),
+            index: WorkQueue::new(limits.reads_per_disk),
+            commits: Activity::new(1),
+            storing: FairPermits::new(limits.storing_bytes_per_disk),
+        }
+    }
+
+    /// Returns the number of threads for blocking work that one disk can occupy.
+    pub(crate) fn threads(limits: Defaults) -> usize {
+        2 * limits.reads_per_disk
+    }
+}
+
+/// Runs blocking work on a limited number of threads.
+pub(crate) struct WorkQueue {
+    threads: FairPermits,
+    activity: Arc<Activity>,
+}
+
+impl WorkQueue {
+    fn new(threads: usize) -> Self {
+        Self { threads: FairPermits::new(threads), activity: Arc::new(Activity::new(threads)) }
+    }
+
+    /// Runs `work` when it is the peer's turn. Work that has begun keeps its permit even if the future is dropped.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        peer: Peer,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, QueueError> {
+        if self.activity.is_stalled() {
+            return Err(QueueError::Stalled);
+        }
+        let (permit, activity) = (self.threads.acquire(peer, 1).await, self.activity.clone());
+        let counted = move || {
+            let (_permit, _call) = (permit, activity.begin());
+            work()
+        };
+        Ok(blocking::run(counted).await?)
+    }
+}

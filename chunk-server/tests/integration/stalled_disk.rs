@@ -1,0 +1,103 @@
+//! A server with two disks, of which one hangs. All work on the other disk continues.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_chunk::block_store::in_memory::{FaultyDisk, ForgetfulIndex};
+use cairn_chunk::block_store::{DiskStore, StoreOptions};
+use cairn_chunk::disk_set::DiskSet;
+use cairn_net::transport::request;
+use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
+use cairn_runtime::machine::Defaults;
+use futures::future::join_all;
+
+use crate::support::cluster::{Cluster, Running};
+use crate::support::{LIMIT, bytes, name_of, open_in_memory, put, quiet};
+
+const GOOD: DiskId = DiskId(0);
+const BAD: DiskId = DiskId(1);
+const READS: usize = 6;
+
+struct Fixture {
+    cluster: Cluster,
+    server: Running,
+    bad: FaultyDisk,
+    /// A block that both disks have.
+    data: Bytes,
+}
+
+impl Fixture {
+    async fn start() -> Self {
+        let (cluster, disks) = (Cluster::start().await, [FaultyDisk::default(), FaultyDisk::default()]);
+        cluster.leader.0.lock().more_owners = vec![BAD];
+        let options = StoreOptions { limits: Defaults { reads_per_disk: READS, ..quiet().limits }, ..quiet() };
+        let (data, mut stores) = (bytes(1000, 0), Vec::<Arc<DiskStore>>::new());
+        for disk in &disks {
+            let store = open_in_memory(disk, &ForgetfulIndex::default(), options);
+            assert_eq!(put(&store, &data).await, PutOutcome::Durable);
+            disk.miss_cache(u64::MAX);
+            stores.push(Arc::new(store));
+        }
+        let server = cluster.chunk_on("chunk1", |_| DiskSet::of_stores(stores)).await;
+        Self { cluster, server, bad: disks[1].clone(), data }
+    }
+
+    fn get(&self, disks: &[DiskId]) -> ChunkRequest {
+        let range = |disk: &DiskId| GetRange { block: name_of(&self.data), disk: *disk, offset: 0, length: 1000 };
+        ChunkRequest::Get { ranges: disks.iter().map(range).collect() }
+    }
+
+    /// Sends a request that the server gives up soon.
+    async fn ask_briefly(&self, message: &ChunkRequest, payload: Vec<Bytes>) -> Option<ChunkReply> {
+        let (address, timeout) = (self.server.server.local_address(), Duration::from_millis(300));
+        let sent =
+            request(&self.cluster.mount, address, Service::Chunk, RequestId::random(), timeout, message, payload);
+        sent.await.ok().map(|(reply, _)| reply)
+    }
+
+    /// Sends many requests at a time until the server responds to one, and returns that response.
+    async fn flood(&self, message: &ChunkRequest, payload: &[Bytes]) -> ChunkReply {
+        let begun = Instant::now();
+        loop {
+            let replies = join_all((0..4 * READS).map(|_| self.ask_briefly(message, payload.to_vec()))).await;
+            if let Some(reply) = replies.into_iter().flatten().next() {
+                return reply;
+            }
+            assert!(begun.elapsed() < LIMIT, "requests still wait for the stalled disk");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_of_a_stalled_disk_occupy_only_its_threads_and_are_then_refused() {
+    let f = Fixture::start().await;
+    let (before, stall) = (f.bad.begun_reads(), f.bad.stall());
+    assert_eq!(f.flood(&f.get(&[BAD]), &[]).await, ChunkReply::Got(vec![GotRange::NoDisk]));
+    assert_eq!(f.bad.begun_reads() - before, READS as u64, "a timeout frees no permit");
+    let found = GotRange::Found { block_bytes: 1000, data_offset: 0, data_bytes: 1000, proof_bytes: 0 };
+    let mixed = f.get(&[BAD, BAD, GOOD, DiskId(7), GOOD]);
+    let expected = ChunkReply::Got(vec![GotRange::NoDisk, GotRange::NoDisk, found, GotRange::NoDisk, found]);
+    assert_eq!(f.cluster.ask_as_chunk(&f.server, mixed.clone()).await.unwrap(), expected);
+    assert_eq!(f.cluster.ask(&f.server, mixed, Vec::new()).await.unwrap(), (expected, Bytes::from(f.data.repeat(2))));
+    drop(stall);
+    let begun = Instant::now();
+    while f.cluster.ask(&f.server, f.get(&[BAD]), Vec::new()).await.unwrap().1 != f.data {
+        assert!(begun.elapsed() < LIMIT, "the disk is not used again");
+    }
+    assert!(f.cluster.leader.0.lock().damaged.is_empty(), "a stall is no damage");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_to_a_stalled_disk_are_refused_and_the_rest_of_their_request_is_stored() {
+    let f = Fixture::start().await;
+    let (_stall, data, table) = (f.bad.stall(), bytes(1000, 1), TableEpoch(1));
+    let blocks = [BAD, GOOD].map(|disk| PutBlock { disk, ..f.server.put_block(&data) });
+    let reply = f.flood(&ChunkRequest::Put { table, blocks: blocks.to_vec() }, &[data.clone(), data]).await;
+    assert_eq!(reply, ChunkReply::Put(vec![PutOutcome::NoDisk, PutOutcome::Durable]));
+    let staged = ChunkRequest::StoreStaged { table, block: blocks[0].clone(), at_least: Generation(0), from: GOOD };
+    let (reply, _) = f.cluster.ask(&f.server, staged, Vec::new()).await.unwrap();
+    assert_eq!(reply, ChunkReply::StoredStaged(Some((PutOutcome::NoDisk, Generation(0)))));
+}

@@ -20,6 +20,7 @@ mod activity;
 mod admission;
 mod client_read_state;
 mod client_reads;
+mod commit_order;
 mod committer;
 mod dead_records;
 mod direct_io;

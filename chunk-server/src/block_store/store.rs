@@ -17,10 +17,10 @@ use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::telemetry::metric_names;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::committer::Committer;
 use super::disk::Disk;
+use super::fair_permits::Peer;
 use super::health_reports::{BlockHealth, PendingHealthReports};
 use super::index::{Counters, Index};
 use super::index_directory::IndexDirectory;
@@ -38,12 +38,8 @@ use super::reclaim::Reclaimer;
 use super::recovery::{Recovered, RecoveryError, recover};
 use super::segments::Segments;
 use super::shared::Shared;
-use super::writer::Writer;
+use super::writer::{Writer, data_bytes};
 
-/// The maximum number of bytes in the writer's queue. Further puts wait until the queue has space.
-const MAX_QUEUED_BYTES: usize = 256 << 20;
-/// The number of queued bytes that one semaphore permit represents.
-const PERMIT_BYTES: usize = 4096;
 /// The maximum number of blocks that are deleted while the index's lock is held.
 const DELETES_AT_ONCE: usize = 64;
 /// The minimum interval between index flushes for deletes, so that concurrent deletes share a flush.
@@ -112,7 +108,6 @@ pub struct DiskStore {
     maintenance: Option<Maintenance>,
     pub(super) shared: Arc<Shared>,
     reclaimer: Arc<Mutex<Reclaimer>>,
-    queue_room: Semaphore,
     recovered: Recovered,
 }
 
@@ -198,7 +193,6 @@ impl DiskStore {
             writer: Some(writer),
             shared,
             reclaimer,
-            queue_room: Semaphore::new(MAX_QUEUED_BYTES / PERMIT_BYTES),
             recovered,
         };
         store.queue_known_damage()?;
@@ -213,18 +207,18 @@ impl DiskStore {
 
     /// Works like [`Self::put`], and also returns the generation of each replica, or 0 if the block was not stored.
     pub async fn put_stamped(&self, blocks: Vec<PreparedBlock>) -> Vec<(PutOutcome, Generation)> {
+        self.put_for(Peer::Servers, blocks).await
+    }
+
+    /// Works like [`Self::put_stamped`], within the share of `peer`.
+    pub(crate) async fn put_for(&self, peer: Peer, blocks: Vec<PreparedBlock>) -> Vec<(PutOutcome, Generation)> {
         let nothing = vec![(PutOutcome::NoDisk, Generation(0)); blocks.len()];
         if self.failure().is_some() {
             return nothing;
         }
-        let bytes: usize = blocks.iter().map(|block| block.data().len()).sum();
-        self.served(bytes as u64);
-        let permits = bytes.div_ceil(PERMIT_BYTES).clamp(1, MAX_QUEUED_BYTES / PERMIT_BYTES);
-        // The semaphore is never closed.
-        let (Ok(_room), Some(writer)) = (self.queue_room.acquire_many(permits as u32).await, &self.writer) else {
-            return nothing;
-        };
-        writer.handle().put(blocks).await.unwrap_or(nothing)
+        self.served(data_bytes(&blocks) as u64);
+        let Some(writer) = &self.writer else { return nothing };
+        writer.put(peer, blocks).await.unwrap_or(nothing)
     }
 
     /// Lets the next background write of a block, or of one of its shards, go below the floor of free space.

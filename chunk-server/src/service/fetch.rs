@@ -13,7 +13,7 @@ use cairn_proto::protocol::chunk::PutOutcome;
 
 use super::put::refuse_shard;
 use super::{ChunkService, ending};
-use crate::block_store::PreparedBlock;
+use crate::block_store::{Peer, PreparedBlock};
 use crate::re_replication::{Replicator, Sources};
 
 /// The source of a block's data.
@@ -45,6 +45,7 @@ impl ChunkService {
     /// Fetches and stores a block. Returns the outcome and the generation of the replica.
     pub(super) async fn fetch(
         &self,
+        peer: Peer,
         epoch: TableEpoch,
         (block, disk): (BlockId, DiskId),
         at_least: Generation,
@@ -67,7 +68,7 @@ impl ChunkService {
                 (self.fetch_from_pool(&table, block, pool).await?, turn)
             }
         };
-        let stored = store.put_stamped(vec![prepared.stamped(newest, at_least)]).await;
+        let stored = store.put_for(peer, vec![prepared.stamped(newest, at_least)]).await;
         Ok(stored.first().copied().unwrap_or((PutOutcome::NoDisk, Generation(0))))
     }
 

@@ -76,7 +76,7 @@ impl ChunkService {
                         return Ok(None);
                     }
                 };
-                store.put_stamped(vec![block]).await.pop().unwrap_or((PutOutcome::NoDisk, Generation(0)))
+                store.put_for(peer, vec![block]).await.pop().unwrap_or((PutOutcome::NoDisk, Generation(0)))
             }
             Err(refusal) => (refusal, Generation(0)),
         };

@@ -113,12 +113,15 @@ impl ChunkService {
         match message {
             ChunkRequest::Put { table, blocks } => {
                 check_count(blocks.len())?;
-                compat::put(blocks, |blocks, at_least| self.put(table, blocks, at_least, incoming.payload)).await
+                compat::put(blocks, |blocks, at_least| self.put(sender, table, blocks, at_least, incoming.payload))
+                    .await
             }
             ChunkRequest::PutNewer { table, blocks, at_least } => {
                 check_count(blocks.len())?;
                 self.confirm_generations(peer.role, at_least.clone()).await?;
-                Answer::message(&ChunkReply::PutNewer(self.put(table, blocks, at_least, incoming.payload).await?))
+                Answer::message(&ChunkReply::PutNewer(
+                    self.put(sender, table, blocks, at_least, incoming.payload).await?,
+                ))
             }
             ChunkRequest::Stage { table, block, takers } => {
                 check_count(takers.len())?;
@@ -136,12 +139,12 @@ impl ChunkService {
                     Role::Mount => fetch::Source::Uploaded { disk: from, reserve: block.reserve },
                     _ => fetch::Source::Composed(from),
                 };
-                let stored = self.fetch(table, (block.block, block.disk), at_least, from).await?;
+                let stored = self.fetch(sender, table, (block.block, block.disk), at_least, from).await?;
                 Answer::message(&ChunkReply::PutNewer(vec![stored]))
             }
             ChunkRequest::Convert { table, block, disk, at_least, from } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
-                let stored = self.fetch(table, (block, disk), at_least, fetch::Source::Pool(from)).await?;
+                let stored = self.fetch(sender, table, (block, disk), at_least, fetch::Source::Pool(from)).await?;
                 Answer::message(&ChunkReply::PutNewer(vec![stored]))
             }
             ChunkRequest::Compose { table, pool, pieces, at_least } => {

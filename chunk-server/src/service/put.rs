@@ -16,7 +16,7 @@ use cairn_runtime::telemetry::metric_names;
 use futures::future::join_all;
 
 use super::{ChunkService, ending};
-use crate::block_store::{DiskStore, PreparedBlock};
+use crate::block_store::{DiskStore, Peer, PreparedBlock};
 
 /// A payload of up to this many bytes is hashed on the current thread, because switching threads would cost more.
 const HASH_INLINE_BYTES: usize = 64 << 10;
@@ -26,6 +26,7 @@ impl ChunkService {
     /// for each block.
     pub(super) async fn put(
         &self,
+        peer: Peer,
         epoch: TableEpoch,
         blocks: Vec<PutBlock>,
         at_least: Vec<Generation>,
@@ -69,7 +70,7 @@ impl ChunkService {
         }
         let puts = by_disk.into_iter().filter_map(|(disk, (indices, blocks))| {
             let store = self.disks.store(disk)?;
-            Some(async move { (indices, store.put_stamped(blocks).await) })
+            Some(async move { (indices, store.put_for(peer, blocks).await) })
         });
         for (indices, stored) in join_all(puts).await {
             for (index, outcome) in indices.into_iter().zip(stored) {

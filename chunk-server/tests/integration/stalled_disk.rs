@@ -12,10 +12,11 @@ use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
 use cairn_proto::protocol::Service;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
 use cairn_runtime::machine::Defaults;
+use futures::FutureExt;
 use futures::future::join_all;
 
 use crate::support::cluster::{Cluster, Running};
-use crate::support::{LIMIT, bytes, name_of, open_in_memory, put, quiet};
+use crate::support::{LIMIT, bytes, name_of, open_in_memory, prepared, put, quiet};
 
 const GOOD: DiskId = DiskId(0);
 const BAD: DiskId = DiskId(1);
@@ -100,4 +101,18 @@ async fn writes_to_a_stalled_disk_are_refused_and_the_rest_of_their_request_is_s
     let staged = ChunkRequest::StoreStaged { table, block: blocks[0].clone(), at_least: Generation(0), from: GOOD };
     let (reply, _) = f.cluster.ask(&f.server, staged, Vec::new()).await.unwrap();
     assert_eq!(reply, ChunkReply::StoredStaged(Some((PutOutcome::NoDisk, Generation(0)))));
+}
+
+#[tokio::test]
+async fn abandoned_puts_keep_their_space_in_the_queue_and_leave_space_for_small_ones() {
+    let disk = FaultyDisk::default();
+    let store = open_in_memory(&disk, &ForgetfulIndex::default(), quiet());
+    let [filler, last, surplus] = [1, 2, 3].map(|seed| prepared(&bytes(4 << 20, seed)));
+    let (small, stall) = (prepared(&bytes(100, 4)), disk.stall());
+    for block in std::iter::repeat_n(&filler, 63).chain([&last, &surplus, &small]) {
+        assert!(store.put(vec![block.clone()]).now_or_never().is_none());
+    }
+    drop(stall);
+    assert_eq!(store.put(vec![filler]).await, [PutOutcome::Durable]);
+    assert_eq!([last, surplus, small].map(|block| store.has(&block.block())), [true, false, true]);
 }

@@ -11,6 +11,9 @@ use tokio::task::JoinError;
 use super::activity::Activity;
 use super::fair_permits::{FairPermits, Peer};
 
+/// The maximum number of concurrent repairs of one disk.
+const REPAIRS: usize = 4;
+
 /// The reason why work has no result.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueueError {
@@ -29,6 +32,7 @@ pub(crate) struct DiskQueues {
     pub(crate) commits: Activity,
     /// One permit for each byte of the staged blocks that are being fetched and stored.
     pub(crate) storing: FairPermits,
+    pub(crate) repairs: FairPermits,
 }
 
 impl DiskQueues {
@@ -38,7 +42,13 @@ impl DiskQueues {
             index: WorkQueue::new(limits.reads_per_disk),
             commits: Activity::new(1),
             storing: FairPermits::new(limits.storing_bytes_per_disk),
+            repairs: FairPermits::new(REPAIRS),
         }
+    }
+
+    /// Returns whether reads or writes have stalled.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.reads.activity.is_stalled() || self.commits.is_stalled()
     }
 
     /// Returns the number of threads for blocking work that one disk can occupy.

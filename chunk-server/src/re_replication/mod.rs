@@ -14,6 +14,7 @@ use cairn_net::transport::Transport;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::DiskId;
 use cairn_proto::protocol::chunk_control::RepairTask;
+use cairn_runtime::machine::Machine;
 use cairn_runtime::telemetry::metric_names;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -22,12 +23,11 @@ use tokio::time::Instant;
 pub(crate) use sources::Sources;
 pub use traffic::Traffic;
 
+use crate::block_store::Peer;
 use crate::collector::Generations;
 use crate::disk_set::DiskSet;
 use crate::report::TableKeeper;
 
-/// The maximum number of blocks that are fetched concurrently.
-const PARALLEL_PULLS: usize = 4;
 /// The maximum number of accepted tasks. Further tasks are ignored, and the leader sends them again later.
 const MAX_TASKS: usize = 4096;
 /// The minimum delay before a failed task is retried, no matter how soon the leader sends it again.
@@ -48,6 +48,7 @@ pub struct Replicator {
     tables: Arc<TableKeeper>,
     traffic: Arc<Traffic>,
     generations: Arc<Generations>,
+    /// Limits the fetches of all disks together. A holder never waits for the disk that it repairs.
     turns: Semaphore,
     known: Mutex<HashSet<(BlockId, DiskId)>>,
     failure_log: Mutex<FailureLog>,
@@ -90,13 +91,14 @@ impl Replicator {
         traffic: Arc<Traffic>,
         generations: Arc<Generations>,
     ) -> Arc<Self> {
+        let turns = Semaphore::new(Machine::current().defaults(disks.slots().len()).repairs);
         Arc::new(Self {
             sources: Sources::new(transport, tables.clone()),
             disks,
             tables,
             traffic,
             generations,
-            turns: Semaphore::new(PARALLEL_PULLS),
+            turns,
             known: Mutex::default(),
             failure_log: Mutex::default(),
         })
@@ -110,6 +112,10 @@ impl Replicator {
     /// Starts the tasks that are not already in progress, up to the limit on accepted tasks.
     pub fn submit(self: &Arc<Self>, tasks: Vec<RepairTask>) {
         for task in tasks {
+            // The tasks of a stalled disk would take the places of all others.
+            if self.disks.store(task.disk).is_some_and(|store| store.queues().is_stalled()) {
+                continue;
+            }
             let name = (task.block, task.disk);
             {
                 let mut known = self.known.lock();
@@ -129,8 +135,10 @@ impl Replicator {
 
     /// Runs a task, and returns true if the block is now intact and durable.
     async fn carry_out(&self, task: &RepairTask) -> bool {
-        // The semaphore is never closed.
-        let Ok(_turn) = self.turns.acquire().await else { return false };
+        let _permit = match self.disks.store(task.disk).map(|store| store.queues()) {
+            Some(queues) => Some(queues.repairs.acquire(Peer::Servers, 1).await),
+            None => None,
+        };
         self.traffic.quiet().await;
         match self.pull(task).await {
             Ok(copied) => {

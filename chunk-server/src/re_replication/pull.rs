@@ -11,7 +11,7 @@ use cairn_runtime::telemetry::metric_names;
 
 use super::Replicator;
 use crate::block_store::health_reports::BlockHealth;
-use crate::block_store::{DiskStore, PreparedBlock};
+use crate::block_store::{DiskStore, Peer, PreparedBlock, QueueError};
 
 /// The reason why a repair task cannot be completed now.
 #[derive(Debug, thiserror::Error)]
@@ -31,9 +31,9 @@ pub(super) enum PullError {
     /// The disk did not store the block.
     #[error("the disk did not store the block: {0:?}")]
     NotStored(PutOutcome),
-    /// A blocking task of the runtime did not complete.
-    #[error("the server is shutting down")]
-    Ending,
+    /// The local replica could not be checked.
+    #[error(transparent)]
+    Unchecked(#[from] QueueError),
 }
 
 impl Replicator {
@@ -53,7 +53,7 @@ impl Replicator {
         if is_whole(store.clone(), task.block).await? {
             // An intact record of a shard may still be wrong, if a client has supplied it. Without enough other shards,
             // nothing better can be stored.
-            match if is_shard { self.sources.rebuild(task.block).await.ok() } else { None } {
+            match if is_shard { self.in_turn(self.sources.rebuild(task.block)).await.ok() } else { None } {
                 Some(right) => self.store(&store, right).await?,
                 None => store.health_reports().add(task.block, BlockHealth::Repaired),
             }
@@ -61,7 +61,7 @@ impl Replicator {
         }
         let mut tried = Vec::new();
         for source in task.sources.iter().filter(|source| **source != task.disk) {
-            match self.sources.fetch(task.block, task.block.pool, *source).await {
+            match self.in_turn(self.sources.fetch(task.block, task.block.pool, *source)).await {
                 Ok(prepared) => {
                     self.store(&store, prepared).await?;
                     tracing::info!(block = %task.block, disk = %task.disk, from = %source, "repaired");
@@ -71,7 +71,7 @@ impl Replicator {
             }
         }
         if is_shard {
-            match self.sources.rebuild(task.block).await {
+            match self.in_turn(self.sources.rebuild(task.block)).await {
                 Ok(shard) => {
                     self.store(&store, shard).await?;
                     metrics::counter!(metric_names::REPAIR_REBUILT_SHARDS).increment(1);
@@ -86,6 +86,12 @@ impl Replicator {
         } else {
             tried.join("; ")
         }))
+    }
+
+    async fn in_turn<T>(&self, fetch: impl Future<Output = T>) -> T {
+        // The semaphore is never closed.
+        let _turn = self.turns.acquire().await;
+        fetch.await
     }
 
     /// Stores a replica or a shard, and reports it as repaired.
@@ -103,6 +109,7 @@ impl Replicator {
 /// Returns whether the disk already has the block, after reading and verifying all of it. This check also
 /// decides whether a client's report of a corrupt replica is true. Fails if the block is missing and would not fit.
 async fn is_whole(store: Arc<DiskStore>, block: BlockId) -> Result<bool, PullError> {
+    let queues = store.queues();
     let check = move || if store.lacks_space_for(&block) { Err(PullError::AtFloor) } else { Ok(store.verify(&block)) };
-    cairn_runtime::blocking::run(check).await.map_err(|_| PullError::Ending)?
+    queues.reads.run(Peer::Servers, check).await?
 }

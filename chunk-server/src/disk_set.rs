@@ -24,7 +24,8 @@ use crate::identity::{DiskState, KnownDisk};
 pub struct DiskSlot {
     /// The disk's UUID.
     pub uuid: DiskUuid,
-    capacity_bytes: u64,
+    /// The capacity at the start of the server.
+    pub(crate) capacity_bytes: u64,
     state: RwLock<SlotState>,
     /// Whether the server will reopen the disk promptly if the disk fails. Such a failure is not reported to the
     /// leader.
@@ -245,9 +246,11 @@ impl DiskSlot {
 
     /// Returns the state of the disk. Blocks on statfs.
     pub fn report(&self) -> StoreReport {
-        if let Some(store) = self.store() {
-            return store.report();
-        }
+        self.store().map_or_else(|| self.report_as_failed(), |store| store.report())
+    }
+
+    /// Returns the state of a disk that is not open, without I/O.
+    pub(crate) fn report_as_failed(&self) -> StoreReport {
         let failure = match &*self.state.read() {
             SlotState::Failed { reason, .. } => reason.clone(),
             _ => "the disk's index is being rebuilt, which takes a long time; the disk serves requests \

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// Work counts as stalled after this long without progress. By then, a client has given up a read.
-pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// The number of calls that must hang, if that many can run. A single call may have met a bad sector.
 const HANGING_CALLS: usize = 4;
 

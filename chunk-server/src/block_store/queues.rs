@@ -3,6 +3,7 @@
 //! the transport, which all disks share.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_runtime::blocking;
 use cairn_runtime::machine::Defaults;
@@ -28,6 +29,10 @@ pub(crate) struct DiskQueues {
     pub(crate) reads: WorkQueue,
     /// Lookups, listings and changes of the index.
     pub(crate) index: WorkQueue,
+    /// The deletions that the leader orders.
+    pub(crate) deletes: WorkQueue,
+    /// Queries of the space and the counters.
+    pub(crate) status: WorkQueue,
     /// The group commits, whose queue belongs to the writer.
     pub(crate) commits: Activity,
     /// One permit for each byte of the staged blocks that are being fetched and stored.
@@ -40,6 +45,8 @@ impl DiskQueues {
         Self {
             reads: WorkQueue::new(limits.reads_per_disk),
             index: WorkQueue::new(limits.reads_per_disk),
+            deletes: WorkQueue::new(1),
+            status: WorkQueue::new(1),
             commits: Activity::new(1),
             storing: FairPermits::new(limits.storing_bytes_per_disk),
             repairs: FairPermits::new(REPAIRS),
@@ -51,9 +58,16 @@ impl DiskQueues {
         self.reads.activity.is_stalled() || self.commits.is_stalled()
     }
 
+    /// Returns the longest time for which one kind of work has made no progress.
+    pub(crate) fn without_progress(&self) -> Duration {
+        let times =
+            [&self.reads, &self.index, &self.deletes, &self.status].map(|queue| queue.activity.without_progress());
+        times.into_iter().fold(self.commits.without_progress(), Duration::max)
+    }
+
     /// Returns the number of threads for blocking work that one disk can occupy.
     pub(crate) fn threads(limits: Defaults) -> usize {
-        2 * limits.reads_per_disk
+        2 * limits.reads_per_disk + 2
     }
 }
 
@@ -83,5 +97,14 @@ impl WorkQueue {
             work()
         };
         Ok(blocking::run(counted).await?)
+    }
+
+    /// Runs work of the server itself, and stops waiting for it after `timeout`.
+    pub(crate) async fn run_within<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, QueueError> {
+        tokio::time::timeout(timeout, self.run(Peer::Servers, work)).await.unwrap_or(Err(QueueError::Stalled))
     }
 }

@@ -18,6 +18,7 @@ use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::telemetry::metric_names;
 use parking_lot::Mutex;
 
+use super::activity::STALLED_AFTER;
 use super::committer::Committer;
 use super::disk::Disk;
 use super::fair_permits::Peer;
@@ -32,7 +33,7 @@ use super::occupancy::Occupancy;
 use super::options::{StoreOptions, Threads};
 use super::prepared::PreparedBlock;
 use super::progress::Progress;
-use super::queues::DiskQueues;
+use super::queues::{DiskQueues, QueueError};
 use super::reader::{self, Accepted, ReadOutcome};
 use super::reclaim::Reclaimer;
 use super::recovery::{Recovered, RecoveryError, recover};
@@ -406,6 +407,14 @@ impl DiskStore {
     /// Returns the queues through which asynchronous code must call the methods that block.
     pub(crate) fn queues(&self) -> Arc<DiskQueues> {
         self.shared.queues.clone()
+    }
+
+    /// Runs a quick query of the disk's space or counters, and gives up if the disk stalls.
+    pub(crate) async fn inspect<T: Send + 'static>(
+        self: Arc<Self>,
+        query: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, QueueError> {
+        self.queues().status.run_within(STALLED_AFTER, move || query(&self)).await
     }
 
     /// Returns the disk's UUID.

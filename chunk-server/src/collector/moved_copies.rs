@@ -17,7 +17,6 @@ use cairn_proto::ids::{DiskId, Generation};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::typed;
-use cairn_runtime::blocking;
 use futures::future::join_all;
 
 use super::Generations;
@@ -37,6 +36,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(600);
 const TABLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of a request to an owner.
 const ANSWER_BOUND: Duration = Duration::from_secs(5);
+/// The scan continues with the next disk if one step takes longer than this.
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The background task that deletes moved replicas.
 pub struct MovedCopies {
@@ -90,7 +91,7 @@ impl MovedCopies {
                 self.traffic.quiet().await;
                 let (store_of_page, table_of_page) = (store.clone(), table.clone());
                 let look = move || page(&store_of_page, disk, &table_of_page, after);
-                let Ok(Some((moved, last))) = blocking::run(look).await else { break };
+                let Ok(Some((moved, last))) = store.queues().index.run_within(DISK_TIMEOUT, look).await else { break };
                 if !moved.is_empty() {
                     self.delete(disk, &store, table, moved).await;
                 }
@@ -108,8 +109,12 @@ impl MovedCopies {
         if safe.is_empty() {
             return;
         }
-        let (store, tables) = (store.clone(), self.tables.clone());
+        let (queues, store, tables) = (store.queues(), store.clone(), self.tables.clone());
         let delete = move || {
+            // All disks need the table, so load the index entries before locking it.
+            for block in &safe {
+                store.has(block);
+            }
             let deleted = tables.while_newest(|table| {
                 let gone: Vec<BlockId> = safe.into_iter().filter(|block| is_moved(table, block, disk)).collect();
                 store.forget(&gone, Generation(u64::MAX))
@@ -123,7 +128,7 @@ impl MovedCopies {
                 _ => Ok(()),
             }
         };
-        if let Ok(Err(error)) = blocking::run(delete).await {
+        if let Ok(Err(error)) = queues.index.run_within(DISK_TIMEOUT, delete).await {
             tracing::warn!(%disk, %error, "cannot delete replicas that have moved to other disks");
         }
     }

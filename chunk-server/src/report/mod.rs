@@ -1,6 +1,7 @@
 //! Communicates with the metadata leader: registers the server, sends heartbeats, fetches the partition table, and
 //! receives repair tasks. This module makes no placement decisions.
 
+mod disk_state;
 pub mod leader;
 pub mod reporter;
 pub mod table_keeper;

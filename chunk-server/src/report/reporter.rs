@@ -2,6 +2,7 @@
 //! heartbeat that contains the report. If the leader does not know the server, the server registers again and resends
 //! all damage reports.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +10,18 @@ use std::time::Duration;
 use cairn_net::membership::leader::LeaderError;
 use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
 use cairn_proto::limits::CHUNK_HEARTBEAT_INTERVAL;
-use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::chunk_control::{ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration};
+use cairn_proto::protocol::chunk_control::{ChunkControlRequest, Heartbeat, Registration};
 use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names;
+use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::disk_state;
 use super::leader::MetadataLeader;
 use super::table_keeper::TableKeeper;
 use crate::block_store::health_reports::{BlockHealth, HealthReportBatch};
-use crate::disk_set::{DiskSet, DiskSlot};
+use crate::disk_set::DiskSet;
 use crate::re_replication::Replicator;
 
 /// The maximum number of block health reports in a heartbeat, per disk and in total. The total limit ensures that the
@@ -29,10 +31,6 @@ const REPORTS_PER_HEARTBEAT: usize = 32_768;
 /// The timeout of a registration or a heartbeat. After the timeout, the server sends a new request.
 const REPORT_BOUND: Duration = Duration::from_secs(5);
 
-/// How long a disk that is being opened is omitted from heartbeats. During that time, the disk keeps its partitions and
-/// gets no new partitions. Afterwards the disk counts as failed, and its replicas are recreated elsewhere, like the
-/// replicas of an unresponsive server.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(600);
 /// The delay before a rejected registration is retried. If the cause was a conflict with another server, that server
 /// may have stopped by then.
 const REJECTED_DELAY: Duration = Duration::from_secs(2);
@@ -85,19 +83,14 @@ impl Reporter {
             let node = self.register().await;
             self.report_as(node).await;
             for store in self.disks.slots().iter().filter_map(|slot| slot.store()) {
-                store.report_all_damage();
+                drop(cairn_runtime::blocking::run(move || store.report_all_damage()));
             }
         }
     }
 
     async fn register(&self) -> ChunkNodeId {
         loop {
-            let disks = self.disks.clone();
-            let Ok(disks) = cairn_runtime::blocking::run(move || introduce(&disks)).await else {
-                tracing::error!("cannot determine the sizes of the disks");
-                tokio::time::sleep(CHUNK_HEARTBEAT_INTERVAL).await;
-                continue;
-            };
+            let disks = join_all(self.disks.slots().iter().map(disk_state::introduce)).await;
             let registration = Registration {
                 incarnation: self.introduction.incarnation,
                 name: self.introduction.name.clone(),
@@ -127,19 +120,11 @@ impl Reporter {
 
     /// Sends heartbeats until the server has to register again.
     async fn report_as(&self, node: ChunkNodeId) {
-        let mut due = Instant::now();
+        let (mut due, mut omitted) = (Instant::now(), BTreeSet::new());
         loop {
             tokio::time::sleep_until(due).await;
             due = Instant::now() + self.leader.heartbeat_interval();
-            // Read the state of the disks on a blocking thread. If a disk hangs, the other tasks continue, but no
-            // heartbeat is sent. The leader then considers the server down.
-            let (disks, incarnation) = (self.disks.clone(), self.introduction.incarnation);
-            let table = self.tables.current();
-            let gather = move || gather(&disks, node, incarnation, &table);
-            let Ok((heartbeat, pending)) = cairn_runtime::blocking::run(gather).await else {
-                tracing::error!("cannot determine the state of the disks");
-                continue;
-            };
+            let (heartbeat, pending) = self.gather(node, &mut omitted).await;
             let (address, sync_micros) = (self.introduction.address, self.sync_micros());
             let report = typed!(ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat });
             match self.leader.call(report, REPORT_BOUND).await.inspect_err(|_| self.set_registered(false)) {
@@ -166,6 +151,43 @@ impl Reporter {
                 }
             }
         }
+    }
+
+    /// Builds a heartbeat, and also returns the block health reports that it contains. `omitted` has the disks whose
+    /// stall has been logged.
+    async fn gather(
+        &self,
+        node: ChunkNodeId,
+        omitted: &mut BTreeSet<DiskId>,
+    ) -> (Heartbeat, Vec<(DiskId, HealthReportBatch)>) {
+        let (table, numbered) = (self.tables.current(), self.disks.numbered());
+        let most_reports = REPORTS_PER_DISK.min(REPORTS_PER_HEARTBEAT / numbered.len().max(1));
+        let states = join_all(numbered.iter().map(|(disk, slot)| disk_state::report(*disk, slot, table.clone())));
+        let states = states.await;
+        let (mut disks, mut pending, mut damaged, mut repaired) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for ((disk, slot), state) in numbered.into_iter().zip(states) {
+            if let Err(error) = &state
+                && omitted.insert(disk)
+            {
+                tracing::warn!(disk = %slot.uuid, %error, "the server continues without a disk");
+            }
+            let Ok(Some(report)) = state else { continue };
+            if report.failure.is_none() && omitted.remove(&disk) {
+                tracing::info!(disk = %slot.uuid, "the disk responds again");
+            }
+            disks.push(report);
+            let Some(store) = slot.store() else { continue };
+            let batch = store.health_reports().pending(most_reports);
+            for (block, health, _) in &batch.items {
+                match health {
+                    BlockHealth::Damaged => damaged.push((*block, disk)),
+                    BlockHealth::Repaired => repaired.push((*block, disk)),
+                }
+            }
+            pending.push((disk, batch));
+        }
+        let incarnation = self.introduction.incarnation;
+        (Heartbeat { node, incarnation, table: table.epoch, disks, damaged, repaired }, pending)
     }
 
     fn set_registered(&self, is_registered: bool) {
@@ -196,69 +218,4 @@ impl Reporter {
             }
         }
     }
-}
-
-/// Returns the list of disks for a registration. Blocks on statfs.
-fn introduce(disks: &DiskSet) -> Vec<RegisteredDisk> {
-    let disk = |slot: &DiskSlot| RegisteredDisk { uuid: slot.uuid, capacity_bytes: slot.report().capacity_bytes };
-    disks.slots().iter().map(disk).collect()
-}
-
-/// Builds a heartbeat with the state of all disks, and also returns the block health reports that it contains. Blocks
-/// on statfs.
-fn gather(
-    disks: &DiskSet,
-    node: ChunkNodeId,
-    incarnation: Incarnation,
-    table: &PartitionTable,
-) -> (Heartbeat, Vec<(DiskId, HealthReportBatch)>) {
-    let mut reports = Vec::new();
-    let mut pending = Vec::new();
-    let (mut damaged, mut repaired) = (Vec::new(), Vec::new());
-    let numbered = disks.numbered();
-    let most_reports = REPORTS_PER_DISK.min(REPORTS_PER_HEARTBEAT / numbered.len().max(1));
-    for (disk, slot) in numbered {
-        if slot.is_back_soon(OPENING_TIMEOUT) {
-            continue;
-        }
-        let report = slot.report();
-        let label = slot.uuid.to_string();
-        metrics::gauge!(metric_names::CHUNK_BLOCKS, "disk" => label.clone()).set(report.blocks as f64);
-        let has_failed = f64::from(u8::from(report.failure.is_some()));
-        metrics::gauge!(metric_names::CHUNK_DISK_FAILED, "disk" => label.clone()).set(has_failed);
-        metrics::gauge!(metric_names::CHUNK_DISK_FREE_BYTES, "disk" => label.clone()).set(report.free_bytes as f64);
-        metrics::gauge!(metric_names::CHUNK_DISK_CAPACITY_BYTES, "disk" => label).set(report.capacity_bytes as f64);
-        if let Some(store) = slot.store() {
-            let (usage, label) = (store.usage(), slot.uuid.to_string());
-            metrics::gauge!(metric_names::CHUNK_SAVED_BYTES, "disk" => label.clone()).set(store.saved_bytes() as f64);
-            metrics::gauge!(metric_names::CHUNK_LIVE_BYTES, "disk" => label.clone()).set(usage.live_bytes as f64);
-            metrics::gauge!(metric_names::CHUNK_DEAD_BYTES, "disk" => label).set(usage.dead_bytes as f64);
-        }
-        reports.push(DiskReport {
-            disk,
-            capacity_bytes: report.capacity_bytes,
-            free_bytes: report.free_bytes,
-            reserve_bytes: report.reserve_bytes,
-            room_bytes: report.room_bytes,
-            file_system: report.file_system,
-            blocks: report.blocks,
-            damaged_blocks: match slot.store().filter(|_| report.damaged_blocks > 0) {
-                // Damaged replicas do not count if their partition has moved to other disks.
-                Some(store) => store.damaged_blocks(|block| table.rows.is_empty() || table.owns(disk, block)),
-                None => report.damaged_blocks,
-            },
-            failure: report.failure,
-        });
-        let Some(store) = slot.store() else { continue };
-        let batch = store.health_reports().pending(most_reports);
-        for (block, health, _) in &batch.items {
-            match health {
-                BlockHealth::Damaged => damaged.push((*block, disk)),
-                BlockHealth::Repaired => repaired.push((*block, disk)),
-            }
-        }
-        pending.push((disk, batch));
-    }
-    let heartbeat = Heartbeat { node, incarnation, table: table.epoch, disks: reports, damaged, repaired };
-    (heartbeat, pending)
 }

@@ -1,8 +1,6 @@
 //! Handles the garbage collection requests, which query and raise the generations of replicas, list a disk's inventory,
 //! and delete replicas. These handlers delete only the blocks that the leader has listed.
 
-use std::collections::BTreeMap;
-
 use cairn_net::transport::Answer;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, TableEpoch};
@@ -10,11 +8,11 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock, MAX_DELETES, MAX_INVENTORY_PAGE};
 use cairn_proto::protocol::chunk::ChunkReply;
 use cairn_proto::protocol::classes::Compression;
-use cairn_runtime::blocking;
+use futures::future::join_all;
 
-use super::{ChunkService, ending, unfinished};
-use crate::block_store::{HeldRecord, Peer};
-use crate::disk_set::DiskSet;
+use super::{ChunkService, unfinished};
+use crate::block_store::{DiskStore, HeldRecord, Peer, StoreUsage};
+use crate::disk_set::DiskSlot;
 
 /// The content of a `Collect` request from the leader.
 pub(super) struct Collection {
@@ -61,28 +59,29 @@ impl ChunkService {
         if is_meant {
             self.generations.learn(newest, floor);
         }
-        let disks = self.disks.clone();
-        let act = move || match is_meant {
-            true => delete(&disks, newest, &deletes),
-            false => vec![false; deletes.len()],
-        };
-        let done = blocking::run(act).await.map_err(ending)?;
-        let disks = self.disks.clone();
-        let space = blocking::run(move || space(&disks)).await.map_err(ending)?;
+        let numbered = self.disks.numbered();
+        let mut finished = Vec::new();
+        if is_meant {
+            let deleting = join_all(numbered.iter().map(|(disk, slot)| delete(*disk, slot, newest, &deletes)));
+            finished = deleting.await;
+        }
+        let done = deletes.iter().map(|wanted| finished.contains(&Some(wanted.disk))).collect();
+        let measuring = join_all(numbered.iter().map(|(disk, slot)| space(*disk, slot)));
+        let space = measuring.await.into_iter().flatten().collect();
         Answer::message(&ChunkReply::Collected { run: self.generations.run(), done, space })
     }
 
     /// Returns the space that blocks use on the working disks, and what compression saves there.
     pub(super) async fn compression(&self) -> Result<Compression, ServiceError> {
-        let disks = self.disks.clone();
-        let sum = move || {
-            let stores = disks.slots().iter().filter_map(|slot| slot.store()).filter(|store| store.failure().is_none());
-            stores.fold(Compression::default(), |sum, store| Compression {
-                stored_bytes: sum.stored_bytes + store.usage().live_bytes,
-                saved_bytes: sum.saved_bytes + store.saved_bytes(),
-            })
-        };
-        blocking::run(sum).await.map_err(ending)
+        let mut sum = Compression::default();
+        for slot in self.disks.slots() {
+            let Some(store) = slot.store().filter(|store| store.failure().is_none()) else { continue };
+            let (usage, saved) =
+                store.inspect(|store| (store.usage(), store.saved_bytes())).await.map_err(unfinished)?;
+            sum.stored_bytes += usage.live_bytes;
+            sum.saved_bytes += saved;
+        }
+        Ok(sum)
     }
 
     pub(super) async fn inventory(
@@ -108,45 +107,33 @@ impl ChunkService {
     }
 }
 
-/// Deletes replicas on all disks in parallel. Blocks on I/O.
-fn delete(disks: &DiskSet, newest: Generation, deletes: &[DeleteReplicas]) -> Vec<bool> {
-    for store in disks.slots().iter().filter_map(|slot| slot.store()) {
+/// Carries out the deletions that name this disk, and returns the disk if they are durable.
+async fn delete(disk: DiskId, slot: &DiskSlot, newest: Generation, deletes: &[DeleteReplicas]) -> Option<DiskId> {
+    let store = slot.store()?;
+    let queues = store.queues();
+    let own = Vec::from_iter(deletes.iter().filter(|wanted| wanted.disk == disk).cloned());
+    let act = move || {
         if let Err(error) = store.set_base(newest) {
             tracing::warn!(disk = %store.uuid(), %error, "cannot save the base generation of the disk's replicas");
         }
-    }
-    let mut by_disk: BTreeMap<DiskId, Vec<(&[BlockId], Generation)>> = BTreeMap::new();
-    for wanted in deletes {
-        by_disk.entry(wanted.disk).or_default().push((&wanted.blocks, wanted.condemned));
-    }
-    let delete_on = |disk: DiskId, deletes: &[(&[BlockId], Generation)]| {
         // Skip a disk that has no base generation (the minimum generation of its replicas). Without that value, the
         // server cannot tell which replicas are old enough to be deleted.
-        let Some(store) = disks.store(disk).filter(|store| store.has_base()) else { return false };
-        let result = store.delete_all(deletes);
+        if own.is_empty() || !store.has_base() {
+            return false;
+        }
+        let result = store.delete_all(&Vec::from_iter(own.iter().map(|wanted| (&wanted.blocks[..], wanted.condemned))));
         if let Err(error) = &result {
             tracing::warn!(%disk, %error, "cannot delete blocks yet");
         }
         result.is_ok()
     };
-    let done =
-        blocking::for_each_at_once(by_disk.into_iter().collect(), |(disk, deletes)| (disk, delete_on(disk, &deletes)));
-    let done: BTreeMap<DiskId, bool> = done.into_iter().flatten().collect();
-    deletes.iter().map(|wanted| done.get(&wanted.disk).copied().unwrap_or(false)).collect()
+    queues.deletes.run(Peer::Servers, act).await.ok()?.then_some(disk)
 }
 
-/// Returns the space usage of each disk.
-fn space(disks: &DiskSet) -> Vec<DiskSpace> {
-    let disks = disks.numbered().into_iter();
-    let of_disk = disks.filter_map(|(disk, slot)| slot.store().map(|store| (disk, store.usage())));
-    of_disk
-        .map(|(disk, usage)| DiskSpace {
-            disk,
-            live_bytes: usage.live_bytes,
-            dead_bytes: usage.dead_bytes,
-            returned_bytes: usage.returned_bytes,
-        })
-        .collect()
+/// Returns the space usage of a disk, if it is open and responds.
+async fn space(disk: DiskId, slot: &DiskSlot) -> Option<DiskSpace> {
+    let StoreUsage { live_bytes, dead_bytes, returned_bytes } = slot.store()?.inspect(DiskStore::usage).await.ok()?;
+    Some(DiskSpace { disk, live_bytes, dead_bytes, returned_bytes })
 }
 
 fn held_block(record: HeldRecord) -> HeldBlock {

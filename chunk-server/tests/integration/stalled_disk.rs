@@ -10,7 +10,9 @@ use cairn_chunk::disk_set::DiskSet;
 use cairn_net::transport::request;
 use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
 use cairn_proto::protocol::Service;
+use cairn_proto::protocol::block_gc::DeleteReplicas;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk_control::RepairTask;
 use cairn_runtime::machine::Defaults;
 use futures::FutureExt;
 use futures::future::join_all;
@@ -115,4 +117,34 @@ async fn abandoned_puts_keep_their_space_in_the_queue_and_leave_space_for_small_
     drop(stall);
     assert_eq!(store.put(vec![filler]).await, [PutOutcome::Durable]);
     assert_eq!([last, surplus, small].map(|block| store.has(&block.block())), [true, false, true]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heartbeats_repairs_and_deletions_continue_beside_a_stalled_disk() {
+    let f = Fixture::start().await;
+    let (source, blocks) = (f.cluster.chunk("chunk2").await, Vec::from_iter((1..=8).map(|seed| bytes(1000, seed))));
+    assert_eq!(f.cluster.put(&source, 2, &blocks).await, [PutOutcome::Durable; 8]);
+    let stall = f.bad.stall();
+    f.cluster.wait_for("a heartbeat omits the disk", |leader| leader.reported == [GOOD]).await;
+    for disk in [BAD, GOOD] {
+        let task = |data: &Bytes| RepairTask { block: name_of(data), disk, sources: vec![source.disk] };
+        f.cluster.leader.0.lock().tasks.extend(blocks.iter().map(task));
+    }
+    f.cluster.wait_for("the other disk is repaired", |leader| leader.tasks.iter().all(|task| task.disk == BAD)).await;
+
+    let collect = async |run: u64, newest: u64, deletes: Vec<DeleteReplicas>| {
+        let message = ChunkRequest::Collect { run, newest: Generation(newest), floor: Generation(1), deletes };
+        match f.cluster.command(&f.server, message).await.unwrap() {
+            ChunkReply::Collected { run, done, space } => (run, done, space.len()),
+            other => panic!("{other:?}"),
+        }
+    };
+    let (run, ..) = collect(0, 1, Vec::new()).await;
+    collect(run, 1, Vec::new()).await;
+    let delete = DeleteReplicas { disk: GOOD, condemned: Generation(2), blocks: vec![name_of(&f.data)] };
+    assert_eq!(collect(run, 2, vec![delete]).await, (run, vec![true], 1));
+    assert!(!f.server.disks.store(GOOD).unwrap().has(&name_of(&f.data)));
+
+    drop(stall);
+    f.cluster.wait_for("the disk is back", |leader| leader.reported == [GOOD, BAD] && leader.tasks.is_empty()).await;
 }

@@ -38,16 +38,3 @@ impl<T: 'static> Future for Running<T> {
         Pin::new(&mut self.0).poll(context).map_ok(|result| *result.downcast().expect("the work returns this type"))
     }
 }
-
-/// Runs `work` for all items concurrently and waits for the results. A result is `None` if the work for that item
-/// panicked. Call this only where blocking is allowed.
-pub fn for_each_at_once<T: Send, R: Send>(things: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<Option<R>> {
-    if INLINE.load(Ordering::Relaxed) || things.len() < 2 {
-        return things.into_iter().map(|thing| Some(work(thing))).collect();
-    }
-    std::thread::scope(|scope| {
-        let work = &work;
-        let running: Vec<_> = things.into_iter().map(|thing| scope.spawn(move || work(thing))).collect();
-        running.into_iter().map(|thread| thread.join().ok()).collect()
-    })
-}

@@ -111,7 +111,7 @@ async fn clock_skew_ms(context: &Context, member: &MemberStatus) -> Option<i64> 
 }
 
 fn chunk_status(server: Server, timeout: Duration, now: Duration) -> ChunkStatus {
-    // A disk that is missing from the reports is still being opened.
+    // A disk that is missing from the reports is still being opened, or has stalled.
     let damaged = server.reports.len() < server.record.disks.len()
         || server.reports.iter().any(|disk| disk.failure.is_some() || disk.damaged_blocks > 0);
     let state = match server.seen {

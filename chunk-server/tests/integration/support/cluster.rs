@@ -34,7 +34,7 @@ pub(crate) struct LeaderState {
     pub damaged: Vec<(BlockId, DiskId)>,
     pub repaired: Vec<(BlockId, DiskId)>,
     pub tasks: Vec<RepairTask>,
-    /// Disks in the last report.
+    /// Disks in the last report of the first server.
     pub reported: Vec<DiskId>,
     pub epoch: u64,
     /// The only disk that owns anything; None: all do.
@@ -106,11 +106,13 @@ impl RequestHandler for Leader {
                     return Err(ServiceError::Unavailable { reason: "on purpose".to_owned() });
                 }
                 state.damaged.extend(heartbeat.damaged);
-                state.reported = heartbeat.disks.iter().map(|disk| disk.disk).collect();
+                if heartbeat.node == ChunkNodeId(0) {
+                    state.reported = heartbeat.disks.iter().map(|disk| disk.disk).collect();
+                }
                 let repaired = heartbeat.repaired;
                 state.tasks.retain(|task| !repaired.contains(&(task.block, task.disk)));
                 state.repaired.extend(repaired);
-                let mine = |task: &&RepairTask| heartbeat.disks.iter().any(|disk| disk.disk == task.disk);
+                let mine = |task: &&RepairTask| heartbeat.disks.iter().any(|disk| disk.disk.0 / 10 == task.disk.0 / 10);
                 let tasks = state.tasks.iter().filter(mine).cloned().collect();
                 ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register: false }
             }

@@ -48,7 +48,7 @@ pub(super) fn repair(report: &Report) -> String {
             let opening: Vec<String> =
                 report.nodes.iter().filter(|node| is_opening(node)).map(|node| node.name.clone()).collect();
             if !opening.is_empty() {
-                parts.push(format!("replicas on {} wait for a disk that is being opened", some_of(&opening)));
+                parts.push(format!("replicas on {} wait for a disk that is being opened or hangs", some_of(&opening)));
             }
             parts.join("; ")
         }

@@ -174,7 +174,7 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
     }
     let opening = names(report, "chunk", advice::is_opening);
     if !opening.is_empty() {
-        let text = format!("a disk of {} is still being opened.", some_of(&opening));
+        let text = format!("a disk of {} is still being opened, or hangs.", some_of(&opening));
         let action = "wait; the server's log shows the progress. After 10 minutes the disk counts as failed, and \
                       its blocks are copied to other disks";
         findings.push(Finding::new("disk-opening", Severity::Degraded, opening, text, action));

@@ -22,7 +22,7 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::arguments::Arguments;
-use crate::block_store::{DiskQueues, DiskStore, StoreOptions};
+use crate::block_store::{DiskQueues, DiskStore, StoreOptions, index_database};
 use crate::disk_set::{DiskSet, DiskSlot};
 use crate::identity::{DataDirectory, DirectoryError};
 use crate::opening::Opening;
@@ -129,6 +129,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     };
     let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
     health.not_ready("the disks are being opened");
+    index_database::provide_threads(disk_directories.len()).context("cannot start threads")?;
     let known = directory.take_disks();
     let mut opening = Opening::begin(known, options).await.context("cannot open the disks")?;
     let Some(disks) = opening.serving(&mut stop).await.context("cannot open the disks")? else {

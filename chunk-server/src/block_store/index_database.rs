@@ -15,7 +15,7 @@ use std::sync::Once;
 use cairn_proto::limits::{DATABASE_LOG_FILE_BYTES, DATABASE_LOG_FILES, DATABASE_MANIFEST_BYTES};
 use cairn_runtime::{durable_file, page_cache};
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, Direction, ErrorKind, IteratorMode, Options, ReadOptions,
+    BlockBasedOptions, Cache, DB, DBCompressionType, Direction, Env, ErrorKind, IteratorMode, Options, ReadOptions,
     ReadTier, WriteBatch, WriteOptions,
 };
 
@@ -151,6 +151,15 @@ fn of_kind(error: &rocksdb::Error) -> IndexError {
     } else {
         IndexError::Database(text)
     }
+}
+
+/// Provides one thread for flushes and one for compactions for each disk. All databases of a process share these
+/// threads, and with only one of each kind, a disk that hangs would stop the indexes of all disks.
+pub(crate) fn provide_threads(disks: usize) -> Result<(), IndexError> {
+    let mut shared = Env::new().map_err(|error| of_kind(&error))?;
+    shared.set_high_priority_background_threads(disks as i32);
+    shared.set_low_priority_background_threads(disks as i32);
+    Ok(())
 }
 
 fn options() -> Options {

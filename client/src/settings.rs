@@ -94,7 +94,8 @@ pub struct MountSettings {
     pub source: String,
     /// The delay before updated access times are sent to the cluster.
     pub access_time_delay: Duration,
-    /// The maximum number of concurrent block uploads. For small blocks the limit is several times higher.
+    /// The initial limit on concurrent block uploads, which grows on a fast link as far as `dirty_limit_bytes` allows.
+    /// For small blocks the limit is several times higher, and fixed.
     pub uploads_at_once: usize,
     /// The memory for read-ahead and for the cache of verified block data, in bytes.
     pub read_memory_bytes: usize,

@@ -30,6 +30,7 @@ pub mod service_notify;
 pub mod supervision;
 pub mod task;
 pub mod telemetry;
+pub mod throughput;
 mod unwritten_ranges;
 pub mod workers;
 

@@ -20,6 +20,7 @@ use super::kernel::Kernel;
 use super::notifier::Notifier;
 use super::pause::{Pause, Traffic};
 use super::rate_limits::Resource;
+use super::readers::thread_count;
 use super::{FuseAdapter, adoption, mount_call, mount_point};
 use crate::mount_helper::unmount::with_fusermount;
 
@@ -101,6 +102,7 @@ fn serve(
     let (overdue_pages, caches) = (kernel.overdue_pages.clone(), kernel.clone());
     // A handover must not begin while a notification waits for a request.
     tasks.spawn_on(overdue_pages.run(serving.clone(), move || caches.may_cache_attributes()), &runtime);
+    tracing::info!(fuse_threads = thread_count(), "limits chosen for the kernel's requests");
     let (session, path) = (Some(session.spawn()?), path.to_owned());
     Ok(Mounted {
         session,

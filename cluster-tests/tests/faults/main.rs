@@ -16,6 +16,7 @@ mod power_loss;
 mod replaced_disks;
 mod slow_links;
 mod slow_servers;
+mod stalled_disk;
 mod stopped_mount;
 mod thin_disk;
 mod turns;

@@ -17,6 +17,8 @@ pub(crate) const IDMAP: &str = "idmap";
 const IDMAP_FLAG: &str = "--idmap";
 /// The mount options, parameters and volume attributes that limit a rate.
 pub(crate) const LIMITS: [&str; 3] = ["read_limit", "write_limit", "op_limit"];
+/// The mount options that set a client's memory, in MiB.
+const MEMORY_OPTIONS: [&str; 2] = ["dirty_limit_mib", "read_memory_mib"];
 /// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
 const OPTIONS: [(&str, Option<&str>); 15] = [
     ("ro", Some(READ_ONLY)),
@@ -95,10 +97,18 @@ impl Access {
                 limits.insert(name, limit_flag(name, value).map_err(refusal)?);
                 continue;
             }
+            if let Some((name, value)) = option.split_once('=').filter(|(name, _)| MEMORY_OPTIONS.contains(name)) {
+                let Ok(mib @ 1..=9999) = value.parse::<u16>() else {
+                    return unsupported(&format!("the mount option {name} must be a number from 1 to 9999"));
+                };
+                limits.insert(name, format!("--{}={mib}", name.replace('_', "-")));
+                continue;
+            }
             // The specification forbids repeating the option, because it might be a secret.
             let Some((_, flag)) = OPTIONS.iter().find(|(known, _)| *known == option) else {
                 let known = OPTIONS.map(|(known, _)| known).join(", ");
-                let valued = format!("cached_files=N, {}=RATE", LIMITS.join("=RATE, "));
+                let valued =
+                    format!("cached_files=N, {}=RATE, {}=N", LIMITS.join("=RATE, "), MEMORY_OPTIONS.join("=N, "));
                 return unsupported(&format!("a mount option is not supported; use only {known}, {valued}"));
             };
             flags.extend(flag.map(str::to_owned));
@@ -212,6 +222,15 @@ mod tests {
         assert_eq!(access(5, "", "4294967294").unwrap().group, Some(u32::MAX - 1));
         for group in ["4294967295", "-1", "staff"] {
             assert!(matches!(access(5, "", group), Err(Refusal::Invalid(_))), "{group}");
+        }
+    }
+
+    #[test]
+    fn the_memory_options_are_passed_on_within_their_bounds() {
+        let flags = access(5, "dirty_limit_mib=64,read_memory_mib=9999 dirty_limit_mib=1", "").unwrap().flags;
+        assert_eq!(Vec::from_iter(flags), ["--dirty-limit-mib=1", "--read-memory-mib=9999"]);
+        for options in ["dirty_limit_mib=0", "read_memory_mib=10000", "read_memory_mib=1G", "dirty_limit_mib"] {
+            assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");
         }
     }
 }

@@ -138,6 +138,7 @@ fn only_the_mounts_get_the_cache_and_a_volume_cannot_move_it() {
         (cache("size: 1G, free: 0"), "- --cache-free=0\n"),
         (cache("size: 1G, free: 90%"), "- --cache-free=90%\n"),
         (option("nocache,cached_files=10000"), "nocache,cached_files=10000"),
+        (option("dirty_limit_mib=1,read_memory_mib=9999"), "dirty_limit_mib=1,read_memory_mib=9999"),
         (option("cached_files=1048576"), "cached_files=1048576"),
     ] {
         let (status, text) = with_values(&values);

@@ -72,7 +72,7 @@ impl Machine {
             wide_connections: scale.clamp(4, 16) + 2,
             peer_bytes: (64 * scale).clamp(128, 1024) << 20,
             all_peers_bytes: (mib / 8).clamp(256, 4096) << 20,
-            // Each read occupies one of the runtime's 512 threads for blocking work.
+            // Each read occupies a thread.
             reads_per_disk: (128 * scale.min(3) / disks).clamp(8, 128),
             storing_bytes_per_disk: (128 * scale / disks).clamp(16, 128) << 20,
             repairs: (2 * disks).clamp(4, 4 * scale),

@@ -36,6 +36,11 @@ impl LeaseTable {
         self.begin(SessionId(u64::MAX))
     }
 
+    /// Returns whether a mutation or query of the session is registered.
+    pub fn has_pending(&self, sender: SessionId) -> bool {
+        self.pending.values().any(|change| change.sender == sender)
+    }
+
     /// Makes the clients drop their cached data about the inodes. The leader does not wait for the clients' responses.
     pub fn recall_shared(&mut self, inodes: &BTreeSet<InodeId>, now: Duration) {
         let need =

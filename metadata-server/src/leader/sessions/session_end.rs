@@ -49,10 +49,11 @@ pub(crate) async fn evict(
     leader.transitions.lock().await.evicted.insert(session);
     if let Some(until) = leader.leases.with(|table| table.fence(session)) {
         wait_until(context, leader, until.shared).await?;
-        // Mutations that were in flight when the eviction began have been applied by now, so the state shows every
-        // exclusive lease of the session. If there is such a lease, the leader also waits for it to expire.
-        let holds = !cluster::held_exclusively(&*context.group.view(), session, 1).map_err(broken)?.is_empty();
-        if holds {
+        // The session can begin no further mutation, but a pending one may still acquire an exclusive lease. It does so
+        // before it leaves the table, so the table is checked before the state.
+        let may_hold = leader.leases.with(|table| table.has_pending(session))
+            || !cluster::held_exclusively(&*context.group.view(), session, 1).map_err(broken)?.is_empty();
+        if may_hold {
             wait_until(context, leader, until.exclusive).await?;
         }
     }

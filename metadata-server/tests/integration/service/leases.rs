@@ -346,3 +346,27 @@ async fn an_administrator_sees_leases_and_ends_sessions() {
     assert_eq!(ask(LeasesOf::Path(b"file".to_vec())).await.unwrap().inode.unwrap().exclusive, None);
     assert!(matches!(evict(one.session).await, Err(ServiceError::Invalid { .. })), "it is gone");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_eviction_waits_for_the_exclusive_lease_that_a_pending_mutation_may_acquire() {
+    for is_pending in [false, true] {
+        let (cluster, [evicted, reader]) = Cluster::with_mounts(1, quick(), ["evicted", "reader"]).await;
+        let (admin, renewed) = (cluster.client(Role::Admin, "root"), Instant::now());
+        assert!(evicted.keep_alive().await.unwrap());
+        tokio::time::sleep(SHARED / 2).await;
+        // The reader ignores the recall, so the creation outlasts the shared leases of its own session.
+        assert!(reader.keep_alive().await.unwrap());
+        assert!(reader.lease(Query::Attributes { inode: ROOT }).await.1.is_some());
+        let creation = async {
+            if is_pending {
+                evicted.create("file", Some(OpenMode::Write)).await;
+            }
+        };
+        let eviction = async {
+            tokio::time::sleep(SHARED / 4).await;
+            admin.admin(AdminRequest::EvictSession { session: evicted.session }).await.unwrap();
+            assert_eq!(renewed.elapsed() >= LeaseRules::default().exclusive, is_pending);
+        };
+        tokio::join!(creation, eviction);
+    }
+}

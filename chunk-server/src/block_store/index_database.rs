@@ -187,6 +187,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_disk_gets_a_thread_of_each_kind_and_opening_an_index_removes_none() {
+        provide_threads(3).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let _db = DB::open(&options(), directory.path()).unwrap();
+        for kind in ["rocksdb:high", "rocksdb:low"] {
+            let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+            let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+            assert_eq!(names.filter(|name| name.trim() == kind).count(), 3, "{kind}");
+        }
+    }
+
+    #[test]
     fn a_cached_lookup_never_reads_a_file() {
         let directory = tempfile::tempdir().unwrap();
         let (index, value) = (RocksIndex::open(directory.path()).unwrap(), Some(vec![2]));

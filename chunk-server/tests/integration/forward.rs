@@ -12,6 +12,7 @@ use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler, Trans
 use cairn_proto::ids::{DiskId, Generation, TableEpoch};
 use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk_control::RepairTask;
 use cairn_proto::protocol::{Role, ServiceError};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -152,5 +153,19 @@ async fn a_silent_first_owner_is_given_up_and_occupies_memory_for_at_most_32_blo
     let asked_at = faulty.asked_at.lock().clone();
     assert!(asked_at[31] < first_end, "32 blocks are fetched at once");
     assert!(asked_at[32] >= begun + Duration::from_secs(1), "the next block waits until one is given up");
+    server.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_repairs_four_blocks_at_once_and_the_fifth_waits() {
+    let (cluster, server) = Cluster::with_server().await;
+    let (faulty, from, _end) = add_faulty(&cluster, None);
+    let task = |seed| RepairTask { block: name_of(&bytes(10, seed)), disk: server.disk, sources: vec![from] };
+    cluster.leader.0.lock().tasks.extend((0..5).map(task));
+    cluster.wait_for("four fetches", |_| faulty.asked_at.lock().len() >= 4).await;
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    let asked_at = faulty.asked_at.lock().clone();
+    let is_later = |at: &Instant| *at > asked_at[0] + Duration::from_secs(1);
+    assert!(asked_at.get(4).is_none_or(is_later), "the fifth waits until a fetch is given up");
     server.server.stop().await;
 }

@@ -106,17 +106,22 @@ async fn writes_to_a_stalled_disk_are_refused_and_the_rest_of_their_request_is_s
 }
 
 #[tokio::test]
-async fn abandoned_puts_keep_their_space_in_the_queue_and_leave_space_for_small_ones() {
+async fn abandoned_puts_keep_their_space_in_the_queue_and_leave_space_for_the_other_size() {
+    fill_queue(4 << 20, 64, 100).await;
+    fill_queue(256 << 10, 256, 1 << 20).await;
+}
+
+async fn fill_queue(length: usize, fitting: usize, other_length: usize) {
     let disk = FaultyDisk::default();
     let store = open_in_memory(&disk, &ForgetfulIndex::default(), quiet());
-    let [filler, last, surplus] = [1, 2, 3].map(|seed| prepared(&bytes(4 << 20, seed)));
-    let (small, stall) = (prepared(&bytes(100, 4)), disk.stall());
-    for block in std::iter::repeat_n(&filler, 63).chain([&last, &surplus, &small]) {
+    let [filler, last, surplus] = [1, 2, 3].map(|seed| prepared(&bytes(length, seed)));
+    let (other, stall) = (prepared(&bytes(other_length, 4)), disk.stall());
+    for block in std::iter::repeat_n(&filler, fitting - 1).chain([&last, &surplus, &other]) {
         assert!(store.put(vec![block.clone()]).now_or_never().is_none());
     }
     drop(stall);
     assert_eq!(store.put(vec![filler]).await, [PutOutcome::Durable]);
-    assert_eq!([last, surplus, small].map(|block| store.has(&block.block())), [true, false, true]);
+    assert_eq!([last, surplus, other].map(|block| store.has(&block.block())), [true, false, true]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,4 +152,20 @@ async fn heartbeats_repairs_and_deletions_continue_beside_a_stalled_disk() {
 
     drop(stall);
     f.cluster.wait_for("the disk is back", |leader| leader.reported == [GOOD, BAD] && leader.tasks.is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_wait_for_a_stalled_disk_if_the_server_has_no_other() {
+    let (cluster, disk, blocks) = (Cluster::start().await, FaultyDisk::default(), [bytes(1000, 1)]);
+    let store = Arc::new(open_in_memory(&disk, &ForgetfulIndex::default(), quiet()));
+    let server = cluster.chunk_on("chunk1", |_| DiskSet::of_stores(vec![store.clone()])).await;
+    let stall = disk.stall();
+    assert!(store.put(vec![prepared(&blocks[0])]).now_or_never().is_none());
+    tokio::time::sleep(Duration::from_millis(2200)).await;
+    let resume = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        drop(stall);
+    };
+    let (outcomes, ()) = tokio::join!(cluster.put(&server, 1, &blocks), resume);
+    assert_eq!(outcomes, [PutOutcome::Durable]);
 }

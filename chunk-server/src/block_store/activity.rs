@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// The number of calls that must hang, if that many can run. A single call may have met a bad sector.
 const HANGING_CALLS: usize = 4;
+/// The speed of a disk that is slow but works.
+const SLOW_BYTES_PER_SECOND: usize = 8 << 20;
 
 /// The calls of one kind that are running.
 pub(crate) struct Activity {
@@ -31,10 +33,15 @@ impl Activity {
     }
 
     pub(super) fn begin(&self) -> Call<'_> {
+        self.begin_with(0)
+    }
+
+    /// Counts a call that transfers `bytes`. The time that a slow disk needs for them counts as progress.
+    pub(super) fn begin_with(&self, bytes: usize) -> Call<'_> {
         let mut state = self.state.lock();
         state.running += 1;
         if state.running == self.threshold {
-            state.since = Some(Instant::now());
+            state.since = Some(Instant::now() + Duration::from_secs((bytes / SLOW_BYTES_PER_SECOND) as u64));
         }
         Call(self)
     }
@@ -59,6 +66,16 @@ impl Drop for Call<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_commit_gets_more_time() {
+        let activity = Activity::new(1);
+        for (bytes, seconds) in [(SLOW_BYTES_PER_SECOND - 1, 0), (64 << 20, 8)] {
+            let (before, _call) = (Instant::now(), activity.begin_with(bytes));
+            let begun = activity.state.lock().since.unwrap() - Duration::from_secs(seconds);
+            assert!((before..=Instant::now()).contains(&begun));
+        }
+    }
 
     #[test]
     fn work_stalls_only_while_enough_calls_hang_and_none_ends() {

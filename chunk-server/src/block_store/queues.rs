@@ -58,10 +58,10 @@ impl DiskQueues {
         self.reads.activity.is_stalled() || self.commits.is_stalled()
     }
 
-    /// Returns the longest time for which one kind of work has made no progress.
+    /// Returns the longest time for which one kind of work has made no progress. Deletions do not count, because one
+    /// call can take long on a healthy disk.
     pub(crate) fn without_progress(&self) -> Duration {
-        let times =
-            [&self.reads, &self.index, &self.deletes, &self.status].map(|queue| queue.activity.without_progress());
+        let times = [&self.reads, &self.index, &self.status].map(|queue| queue.activity.without_progress());
         times.into_iter().fold(self.commits.without_progress(), Duration::max)
     }
 

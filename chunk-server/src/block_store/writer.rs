@@ -71,7 +71,7 @@ impl Writer {
             let guard = FailOnPanic { shared, queue: queue_of_thread.clone() };
             while let Some(jobs) = queue_of_thread.take() {
                 let blocks: Vec<&[PreparedBlock]> = jobs.iter().map(|job| job.blocks.as_slice()).collect();
-                let call = guard.shared.queues.commits.begin();
+                let call = guard.shared.queues.commits.begin_with(blocks.iter().copied().map(data_bytes).sum());
                 let outcomes = committer.commit(&blocks);
                 drop(call);
                 for (job, outcomes) in jobs.into_iter().zip(outcomes) {

@@ -354,7 +354,7 @@ impl<'a> Put<'a> {
                         }
                         Ok(Ok((PutOutcome::NoDisk, _))) => {
                             refresh = Some(table.epoch);
-                            "it has no such disk".into()
+                            "the disk is missing, has failed or does not respond".into()
                         }
                         Ok(Ok((PutOutcome::HashMismatch, _))) => "the data was corrupted in transit".into(),
                         Ok(Err(error)) => {

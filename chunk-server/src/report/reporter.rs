@@ -125,6 +125,10 @@ impl Reporter {
             tokio::time::sleep_until(due).await;
             due = Instant::now() + self.leader.heartbeat_interval();
             let (heartbeat, pending) = self.gather(node, &mut omitted).await;
+            // If all disks hang, the server should count as down, so that an administrator can end the wait for it.
+            if heartbeat.disks.is_empty() && omitted.len() == self.disks.slots().len() {
+                continue;
+            }
             let (address, sync_micros) = (self.introduction.address, self.sync_micros());
             let report = typed!(ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat });
             match self.leader.call(report, REPORT_BOUND).await.inspect_err(|_| self.set_registered(false)) {

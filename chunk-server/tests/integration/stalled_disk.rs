@@ -155,13 +155,15 @@ async fn heartbeats_repairs_and_deletions_continue_beside_a_stalled_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_wait_for_a_stalled_disk_if_the_server_has_no_other() {
+async fn writes_and_heartbeats_wait_for_a_stalled_disk_if_the_server_has_no_other() {
     let (cluster, disk, blocks) = (Cluster::start().await, FaultyDisk::default(), [bytes(1000, 1)]);
     let store = Arc::new(open_in_memory(&disk, &ForgetfulIndex::default(), quiet()));
     let server = cluster.chunk_on("chunk1", |_| DiskSet::of_stores(vec![store.clone()])).await;
+    cluster.wait_for("a heartbeat", |leader| leader.reported == [server.disk]).await;
     let stall = disk.stall();
     assert!(store.put(vec![prepared(&blocks[0])]).now_or_never().is_none());
-    tokio::time::sleep(Duration::from_millis(2200)).await;
+    tokio::time::sleep(Duration::from_millis(2800)).await;
+    assert_eq!(cluster.leader.0.lock().reported, [server.disk], "no heartbeat lacks the disk");
     let resume = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         drop(stall);

@@ -551,6 +551,19 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_that_is_no_longer_reported_is_unavailable_but_keeps_its_partitions() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a")], SECOND);
+        for reports in [vec![report(10, None)], Vec::new(), vec![report(10, None)]] {
+            let count = reports.len();
+            assert!(registry.report(ChunkNodeId(1), Incarnation(1), reports, SECOND));
+            assert_eq!(registry.live_disks(SECOND, SECOND).len(), count);
+            assert_eq!(registry.reserves(SECOND, |_| true, SECOND).unwrap().len(), count);
+            assert_eq!(placed(&registry, 1, &[10], 1), [(10, count == 1)]);
+        }
+    }
+
+    #[test]
     fn a_server_is_given_up_only_while_it_is_silent() {
         let registry = ChunkServerRegistry::default();
         registry.update(vec![record(1, "a"), record(2, "b")], SECOND);

@@ -1,7 +1,9 @@
 //! Dedicated threads for the group, so that CPU load elsewhere does not delay the leader's heartbeats.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -14,6 +16,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 const THREADS: usize = 4;
 /// The name of these threads.
 const WORKER: &str = "raft";
+/// The longest wait for a worker to start. After that, only the priorities of the threads may be wrong.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shutdown timeout. Tasks that have not ended by then are abandoned.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The nice value of the threads, if the process is allowed to raise its priority.
@@ -24,7 +28,12 @@ pub(super) struct GroupRuntime(Option<Runtime>);
 
 impl GroupRuntime {
     pub(super) fn start() -> io::Result<Self> {
-        let (workers, started) = (workers::count().min(THREADS), AtomicUsize::new(0));
+        Self::with_workers(workers::count().min(THREADS))
+    }
+
+    fn with_workers(workers: usize) -> io::Result<Self> {
+        thread_local!(static HAS_PARKED: Cell<bool> = const { Cell::new(false) });
+        let (started, (parks, parked)) = (AtomicUsize::new(0), mpsc::channel());
         let normal = getpriority_process(Some(gettid()))?;
         // The runtime starts all its workers first. Each later thread is for blocking work, and begins with the
         // priority of the worker that has started it.
@@ -32,7 +41,18 @@ impl GroupRuntime {
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(workers).thread_name_fn(move || name().to_owned()).enable_all();
         builder.on_thread_start(move || set_nice(if thread::current().name() == Some(WORKER) { NICE } else { normal }));
-        builder.build().map(|runtime| Self(Some(runtime)))
+        builder.on_thread_park(move || {
+            if !HAS_PARKED.replace(true) {
+                let _ = parks.send(());
+            }
+        });
+        let runtime = builder.build()?;
+        // Tokio's threads take workers and blocking work from one queue. If blocking work arrived before all workers
+        // were running, its thread could swap roles with one that is slow to start.
+        for _ in 0..workers {
+            let _ = parked.recv_timeout(START_TIMEOUT);
+        }
+        Ok(Self(Some(runtime)))
     }
 
     pub(super) fn handle(&self) -> Option<Handle> {
@@ -88,9 +108,12 @@ mod tests {
             raise_priority();
             nice()
         });
-        let runtime = GroupRuntime::start().unwrap();
-        let handle = runtime.handle().unwrap();
-        let task = handle.spawn(async { (nice(), cairn_runtime::blocking::run(nice).await.unwrap()) });
-        assert_eq!(handle.block_on(task).unwrap(), (permitted.join().unwrap(), nice()));
+        let permitted = permitted.join().unwrap();
+        for workers in [1, THREADS].repeat(50) {
+            let runtime = GroupRuntime::with_workers(workers).unwrap();
+            let handle = runtime.handle().unwrap();
+            let task = handle.spawn(async { (nice(), cairn_runtime::blocking::run(nice).await.unwrap()) });
+            assert_eq!(handle.block_on(task).unwrap(), (permitted, nice()));
+        }
     }
 }

@@ -179,6 +179,11 @@ impl Connector {
         Self { root: Mutex::new(Some(root)), ..self }
     }
 
+    /// Returns the settings with which the client was started.
+    pub fn settings(&self) -> &MountSettings {
+        &self.settings
+    }
+
     /// Returns the inode of the mount's root directory, if it is known already.
     pub fn root(&self) -> Option<InodeId> {
         *self.root.lock()

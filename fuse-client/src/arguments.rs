@@ -97,16 +97,16 @@ pub struct Arguments {
     /// Let applications read at most this many bytes per second, such as 200M. Reads from the kernel's page cache do
     /// not count. 0 means no limit
     #[arg(long, default_value_t = 0, value_name = "RATE", help_heading = "Rate limits")]
-    #[arg(value_parser = rate_options::bytes, overrides_with = "read_limit")]
+    #[arg(value_parser = rate_options::bytes, overrides_with = "read_limit", conflicts_with = "reload")]
     pub read_limit: u64,
     /// Let applications write at most this many bytes per second, such as 100M. 0 means no limit
     #[arg(long, default_value_t = 0, value_name = "RATE", help_heading = "Rate limits")]
-    #[arg(value_parser = rate_options::bytes, overrides_with = "write_limit")]
+    #[arg(value_parser = rate_options::bytes, overrides_with = "write_limit", conflicts_with = "reload")]
     pub write_limit: u64,
     /// Let applications make at most this many changes such as create, rename, unlink and chmod per second. 0 means no
     /// limit
     #[arg(long, default_value_t = 0, value_name = "RATE", help_heading = "Rate limits")]
-    #[arg(value_parser = rate_options::operations, overrides_with = "op_limit")]
+    #[arg(value_parser = rate_options::operations, overrides_with = "op_limit", conflicts_with = "reload")]
     pub op_limit: u64,
     /// Use this directory of the cluster as the root of the mount
     #[arg(long, default_value = "/", value_name = "PATH")]
@@ -249,6 +249,8 @@ mod tests {
         let line = "cairn-mount --config=c --read-limit=1M --op-limit=2k --read-limit=2M /mnt";
         let rates = Arguments::try_parse_from(line.split(' ')).unwrap().settings().rates;
         assert_eq!(rates, Rates { read_bytes: 2 << 20, write_bytes: 0, operations: 2000 });
+        let reloads = |flag: &str| Arguments::try_parse_from(["cairn-mount", "--reload", flag, "/mnt"]).is_ok();
+        assert!(reloads("--") && !reloads("--op-limit=1"), "a reload cannot change a limit");
     }
 
     #[test]

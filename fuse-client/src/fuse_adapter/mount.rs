@@ -103,6 +103,10 @@ fn serve(
     // A handover must not begin while a notification waits for a request.
     tasks.spawn_on(overdue_pages.run(serving.clone(), move || caches.may_cache_attributes()), &runtime);
     tracing::info!(fuse_threads = thread_count(), "limits chosen for the kernel's requests");
+    if kernel.limits.is_some() {
+        let rates = serving.core().settings().rates;
+        tracing::info!(rates.read_bytes, rates.write_bytes, rates.operations, "rate limits per second; 0 means none");
+    }
     let (session, path) = (Some(session.spawn()?), path.to_owned());
     Ok(Mounted {
         session,

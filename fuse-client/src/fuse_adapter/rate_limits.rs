@@ -102,13 +102,17 @@ impl RateLimits {
         !self.state.borrow().is_dismissed
     }
 
-    /// Completes when the caller has a signal. The kernel sends no interrupt for background requests.
+    /// Completes when the caller is asked to end. If it is not visible, any interrupt counts. The kernel sends at most
+    /// one for a request, and none for a background request.
     async fn signaled(&self, waiter: &Waiter) {
         tokio::time::sleep(SHORTEST_WAIT).await;
-        tokio::select! {
-            () = self.until(|state| state.waiting.get(&waiter.unique) == Some(&true)) => {}
-            () = waiter.task.interrupted() => {}
+        while let Some(status) = waiter.task.status() {
+            if status.is_asked_to_end() {
+                return;
+            }
+            tokio::time::sleep(SHORTEST_WAIT / 2).await;
         }
+        self.until(|state| state.waiting.get(&waiter.unique) == Some(&true)).await;
     }
 
     async fn until(&self, holds: impl FnMut(&State) -> bool) {
@@ -130,7 +134,7 @@ impl RateLimits {
         Exemption(self.clone(), resource)
     }
 
-    /// Records that the caller of a request has received a signal. The request then starts early. It does not fail,
+    /// Records that the caller of a request has received a signal. The request may then start early. It does not fail,
     /// because applications do not expect EINTR from a file.
     pub(super) fn interrupt(&self, unique: u64) {
         self.state.send_if_modified(|state| {

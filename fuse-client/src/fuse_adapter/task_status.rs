@@ -24,6 +24,13 @@ impl TaskStatus {
         u64::from_str_radix(self.field(name), 16).ok()
     }
 
+    /// Returns whether a pending signal asks the process to end. Linux turns other fatal signals into SIGKILL.
+    pub(super) fn is_asked_to_end(&self) -> bool {
+        let [own, shared, blocked] = ["SigPnd:", "ShdPnd:", "SigBlk:"].map(|name| self.mask(name).unwrap_or(0));
+        let ending = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGKILL, libc::SIGTERM];
+        ending.into_iter().any(|signal| (own | shared) & !blocked & (1_u64 << (signal - 1)) != 0)
+    }
+
     /// Returns the ID of the thread's process.
     pub(super) fn process(&self) -> Option<u32> {
         self.numbers("Tgid:").next()
@@ -53,6 +60,12 @@ impl TaskStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn neither_a_timer_nor_a_blocked_signal_asks_a_process_to_end() {
+        let texts = ["SigPnd: 100", "ShdPnd: 2", "ShdPnd: 2000", "ShdPnd: 2\nSigBlk: 2"];
+        assert_eq!(texts.map(|text| TaskStatus(text.to_owned()).is_asked_to_end()), [true, true, false, false]);
+    }
 
     #[test]
     fn the_ids_the_groups_and_the_capabilities_are_found() {

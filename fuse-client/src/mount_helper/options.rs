@@ -88,6 +88,9 @@ impl Options {
             if options.take(option) || sloppy {
                 continue;
             }
+            if VALUES.contains(&option.replace('_', "-").as_str()) {
+                return Err(format!("the option {option:?} needs a value; write {option}=VALUE"));
+            }
             return Err(format!(
                 "the option {option:?} is not known; the supported options are ro, rw, noatime, strictatime, \
                  nodiratime, lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, nocache, \
@@ -250,6 +253,6 @@ mod tests {
         let refused = Options::parse(&list, false).unwrap_err();
         assert!(refused.contains("\"vers=4\"") && refused.contains("call-timeout-s=…"), "{refused}");
         assert!(Options::parse(&list, true).unwrap().read_only);
-        assert!(Options::parse(&["metadata".to_owned()], false).is_err(), "without its value");
+        assert!(Options::parse(&["metadata".to_owned()], false).unwrap_err().contains("needs a value"));
     }
 }

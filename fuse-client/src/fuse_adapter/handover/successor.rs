@@ -211,7 +211,7 @@ impl Offered {
                 (None, Vec::new(), true)
             }
         };
-        let (kernel, snapshots) = (Arc::<Kernel>::default(), Arc::<SnapshotTree>::default());
+        let (kernel, snapshots) = (Arc::new(Kernel::new(connector.settings().rates)), Arc::<SnapshotTree>::default());
         let starting = tokio::time::timeout(SUCCESSOR_TIMEOUT, self.start_core(connector, record, &kernel, &snapshots));
         let (core, leftovers) = starting.await.map_err(|_| {
             io::Error::other("the cluster has not granted a session in time; check it with 'cairnctl status'")

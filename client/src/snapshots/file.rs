@@ -72,6 +72,11 @@ impl SnapshotFile {
         Self { snapshot, inode, size, version, extents, streams, confirmed }
     }
 
+    /// Returns the length of the file.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
     /// Returns the snapshot, and the number of the file without a tag.
     pub fn origin(&self) -> (SnapshotId, InodeId) {
         (self.snapshot, self.inode)

@@ -67,7 +67,11 @@ fn a_delayed_read_does_not_time_out_and_blocks_no_handover_signal_or_unmount() {
     assert!(reader.try_wait().expect("wait").is_none_or(|status| status.success()));
     drop(reader);
 
+    write_synced(cluster.mount(1).join("tiny"), "x");
     let (mut killed, mut remaining) = (slow_reader(&file), slow_reader(&file));
+    // Only the bytes that exist count, so this read does not wait behind the large ones.
+    let tiny = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(mount.point().join("tiny"));
+    assert_eq!(tiny.and_then(|tiny| tiny.read_at(&mut vec![0; MIB], 0)).expect("read"), 1);
     assert!(signal(killed.pid(), Signal::KILL));
     killed.exit(BOUND);
     assert!(remaining.try_wait().expect("wait").is_none(), "the successor has no limit");
@@ -84,18 +88,15 @@ fn a_recall_does_not_wait_for_the_pages_of_delayed_requests() {
     let flags = [endpoint.as_str(), "--read-limit=64K", "--write-limit=64K"];
     let mount = OwnMount::nearby(&cluster, "limited", &cluster.config("mount1"), &flags);
     let (read, written) = (mount.point().join("read"), open(&mount.point().join("written")));
-    // One request of this size delays the next one by almost 16 s.
-    let mut large = vec![2; MIB - 8192];
-    written.write_all_at(&large, 0).expect("write");
-    beside(libc::SYS_pwrite64, &|| written.write_all_at(b"end", MIB as u64 + 1).expect("write"), &|| {
-        assert!(fs::read(cluster.mount(1).join("written")).expect("read").starts_with(&large));
+    // This write takes 8 s at the limit, and its last page stays locked.
+    let large = vec![2; MIB / 2 + 1];
+    beside(libc::SYS_pwrite64, &|| written.write_all_at(&large, 0).expect("write"), &|| {
+        assert!(large.starts_with(&fs::read(cluster.mount(1).join("written")).expect("read")));
     });
-    assert!(fs::read(cluster.mount(1).join("written")).expect("read").ends_with(b"end"));
+    assert!(fs::read(cluster.mount(1).join("written")).expect("read") == large);
 
-    let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&read).expect("open");
-    direct.read_exact_at(&mut large, 0).expect("read");
     let cached = File::open(&read).expect("open");
-    beside(libc::SYS_pread64, &|| cached.read_exact_at(&mut [0], MIB as u64).expect("read"), &|| {
+    beside(libc::SYS_pread64, &|| cached.read_exact_at(&mut vec![0; MIB / 8], MIB as u64).expect("read"), &|| {
         let other = open(&cluster.mount(1).join("read"));
         other.write_all_at(&[3], 0).and_then(|()| other.sync_all()).expect("write");
     });
@@ -112,7 +113,7 @@ fn a_read_beside_a_delayed_write_sees_the_change_of_another_client() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let mount = OwnMount::with_flags(&cluster, "limited", &["--write-limit=64K"]);
     let file = open(&mount.point().join("file"));
-    file.write_all_at(&vec![1; MIB - 8192], 0).expect("write");
+    file.write_all_at(&[1; 4096], 0).expect("write");
     let other = open(&cluster.mount(1).join("file"));
     let change_and_read = |value: u8| {
         let mut byte = [0];
@@ -120,7 +121,9 @@ fn a_read_beside_a_delayed_write_sees_the_change_of_another_client() {
         assert_eq!(byte, [value]);
     };
     change_and_read(2);
-    beside(libc::SYS_pwrite64, &|| file.write_all_at(b"end", MIB as u64).expect("write"), &|| change_and_read(3));
+    beside(libc::SYS_pwrite64, &|| file.write_all_at(&vec![1; MIB / 2], MIB as u64).expect("write"), &|| {
+        change_and_read(3)
+    });
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::quantity;
 
 /// The lowest limit on bytes. A smaller number most likely lacks its unit.
-const MIN_KIB: u64 = 64;
+const MIN_BYTES: u64 = 64_000;
 
 /// The rate limits of a mount, each for one second. 0 means that there is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,16 +20,21 @@ pub struct Rates {
 pub fn bytes(text: &str) -> Result<u64, String> {
     let size = text.strip_suffix("/s").unwrap_or(text);
     let rate = quantity::bytes(size).or_else(|| quantity::parse(size.strip_suffix('B')?, 1000));
-    rate.filter(|rate| *rate == 0 || *rate >= MIN_KIB << 10).ok_or_else(|| {
-        format!("expected at least {MIN_KIB}K bytes (not bits) per second, such as 200M or 1.5G, or 0 for no limit")
+    rate.filter(|rate| is_zero(text) || *rate >= MIN_BYTES).ok_or_else(|| {
+        "expected from 64KB to 16000P bytes (not bits) per second, such as 200M or 1.5G, or 0 for no limit".to_owned()
     })
+}
+
+/// A fraction that is rounded down to 0 must not switch a limit off.
+fn is_zero(text: &str) -> bool {
+    !text.contains(|digit: char| ('1'..='9').contains(&digit))
 }
 
 /// Parses a number of operations per second.
 pub fn operations(text: &str) -> Result<u64, String> {
     let number = text.strip_suffix("/s").unwrap_or(text);
     // In Kubernetes, `500m` means one half.
-    let rate = quantity::parse(number, 1000).filter(|_| !number.ends_with('m'));
+    let rate = quantity::parse(number, 1000).filter(|rate| (*rate > 0 || is_zero(text)) && !number.ends_with('m'));
     rate.ok_or_else(|| "expected a whole number per second, such as 500 or 2k, or 0 for no limit".to_owned())
 }
 
@@ -40,11 +45,11 @@ mod tests {
     #[test]
     fn rates_are_accepted_in_their_usual_spellings() {
         assert_eq!(["200M", "200m", "200Mi", "200MiB/s", "200M/s"].map(|text| bytes(text).unwrap()), [200 << 20; 5]);
-        assert_eq!(["0", "64K", "1.5G", "2MB/s"].map(|text| bytes(text).unwrap()), [0, 65_536, 3 << 29, 2_000_000]);
-        for text in ["", "200", "65535", "-1M", "100Mb", "100Mbit", "1Gbps", "1M/h", "99999999P"] {
+        assert_eq!(["0", "64KB", "1.5G", "2MB/s"].map(|text| bytes(text).unwrap()), [0, 64_000, 3 << 29, 2_000_000]);
+        for text in ["", "200", "63999", "0.0001K", "-1M", "100Mb", "100Mbit", "1Gbps", "1M/h", "99999999P"] {
             assert!(bytes(text).unwrap_err().contains("such as 200M"), "{text}");
         }
         assert_eq!(["0", "1", "500/s", "2.5k"].map(|text| operations(text).unwrap()), [0, 1, 500, 2500]);
-        assert!(["", "0.5", "-1", "500m", "many"].into_iter().all(|text| operations(text).is_err()));
+        assert!(["", "0.5", "0.0001k", "-1", "500m", "many"].into_iter().all(|text| operations(text).is_err()));
     }
 }

@@ -39,18 +39,22 @@ impl FuseAdapter {
     }
 
     /// Charges a READ, which may fill the pages of a live file. Returns whether it is delayed, and a function that takes
-    /// the length of the result.
+    /// the length of the result. `rest` returns the number of bytes up to the known end of the file, at which the kernel
+    /// does not cut a direct read.
     pub(super) fn limit_read(
         &self,
         request: &Request,
         (handle, pages): (FileHandle, Option<InodeId>),
         size: u32,
+        rest: &dyn Fn() -> u64,
     ) -> (bool, impl FnOnce(usize) + Send + use<>) {
         let blocks = pages.map(|inode| [Resource::Pages(inode), Resource::Handle(handle.0)]);
         let limits = self.kernel.limits.clone();
+        let size = if limits.is_some() { rest().min(u64::from(size)) as u32 } else { size };
         let settle = move |length: usize| {
             if let Some(bucket) = limits.as_ref().and_then(|limits| limits.bucket(Limit::Read)) {
                 bucket.refund(size.saturating_sub(length as u32));
+                bucket.overdraw((length as u32).saturating_sub(size));
             }
         };
         (self.charge(request, Limit::Read, size, blocks.as_slice().as_flattened()), settle)

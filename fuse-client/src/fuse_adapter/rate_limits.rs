@@ -166,13 +166,13 @@ mod tests {
     /// Returns limits under which every read waits for an hour.
     fn exhausted() -> Arc<RateLimits> {
         let limits = RateLimits::new(Rates { read_bytes: 1, ..Rates::default() }).unwrap();
-        assert!(limits.bucket(Limit::Read).unwrap().try_take(3600));
+        assert!(limits.bucket(Limit::Read).unwrap().try_take(1));
         limits
     }
 
     fn read(limits: &Arc<RateLimits>, unique: u64) -> JoinHandle<bool> {
         let waiter = Waiter { unique, task: CallerTask::of(0), blocks: vec![Resource::Pages(InodeId(unique))] };
-        tokio::spawn(limits.clone().wait(Limit::Read, 1, waiter))
+        tokio::spawn(limits.clone().wait(Limit::Read, 3600, waiter))
     }
 
     async fn started(reads: &[JoinHandle<bool>]) -> Vec<usize> {

@@ -190,7 +190,8 @@ impl fuser::Filesystem for FuseAdapter {
     ) {
         let (begun, measured) = (self.begun(req), load::take());
         let (core, fills_pages) = (self.core(), !goes_past_pages(lock_owner));
-        let (is_delayed, settle) = self.limit_read(req, (fh, fills_pages.then(|| inode(ino))), size);
+        let rest = || core.handle(fh.0).map_or(0, |handle| handle.file().lock().shown_size().saturating_sub(offset));
+        let (is_delayed, settle) = self.limit_read(req, (fh, fills_pages.then(|| inode(ino))), size, &rest);
         if fills_pages {
             core.reads_into_pages(inode(ino));
         }

@@ -79,7 +79,8 @@ impl FuseAdapter {
     }
 
     pub(super) fn read_snapshot_file(&self, req: &Request, fh: FileHandle, offset: u64, size: u32, reply: ReplyData) {
-        let (_, settle) = self.limit_read(req, (fh, None), size);
+        let rest = || self.snapshots.file(fh.0).map_or(0, |file| file.size().saturating_sub(offset));
+        let (_, settle) = self.limit_read(req, (fh, None), size, &rest);
         let (serving, file, request) = (self.serving.clone(), self.snapshots.file(fh.0), RequestId::random());
         let work = async move { file?.read(serving.ready().await?.snapshots(), request, offset, size).await };
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.

@@ -1,5 +1,5 @@
-//! Spreads requests over time so that they keep to one rate. A request starts as soon as the earlier ones are paid for,
-//! so it may be larger than the bucket.
+//! Spreads requests over time so that they keep to one rate. A request pays in installments, and starts with its last
+//! one. It thus waits for its own bytes, and leaves little for the next request to wait for.
 
 use std::time::Duration;
 
@@ -10,6 +10,8 @@ use tokio::time::Instant;
 const BURST: Duration = Duration::from_millis(100);
 /// The most time by which requests that could not wait delay the others.
 const MAX_DEBT: Duration = Duration::from_secs(1);
+/// A request up to this amount does not wait until the larger ones ahead of it have started.
+const SMALL: u32 = 64 << 10;
 
 /// One rate limit.
 #[derive(Debug)]
@@ -17,28 +19,45 @@ pub(super) struct TokenBucket {
     per_second: u64,
     /// The time at which the next request may start.
     next: Mutex<Instant>,
-    /// The waiting requests get this lock in their order of arrival.
+    /// The installments get this lock in their order of arrival.
     queue: tokio::sync::Mutex<()>,
+    /// Large requests pay one after another. Otherwise none would start until all were almost paid for.
+    large: tokio::sync::Mutex<()>,
 }
 
 impl TokenBucket {
     /// Returns `None` for a rate of 0, which means that there is no limit.
     pub(super) fn new(per_second: u64) -> Option<Self> {
-        (per_second > 0).then(|| Self { per_second, next: Mutex::new(Instant::now()), queue: Default::default() })
+        let (queue, large) = Default::default();
+        (per_second > 0).then(|| Self { per_second, next: Mutex::new(Instant::now()), queue, large })
     }
 
     /// Charges a request if it need not wait.
     pub(super) fn try_take(&self, amount: u32) -> bool {
         let mut next = self.next.lock();
-        let is_due = *next <= Instant::now() && self.queue.try_lock().is_ok();
+        let is_due = amount <= self.installment() && *next <= Instant::now() && self.queue.try_lock().is_ok();
         if is_due {
             *next = self.after(*next, amount);
         }
         is_due
     }
 
-    /// Waits until a request may start, and charges it. A canceled wait costs nothing.
-    pub(super) async fn take(&self, amount: u32) {
+    /// Waits until a request may start, and charges it.
+    pub(super) async fn take(&self, mut amount: u32) {
+        let _turn = if amount > SMALL { Some(self.large.lock().await) } else { None };
+        while amount > self.installment() {
+            self.pay(self.installment()).await;
+            amount -= self.installment();
+        }
+        self.pay(amount).await;
+    }
+
+    /// Returns the amount for a tenth of a second.
+    fn installment(&self) -> u32 {
+        u32::try_from(self.per_second.div_ceil(10)).unwrap_or(u32::MAX)
+    }
+
+    async fn pay(&self, amount: u32) {
         let _first = self.queue.lock().await;
         let mut due = *self.next.lock();
         while Instant::now() < due {
@@ -73,7 +92,8 @@ impl TokenBucket {
 
 #[cfg(test)]
 mod tests {
-    use futures::future::join_all;
+    use futures::FutureExt;
+    use futures::future::{join, join_all};
 
     use super::*;
 
@@ -87,8 +107,19 @@ mod tests {
     async fn the_rate_holds_for_small_and_large_requests() {
         for amount in [1, 100, 20_000] {
             let bucket = TokenBucket::new(4000).unwrap();
-            let requests = (0..=20_000 / amount).map(|_| bucket.take(amount));
-            assert_eq!(tenths_of_seconds(join_all(requests)).await, 50, "{amount}");
+            let requests = (0..20_000 / amount).map(|_| bucket.take(amount));
+            assert_eq!(tenths_of_seconds(join_all(requests).then(|_| bucket.take(0))).await, 50, "{amount}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_request_waits_for_its_own_bytes_and_only_small_ones_overtake_it() {
+        for (amount, expected) in [(1, (99, 2)), (SMALL, (100, 2)), (SMALL + 1, (99, 101))] {
+            let bucket = TokenBucket::new(u64::from(10 * SMALL)).unwrap();
+            assert!(!bucket.try_take(SMALL + 1) && bucket.try_take(SMALL));
+            bucket.refund(SMALL);
+            let [large, other] = [100 * SMALL, amount].map(|amount| tenths_of_seconds(bucket.take(amount)));
+            assert_eq!(join(large, other).await, expected, "{amount}");
         }
     }
 
@@ -108,8 +139,8 @@ mod tests {
             bucket.overdraw(debt);
             assert_eq!(tenths_of_seconds(bucket.take(0)).await, expected);
         }
-        assert!(bucket.try_take(500));
-        let refunded = futures::future::join(bucket.take(1), async { bucket.refund(497) });
+        bucket.overdraw(10);
+        let refunded = join(bucket.take(1), async { bucket.refund(7) });
         assert_eq!(tenths_of_seconds(refunded).await, 3);
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod configured_timeouts;
 pub(crate) mod context;
 pub(crate) mod defrag;
 pub(crate) mod gc;
+pub(crate) mod large_batches;
 pub(crate) mod leadership;
 pub(crate) mod options;
 pub(crate) mod planner;

@@ -29,6 +29,7 @@ use super::{
 };
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken, require_session};
+use crate::leader::large_batches;
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
 use crate::leader::sessions::mutation_fence::WaitLimit;
@@ -67,7 +68,13 @@ pub(super) async fn handle(
         Some(session) => WaitLimit::or_parked(&leader, deadline, (session, wake_ticket(incoming.request))),
         None => WaitLimit::until(deadline),
     };
-    match serve(context, &leader, (peer, grant), incoming, &wait_limit, message).await {
+    let large_batch = large_batches::stamp_of(&message);
+    let serving = std::pin::pin!(serve(context, &leader, (peer, grant), incoming, &wait_limit, message));
+    let result = match large_batch {
+        Some(stamp) => context.large_batches.serve_once((peer.name.as_str(), incoming.request, stamp), serving).await,
+        None => serving.await,
+    };
+    match result {
         Ok(reply) => with_root(grant.folder, || Answer::message(&reply)),
         Err(_) if wait_limit.is_parked() => Answer::message(&MetadataReply::Busy),
         // The client discards or replays its changes when it is told that its session has ended. A leader without a

@@ -20,6 +20,7 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use super::unsent_inodes;
 use crate::errors::{forbidden, internal};
 use crate::leader::context::{Context, broken};
+use crate::leader::large_batches;
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::namespace::access;
@@ -70,11 +71,24 @@ async fn decide_apart(
     message: &mut MetadataRequest,
     hides_absent: bool,
 ) -> Result<Vec<InodeId>, ServiceError> {
-    let view = context.group.view();
     let has_several = matches!(message, MetadataRequest::Mutate { mutation: Mutation::Batch { operations }, .. } if operations.len() > 1);
     if !has_several || admission.grant == Grant::ALL {
-        return decide(&*view, leader, admission, message, hides_absent);
+        return decide(&*context.group.view(), leader, admission, message, hides_absent);
     }
+    // A retry that has missed the response to its batch must not wait again, or it could miss the next one too.
+    let must_wait = match large_batches::stamp_of(message) {
+        Some(stamp) => !access::was_applied(&*context.group.view(), &stamp).map_err(broken)?,
+        None => false,
+    };
+    let _permit = match must_wait {
+        true => tokio::select! {
+            biased;
+            () = leader.ended() => return Err(ServiceError::NotLeader { leader: None }),
+            permit = context.large_batches.checks.acquire() => permit.ok(),
+        },
+        false => None,
+    };
+    let view = context.group.view();
     let placeholder = MetadataRequest::Rights { session: admission.session };
     let (leader, mut own) = (leader.clone(), (admission.clone(), std::mem::replace(message, placeholder)));
     let check = move || (decide(&*view, &leader, &mut own.0, &mut own.1, hides_absent), own);

@@ -14,7 +14,6 @@ use super::access::audit_trail::AuditTrail;
 use super::access::joining_authority::JoiningAuthority;
 use super::access::list_cache::AccessLists;
 use super::cluster::data_directory::DataDirectory;
-use super::large_batches::LargeBatches;
 use super::options::ServiceOptions;
 use super::read_queue::ReadQueue;
 use super::replication::table_cache::TableCache;
@@ -40,7 +39,6 @@ pub(crate) struct Context {
     pub(crate) long_queries: ReadQueue,
     /// The reads of snapshots, holds and usage. No page limits their work, so queries must not wait behind them.
     pub(crate) unbounded_reads: ReadQueue,
-    pub(crate) large_batches: LargeBatches,
     pub(crate) access_lists: Arc<AccessLists>,
     /// The certificates that are reported to administrators. A simulated server has no certificates.
     pub(crate) certificates: OnceLock<KnownCertificates>,
@@ -70,7 +68,6 @@ impl Context {
             table,
             long_queries,
             unbounded_reads,
-            large_batches: LargeBatches::for_this_runtime(),
             access_lists,
             certificates,
             audit,

@@ -17,6 +17,7 @@ use super::cluster::second_group::SecondGroup;
 use super::context::{Context, broken};
 use super::defrag::progress::DefragProgress;
 use super::gc::collection::Collection;
+use super::large_batches::LargeBatches;
 use super::recent_reports::RecentReports;
 use super::replication::chunk_server_registry::ChunkServerRegistry;
 use super::replication::conversion_progress::ConversionProgress;
@@ -79,6 +80,8 @@ pub(crate) struct Leader {
     /// Clients that are being asked whether they still hold a lock.
     pub(crate) release_checks: ReleaseChecks,
     pub(crate) turns: TurnQueues,
+    /// The large batches that are being handled.
+    pub(crate) large_batches: LargeBatches,
     /// The requests whose clients have been told to wait for a wake.
     pub(crate) parked: ParkedRequests,
     /// A task holds this lock while it decides that a session expires, is evicted or is resumed.
@@ -137,6 +140,7 @@ impl Leader {
             locks: LockWaits::default(),
             release_checks: ReleaseChecks::default(),
             turns: TurnQueues::default(),
+            large_batches: LargeBatches::for_this_runtime(),
             parked: ParkedRequests::default(),
             transitions: Mutex::default(),
             last_served: LastServed::default(),
@@ -193,6 +197,11 @@ impl Leader {
     /// Signals that this server is no longer the leader.
     fn close(&self) {
         self.closed.send_replace(true);
+    }
+
+    /// Returns whether this term is over. The server may be the leader again in a later one.
+    pub(crate) fn has_ended(&self) -> bool {
+        *self.closed.borrow()
     }
 
     /// Waits until this server is no longer the leader.

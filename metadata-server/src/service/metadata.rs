@@ -71,7 +71,7 @@ pub(super) async fn handle(
     let large_batch = large_batches::stamp_of(&message);
     let serving = std::pin::pin!(serve(context, &leader, (peer, grant), incoming, &wait_limit, message));
     let result = match large_batch {
-        Some(stamp) => context.large_batches.serve_once((peer.name.as_str(), incoming.request, stamp), serving).await,
+        Some(stamp) => leader.large_batches.serve_once((peer.name.as_str(), incoming.request, stamp), serving).await,
         None => serving.await,
     };
     match result {

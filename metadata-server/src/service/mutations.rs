@@ -271,6 +271,10 @@ async fn propose(
 ) -> Result<(MutationFence, Outcome), ServiceError> {
     let (context, leader) = (context.clone(), leader.clone());
     let proposing = cairn_runtime::task::spawn(async move {
+        // The fence protects nothing in a later term, which has another lease table.
+        if leader.has_ended() {
+            return Err(ServiceError::NotLeader { leader: None });
+        }
         let outcome = context.group.propose(request, action).await;
         if let Some(audited) = audited {
             audited.end(&context, &outcome);

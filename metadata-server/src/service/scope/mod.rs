@@ -84,7 +84,7 @@ async fn decide_apart(
         true => tokio::select! {
             biased;
             () = leader.ended() => return Err(ServiceError::NotLeader { leader: None }),
-            permit = context.large_batches.checks.acquire() => permit.ok(),
+            permit = leader.large_batches.checks.acquire() => permit.ok(),
         },
         false => None,
     };

@@ -1,7 +1,7 @@
 //! The resources that request handlers and background tasks share: the Raft group, the transport, the clock and the
 //! options.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use cairn_net::identity::KnownCertificates;
 use cairn_net::transport::Transport;
@@ -35,8 +35,9 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: ServiceOptions,
     pub(crate) table: TableCache,
-    /// The queries that read too much for a thread that handles requests.
-    pub(crate) long_queries: ReadQueue,
+    /// The queries that read too much for a thread that handles requests. The first of them creates the queue, whose
+    /// size must follow the runtime of the requests and not that of the workers.
+    pub(crate) long_queries: LazyLock<ReadQueue>,
     /// The reads of snapshots, holds and usage. No page limits their work, so queries must not wait behind them.
     pub(crate) unbounded_reads: ReadQueue,
     pub(crate) access_lists: Arc<AccessLists>,
@@ -59,15 +60,14 @@ impl Context {
     ) -> Self {
         let (certificates, audit, data) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
         let (table, access_lists, joining) = (TableCache::default(), Arc::default(), OnceLock::new());
-        let (long_queries, unbounded_reads) = (ReadQueue::for_this_runtime(), ReadQueue::new(UNBOUNDED_READS));
         Self {
             group,
             transport,
             clock,
             options,
             table,
-            long_queries,
-            unbounded_reads,
+            long_queries: LazyLock::new(ReadQueue::for_this_runtime),
+            unbounded_reads: ReadQueue::new(UNBOUNDED_READS),
             access_lists,
             certificates,
             audit,

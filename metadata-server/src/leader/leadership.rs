@@ -2,7 +2,7 @@
 //! timers, finds the pending repairs in the replicated state, and learns everything else from the next reports of chunk
 //! servers and clients.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use cairn_proto::ids::Incarnation;
 use cairn_proto::protocol::ServiceError;
@@ -80,8 +80,8 @@ pub(crate) struct Leader {
     /// Clients that are being asked whether they still hold a lock.
     pub(crate) release_checks: ReleaseChecks,
     pub(crate) turns: TurnQueues,
-    /// The large batches that are being handled.
-    pub(crate) large_batches: LargeBatches,
+    /// The large batches that are being handled. The first of them creates this, on the runtime of the requests.
+    pub(crate) large_batches: LazyLock<LargeBatches>,
     /// The requests whose clients have been told to wait for a wake.
     pub(crate) parked: ParkedRequests,
     /// A task holds this lock while it decides that a session expires, is evicted or is resumed.
@@ -140,7 +140,7 @@ impl Leader {
             locks: LockWaits::default(),
             release_checks: ReleaseChecks::default(),
             turns: TurnQueues::default(),
-            large_batches: LargeBatches::for_this_runtime(),
+            large_batches: LazyLock::new(LargeBatches::for_this_runtime),
             parked: ParkedRequests::default(),
             transitions: Mutex::default(),
             last_served: LastServed::default(),

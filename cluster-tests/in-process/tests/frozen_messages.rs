@@ -40,6 +40,7 @@ use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
 use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
 use cairn_proto::protocol::snapshot_changes::Location;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
+use cairn_proto::protocol::trash::{TrashAdminReply, TrashAdminRequest, TrashPressure, TrashReply, TrashRequest};
 use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::workers::WorkerState;
@@ -125,6 +126,11 @@ fn service_messages() -> Tracer {
         HoldReply,
         RestoreRequest,
         RestoreReply,
+        TrashRequest,
+        TrashReply,
+        TrashPressure,
+        TrashAdminRequest,
+        TrashAdminReply,
         LoadOrder,
         InspectRequest,
         InspectReply,
@@ -193,6 +199,7 @@ fn log_entries() -> Tracer {
         HoldMode,
         cairn_meta::namespace::command::RestoreChange,
         cairn_meta::namespace::command::Use,
+        TrashPressure,
         Action,
         Command,
         Content,

@@ -41,6 +41,7 @@ use crate::protocol::revocation::Revocation;
 use crate::protocol::slow_disks::SlowDisk;
 use crate::protocol::snapshot_health::{DirectoryHealth, SnapshotHealth};
 use crate::protocol::snapshots::{SnapshotDirectory, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotSummary};
+use crate::protocol::trash::{TrashAdminReply, TrashAdminRequest, TrashSummary};
 use crate::protocol::waiting_work::WaitingWork;
 use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::workers::{FailingWorker, WorkerStatus};
@@ -359,6 +360,8 @@ pub enum AdminRequest {
         /// The page starts after this shard.
         after: Option<BlockId>,
     },
+    /// Configures, purges or describes the trash (leader only).
+    Trash(TrashAdminRequest),
 }
 
 crate::requests! {
@@ -421,6 +424,14 @@ crate::requests! {
     V5 StoredData -> StoredData: { StoredData(stored) => stored }
     V5 WaitingWork -> Vec<WaitingWork>: { WaitingWork(work) => work }
     V5 VerifyShards -> CheckedPage: { Checked(page) => *page }
+    V5 Trash[0: TrashAdminRequest] -> TrashAdminReply: { Trash(reply) => reply }
+}
+
+crate::requests! {
+    TrashAdminRequest => TrashAdminReply within AdminRequest::Trash => AdminReply;
+    V5 Set | Exclude | Purge -> (): { Done => () }
+    V5 Exclusions -> Vec<(InodeId, Option<Vec<u8>>)>: { Exclusions(page) => page }
+    V5 Summary -> TrashSummary: { Summary(summary) => summary }
 }
 
 crate::requests! {
@@ -737,4 +748,6 @@ pub enum AdminReply {
     WaitingWork(Vec<WaitingWork>),
     /// The disks of all chunk servers.
     Disks(Vec<plan::ListedDisk>),
+    /// The outcome of a request about the trash.
+    Trash(TrashAdminReply),
 }

@@ -38,6 +38,7 @@ use crate::protocol::restores::{RestoreReply, RestoreRequest};
 use crate::protocol::resumption::{Holding, Resumed};
 use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use crate::protocol::snapshots::VisibleSnapshot;
+use crate::protocol::trash::{TrashReply, TrashRequest};
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 use crate::protocol::{FsError, Service};
 use crate::spread::Spread;
@@ -422,6 +423,13 @@ pub enum MetadataRequest {
         /// As in [`LossReport`].
         top: InodeId,
     },
+    /// Reads the trash, or restores the settings of a directory in it.
+    Trash {
+        /// The session.
+        session: SessionId,
+        /// The request.
+        request: TrashRequest,
+    },
 }
 
 crate::requests! {
@@ -484,6 +492,7 @@ crate::requests! {
         TableWithCompression(table) => TableUpdate::Whole(table.with_compression()),
         Table(None) => TableUpdate::Unchanged,
     }
+    V5 Trash[request: TrashRequest] -> Result<TrashReply, FsError>: { Trash(reply) => reply }
     V5 ReportSharedMapping -> LossReceipt: { Losses(receipt) => receipt }
 }
 
@@ -645,6 +654,9 @@ pub enum MetadataReply {
     TableChanges(Box<TableChanges>),
     /// The load, or the description of a file.
     Inspect(InspectReply),
+    // The following variants were added in cairn/5.
+    /// The outcome of a request about the trash.
+    Trash(Result<TrashReply, FsError>),
 }
 
 impl MetadataRequest {
@@ -703,6 +715,7 @@ impl MetadataRequest {
             | Self::Idle { session, .. }
             | Self::Inspect { session, .. }
             | Self::ReportLoad { session, .. }
+            | Self::Trash { session, .. }
             | Self::ReportSharedMapping { session, .. }
             | Self::Wake { session, .. }
             | Self::StillSending { session } => Some(*session),

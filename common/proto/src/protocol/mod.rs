@@ -47,6 +47,7 @@ pub mod snapshot_changes;
 pub mod snapshot_health;
 pub mod snapshots;
 mod statfs;
+pub mod trash;
 mod typed;
 mod unnested;
 mod version;

@@ -12,6 +12,7 @@ use crate::posix_acl::AclKind;
 use crate::protocol::attributes::Attributes;
 use crate::protocol::locks::{LockOwner, LockRange, LockRequest};
 use crate::protocol::publication::{Condition, Content, Publication};
+use crate::protocol::trash::TrashKey;
 use crate::protocol::unnested::unnested;
 use crate::protocol::{FsError, Versioned, WireVersion};
 
@@ -388,6 +389,19 @@ pub enum Mutation {
         /// Whether the owner also unlocks the range.
         unlock: bool,
     },
+    /// Like `CopyRange`, but the source is a removed file in the trash, and the suid and sgid bits stay. The grant must
+    /// include the user root. The mutation fails with `Stale` if the entry has expired or lies outside the grant. It
+    /// requires feature level 8, and cannot be part of a batch.
+    CopyFromTrash {
+        /// An entry of the source file.
+        source: TrashKey,
+        /// As in `CopyRange`.
+        inode: InodeId,
+        /// The offset in both files, in bytes.
+        offset: u64,
+        /// As in `CopyRange`.
+        length: u64,
+    },
 }
 
 crate::requests! {
@@ -413,6 +427,7 @@ crate::requests! {
     V3 CopyFromSnapshot -> u64: { Ranged { done, .. } => done }
     V3 Publish -> Attributes: { Node { attributes, .. } => attributes }
     V5 RetainLocks -> (): { Done => () }
+    V5 CopyFromTrash -> u64: { Ranged { done, .. } => done }
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -506,6 +521,7 @@ impl Mutation {
             | Self::SetAcl { inode, .. }
             | Self::Allocate { inode, .. }
             | Self::CopyRange { inode, .. }
+            | Self::CopyFromTrash { inode, .. }
             | Self::CopyFromSnapshot { inode, .. } => ([None, None], Some(*inode)),
             // These mutations change only registrations, leases and locks, or state that no client can have cached.
             Self::CreateUnnamed { .. }

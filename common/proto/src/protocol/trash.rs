@@ -1,0 +1,196 @@
+//! The messages with which clients read the trash, and with which administrators configure and purge it
+//! (`docs/design/trash.md`).
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::clock::Timestamp;
+use crate::ids::InodeId;
+use crate::name::Name;
+use crate::protocol::attributes::{Attributes, NodeKind};
+
+/// The longest retention time, in seconds.
+pub const MAX_KEEP_S: u64 = 3650 * 86_400;
+
+/// Identifies one removal of a name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct TrashKey {
+    /// The directory that contained the name. It may have been removed, too.
+    pub parent: InodeId,
+    /// The name.
+    pub name: Name,
+    /// The number of the removal, which is unique in the cluster. A later removal has a higher number.
+    pub id: u64,
+}
+
+/// A removed name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrashEntry {
+    /// What was removed.
+    pub key: TrashKey,
+    /// The inode that the name referred to.
+    pub inode: InodeId,
+    /// The inode's kind.
+    pub kind: NodeKind,
+    /// The time of the removal.
+    pub removed: Timestamp,
+    /// The attributes of the inode. They are `None` if it is gone for good, or survives only outside the grant.
+    pub attributes: Option<Attributes>,
+    /// Whether the inode still exists, because it has another name or is open.
+    pub survives: bool,
+    /// Whether a client had the file open for writing, so that its last writes may be missing.
+    pub may_be_incomplete: bool,
+    /// Whether the inode is a directory that had a quota, a schedule or a storage class.
+    pub has_settings: bool,
+    /// The target of a symlink, or all bytes of a file that consists of one inline extent.
+    pub contents: Option<Bytes>,
+}
+
+/// An existing directory from which names have been removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrashDirectory {
+    /// The directory.
+    pub directory: InodeId,
+    /// The names that lead to it from the top of the search.
+    pub path: Vec<Name>,
+}
+
+/// The period that the trash covers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrashPeriod {
+    /// The leader's time.
+    pub now: Timestamp,
+    /// The retention time in seconds, which is 0 while the trash is off.
+    pub keep_s: u64,
+    /// The time at which the trash was last switched on.
+    pub enabled: Option<Timestamp>,
+    /// The time of the latest removal that has expired, apart from those of short-lived files.
+    pub expired: Option<Timestamp>,
+    /// The time of the latest removal of a short-lived file that has expired.
+    pub short_lived_expired: Option<Timestamp>,
+}
+
+/// A client's request about the trash. The grant must include the user root. The error is `NotSupported` below feature
+/// level 8. It is `Stale` if the subject has expired, or if its nearest existing ancestor lies outside the grant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrashRequest {
+    /// Returns the period that the trash covers, and whether this existing directory lies in an excluded subtree.
+    Period(InodeId),
+    /// Lists the existing directories of a subtree that have entries, ordered by inode. A page may be empty.
+    Directories {
+        /// The top of the subtree, which is included.
+        top: InodeId,
+        /// The position that the previous page returned.
+        after: Option<InodeId>,
+    },
+    /// Lists the entries of an existing or a removed directory. Those of one name are adjacent, with the oldest first.
+    Entries {
+        /// The directory.
+        directory: InodeId,
+        /// If given, only the entries with this name are returned.
+        name: Option<Name>,
+        /// The position that the previous page returned.
+        after: Option<TrashKey>,
+    },
+    /// Reads the extended attributes of an inode.
+    Xattrs {
+        /// An entry of the inode.
+        entry: TrashKey,
+        /// The name of the last extended attribute on the previous page.
+        after: Option<Bytes>,
+    },
+    /// Gives a directory those settings of a removed directory that it lacks. The grant must allow writing. The error
+    /// is `NotFound` unless the copy lies strictly below the granted directory.
+    CopySettings {
+        /// The removed directory.
+        original: TrashKey,
+        /// The copy.
+        copy: InodeId,
+    },
+}
+
+crate::requests! {
+    TrashRequest => TrashReply;
+    V5 Period -> (TrashPeriod, bool): { Period(period, is_excluded) => (period, is_excluded) }
+    V5 Directories -> (Vec<TrashDirectory>, Option<InodeId>): { Directories(page, next) => (page, next) }
+    V5 Entries -> (Vec<TrashEntry>, Option<TrashKey>): { Entries(page, next) => (page, next) }
+    V5 Xattrs -> (Vec<(Bytes, Bytes)>, bool): { Xattrs(page, more) => (page, more) }
+    V5 CopySettings -> (): { Done => () }
+}
+
+/// The response to a [`TrashRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrashReply {
+    /// The request succeeded and has no result.
+    Done,
+    /// The period, and whether the directory is excluded.
+    Period(TrashPeriod, bool),
+    /// A page of directories, and the position of the next page if there is one.
+    Directories(Vec<TrashDirectory>, Option<InodeId>),
+    /// A page of entries, and the position of the next page if there is one.
+    Entries(Vec<TrashEntry>, Option<TrashKey>),
+    /// A page of names and values that includes the ACLs and is ordered by name, and whether more follow.
+    Xattrs(Vec<(Bytes, Bytes)>, bool),
+}
+
+/// An administrator's request about the trash. Changes need feature level 8.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrashAdminRequest {
+    /// Sets the retention time, also for the existing entries.
+    Set {
+        /// The time in seconds, at most [`MAX_KEEP_S`]. With 0, the trash is off and all entries expire.
+        keep_s: u64,
+    },
+    /// Decides whether later removals in a subtree bypass the trash.
+    Exclude {
+        /// The absolute path of a directory.
+        path: Vec<u8>,
+        /// Whether to add the exclusion or to remove it.
+        excluded: bool,
+    },
+    /// Lists the excluded directories, ordered by inode. An empty page is the last.
+    Exclusions {
+        /// The last directory of the previous page.
+        after: Option<InodeId>,
+    },
+    /// Destroys up to `MAX_LEASES_PER_MESSAGE` entries in the given order, and ignores those that do not exist. The
+    /// contents of a directory must come before the directory.
+    Purge(Vec<TrashKey>),
+    /// Returns the totals. It needs no quorum.
+    Summary,
+}
+
+/// The response to a [`TrashAdminRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrashAdminReply {
+    /// The request succeeded and has no result.
+    Done,
+    /// Directories with their absolute paths. A path is `None` if the directory is nested too deeply.
+    Exclusions(Vec<(InodeId, Option<Vec<u8>>)>),
+    /// The totals.
+    Summary(TrashSummary),
+}
+
+/// Why entries expire before their time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrashPressure {
+    /// The trash has too many entries.
+    Entries,
+    /// Writes or repairs need the space.
+    Space,
+}
+
+/// What the trash holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrashSummary {
+    /// The period that it covers.
+    pub period: TrashPeriod,
+    /// The number of removed names.
+    pub entries: u64,
+    /// The allocated bytes of the removed files, before replication and deduplication.
+    pub bytes: u64,
+    /// The time of the oldest removal.
+    pub oldest: Option<Timestamp>,
+    /// When entries last expired before their time, and why.
+    pub early_expiry: Option<(Timestamp, TrashPressure)>,
+}

@@ -1,5 +1,6 @@
 //! The help texts of the six programs, and the reference page that is generated from those of `cairnctl`.
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use clap::{Arg, Command, CommandFactory};
@@ -10,7 +11,9 @@ use cairn_cluster_tests::harness::{repository, write_to_repository};
 const MAX_OPTIONS_PER_HEADING: usize = 6;
 /// The reference describes these options once, as `cairnctl status` has them.
 const COMMON_OPTIONS: [&str; 3] = ["json", "config", "data"];
-const ARGUMENTS_HEADER: &str = "| argument | default | meaning |\n|---|---|---|\n";
+
+/// Maps the list item of each option that the reference has described to the words that refer to its section.
+type Described = BTreeMap<String, String>;
 
 fn programs() -> [Command; 6] {
     [
@@ -96,57 +99,63 @@ fn options_are_grouped_and_state_their_defaults() {
     }
 }
 
-/// Formats the table row of an argument.
-fn row(arg: &Arg) -> String {
-    let mut meaning = arg.get_help().map(ToString::to_string).unwrap_or_default();
-    let mut default = if arg.is_required_set() { "required".to_owned() } else { String::new() };
-    if let Some((before, stated)) = meaning.clone().split_once(" [default: ") {
-        (meaning, default) = (before.to_owned(), stated.trim_end_matches(']').to_owned());
-    }
-    if !arg.get_action().takes_values() {
-        default = "off".to_owned();
-    } else if let Some(value) = arg.get_default_values().first() {
-        default = format!("`{}`", value.display());
+/// Formats the list item of an argument. The usage line shows whether it is required.
+fn item(arg: &Arg) -> String {
+    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    let (meaning, stated) = help.split_once(" [default: ").unwrap_or((help.as_str(), ""));
+    let default = match arg.get_default_values().first() {
+        Some(value) => format!("`{}`", value.display()),
+        None => stated.trim_end_matches(']').to_owned(),
+    };
+    let mut text = format!("- `{arg}`: {}.", meaning.trim_end_matches('.'));
+    if arg.get_action().takes_values() && !matches!(default.as_str(), "" | "none") {
+        text += &format!(" Default: {default}.");
     }
     for value in arg.get_possible_values() {
-        meaning += &value.get_help().map(|help| format!("<br>`{}`: {help}", value.get_name())).unwrap_or_default();
+        text += &value.get_help().map(|help| format!("\n  - `{}`: {help}", value.get_name())).unwrap_or_default();
     }
-    format!("| `{arg}` | {default} | {meaning} |\n")
+    text + "\n"
 }
 
-/// Formats the arguments of a command. Those whose rows are among the `common` ones are only named.
-fn argument_list(command: &Command, common: &[String]) -> String {
+fn link(label: &str, path: &str) -> String {
+    format!("[`{label}`](#{})", path.replace(' ', "-"))
+}
+
+/// Formats the arguments of a command. An option that an earlier section has described is only named.
+fn argument_list(path: &str, command: &Command, described: &mut Described) -> String {
     let mut sorted: Vec<_> = arguments(command).collect();
     sorted.sort_by_key(|arg| (!arg.is_positional(), arg.get_help_heading()));
-    let (named, described): (Vec<_>, Vec<_>) = sorted.into_iter().partition(|arg| common.contains(&row(arg)));
-    let mut text = String::new();
-    if !described.is_empty() {
-        text += &format!("\n{ARGUMENTS_HEADER}{}", described.into_iter().map(row).collect::<String>());
+    let here = format!("As for {}", link(path.trim_start_matches("cairnctl "), path));
+    let (mut text, mut repeated) = (String::new(), BTreeMap::<String, Vec<String>>::new());
+    for arg in sorted {
+        let place = described.entry(item(arg)).or_insert_with(|| here.clone());
+        match arg.get_long() {
+            Some(name) if *place != here => repeated.entry(place.clone()).or_default().push(format!("`--{name}`")),
+            _ => text += &item(arg),
+        }
     }
-    if !named.is_empty() {
-        let names: Vec<_> = named.iter().filter_map(|arg| arg.get_long()).map(|name| format!("`--{name}`")).collect();
-        text += &format!("\n[Common options](#common-options): {}\n", names.join(", "));
+    for (place, names) in repeated {
+        text += &format!("- {place}: {}\n", names.join(", "));
     }
     text
 }
 
 /// Formats the section of a command.
-fn section(path: &str, command: &Command, common: &[String]) -> String {
+fn section(path: &str, command: &Command, described: &mut Described) -> String {
     let mut text = format!("{} {path}\n\n", "#".repeat(path.split(' ').count()));
     let about = command.get_long_about().or(command.get_about()).expect("a description").to_string();
     text += &format!("{}.\n\n", about.trim_end_matches('.'));
     if command.has_subcommands() {
-        text += "| command | purpose |\n|---|---|\n";
-        for next in subcommands(command) {
-            let (name, about) = (next.get_name(), next.get_about().expect("a description"));
-            text += &format!("| [`{name}`](#{}-{name}) | {about} |\n", path.replace(' ', "-"));
-        }
+        let names = subcommands(command).map(Command::get_name);
+        let links: Vec<_> = names.map(|name| link(name, &format!("{path} {name}"))).collect();
+        text += &format!("Commands: {}\n", links.join(", "));
     } else {
         let usage = command.clone().render_usage().to_string();
-        text += &format!("```text\n{usage}\n```\n{}", argument_list(command, common));
+        text += &format!("`{}`\n\n{}", usage.trim_start_matches("Usage: "), argument_list(path, command, described));
     }
     let examples = example_lines(command);
-    if !examples.is_empty() {
+    let adds_to_usage = |line: &str| line.starts_with("cairnctl") && line.trim_end_matches(" --json") != path;
+    if examples.iter().map(String::as_str).any(adds_to_usage) {
         text += &format!("\n```sh\n{}\n```\n", examples.join("\n"));
     }
     text
@@ -158,9 +167,11 @@ fn the_cairnctl_reference_is_up_to_date() {
     let commands = all_commands(&cairn_control::command());
     let (_, status) = commands.iter().find(|(path, _)| path == "cairnctl status").expect("the command");
     let option = |name| arguments(status).find(|arg| arg.get_long() == Some(name)).expect("a common option");
-    let common = COMMON_OPTIONS.map(option).map(row);
-    let mut sections: Vec<_> = commands.iter().map(|(path, command)| section(path, command, &common)).collect();
-    sections.insert(1, format!("## Common options\n\n{ARGUMENTS_HEADER}{}", common.concat()));
+    let common = COMMON_OPTIONS.map(option).map(item);
+    let mut described =
+        Described::from(common.clone().map(|text| (text, "[Common options](#common-options)".to_owned())));
+    let mut sections: Vec<_> = commands.iter().map(|(path, command)| section(path, command, &mut described)).collect();
+    sections.insert(1, format!("## Common options\n\n{}", common.concat()));
     let page = format!("<!-- Generated from the help texts. To update it, run: {REGENERATE} -->\n\n");
     let (page, file) = (page + &sections.join("\n"), repository("docs/cairnctl.md"));
     if std::env::var_os("CAIRN_WRITE_REFERENCE").is_some() {

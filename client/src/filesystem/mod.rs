@@ -360,6 +360,11 @@ impl Filesystem {
         self.cache.pages().reads_into_pages(inode);
     }
 
+    /// Records that such a READ waits for a rate limit, until the result is dropped.
+    pub fn delay_read(&self, inode: InodeId) -> impl Send + Sync + use<> {
+        self.cache.pages().read_is_delayed(inode)
+    }
+
     /// Returns whether the kernel must not learn a file's size yet, because it may still have the old last page.
     pub fn is_growing(&self, inode: InodeId) -> bool {
         self.shared.files.get(inode).is_some_and(|file| file.is_growing())

@@ -224,12 +224,13 @@ impl fuser::Filesystem for FuseAdapter {
         });
         let pending = self.kernel.releases.begin(Background::Read { handle: fh.0 });
         let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
+        let delayed = (is_delayed && fills_pages).then(|| core.delay_read(inode(ino)));
         self.run("read", request, work, move |result| {
             let length = result.as_ref().map_or(0, Bytes::len);
             measured.transferred(length, 0);
             settle(length);
             reply_data(reply, result);
-            drop((pending, page_lock));
+            drop((pending, page_lock, delayed));
         });
     }
 

@@ -41,6 +41,8 @@ component! {
         writes: FileCounts = FileCounts::default(),
         /// The number of WRITEs per file that have filled pages, and are waiting for a rate limit.
         delayed_writes: FileCounts = FileCounts::default(),
+        /// The number of READs per file that fill pages, and are waiting for a rate limit.
+        delayed_reads: FileCounts = FileCounts::default(),
         /// The number of invalidations per file that recalls have started and the kernel has not finished.
         invalidations: FileCounts = FileCounts::default(),
         /// The files for which the kernel has pages from an earlier session.
@@ -311,6 +313,16 @@ impl PageCache {
     /// Returns whether a WRITE that has filled pages is waiting for a rate limit.
     pub(crate) fn has_delayed_write(&self, inode: InodeId) -> bool {
         self.delayed_writes.has_any(inode)
+    }
+
+    /// Counts a READ as waiting for a rate limit.
+    pub(crate) fn read_is_delayed(&self, inode: InodeId) -> InProgress {
+        self.delayed_reads.begin(inode)
+    }
+
+    /// Returns whether a READ that fills pages is waiting for a rate limit.
+    pub(crate) fn has_delayed_read(&self, inode: InodeId) -> bool {
+        self.delayed_reads.has_any(inode)
     }
 
     /// Returns whether a WRITE is waiting for the cluster, or will do so after its rate limit.

@@ -66,7 +66,13 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
         let (used, needs_release, idle_for, is_needed) = {
             let mut inner = file.lock();
             let is_needed = !inner.is_clean() || has_unknown_reader(registrations, file.inode, &mut inner);
+            // The kernel's read-ahead would be dropped with the exclusive lease, and count toward the rate limit again.
+            let covers_read =
+                inner.exclusive_lease.is_held() && registrations.cache.pages().has_delayed_read(file.inode);
             let registration = inner.registration(mode);
+            if covers_read && let Some(since) = &mut registration.idle_since {
+                *since = Instant::now();
+            }
             registration.queued = false;
             let idle_for = registration.idle_since.map_or(Duration::ZERO, |since| since.elapsed());
             (registration.references > 0, registration.needs_release(), idle_for, is_needed)

@@ -293,3 +293,20 @@ async fn a_capability_that_was_set_before_the_lease_is_told_under_it() {
     a.release(reader);
     a.release(writer);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_exclusive_lease_outlasts_a_delayed_read_unless_it_is_recalled() {
+    let (cluster, a, b) = two_mounts().await;
+    for (text, is_recalled) in [("kept", false), ("recalled", true)] {
+        let (inode, writer) = create_synced(&a, text, b"bytes").await;
+        let delayed = a.delay_read(inode);
+        a.release(writer);
+        tokio::time::sleep(QUIET).await;
+        assert!(cluster.exclusive_holder(inode).is_some(), "{text}");
+        match is_recalled {
+            true => assert_eq!(b.attributes(RequestId::random(), inode).await.unwrap().size, 5),
+            false => drop(delayed),
+        }
+        until("the writer is released", || cluster.all_open_files() == 0).await;
+    }
+}

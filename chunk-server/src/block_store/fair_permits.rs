@@ -1,11 +1,10 @@
 //! A semaphore that serves waiting peers in turn, however many requests each of them has sent.
 
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
+use cairn_runtime::weak_map::WeakMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The party for which a disk works.
@@ -30,12 +29,12 @@ pub(crate) struct FairPermits {
     total: usize,
     permits: Arc<Semaphore>,
     /// The locks at which the other requests of each peer wait.
-    entrances: Mutex<BTreeMap<Peer, Weak<tokio::sync::Mutex<()>>>>,
+    entrances: WeakMap<Peer, tokio::sync::Mutex<()>>,
 }
 
 impl FairPermits {
     pub(super) fn new(total: usize) -> Self {
-        Self { total, permits: Arc::new(Semaphore::new(total)), entrances: Mutex::default() }
+        Self { total, permits: Arc::new(Semaphore::new(total)), entrances: WeakMap::default() }
     }
 
     /// Waits for `count` permits, or for all if there are fewer.
@@ -44,20 +43,9 @@ impl FairPermits {
         if let Ok(permit) = self.permits.clone().try_acquire_many_owned(count) {
             return permit;
         }
-        let entrance = self.entrance(peer);
+        let entrance = self.entrances.get_or_create(peer, Default::default);
         let _first = entrance.lock().await;
         self.permits.clone().acquire_many_owned(count).await.expect("the semaphore is never closed")
-    }
-
-    fn entrance(&self, peer: Peer) -> Arc<tokio::sync::Mutex<()>> {
-        let mut entrances = self.entrances.lock();
-        if let Some(entrance) = entrances.get(&peer).and_then(Weak::upgrade) {
-            return entrance;
-        }
-        entrances.retain(|_, entrance| entrance.strong_count() > 0);
-        let entrance = Arc::new(tokio::sync::Mutex::new(()));
-        entrances.insert(peer, Arc::downgrade(&entrance));
-        entrance
     }
 }
 
@@ -65,6 +53,7 @@ impl FairPermits {
 mod tests {
     use futures::FutureExt;
     use futures::future::join_all;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -79,7 +68,7 @@ mod tests {
             tokio::task::yield_now().await;
         }));
         assert!((&mut all).now_or_never().is_none());
-        assert_eq!(permits.entrances.lock().len(), 3);
+        assert_eq!(permits.entrances.key_count(), 3);
         drop(held);
         all.await;
         assert_eq!(*order.lock(), [1, 2, 3, 1, 2, 1, 1]);

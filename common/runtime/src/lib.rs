@@ -32,6 +32,7 @@ pub mod task;
 pub mod telemetry;
 pub mod throughput;
 mod unwritten_ranges;
+pub mod weak_map;
 pub mod workers;
 
 /// Makes an `async fn` return a boxed future. The compiler otherwise generates the function's code again, with all that

@@ -1,14 +1,11 @@
 //! Limits the work on large batches before they are proposed. On a busy leader, they wait for longer than their clients
 //! wait for one attempt. Checking and replicating every attempt would leave no processor time for other requests.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
-
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Stamp};
 use cairn_proto::tunables::tunables;
-use parking_lot::Mutex;
+use cairn_runtime::weak_map::WeakMap;
 use tokio::sync::{OnceCell, Semaphore};
 
 /// Returns the stamp of a batch that is more than a sixteenth full.
@@ -28,14 +25,14 @@ type Key = (String, RequestId, [u64; 4]);
 pub(crate) struct LargeBatches {
     /// The permits for checking a batch against a limited grant, which takes about as long as applying it.
     pub(crate) checks: Semaphore,
-    in_progress: Mutex<BTreeMap<Key, Weak<OnceCell<MetadataReply>>>>,
+    in_progress: WeakMap<Key, OnceCell<MetadataReply>>,
 }
 
 impl LargeBatches {
     /// Allows one check for every two threads of the caller's runtime.
     pub(crate) fn for_this_runtime() -> Self {
         let checks = tokio::runtime::Handle::current().metrics().num_workers().div_ceil(2);
-        Self { checks: Semaphore::new(checks), in_progress: Mutex::default() }
+        Self { checks: Semaphore::new(checks), in_progress: WeakMap::default() }
     }
 
     /// Returns the response to an earlier attempt that is still in progress. Runs `serve` if there is no such attempt,
@@ -46,16 +43,8 @@ impl LargeBatches {
         serve: impl Future<Output = Result<MetadataReply, ServiceError>>,
     ) -> Result<MetadataReply, ServiceError> {
         let numbers = [stamp.session.0, stamp.epoch.0.into(), stamp.slot.0.into(), stamp.sequence];
-        let reply = self.reply_to((certificate.to_owned(), request, numbers));
+        let reply = self.in_progress.get_or_create((certificate.to_owned(), request, numbers), OnceCell::new);
         reply.get_or_try_init(|| serve).await.cloned()
-    }
-
-    fn reply_to(&self, key: Key) -> Arc<OnceCell<MetadataReply>> {
-        let mut in_progress = self.in_progress.lock();
-        in_progress.retain(|_, reply| reply.strong_count() > 0);
-        let reply = in_progress.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-        in_progress.insert(key, Arc::downgrade(&reply));
-        reply
     }
 }
 

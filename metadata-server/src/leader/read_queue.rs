@@ -1,12 +1,11 @@
 //! Runs the long reads of clients outside the threads that handle requests. A read first waits among those of its own
 //! session, and then among all. A session with thousands of reads thus has only a few ahead of any other session's.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::ServiceError;
-use parking_lot::Mutex;
+use cairn_runtime::weak_map::WeakMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -19,7 +18,7 @@ const READS_PER_SESSION: usize = 4;
 pub(crate) struct ReadQueue {
     all: Arc<Semaphore>,
     /// A session's semaphore exists while one of its reads waits or runs.
-    sessions: Mutex<BTreeMap<SessionId, Weak<Semaphore>>>,
+    sessions: WeakMap<SessionId, Semaphore>,
 }
 
 /// The permission to run one read. Its holder must not wait for a client.
@@ -30,7 +29,7 @@ pub(crate) struct ReadPermit {
 impl ReadQueue {
     /// Creates a queue that runs at most `reads` at once, but always leaves room for two sessions.
     pub(crate) fn new(reads: usize) -> Self {
-        Self { all: Arc::new(Semaphore::new(reads.max(2 * READS_PER_SESSION))), sessions: Mutex::default() }
+        Self { all: Arc::new(Semaphore::new(reads.max(2 * READS_PER_SESSION))), sessions: WeakMap::default() }
     }
 
     /// Creates a queue that runs two reads for each thread of the caller's runtime. Many more would take the processors
@@ -41,7 +40,7 @@ impl ReadQueue {
 
     /// Waits until the session may run another read. Fails at the deadline, when the client no longer waits.
     pub(crate) async fn enter(&self, session: SessionId, deadline: Instant) -> Result<ReadPermit, ServiceError> {
-        let (own, all) = (self.semaphore_of(session), self.all.clone());
+        let (own, all) = (self.sessions.get_or_create(session, || Semaphore::new(READS_PER_SESSION)), self.all.clone());
         let wait =
             async { Some(ReadPermit { _permits: [own.acquire_owned().await.ok()?, all.acquire_owned().await.ok()?] }) };
         // A read must start in time to finish. Otherwise an overloaded queue would produce only late responses.
@@ -52,17 +51,6 @@ impl ReadQueue {
         // An earlier error would make the client search for another leader.
         tokio::time::sleep_until(deadline).await;
         Err(unavailable("the leader is busy with other large reads; try again"))
-    }
-
-    fn semaphore_of(&self, session: SessionId) -> Arc<Semaphore> {
-        let mut sessions = self.sessions.lock();
-        if let Some(semaphore) = sessions.get(&session).and_then(Weak::upgrade) {
-            return semaphore;
-        }
-        sessions.retain(|_, semaphore| semaphore.strong_count() > 0);
-        let semaphore = Arc::new(Semaphore::new(READS_PER_SESSION));
-        sessions.insert(session, Arc::downgrade(&semaphore));
-        semaphore
     }
 }
 
@@ -109,7 +97,7 @@ mod tests {
             let permits = [fill(&queue, 1).await, fill(&queue, 2).await, fill(&queue, 3).await];
             assert_eq!(permits.map(|permits| permits.len()), expected);
             assert_eq!(fill(&queue, 4).await.len(), 4);
-            assert_eq!(queue.sessions.lock().len(), 1, "sessions without reads are forgotten");
+            assert_eq!(queue.sessions.key_count(), 1, "sessions without reads are forgotten");
         }
     }
 

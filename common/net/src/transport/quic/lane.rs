@@ -37,7 +37,8 @@ impl BulkLanes {
     }
 
     pub(super) fn allowed(&self, server: SocketAddr) -> u8 {
-        let rate = self.traffic.lock().get_mut(&server).map_or(0, |traffic| traffic.add(0));
+        let measured = || self.traffic.lock().get_mut(&server).map_or(0, |traffic| traffic.add(0));
+        let rate = if self.most > USUAL_BULK_LANES { measured() } else { 0 };
         let wanted = USUAL_BULK_LANES.max(rate / BUSY_LANE_BYTES + 1);
         u8::try_from(wanted.min(self.most)).unwrap_or(u8::MAX)
     }

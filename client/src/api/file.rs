@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::protocol::metadata::AllocateMode;
+use cairn_proto::protocol::trash::TrashKey;
 
 use super::{Call, Client, caller};
 use crate::cluster::ClientError;
@@ -82,6 +83,13 @@ impl OpenFile {
     pub fn share_from_snapshot(&self, offset: u64, source: (SnapshotId, InodeId, u64), length: u64) -> Call<u64> {
         self.run("copy", move |core, caller, file| async move {
             core.copy_from_snapshot(caller, source, (&file, offset), length).await
+        })
+    }
+
+    /// Works like [`Self::share`] for the same range of a file in the trash.
+    pub fn share_from_trash(&self, offset: u64, source: TrashKey, length: u64) -> Call<u64> {
+        self.run("copy", move |core, caller, file| async move {
+            core.copy_from_trash(caller, source, (&file, offset), length).await
         })
     }
 

@@ -10,6 +10,7 @@ use cairn_proto::protocol::quotas::InodeUsage;
 use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
 use cairn_proto::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_proto::protocol::trash::{TrashReply, TrashRequest};
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
 
@@ -63,6 +64,16 @@ impl Client {
 
     fn restore_untyped(&self, what: &'static str, request: RestoreRequest) -> Call<RestoreReply> {
         self.ask(what, |session| typed!(MetadataRequest::Restore { session, request }))
+    }
+
+    /// Sends a request about the trash.
+    pub fn trash<T: 'static>(&self, request: Typed<TrashRequest, T>) -> Call<T> {
+        let reply = self.trash_untyped(request.message);
+        Box::pin(async move { Ok(request.expected.of(reply.await?)?) })
+    }
+
+    fn trash_untyped(&self, request: TrashRequest) -> Call<TrashReply> {
+        self.ask("use the trash", |session| typed!(MetadataRequest::Trash { session, request }))
     }
 
     /// Sends a request about the catalog of access keys and buckets. An error names it by `what`.

@@ -54,6 +54,7 @@ use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, Attributes, NewNode, RenameMode, Statfs, XattrMode,
 };
 use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
+use cairn_proto::protocol::trash::TrashKey;
 use cairn_runtime::boxed;
 pub use caller::{Caller, CallerGroups};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -505,6 +506,7 @@ forward! { updates: Updates {
     async fn copy_files(caller: Caller, sources: Vec<(u64, InodeId, u64)>, to: &FileHandle) -> Result<()>;
     async fn copy_from_snapshot(caller: Caller, source: (SnapshotId, InodeId, u64), to: (&FileHandle, u64), length: u64)
         -> Result<u64>;
+    async fn copy_from_trash(caller: Caller, source: TrashKey, to: (&FileHandle, u64), length: u64) -> Result<u64>;
     async fn leaves_copy_to_kernel(source: &FileHandle, to: &FileHandle) -> bool;
     async fn set_xattr(caller: Caller, inode: InodeId, name: Bytes, value: Bytes, mode: XattrMode) -> Result<()>;
     async fn remove_xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<()>;

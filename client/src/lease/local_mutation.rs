@@ -167,7 +167,8 @@ impl NameEffect {
                 | Mutation::CommitStored { inode, .. }
                 | Mutation::Allocate { inode, .. }
                 | Mutation::CopyRange { inode, .. }
-                | Mutation::CopyFromSnapshot { inode, .. },
+                | Mutation::CopyFromSnapshot { inode, .. }
+                | Mutation::CopyFromTrash { inode, .. },
                 _,
             ) => vec![Self::UnknownCapability(*inode)],
             _ => Vec::new(),

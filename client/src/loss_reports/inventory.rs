@@ -185,7 +185,8 @@ impl Inventory {
             Mutation::SetAcl { inode, .. } => ("change an ACL".to_owned(), (inode, None), None, Some(inode)),
             Mutation::Allocate { inode, offset, length, .. }
             | Mutation::CopyRange { inode, offset, length, .. }
-            | Mutation::CopyFromSnapshot { inode, offset, length, .. } => {
+            | Mutation::CopyFromSnapshot { inode, offset, length, .. }
+            | Mutation::CopyFromTrash { inode, offset, length, .. } => {
                 (format!("allocate or replace {length} bytes at offset {offset}"), (inode, None), None, Some(inode))
             }
             // The other mutations concern leases, registrations and access times, or are never buffered.

@@ -108,6 +108,7 @@ impl MutationProperties {
             | Mutation::Allocate { .. }
             | Mutation::CopyRange { .. }
             | Mutation::CopyFromSnapshot { .. }
+            | Mutation::CopyFromTrash { .. }
             | Mutation::Publish(_)
             | Mutation::RemoveIf { .. } => Self { visible: AtOnce, ..base },
             Mutation::CommitStored { inode, append: false, .. } => {

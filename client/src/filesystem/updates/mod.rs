@@ -43,9 +43,9 @@ fn change_of(mutation: &Mutation, done: u64, old_size: Option<u64>) -> Option<Ex
         _ if done == 0 => None,
         Mutation::Allocate { mode: AllocateMode::Fill, .. } => Some(zeroed(0..0)),
         Mutation::Allocate { offset, .. } => Some(zeroed(offset..offset.saturating_add(done))),
-        Mutation::CopyRange { offset, .. } | Mutation::CopyFromSnapshot { offset, .. } => {
-            Some(ExtentChange::Copied(offset..offset.saturating_add(done)))
-        }
+        Mutation::CopyRange { offset, .. }
+        | Mutation::CopyFromSnapshot { offset, .. }
+        | Mutation::CopyFromTrash { offset, .. } => Some(ExtentChange::Copied(offset..offset.saturating_add(done))),
         _ => None,
     }
 }
@@ -298,7 +298,10 @@ impl Updates {
 fn sets_mtime(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::SetAttributes { changes, .. } => changes.size.is_some() || changes.mtime.is_some(),
-        Mutation::Allocate { .. } | Mutation::CopyRange { .. } | Mutation::CopyFromSnapshot { .. } => true,
+        Mutation::Allocate { .. }
+        | Mutation::CopyRange { .. }
+        | Mutation::CopyFromSnapshot { .. }
+        | Mutation::CopyFromTrash { .. } => true,
         _ => false,
     }
 }

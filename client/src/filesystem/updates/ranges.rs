@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::metadata::{AllocateMode, Mutation};
+use cairn_proto::protocol::trash::TrashKey;
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
 
@@ -171,6 +172,22 @@ impl Updates {
             length,
             clear_suid_sgid
         });
+        self.change_range(caller.request, to.file(), mutation).await
+    }
+
+    /// Works like [`Self::copy_range`], but the source is the same range of a file in the trash.
+    ///
+    /// # Errors
+    /// Returns `Stale` if the source has expired.
+    pub async fn copy_from_trash(
+        &self,
+        caller: Caller,
+        source: TrashKey,
+        (to, offset): (&FileHandle, u64),
+        length: u64,
+    ) -> Result<u64, ClientError> {
+        to.check_intact()?;
+        let mutation = typed!(Mutation::CopyFromTrash { source, inode: to.file().inode, offset, length });
         self.change_range(caller.request, to.file(), mutation).await
     }
 

@@ -34,6 +34,9 @@ pub struct TrashEntry {
     pub kind: NodeKind,
     /// The time of the removal.
     pub removed: Timestamp,
+    /// A counter of the parent that rises whenever a name is added to it, also by a rename. Removals with the same
+    /// value had no such change between them.
+    pub additions: u64,
     /// The attributes of the inode. They are `None` if it is gone for good, or survives only outside the grant.
     pub attributes: Option<Attributes>,
     /// Whether the inode still exists, because it has another name or is open.

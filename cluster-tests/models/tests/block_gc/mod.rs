@@ -10,12 +10,16 @@
 //! owners' confirmation matters only for space, not for safety. Replicas become corrupt and are repaired. The partition
 //! moves to other disks and back, and a former owner deletes its replica.
 //!
+//! With a trash, a removed file keeps its extent. A restore shares the block until the file expires, and the extent is
+//! collected at any time after that.
+//!
 //! If the block is coded with 2+1, each owner has one shard, and the write quorum consists of all owners.
 //!
 //! These properties must always hold:
 //! - *durable*: a referenced block is intact on a write quorum of its owners, where a replica that became corrupt after
 //!   it was counted still counts.
 //! - *accounted*: each owner that lacks a referenced block is in the repair queue.
+//! - *restorable*: a file in the trash has its extent, and thus a durable block.
 //! - *no revival by repair*: no replica that repair creates outlives the deletes of a condemned block.
 //!
 //! It must also be possible for the block to be collected, put again afterwards, revived while it is condemned,
@@ -65,6 +69,10 @@ enum Without {
     AllShards,
     /// The commit of a coded block states the oldest generation among its shards.
     OldestShard,
+    /// The extent of a file in the trash is collected only after the saved inode has been deleted.
+    ExpiryFirst,
+    /// A restore reads the saved inode and its extent when the command is applied, not earlier.
+    RestoreAtApply,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +92,8 @@ struct Collection {
     old: usize,
     /// Whether the block is coded.
     is_coded: bool,
+    /// Whether removed files go to the trash.
+    has_trash: bool,
 }
 
 impl Collection {
@@ -141,6 +151,14 @@ impl Model for Collection {
                 block.watermark.floor.0 > 1 && block.condemned.is_none() && block.is_referenced()
             }));
         }
+        if self.has_trash {
+            properties.push(Property::always("restorable", |_, block: &Block| {
+                block.trashed().all(|file| file.has_extent || !file.is_saved)
+            }));
+            properties.push(Property::sometimes("restored, and expired", |_, block: &Block| {
+                block.trashed().any(|file| file.has_copy && !file.has_extent)
+            }));
+        }
         if self.moves > 0 {
             properties.push(Property::sometimes("moved", |_, block: &Block| {
                 let has_left = |disk: &Disk| disk.role.is_current || disk.replica.is_none();
@@ -160,7 +178,9 @@ const WHOLE: Collection = Collection {
     moves: 0,
     old: 0,
     is_coded: false,
+    has_trash: false,
 };
+const WITH_TRASH: Collection = Collection { has_trash: true, ..WHOLE };
 const CODED: Collection = Collection { is_coded: true, ..WHOLE };
 
 #[test]
@@ -175,20 +195,24 @@ fn collection_loses_nothing() {
         Collection { condemned: 2, others: 1, ..CODED },
         Collection { rot: 1, ..CODED },
         Collection { moves: 1, ..CODED },
+        WITH_TRASH,
         // The release tier combines them.
+        Collection { rot: 1, ..WITH_TRASH },
+        Collection { moves: 1, is_coded: true, ..WITH_TRASH },
         Collection { writers: 2, rot: 1, ..CODED },
         Collection { writers: 2, rot: 1, ..WHOLE },
         Collection { condemned: 2, others: 1, rot: 1, ..WHOLE },
         Collection { rot: 1, moves: 1, ..WHOLE },
         Collection { writers: 2, old: 1, ..WHOLE },
         // These take minutes and gigabytes.
+        Collection { writers: 2, ..WITH_TRASH },
         Collection { writers: 2, condemned: 2, rot: 1, ..WHOLE },
         Collection { writers: 2, others: 2, rot: 1, ..WHOLE },
         Collection { writers: 2, rot: 1, moves: 1, ..WHOLE },
         Collection { writers: 2, condemned: 2, old: 1, ..WHOLE },
         Collection { condemned: 2, moves: 2, ..WHOLE },
     ];
-    for model in models.iter().take(size(8, 13, models.len())) {
+    for model in models.iter().take(size(9, 16, models.len())) {
         check::holds(&format!("{model:?}"), *model);
     }
 }
@@ -207,6 +231,8 @@ fn each_rule_of_collection_is_needed() {
         (Without::CopyIsOld, WHOLE, "no revival by repair"),
         (Without::AllShards, CODED, "durable"),
         (Without::OldestShard, CODED, "durable"),
+        (Without::ExpiryFirst, WITH_TRASH, "restorable"),
+        (Without::RestoreAtApply, WITH_TRASH, "durable"),
         // These need larger models, which CI leaves out.
         (Without::NamedDelete, two, "durable"),
         (Without::AgeOfReplica, two, "durable"),
@@ -215,7 +241,7 @@ fn each_rule_of_collection_is_needed() {
         (Without::Base, Collection { old: 1, ..two }, "durable"),
         (Without::ForgetOwners, Collection { moves: 2, ..WHOLE }, "durable"),
     ];
-    for &(without, model, property) in rules.iter().take(size(9, rules.len(), rules.len())) {
+    for &(without, model, property) in rules.iter().take(size(11, rules.len(), rules.len())) {
         check::breaks(&format!("{without:?}"), Collection { without, ..model }, property);
     }
 }

@@ -38,6 +38,17 @@ pub(super) struct Put {
     pub(super) table: u8,
 }
 
+/// What remains of a file that went to the trash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Trashed {
+    /// The saved inode exists, so the file can be restored.
+    pub(super) is_saved: bool,
+    /// The extent and its back-reference exist.
+    pub(super) has_extent: bool,
+    /// A restored file shares the block.
+    pub(super) has_copy: bool,
+}
+
 /// What a writer is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Writer {
@@ -48,6 +59,8 @@ pub(super) enum Writer {
     Putting(Put),
     /// Its file refers to the block.
     Referring,
+    /// Its file is in the trash, or has expired and left its extent as garbage.
+    Trashed(Trashed),
     /// It has removed the file.
     Removed,
 }
@@ -152,7 +165,11 @@ impl Block {
     }
 
     pub(super) fn is_referenced(&self) -> bool {
-        self.writers.contains(&Writer::Referring)
+        self.writers.contains(&Writer::Referring) || self.trashed().any(|file| file.has_extent || file.has_copy)
+    }
+
+    pub(super) fn trashed(&self) -> impl Iterator<Item = Trashed> {
+        self.writers.iter().filter_map(|writer| if let Writer::Trashed(file) = writer { Some(*file) } else { None })
     }
 
     /// Returns whether `has` holds for `quorum` of the owners and, during a move, of the next owners.

@@ -4,7 +4,7 @@ use cairn_chunk::block_gc::{Replica, Step as Change};
 use cairn_meta::block_gc::{Verdict, may_refer};
 use cairn_proto::ids::Generation;
 
-use super::state::{Block, Disk, Move, Put, Role, Writer};
+use super::state::{Block, Disk, Move, Put, Role, Trashed, Writer};
 use super::{Collection, Without};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub(super) enum Step {
     CommitBlindly { writer: usize },
     /// A file is removed.
     Remove { writer: usize },
+    /// A file enters the trash, is restored, expires, or loses its extent, or its restored copy is destroyed.
+    Trash { writer: usize, file: Trashed },
     /// The leader sees that nothing refers to the block.
     Nominate,
     /// The leader's command to condemn the block is applied.
@@ -64,6 +66,11 @@ pub(super) fn possible(model: &Collection, block: &Block, steps: &mut Vec<Step>)
         match doing {
             Writer::Idle => steps.push(Step::Begin { writer }),
             Writer::Putting(put) => putting(model, block, writer, *put, steps),
+            Writer::Referring if model.has_trash => {
+                let file = Trashed { is_saved: true, has_extent: true, has_copy: false };
+                steps.push(Step::Trash { writer, file });
+            }
+            Writer::Trashed(file) => steps.extend(in_trash(model, *file).map(|file| Step::Trash { writer, file })),
             Writer::Referring => steps.push(Step::Remove { writer }),
             Writer::Removed => {}
         }
@@ -92,6 +99,18 @@ pub(super) fn possible(model: &Collection, block: &Block, steps: &mut Vec<Step>)
         steps.extend(disk.is_old.then_some(Step::Update { disk: number }));
     }
     moving(model, block, steps);
+}
+
+/// Returns what can become of a file in the trash. A restore puts nothing and checks no generation.
+fn in_trash(model: &Collection, file: Trashed) -> impl Iterator<Item = Trashed> {
+    let may_collect = !file.is_saved || model.without == Without::ExpiryFirst;
+    let may_restore = file.is_saved || model.without == Without::RestoreAtApply;
+    let changes = [
+        Trashed { is_saved: false, ..file },
+        Trashed { has_extent: file.has_extent && !may_collect, ..file },
+        Trashed { has_copy: may_restore && !file.has_copy, ..file },
+    ];
+    changes.into_iter().filter(move |changed| *changed != file)
 }
 
 fn putting(model: &Collection, block: &Block, writer: usize, put: Put, steps: &mut Vec<Step>) {
@@ -161,6 +180,7 @@ pub(super) fn take(model: &Collection, block: &mut Block, step: Step) {
         Step::Commit { writer } => commit(model, block, writer, false),
         Step::CommitBlindly { writer } => commit(model, block, writer, true),
         Step::Remove { writer } => block.writers[writer] = Writer::Removed,
+        Step::Trash { writer, file } => block.writers[writer] = Writer::Trashed(file),
         Step::Nominate => block.is_nominated = true,
         Step::Condemn => condemn(model, block),
         Step::Close => {

@@ -8,7 +8,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, TimeChange};
-use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_proto::protocol::snapshots::{VisibleSnapshot, is_for_watch};
 
 use crate::error::{Error, Result};
 use crate::marks::Mark;
@@ -99,10 +99,10 @@ impl Directory {
     }
 
     /// Returns the snapshots that show the directory, oldest first. The client's root also has those of its ancestors.
-    /// The snapshots of a transfer that has not been completed are omitted.
+    /// The temporary snapshots of transfers and watchers are omitted.
     pub async fn snapshots(&self) -> Result<Vec<VisibleSnapshot>> {
         let mut all = self.client.snapshots(self.inode).await?;
-        all.retain(|one| !Mark::Temporary.is_on(one));
+        all.retain(|one| !Mark::Temporary.is_on(one) && !is_for_watch(one.uuid));
         Ok(all)
     }
 

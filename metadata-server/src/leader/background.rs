@@ -32,6 +32,7 @@ use super::sessions::reserve_budget::ReserveBudget;
 use super::sessions::revocation::LeaseRevocation;
 use super::snapshots::release::HistoryRelease;
 use super::snapshots::schedule::Scheduler;
+use super::snapshots::watch::WatchCleanup;
 use super::workers::Runner;
 use crate::errors::internal;
 use crate::lease::LeaseTable;
@@ -102,6 +103,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(Defragmenter::default())
         .with(BackupExpiry::default())
         .with(Scheduler::new(&term))
+        .with(WatchCleanup::default())
         .with(HistoryRelease)
         .with(UsageCount)
         .with(LeaseWithdrawal)

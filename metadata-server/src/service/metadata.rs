@@ -121,6 +121,9 @@ async fn serve(
     if incoming.version < WireVersion::V3 {
         compat::v2::translate_quota_error(&mut reply);
     }
+    if incoming.version < WireVersion::V5 {
+        compat::v4::hide_watch_snapshots(&mut reply);
+    }
     scope::limit_reply(context, &admission, &mut reply)?;
     if let Some(session) = session.filter(|_| incoming.version < WireVersion::V4) {
         compat::v3::end_session_on_conflict(context, leader, incoming.request, session, &reply).await?;

@@ -15,7 +15,7 @@ use crate::errors::invalid;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::recall_all;
-use crate::leader::snapshots::creation;
+use crate::leader::snapshots::{creation, watch};
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, NewSnapshot};
 use crate::namespace::feature_level::Feature;
@@ -90,6 +90,9 @@ pub(super) async fn handle(
         }
         SnapshotRequest::Holds(message) => {
             holds::administer(context, request, peer, message).await.map(SnapshotReply::Holds)
+        }
+        SnapshotRequest::Watch { directory, client } => {
+            watch::current(context, directory, &client).await.map(SnapshotReply::Created)
         }
     }
 }

@@ -442,6 +442,7 @@ crate::requests! {
     V3 Directories -> Vec<SnapshotDirectory>: { Directories(page) => page }
     V3 Summary -> SnapshotSummary: { Summary(summary) => summary }
     V4 Holds -> super::holds::HoldReply: { Holds(reply) => reply }
+    V5 Watch -> SnapshotStatus: { Created(status) => status }
 }
 
 crate::requests! {

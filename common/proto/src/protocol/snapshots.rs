@@ -16,6 +16,8 @@ pub const MIN_INTERVAL_S: u64 = 1;
 /// The maximum number of snapshots that a schedule may keep. The rest of a directory's limit is left for manual
 /// and held snapshots, and for the snapshot that the schedule creates before it deletes an old one.
 pub const MAX_KEPT: u64 = 1000;
+/// The upper half of the UUID of a watcher's temporary snapshot. It has the version 8, unlike any random UUID.
+const WATCH_MARK: u128 = 0xca17_0000_0003_8000;
 
 /// A snapshot as a client shows it in a `.snapshots` directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,6 +169,15 @@ pub enum SnapshotRequest {
     // The following variants were added in cairn/4.
     /// Places, releases or lists holds.
     Holds(HoldRequest),
+    // The following variants were added in cairn/5.
+    /// Returns a temporary snapshot of what is stored in a directory now, and recalls nothing. The snapshot is new only
+    /// if the directory has changed. The leader deletes it unless it is held. Response: `Created`.
+    Watch {
+        /// The directory, with the number that the client sees.
+        directory: InodeId,
+        /// The name in the certificate of the client that will read the snapshot.
+        client: String,
+    },
 }
 
 /// The response to a [`SnapshotRequest`].
@@ -212,6 +223,17 @@ pub fn check_new_name(name: &str, uuid: SnapshotUuid) -> Result<(), String> {
         }
         _ => check_name(name),
     }
+}
+
+/// Returns a new name and UUID for a watcher's temporary snapshot.
+pub fn name_for_watch() -> (String, SnapshotUuid) {
+    let random = SnapshotUuid::random().0 & u128::from(u64::MAX);
+    (format!("watch-{random:016x}"), SnapshotUuid((WATCH_MARK << 64) | random))
+}
+
+/// Returns whether a UUID belongs to a watcher's temporary snapshot.
+pub fn is_for_watch(uuid: SnapshotUuid) -> bool {
+    uuid.0 >> 64 == WATCH_MARK
 }
 
 /// Returns the name that a schedule gives to a snapshot: the time in UTC, formatted as `%Y-%m-%d_%H%M%S`.

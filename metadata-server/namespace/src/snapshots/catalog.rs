@@ -61,6 +61,11 @@ pub fn managed_by(
     Ok(own)
 }
 
+/// Returns the oldest snapshot of the whole cluster that follows `after`.
+pub fn following(view: &dyn ReadView, after: SnapshotId) -> Result<Option<SnapshotStatus>, StorageError> {
+    next_after(view, ALL_SNAPSHOTS, after)?.map_or(Ok(None), |id| status(view, id))
+}
+
 /// Returns the newest snapshot of a directory that was created before the command `end`.
 pub(crate) fn newest_before(
     view: &dyn ReadView,

@@ -6,3 +6,4 @@ pub(crate) mod progress;
 pub(crate) mod release;
 mod retention;
 pub(crate) mod schedule;
+pub(crate) mod watch;

@@ -1,0 +1,100 @@
+//! Creates the temporary snapshots of `cairnctl watch`, and deletes those that have no hold (`docs/design/watch.md`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::snapshots::{SnapshotStatus, is_for_watch, name_for_watch};
+use futures::future::try_join_all;
+
+use super::creation;
+use crate::errors::{invalid, unavailable};
+use crate::leader::context::{Context, broken, read_state};
+use crate::leader::leadership::Term;
+use crate::leader::workers::{Failure, Next, Worker};
+use crate::namespace::command::{Action, NewSnapshot};
+use crate::namespace::feature_level::Feature;
+use crate::namespace::snapshots::activity::ChangeSearch;
+use crate::namespace::snapshots::catalog;
+use crate::namespace::{access, holds};
+use crate::storage::{ReadView, StorageError};
+
+/// The number of records after which the search for a change ends. A new snapshot then shortens the next search.
+const SEARCH_READS: usize = 16_384;
+/// The number of runs for which the worker waits for the first hold on a snapshot.
+const GRACE_RUNS: u32 = 20;
+/// The number of snapshots that the worker learns of in one run.
+const SNAPSHOTS_PER_RUN: usize = 1024;
+
+/// Handles `SnapshotRequest::Watch`. All watchers of a directory share its snapshots.
+pub(crate) async fn current(
+    context: &Context,
+    mut directory: InodeId,
+    client: &str,
+) -> Result<SnapshotStatus, ServiceError> {
+    context.require(Feature::Holds)?;
+    let view = context.fresh_view().await?;
+    if directory == InodeId::ROOT {
+        let grant = access::grant_of(&*view, client).map_err(broken)?;
+        directory = grant.ok_or_else(|| invalid("the client has no grant; add one with `cairnctl grant add`"))?.folder;
+    }
+    if let Some(snapshot) = read_state(move || still_current(&*view, directory)).await? {
+        return Ok(snapshot);
+    }
+    let (name, uuid) = name_for_watch();
+    let id =
+        creation::create(context, NewSnapshot { directory, name, uuid, is_scheduled: false, manager: None }).await?;
+    let created = catalog::status(&*context.group.view(), id).map_err(broken)?;
+    created.ok_or_else(|| unavailable("the snapshot was deleted right after its creation; try again"))
+}
+
+/// Returns the newest temporary snapshot of a directory, if the directory has certainly not changed since then.
+fn still_current(view: &dyn ReadView, directory: InodeId) -> Result<Option<SnapshotStatus>, StorageError> {
+    let newest = catalog::snapshots_of(view, directory)?.into_iter().rfind(|one| is_for_watch(one.uuid));
+    let Some(newest) = newest else { return Ok(None) };
+    let has_changed = ChangeSearch::since(newest.id).step(view, SEARCH_READS)?;
+    Ok((has_changed == Some(false)).then_some(newest))
+}
+
+/// Deletes the temporary snapshots that have no hold. The state machine refuses a deletion that races with a hold.
+#[derive(Default)]
+pub(crate) struct WatchCleanup {
+    /// The newest snapshot that the worker has examined.
+    examined: SnapshotId,
+    /// The temporary snapshots, each with the number of runs for which it may still lack a hold.
+    temporary: BTreeMap<SnapshotId, u32>,
+}
+
+impl Worker for WatchCleanup {
+    const NAME: &'static str = "snapshot-watch";
+    const TASK: &'static str = "delete the temporary snapshots that no watcher holds";
+    const INTERVAL: Duration = Duration::from_millis(500);
+
+    async fn run(&mut self, Term { context, .. }: &Term) -> Result<Next, Failure> {
+        let unused = self.unused(&*context.group.view()).map_err(broken)?;
+        try_join_all(unused.into_iter().map(|snapshot| context.propose(Action::DeleteSnapshot { snapshot }))).await?;
+        Ok(Next::Idle)
+    }
+}
+
+impl WatchCleanup {
+    fn unused(&mut self, view: &dyn ReadView) -> Result<Vec<SnapshotId>, StorageError> {
+        for _ in 0..SNAPSHOTS_PER_RUN {
+            let Some(next) = catalog::following(view, self.examined)? else { break };
+            self.examined = next.id;
+            self.temporary.extend(is_for_watch(next.uuid).then_some((next.id, GRACE_RUNS)));
+        }
+        let (mut remaining, mut unused) = (BTreeMap::new(), Vec::new());
+        for (&id, &grace) in &self.temporary {
+            if holds::is_held(view, id)? {
+                remaining.insert(id, 0);
+            } else if catalog::status(view, id)?.is_some_and(|snapshot| is_for_watch(snapshot.uuid)) {
+                remaining.insert(id, grace.saturating_sub(1));
+                unused.extend((grace == 0).then_some(id));
+            }
+        }
+        self.temporary = remaining;
+        Ok(unused)
+    }
+}

@@ -29,8 +29,8 @@ pub(crate) struct Delta {
     pub(crate) modified: Vec<(Attributes, Attributes)>,
 }
 
-/// Entries by directory, name and inode.
-type Entries = BTreeMap<(InodeId, Name, InodeId), Entry>;
+/// Entries by directory, name and inode. They are boxed, because about half of the map's slots are empty.
+type Entries = BTreeMap<(InodeId, Name, InodeId), Box<Entry>>;
 
 impl Delta {
     pub(crate) async fn between(old: &Tree, new: &Tree) -> Result<Self> {
@@ -43,12 +43,12 @@ impl Delta {
 
     #[boxed]
     async fn forward(older: &Tree, newer: &Tree) -> Result<Self> {
-        let (mut inodes, mut removed, mut added) = (BTreeMap::new(), Entries::new(), Entries::new());
+        let (mut inodes, mut removed, mut added) = (Vec::new(), Entries::new(), Entries::new());
         let mut cursor = Some(ChangeCursor::default());
         while let Some(from) = cursor {
             let page = page(older, newer, from).await?;
             for ChangedInode { older: (older, _), newer: (newer, _), last_cookie } in page.inodes {
-                inodes.insert(newer.inode, (older, newer, last_cookie));
+                inodes.push((older, newer, last_cookie));
             }
             for ChangedEntry { directory, older, newer } in page.entries {
                 insert(&mut removed, entry(directory, older));
@@ -56,14 +56,16 @@ impl Delta {
             }
             cursor = page.next;
         }
-        let directories = inodes.values().filter(|(older, ..)| older.kind == NodeKind::Directory);
+        inodes.sort_unstable_by_key(|(older, ..)| older.inode);
+        inodes.dedup_by_key(|(older, ..)| older.inode);
+        let directories = inodes.iter().filter(|(older, ..)| older.kind == NodeKind::Directory);
         let directories = Vec::from_iter(directories.map(|(older, _, last_cookie)| (older.inode, *last_cookie)));
         let listed = for_all(directories, |(directory, after)| entries_after(newer.clone(), directory, after)).await?;
         listed.into_iter().flatten().for_each(|entry| insert(&mut added, entry));
         // An entry that was moved away and back has a new cookie.
         removed.retain(|key, _| added.remove(key).is_none());
         let parents = BTreeSet::from_iter(removed.keys().chain(added.keys()).map(|(parent, ..)| *parent));
-        let modified = for_all(Vec::from_iter(inodes.into_values()), |(before, after, _)| {
+        let modified = for_all(inodes, |(before, after, _)| {
             let (older, newer) = (older.clone(), newer.clone());
             let has_new_data = after.kind == NodeKind::File && before.data_version != after.data_version;
             let is_certain = has_new_data || parents.contains(&after.inode);
@@ -74,8 +76,8 @@ impl Delta {
         })
         .await?;
         Ok(Self {
-            removed: removed.into_values().collect(),
-            added: added.into_values().collect(),
+            removed: removed.into_values().map(|entry| *entry).collect(),
+            added: added.into_values().map(|entry| *entry).collect(),
             modified: modified.into_iter().flatten().collect(),
         })
     }
@@ -97,7 +99,7 @@ fn entry(parent: InodeId, NamedInode { name, inode, kind }: NamedInode) -> Entry
 }
 
 fn insert(entries: &mut Entries, entry: Entry) {
-    entries.insert((entry.place.parent, entry.place.name.clone(), entry.inode), entry);
+    entries.insert((entry.place.parent, entry.place.name.clone(), entry.inode), Box::new(entry));
 }
 
 async fn entries_after(tree: Tree, directory: InodeId, cookie: u64) -> Result<Vec<Entry>> {

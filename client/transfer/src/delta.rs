@@ -33,6 +33,14 @@ pub(crate) struct Delta {
 type Entries = BTreeMap<(InodeId, Name, InodeId), Box<Entry>>;
 
 impl Delta {
+    /// Works like [`Self::between`]. Without an old tree, there are no common inodes.
+    pub(crate) async fn since(old: Option<&Tree>, new: &Tree) -> Result<Self> {
+        match old {
+            Some(old) => Self::between(old, new).await,
+            None => Ok(Self::default()),
+        }
+    }
+
     pub(crate) async fn between(old: &Tree, new: &Tree) -> Result<Self> {
         if old.snapshot <= new.snapshot {
             return Self::forward(old, new).await;

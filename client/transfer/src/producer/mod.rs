@@ -21,6 +21,18 @@ use crate::window::Window;
 /// Passes all changes from `old` to `new` to a sink. Both trees must have the same top.
 #[boxed]
 pub(crate) async fn produce(old: Option<&Tree>, new: &Tree, data: Data, sink: &mut dyn Sink) -> Result<()> {
+    produce_from(Delta::since(old, new).await?, old, new, data, sink).await
+}
+
+/// Works like [`produce`] with the result of [`Delta::since`].
+#[boxed]
+pub(crate) async fn produce_from(
+    delta: Delta,
+    old: Option<&Tree>,
+    new: &Tree,
+    data: Data,
+    sink: &mut dyn Sink,
+) -> Result<()> {
     let mut producer = Producer {
         planner: Planner { old: old.cloned(), new: new.clone(), data },
         sink,
@@ -29,9 +41,8 @@ pub(crate) async fn produce(old: Option<&Tree>, new: &Tree, data: Data, sink: &m
         identified: HashSet::from([new.top]),
         linked: HashSet::new(),
     };
-    let (mut arrived, mut delta) = (Walk::new(new), Delta::default());
+    let mut arrived = Walk::new(new);
     if let Some(old) = old {
-        delta = Delta::between(old, new).await?;
         // The directories of all changed entries are among the modified inodes.
         producer.identify(delta.modified.iter().map(|(old, _)| old.inode).collect()).await?;
         producer.remove(old, delta.removed).await?;

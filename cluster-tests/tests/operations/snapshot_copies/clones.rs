@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -29,7 +30,10 @@ fn a_snapshot_is_compared_cloned_and_rolled_back() {
     let printed = cluster.administer(&["snapshot", "diff", "/home", "one", "two"]);
     assert_eq!(printed, "M ./\n+ added\n- fifo\nM large\nR docs/ -> new\\nname/\n");
     let backwards = cluster.json(&["snapshot", "diff", "/home", "two", "one"]);
-    assert_eq!(backwards[2], json!({"change": "renamed", "path": "docs", "from": "new\nname", "directory": true}));
+    let mut renamed =
+        json!({"change": "renamed", "path": "docs", "from": "new\nname", "directory": true, "links": null});
+    renamed["inode"] = fs::metadata(home.join("new\nname")).expect("stat").ino().into();
+    assert_eq!(backwards[2], renamed);
 
     let cloned = cluster.json(&["snapshot", "clone", "/home", "one", "/test"]);
     assert!(cloned["bytes"].as_u64() < Some(100) && cloned["shared_bytes"].as_u64() > Some(5 << 20), "{cloned}");

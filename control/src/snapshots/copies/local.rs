@@ -70,26 +70,29 @@ pub(crate) struct RollbackArguments {
 
 /// A difference as it is printed.
 #[derive(Serialize)]
-struct DifferenceView {
+pub(super) struct DifferenceView {
     /// One of "added", "removed", "renamed" and "modified".
     change: &'static str,
     path: String,
     /// The former path of a renamed file.
     from: Option<String>,
     directory: bool,
+    inode: u64,
+    /// The link count of a modified inode.
+    links: Option<u32>,
 }
 
 impl DifferenceView {
-    fn of(Difference { old, new, kind, is_modified }: Difference) -> Self {
+    pub(super) fn of(Difference { old, new, kind, is_modified, inode, links }: Difference) -> Self {
         let (change, path, from) = match (old, new) {
             (old, None) => ("removed", old.unwrap_or_default(), None),
             (None, Some(new)) => (if is_modified { "modified" } else { "added" }, new, None),
             (Some(old), Some(new)) => ("renamed", new, Some(path_text(&old))),
         };
-        Self { change, path: path_text(&path), from, directory: kind == NodeKind::Directory }
+        Self { change, path: path_text(&path), from, directory: kind == NodeKind::Directory, inode: inode.0, links }
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let shown = |path| format!("{}{}", Printable(path), if self.directory { "/" } else { "" });
         match (self.change, &self.from) {
             (_, Some(from)) => format!("R {} -> {}", shown(from), shown(&self.path)),

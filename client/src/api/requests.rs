@@ -1,6 +1,7 @@
 //! Sends requests that take no lease, and whose results are not cached.
 
 use cairn_proto::ids::{InodeId, SessionId, SnapshotId};
+use cairn_proto::name::Name;
 use cairn_proto::protocol::catalog::{GatewayReply, GatewayRequest};
 use cairn_proto::protocol::holds::{HoldReply, HoldRequest};
 use cairn_proto::protocol::inspection::{InspectReply, InspectRequest};
@@ -107,9 +108,20 @@ impl Client {
 
     /// Returns the snapshots of exactly this directory, oldest first.
     pub fn own_snapshots(&self, directory: InodeId) -> Call<Vec<VisibleSnapshot>> {
+        self.find_snapshots(directory, false, None)
+    }
+
+    /// Returns the snapshots that show a directory, optionally with those of its nearest ancestors, or only the nearest
+    /// one with a name. A directory that has been removed has none. No lease is recalled.
+    pub fn find_snapshots(
+        &self,
+        directory: InodeId,
+        of_ancestors: bool,
+        name: Option<Name>,
+    ) -> Call<Vec<VisibleSnapshot>> {
         self.run("list snapshots", move |core, caller| async move {
             let session = core.backend().session();
-            let request = typed!(MetadataRequest::Snapshots { session, directory, of_ancestors: false, name: None });
+            let request = typed!(MetadataRequest::Snapshots { session, directory, of_ancestors, name });
             core.backend().metadata().request(caller.request, "list snapshots", request).await
         })
     }

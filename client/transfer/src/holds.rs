@@ -93,7 +93,7 @@ impl Drop for SessionHold {
     }
 }
 
-async fn place(client: &Client, within: InodeId, new: NewHolds) -> Result<Option<HoldError>> {
+pub(crate) async fn place(client: &Client, within: InodeId, new: NewHolds) -> Result<Option<HoldError>> {
     match client.snapshot_holds("hold snapshots", typed!(HoldRequest::Place { new, within })).await {
         Ok(Err(HoldError::NoSnapshot(_))) => Err(Error::SnapshotGone),
         Ok(placed) => Ok(placed.err()),
@@ -112,6 +112,6 @@ pub(crate) fn valid_tag(text: &str) -> String {
     format!("{} {digits}", shortened(&text.replace(char::is_control, "?"), MAX_HOLD_TEXT - digits.len() - 1))
 }
 
-fn shortened(text: &str, bytes: usize) -> String {
+pub(crate) fn shortened(text: &str, bytes: usize) -> String {
     text.char_indices().take_while(|(at, next)| at + next.len_utf8() <= bytes).map(|(_, next)| next).collect()
 }

@@ -38,6 +38,7 @@ mod spans;
 mod step;
 mod target;
 mod tree;
+pub mod watch;
 mod window;
 mod workspace;
 

@@ -1,0 +1,13 @@
+//! Follows the changes of a directory, as the differences between successive snapshots (`docs/design/watch.md`).
+
+mod batch;
+mod error;
+mod feed;
+mod position;
+mod source;
+
+pub use batch::Batch;
+pub use error::WatchError;
+pub use feed::{Feed, Options};
+pub use position::{Point, Position, Store};
+pub use source::TemporarySnapshots;

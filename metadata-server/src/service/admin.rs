@@ -10,13 +10,14 @@ use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::catalog::CatalogRequest;
 use cairn_proto::protocol::quotas::QuotaRequest;
 use cairn_proto::protocol::snapshots::SnapshotRequest;
+use cairn_proto::protocol::trash::TrashAdminRequest;
 use cairn_proto::protocol::{Role, ServiceError};
 
 use super::expected_transfers::expect_transfers;
 use super::inspection::{self, Viewer};
 use super::{
     access_report, block_report, classes, folder_replicas, gateways, identities, lease_report, lock_report, management,
-    parity_check, plan, quota_admin, snapshot_admin, status, tokens, waiting_work,
+    parity_check, plan, quota_admin, snapshot_admin, status, tokens, trash, waiting_work,
 };
 use crate::errors::{forbidden, invalid};
 use crate::leader::cluster::{backups, feature_level, members};
@@ -177,6 +178,9 @@ pub(super) async fn handle(
         AdminRequest::Quota(message) => {
             quota_admin::handle(context, &leader, peer, incoming, message).await.map(AdminReply::Quota)
         }
+        AdminRequest::Trash(message) => {
+            trash::administer(context, &leader, peer, incoming, message).await.map(AdminReply::Trash)
+        }
         AdminRequest::AppointManager { certificate } => {
             management::appoint(context, incoming.request, peer, certificate).await.map(|()| AdminReply::Done)
         }
@@ -330,6 +334,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::FailingWorkers
         | AdminRequest::Snapshot(SnapshotRequest::Summary)
         | AdminRequest::Quota(QuotaRequest::Summary)
+        | AdminRequest::Trash(TrashAdminRequest::Summary)
         | AdminRequest::Catalog(CatalogRequest::Summary)
         | AdminRequest::Weights => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,

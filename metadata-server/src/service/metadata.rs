@@ -25,7 +25,7 @@ use super::snapshot_reads::{self, read_for};
 use super::tables::{self, Form};
 use super::{
     checks, compat, events, folder_replicas, gateways, holds, lock_wait, loss_reports, management, moved_directories,
-    operation_log, restores, resumption, scope, turns,
+    operation_log, restores, resumption, scope, trash, turns,
 };
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken, require_session};
@@ -182,6 +182,9 @@ async fn answer(
             if matches!(mutation, Mutation::CopyFromSnapshot { .. }) {
                 context.require(Feature::Snapshots)?;
             }
+            if matches!(mutation, Mutation::CopyFromTrash { .. }) {
+                context.require(Feature::Trash)?;
+            }
             if matches!(mutation, Mutation::Publish(_) | Mutation::RemoveIf { .. }) {
                 context.require(Feature::Objects)?;
             }
@@ -333,6 +336,9 @@ async fn answer(
         }
         MetadataRequest::Restore { session, request: message } => {
             restores::handle(context, (peer, grant), request, session, message).await.map(MetadataReply::Restore)
+        }
+        MetadataRequest::Trash { session, request: message } => {
+            trash::serve(context, (peer, grant), request, session, message).await.map(MetadataReply::Trash)
         }
         MetadataRequest::ResumeSession { session, epoch } => {
             resumption::resume(context, leader, wait_limit, request, session, epoch).await

@@ -52,6 +52,7 @@ mod status;
 mod status_page;
 mod tables;
 mod tokens;
+mod trash;
 mod turns;
 mod unsent_inodes;
 mod waiting_work;

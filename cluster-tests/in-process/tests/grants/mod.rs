@@ -8,3 +8,4 @@ mod privileges;
 mod property;
 mod requests;
 mod snapshots;
+mod trash;

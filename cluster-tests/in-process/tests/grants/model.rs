@@ -158,9 +158,9 @@ impl Model {
             MetadataRequest::Snapshots { directory, .. } => self.search(*directory),
             // These trials have no snapshots. The tests in `snapshots.rs` read existing ones.
             MetadataRequest::QueryAt { .. } => Gone,
-            MetadataRequest::SnapshotChanges { .. } | MetadataRequest::Locate { .. } => {
-                only_if(self.is_root()).max(Gone)
-            }
+            MetadataRequest::SnapshotChanges { .. }
+            | MetadataRequest::Locate { .. }
+            | MetadataRequest::Trash { .. } => only_if(self.is_root()).max(Gone),
             MetadataRequest::Restore { request, .. } => match request {
                 cairn_proto::protocol::restores::RestoreRequest::Begin { directory, .. } => {
                     only_if(self.is_root()).max(self.changing(*directory, |_| true))
@@ -248,6 +248,7 @@ impl Model {
             | Mutation::CommitStored { inode, .. }
             | Mutation::Allocate { inode, .. } => self.write(*inode),
             Mutation::CopyRange { source, inode, .. } => self.read(*source).max(self.write(*inode)),
+            Mutation::CopyFromTrash { inode, .. } => only_if(self.is_root()).max(self.write(*inode)).max(Gone),
             Mutation::CopyFromSnapshot { inode, .. } => self.write(*inode).max(Gone),
             Mutation::SetAttributes { inode, changes } => {
                 let chooses_time = matches!(changes.mtime, Some(TimeChange::At(_))) && changes.ctime.is_none();

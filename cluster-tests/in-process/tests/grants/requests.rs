@@ -23,6 +23,7 @@ use cairn_proto::protocol::publication::{Condition, Content, Publication};
 use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_proto::protocol::restores::RestoreRequest;
 use cairn_proto::protocol::snapshot_changes::{ChangeCursor, Comparison};
+use cairn_proto::protocol::trash::{TrashKey, TrashRequest};
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use serde::de::DeserializeOwned;
 use serde_reflection::{ContainerFormat, Samples, Tracer, TracerConfig};
@@ -146,6 +147,7 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::RetainLocks { inode, owner, range: LockRange::WHOLE, unlock: true },
         Mutation::Accessed { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::AccessedStrictly { accesses: vec![(inode, LATER), (parent, LATER)] },
+        Mutation::CopyFromTrash { source: TrashKey { parent, name: name(ENTRY), id: 1 }, inode, offset: 0, length: 1 },
         Mutation::CopyFromSnapshot {
             snapshot: SnapshotId(1),
             source: other.file,
@@ -257,6 +259,7 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::ReportLosses { session, report },
         MetadataRequest::Restore { session, request: RestoreRequest::Begin { directory, growth: Usage::default() } },
         MetadataRequest::Inspect { session, request: InspectRequest::Blocks { inode: file, from: 0 } },
+        MetadataRequest::Trash { session, request: TrashRequest::Period(directory) },
         MetadataRequest::ReportLoad { session, entries: Vec::new() },
         MetadataRequest::ReportSharedMapping { session, inode: file, top: directory },
         MetadataRequest::ResumeSession { session, epoch },

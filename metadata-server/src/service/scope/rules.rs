@@ -15,10 +15,11 @@ use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query, RenameMode};
 use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, Publication};
 use cairn_proto::protocol::restores::RestoreRequest;
+use cairn_proto::protocol::trash::TrashRequest;
 use cairn_proto::tunables::tunables;
 
 use super::check::{Check, NO_INODE, Refusal};
-use crate::namespace::access;
+use crate::namespace::{access, trash};
 
 impl Check<'_> {
     /// Checks a request against the grant. The caller has already verified that the request's session belongs to the
@@ -74,6 +75,17 @@ impl Check<'_> {
                     }
                     // What a snapshot shows is checked when the snapshot is read.
                     RestoreRequest::End | RestoreRequest::Attachments { .. } => Ok(()),
+                }
+            }
+            MetadataRequest::Trash { request, .. } => {
+                self.ensure_trash_access()?;
+                match request {
+                    TrashRequest::CopySettings { copy, .. } => self.change(copy, Need::Reach),
+                    // Where an entry lies is checked when the trash is read.
+                    TrashRequest::Period(_)
+                    | TrashRequest::Directories { .. }
+                    | TrashRequest::Entries { .. }
+                    | TrashRequest::Xattrs { .. } => Ok(()),
                 }
             }
             MetadataRequest::Inspect { request, .. } => match request {
@@ -181,6 +193,13 @@ impl Check<'_> {
                 self.require_in_snapshot(*snapshot, source)?;
                 self.write(inode, clear_suid_sgid)
             }
+            Mutation::CopyFromTrash { source, inode, .. } => {
+                self.ensure_trash_access()?;
+                if !self.is_unlimited() && !trash::may_read(self.view, self.grant.folder, source)? {
+                    source.parent = NO_INODE;
+                }
+                self.change(inode, Need::Write)
+            }
             Mutation::SetAttributes { inode, changes } => {
                 self.ensure_writable()?;
                 if let Some(attributes) = self.require(inode, need_to_change(changes))? {
@@ -250,6 +269,11 @@ impl Check<'_> {
             }
             Mutation::Batch { operations } => self.batch(operations),
         }
+    }
+
+    /// The trash shows names and data without regard to permissions.
+    fn ensure_trash_access(&self) -> Result<(), Refusal> {
+        self.ensure(self.grant.has_root(), "has no root privileges and cannot read the trash; ask an administrator")
     }
 
     fn ensure_own_session(&self, session: SessionId) -> Result<(), Refusal> {

@@ -185,6 +185,36 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     cluster.down();
 }
 
+/// Writes and removes files on a single disk with a trash. `pace` is called with the disk before each file.
+fn overflow_the_trash(disk_mib: u32, file_mib: usize, files: usize, pace: impl Fn(&Path)) {
+    let cluster = DevCluster::with_shape(Shape { replicas: 1, disk_mib: Some(disk_mib), ..Shape::of(1) });
+    cluster.administer(&["trash", "set", "--keep", "1h"]);
+    let mut data = random_bytes(&mut Seed::new("full trash").rng(0), file_mib << 20);
+    for number in 0..files {
+        // Equal blocks would be stored only once.
+        data.chunks_mut(4096).for_each(|page| page[0] = number as u8);
+        pace(&cluster.data().join("chunk1"));
+        let path = cluster.mount(1).join(format!("file{number}"));
+        write_synced(&path, &data);
+        fs::remove_file(&path).expect("a removal needs no space");
+    }
+    let early = cluster.counter("meta1", "cairn_trash_expired_early_total", "");
+    eprintln!("wrote and removed {} MiB on a disk of {disk_mib} MiB; {early} files expired early", files * file_mib);
+    assert!(early > 0.0, "the files did not pass through the trash");
+}
+
+#[test]
+fn the_trash_yields_its_space_to_writes() {
+    // The write reserve takes 24 MiB, so 72 MiB are usable.
+    overflow_the_trash(96, 8, 10, |disk| wait_until("the trash to yield", BOUND, || available(disk) > 44 << 20));
+}
+
+/// The writer never waits for space, and would fill the disk in about 20 s.
+#[test]
+fn five_times_the_capacity_passes_through_the_trash_in_time() {
+    overflow_the_trash(640, 32, 100, |_| std::thread::sleep(Duration::from_millis(750)));
+}
+
 /// Another program fills one of three disks, and each block has one replica. A block's hash selects its disk, so the
 /// cluster can accept all writes again only when that disk has no partitions.
 #[test]

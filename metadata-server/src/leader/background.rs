@@ -33,6 +33,7 @@ use super::sessions::revocation::LeaseRevocation;
 use super::snapshots::release::HistoryRelease;
 use super::snapshots::schedule::Scheduler;
 use super::snapshots::watch::WatchCleanup;
+use super::trash::expiry::TrashExpiry;
 use super::workers::Runner;
 use crate::errors::internal;
 use crate::lease::LeaseTable;
@@ -50,6 +51,7 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
         names::LEASE_FORBIDDEN_WAITS,
         names::SESSIONS_RESUMED,
         names::LOSS_REPORTS,
+        names::TRASH_EXPIRED_EARLY,
     ]);
     let mut leadership = context.group.leadership();
     loop {
@@ -105,6 +107,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(Scheduler::new(&term))
         .with(WatchCleanup::default())
         .with(HistoryRelease)
+        .with(TrashExpiry::default())
         .with(UsageCount)
         .with(LeaseWithdrawal)
         .with(Gauges::default())

@@ -2,6 +2,7 @@
 //! timers, finds the pending repairs in the replicated state, and learns everything else from the next reports of chunk
 //! servers and clients.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock};
 
 use cairn_proto::ids::Incarnation;
@@ -94,6 +95,8 @@ pub(crate) struct Leader {
     pub(crate) repair: RepairTasks,
     /// Blocks that are being deleted.
     pub(crate) collection: Collection,
+    /// The bytes of the files in the trash, as its worker last read them.
+    pub(crate) trash_bytes: AtomicU64,
     /// Backups of the metadata that are being read.
     pub(crate) backups: Backups,
     /// The progress of conversion, which moves each file's blocks to the pool that the file's directory requires.
@@ -147,6 +150,7 @@ impl Leader {
             chunk_servers: ChunkServerRegistry::default(),
             repair: RepairTasks::default(),
             collection: Collection::default(),
+            trash_bytes: AtomicU64::new(0),
             backups: Backups::default(),
             conversion: ConversionProgress::default(),
             loans: Loans::default(),

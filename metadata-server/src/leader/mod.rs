@@ -21,4 +21,5 @@ pub(crate) mod replication;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;
 pub(crate) mod test_timeouts;
+pub(crate) mod trash;
 pub(crate) mod workers;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 use cairn_proto::protocol::metadata::{LeaseGrant, MetadataReply, NodeKind, Query, QueryResult};
@@ -341,7 +342,9 @@ fn complete(context: &Context, leader: &Leader, answer: Answer) -> Answer {
             let replicas = u64::from(leader.cluster.replicas.max(1));
             let (total, free) = leader.chunk_servers.recent_space(context.clock.monotonic());
             statfs.total_bytes = total / replicas;
-            statfs.free_bytes = free / replicas;
+            // The trash yields only to writes, so a program that first checks the free space would never get any.
+            let trash = leader.trash_bytes.load(Relaxed);
+            statfs.free_bytes = (free / replicas).saturating_add(trash).min(statfs.total_bytes);
             Ok(QueryResult::Statfs(statfs))
         }
         other => other,

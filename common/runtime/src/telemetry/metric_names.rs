@@ -60,6 +60,10 @@ metrics! {
     QUOTAS = "cairn_quotas", Gauge, Count, "Directories that have a quota.";
     QUOTAS_NEARLY_FULL = "cairn_quotas_nearly_full", Gauge, Count, "Quotas of which at least 90 % is used.";
     QUOTAS_FULL = "cairn_quotas_full", Gauge, Count, "Quotas that have reached a limit.";
+    TRASH_ENTRIES = "cairn_trash_entries", Gauge, Count, "Removed names in the trash.";
+    TRASH_BYTES = "cairn_trash_bytes", Gauge, Bytes, "Data of the files in the trash, before replication.";
+    TRASH_OLDEST_SECONDS = "cairn_trash_oldest_seconds", Gauge, Seconds, "Age of the oldest entry in the trash.";
+    TRASH_EXPIRED_EARLY = "cairn_trash_expired_early_total", Counter, Count, "Entries destroyed to make room.";
     SNAPSHOTS = "cairn_snapshots", Gauge, Count, "Snapshots of directories.";
     SNAPSHOT_HISTORY_RECORDS = "cairn_snapshot_history_records", Gauge, Count, "Old versions of metadata records that are stored for snapshots.";
     SNAPSHOT_HISTORY_BYTES = "cairn_snapshot_history_bytes", Gauge, Bytes, "File data that these old versions reference, before replication.";

@@ -7,6 +7,7 @@ use cairn_proto::ids::{DiskId, TableEpoch};
 use cairn_proto::protocol::quotas::QuotaSummary;
 use cairn_proto::protocol::snapshot_health::SnapshotHealth;
 use cairn_proto::protocol::snapshots::SnapshotSummary;
+use cairn_proto::protocol::trash::TrashSummary;
 use cairn_runtime::telemetry::metric_names as names;
 
 use crate::leader::context::{Context, broken, read_state};
@@ -15,9 +16,9 @@ use crate::leader::replication::replica_count;
 use crate::leader::sessions::reserve::WriteReserve;
 use crate::leader::snapshots::health;
 use crate::leader::workers::{Failure, Next, Worker};
-use crate::namespace::cluster;
 use crate::namespace::snapshots::catalog;
 use crate::namespace::usage::reports;
+use crate::namespace::{cluster, trash};
 use crate::raft::MemberRole;
 use crate::storage::{ReadView, StorageError};
 
@@ -40,6 +41,7 @@ impl Worker for Gauges {
         set_snapshot_health(&health::summary(context, leader).await?);
         let view = context.group.view();
         set_quotas(&read_state(move || reports::summary(&*view)).await?);
+        set_trash(&trash::summary(&*context.group.view(), context.group.clock().truth()).map_err(broken)?);
         stored.map_err(broken)?;
         Ok(Next::Idle)
     }
@@ -85,6 +87,13 @@ fn set_snapshot_health(health: &SnapshotHealth) {
     metrics::gauge!(names::SNAPSHOT_TRANSFERS_OVERDUE).set(health.overdue_transfers as f64);
     metrics::gauge!(names::SNAPSHOT_RECEIVED_AGE_SECONDS).set(snapshot_s as f64);
     metrics::gauge!(names::SNAPSHOT_TRANSFER_AGE_SECONDS).set(transfer_s as f64);
+}
+
+fn set_trash(summary: &TrashSummary) {
+    let age_s = summary.oldest.map_or(0, |oldest| summary.period.now.seconds.saturating_sub(oldest.seconds).max(0));
+    metrics::gauge!(names::TRASH_ENTRIES).set(summary.entries as f64);
+    metrics::gauge!(names::TRASH_BYTES).set(summary.bytes as f64);
+    metrics::gauge!(names::TRASH_OLDEST_SECONDS).set(age_s as f64);
 }
 
 fn set_quotas(summary: &QuotaSummary) {
@@ -158,4 +167,5 @@ pub(crate) fn clear(replicas: u8) {
     set_snapshot_health(&SnapshotHealth::default());
     metrics::gauge!(names::WORKERS_FAILING).set(0.0);
     set_quotas(&QuotaSummary::default());
+    set_trash(&TrashSummary::default());
 }

@@ -3,6 +3,7 @@
 //! space that each disk has reclaimed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use cairn_proto::block::BlockId;
@@ -28,6 +29,8 @@ pub(crate) struct Collection {
     /// Signals that blocks were condemned (marked for deletion), which increments the generation counter of garbage
     /// collection.
     pub(crate) condemned: Notify,
+    /// Whether the trash is yielding its space, so that the extents of expired files must not wait.
+    pub(crate) is_urgent: AtomicBool,
     discarded: Mutex<BTreeSet<BlockId>>,
     space: Mutex<BTreeMap<DiskId, DiskSpace>>,
     /// Recent samples of the total number of reclaimed bytes, each with its time.

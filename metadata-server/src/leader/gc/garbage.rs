@@ -3,6 +3,7 @@
 //! leader therefore makes clients drop the cached attributes.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
@@ -17,6 +18,8 @@ use crate::storage::StorageError;
 
 /// The pace while there are extents to remove. The work is throttled because its load slows down applications.
 const BUSY_PACE: Next = Next::Throttled { factor: 9, min: Duration::from_millis(10) };
+/// The pace while the disks need the space.
+const URGENT_PACE: Next = Next::After(Duration::from_millis(2));
 
 /// Removes one batch of extents in each run.
 #[derive(Default)]
@@ -40,7 +43,8 @@ impl Worker for ExtentCollector {
             context.propose(Action::CollectGarbage { limit }).await?;
         }
         recall_finished(context, leader, &mut self.collecting).map_err(broken)?;
-        Ok(if has_garbage { BUSY_PACE } else { Next::Idle })
+        let pace = if leader.collection.is_urgent.load(Relaxed) { URGENT_PACE } else { BUSY_PACE };
+        Ok(if has_garbage { pace } else { Next::Idle })
     }
 }
 

@@ -10,8 +10,10 @@ mod sizes;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use cairn_admin::cluster_report::bytes;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::plan::Outcome;
@@ -36,7 +38,15 @@ pub(crate) async fn plan(context: &Context, leader: &Leader, actions: Vec<Action
     let (spaces, partitions) = (spaces(leader), leader.cluster.partitions);
     let proposal = read_state(move || Proposal::read(&*view, disks, actions, SAMPLE_SIZE)).await?;
     let stored = sizes::measure(context, &table, &proposal).await;
-    read_state(move || Ok(Forecast { table: &table, partitions, spaces, stored }.outcome(proposal))).await
+    let forecast = move || Ok(Forecast { table: &table, partitions, spaces, stored }.outcome(proposal));
+    let mut outcome = read_state(forecast).await?;
+    // Other files may share the blocks of the trash, so a plan cannot rely on its space.
+    let trash = leader.trash_bytes.load(Relaxed);
+    if let Some(reason) = outcome.refusal.as_mut().filter(|_| trash > 0) {
+        *reason +=
+            &format!(". The data includes {} of removed files; `cairnctl trash purge /` destroys them", bytes(trash));
+    }
+    Ok(outcome)
 }
 
 /// Performs the actions, unless their plan refuses them.

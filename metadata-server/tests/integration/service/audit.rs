@@ -19,13 +19,13 @@ use super::support::{Cluster, Mount, create, name, quick, until};
 const ROOT: InodeId = InodeId::ROOT;
 
 /// The audit log of one server.
-struct Log {
+pub(super) struct Log {
     _directory: tempfile::TempDir,
     file: PathBuf,
 }
 
 impl Log {
-    fn of(cluster: &Cluster, server: usize) -> Self {
+    pub(super) fn of(cluster: &Cluster, server: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("audit.log");
         cluster.audit_to(server, AuditLog::open(&file).unwrap());
@@ -33,7 +33,7 @@ impl Log {
     }
 
     /// Waits for that many lines and returns them without time and author. It waits in real time, as the writer does.
-    fn lines(&self, count: usize) -> Vec<String> {
+    pub(super) fn lines(&self, count: usize) -> Vec<String> {
         let begun = Instant::now();
         loop {
             let text = std::fs::read_to_string(&self.file).unwrap();

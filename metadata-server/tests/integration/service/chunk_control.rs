@@ -65,6 +65,8 @@ pub(crate) struct Replicas {
     disk: OnceLock<DiskId>,
     /// The failure of the disk that heartbeats report.
     pub(crate) failure: Mutex<Option<String>>,
+    /// The free space that heartbeats report.
+    pub(crate) free_bytes: AtomicU64,
     pub(crate) blocks: Mutex<BTreeMap<BlockId, Generation>>,
 }
 
@@ -181,6 +183,7 @@ impl ChunkServer {
             run: RequestId::random().0,
             disk: OnceLock::new(),
             failure: Mutex::default(),
+            free_bytes: AtomicU64::new(CAPACITY / 2),
             blocks: Mutex::default(),
         });
         // The address may be in use for a moment after its last server has ended.
@@ -216,9 +219,12 @@ impl ChunkServer {
         let beats = Background::spawn(async move {
             loop {
                 let own_turn = shared_turn.lock().await;
-                let failure = state.failure.lock().clone();
-                let heartbeat =
-                    heartbeat(node, incarnation, vec![DiskReport { failure, ..report_of(disk, damage.load(SeqCst)) }]);
+                let (failure, free_bytes) = (state.failure.lock().clone(), state.free_bytes.load(SeqCst));
+                let heartbeat = heartbeat(
+                    node,
+                    incarnation,
+                    vec![DiskReport { failure, free_bytes, ..report_of(disk, damage.load(SeqCst)) }],
+                );
                 if let Ok(ChunkControlReply::Heard { tasks, .. }) =
                     sender.control(ChunkControlRequest::Heartbeat(heartbeat)).await
                 {

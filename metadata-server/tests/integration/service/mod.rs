@@ -18,3 +18,4 @@ mod sessions;
 mod snapshot_health;
 mod status;
 mod support;
+mod trash;

@@ -229,6 +229,12 @@ impl Cluster {
         node.group.propose(RequestId::random(), Action::RaiseFeatureLevel { level }).await.unwrap();
     }
 
+    /// Returns the index of the last log entry that the leader has applied.
+    pub(crate) async fn applied(&self) -> u64 {
+        let leader = self.leader().await;
+        self.nodes[leader].as_ref().unwrap().group.status().applied_index
+    }
+
     pub(crate) fn audit_to(&self, index: usize, log: AuditLog) {
         self.nodes[index].as_ref().unwrap().service.audit_to(log);
     }

@@ -1,0 +1,179 @@
+//! Decides how much of the trash must expire early. The disks report freed space only seconds later, so expiring until
+//! they do would destroy the whole trash. The leader instead estimates the amount, and subtracts what it has released
+//! recently. If that frees too little, as when snapshots share the blocks, a further round follows.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use cairn_proto::background_space::floor;
+use cairn_proto::ids::DiskId;
+
+/// The maximum number of entries.
+const MAX_ENTRIES: u64 = 10_000_000;
+/// The share of each disk that the trash leaves free.
+const FREE_PERCENT: u64 = 15;
+/// A round frees this much more, so that rounds are rare.
+const MARGIN_PERCENT: u64 = 2;
+/// A trash of this share of one disk frees too little to be worth losing, until the disk is nearly at its floor.
+const SMALL_PERCENT: u64 = 1;
+/// A disk also keeps free what it receives in this time, but at most half of its capacity.
+const LEAD_TIME: Duration = Duration::from_secs(8);
+
+/// Returns the number of entries above the limit.
+pub(super) fn excess_entries(entries: u64) -> u32 {
+    u32::try_from(entries.saturating_sub(MAX_ENTRIES)).unwrap_or(u32::MAX)
+}
+
+/// The last report of a disk, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Disk {
+    pub(super) id: DiskId,
+    pub(super) capacity: u64,
+    /// The free space without the write reserve.
+    pub(super) free: u64,
+    /// A counter that rises with each write.
+    pub(super) written: Option<u64>,
+}
+
+impl Disk {
+    fn percent(&self, percent: u64) -> u64 {
+        self.capacity / 100 * percent
+    }
+
+    /// Returns the free space below which repairs are about to stop.
+    fn critical(&self) -> u64 {
+        floor(self.capacity) + floor(0).max(self.percent(MARGIN_PERCENT))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Pressure {
+    /// Each disk, with about the bytes that it has received in the last `LEAD_TIME`.
+    disks: BTreeMap<DiskId, (Disk, u64)>,
+    observed: Duration,
+    /// When bytes expired whose space the reports may not show yet.
+    released: VecDeque<(Duration, u64)>,
+    /// The last time at which garbage collection had a backlog.
+    backlog: Option<Duration>,
+}
+
+impl Pressure {
+    /// Replaces the reports of all disks.
+    pub(super) fn observe(&mut self, disks: Vec<Disk>, now: Duration) {
+        let kept = LEAD_TIME.saturating_sub(now.saturating_sub(self.observed)).div_duration_f64(LEAD_TIME);
+        let before = std::mem::take(&mut self.disks);
+        for disk in disks {
+            let inflow = before.get(&disk.id).filter(|_| kept > 0.0).and_then(|(last, inflow)| {
+                Some((*inflow as f64 * kept) as u64 + disk.written?.saturating_sub(last.written?))
+            });
+            self.disks.insert(disk.id, (disk, inflow.unwrap_or(0).min(disk.capacity / 2)));
+        }
+        self.observed = now;
+    }
+
+    /// Returns the disks that have too little free space, each with the bytes that a round frees on it.
+    fn shortages(&self) -> impl Iterator<Item = (&Disk, u64)> {
+        self.disks.values().filter_map(|(disk, inflow)| {
+            let needed = disk.percent(FREE_PERCENT).max(disk.critical()).max(*inflow);
+            (disk.free < needed).then(|| (disk, needed - disk.free + disk.percent(MARGIN_PERCENT)))
+        })
+    }
+
+    pub(super) fn is_short(&self) -> bool {
+        self.shortages().next().is_some()
+    }
+
+    pub(super) fn note_released(&mut self, bytes: u64, now: Duration) {
+        self.released.extend((bytes > 0).then_some((now, bytes)));
+    }
+
+    /// Forgets the releases that are `delay` old. A backlog postpones this, unless a disk cannot wait.
+    pub(super) fn settle(&mut self, has_backlog: bool, delay: Duration, now: Duration) {
+        self.backlog = if has_backlog { Some(now) } else { self.backlog.filter(|last| now < *last + delay) };
+        if self.backlog.is_none() || self.disks.values().any(|(disk, _)| disk.free < disk.critical()) {
+            self.released.retain(|(at, _)| now < *at + delay);
+        }
+    }
+
+    /// Returns how many of the `held` bytes of files must expire now.
+    pub(super) fn wanted_bytes(&self, held: u64, replicas: u8) -> u64 {
+        let total: u128 = self.disks.values().map(|(disk, _)| u128::from(disk.capacity)).sum();
+        let released = self.released.iter().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
+        let wanted = self.shortages().map(|(disk, missing)| {
+            // The replicas of a file are spread over all disks in proportion to their capacity.
+            let share = u128::from(disk.capacity) * u128::from(replicas);
+            let bytes = u64::try_from(u128::from(missing) * total / share.max(1)).unwrap_or(u64::MAX).max(missing);
+            if disk.free < disk.critical() {
+                // Clones free nothing, so a round must also grow with the trash.
+                bytes.max(held / 4).saturating_sub(released).min(held)
+            } else {
+                bytes.saturating_sub(released).min(held.saturating_sub(disk.percent(SMALL_PERCENT)))
+            }
+        });
+        wanted.max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GB: u64 = 1_000_000_000;
+    const DELAY: Duration = Duration::from_secs(4);
+
+    /// Returns six disks of 100 GB, of which all but the first are empty.
+    fn disks(free_gb: u64, written_gb: u64) -> Vec<Disk> {
+        let empty = |id| Disk { id: DiskId(id), capacity: 100 * GB, free: 100 * GB, written: None };
+        let first = Disk { free: free_gb * GB, written: Some(written_gb * GB), ..empty(0) };
+        (1..6).map(empty).chain([first]).collect()
+    }
+
+    fn with_free(free_gb: u64) -> Pressure {
+        let mut pressure = Pressure::default();
+        pressure.observe(disks(free_gb, 500), Duration::ZERO);
+        pressure
+    }
+
+    #[test]
+    fn ten_million_entries_fit() {
+        assert_eq!([10_000_000, 10_000_001, u64::MAX].map(excess_entries), [0, 1, u32::MAX]);
+    }
+
+    #[test]
+    fn the_fullest_disk_decides_how_much_expires() {
+        assert_eq!([15, 14, 7, 6].map(|free| with_free(free).wanted_bytes(400 * GB, 3) / GB), [0, 6, 20, 100]);
+        assert_eq!(Pressure::default().wanted_bytes(400 * GB, 3), 0, "no disk has reported");
+    }
+
+    #[test]
+    fn a_small_trash_stays_until_repairs_need_its_space() {
+        assert_eq!([GB, GB + 1].map(|held| with_free(7).wanted_bytes(held, 3)), [0, 1]);
+        assert_eq!([0, GB].map(|held| with_free(6).wanted_bytes(held, 3)), [0, GB]);
+    }
+
+    #[test]
+    fn a_round_waits_for_the_last_one() {
+        for (free, backlog_s, next_s) in [(14, 0, 4), (14, 100, 104), (6, 100, 4)] {
+            let mut pressure = with_free(free);
+            pressure.note_released(pressure.wanted_bytes(50 * GB, 3), Duration::ZERO);
+            let next = (1..200).find(|second| {
+                pressure.settle(*second <= backlog_s, DELAY, Duration::from_secs(*second));
+                pressure.wanted_bytes(40 * GB, 3) > 0
+            });
+            assert_eq!(next, Some(next_s), "{free} GB free, with a backlog for {backlog_s} s");
+        }
+    }
+
+    #[test]
+    fn a_disk_that_fills_quickly_keeps_up_to_half_free() {
+        for (free, gb_per_second, is_short) in [(30, 3, false), (30, 4, true), (49, 20, true), (50, 20, false)] {
+            let mut pressure = Pressure::default();
+            for second in 0..60 {
+                pressure.observe(disks(free, second * gb_per_second), Duration::from_secs(second));
+            }
+            assert_eq!(pressure.is_short(), is_short, "{free} GB free, at {gb_per_second} GB/s");
+            pressure.observe(disks(free, 5000), Duration::from_secs(3600));
+            assert!(!pressure.is_short(), "an old report says nothing about the rate");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The leader lets the trash expire, purges it, and gives its space to other data.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use cairn_meta::namespace::feature_level::Feature;
+use cairn_proto::ids::{Generation, InodeId};
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, Query, QueryResult};
+use cairn_proto::protocol::trash::{
+    MAX_KEEP_S, TrashAdminRequest, TrashKey, TrashPressure, TrashReply, TrashRequest, TrashSummary,
+};
+use cairn_proto::protocol::{FsError, Role, ServiceError};
+use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
+use tokio::time::sleep;
+
+use super::audit::Log;
+use super::chunk_control::{block, commit, patient, stored, with_three_servers};
+use super::support::{Client, Cluster, Mount, name, quick, until};
+
+const ROOT: InodeId = InodeId::ROOT;
+
+/// Switches the trash on, and returns an administrator.
+async fn keep(cluster: &Cluster, keep_s: u64) -> Client {
+    cluster.raise_to(Feature::Trash.level()).await;
+    let admin = cluster.client(Role::Admin, "admin");
+    admin.report(typed!(TrashAdminRequest::Set { keep_s })).await;
+    admin
+}
+
+async fn summary(admin: &Client) -> TrashSummary {
+    admin.report(typed!(TrashAdminRequest::Summary)).await
+}
+
+async fn create_and_remove(mount: &Mount, count: u32) {
+    for _ in 0..count {
+        mount.create("a", None).await;
+        mount.mutate(Mutation::Unlink { parent: ROOT, name: name("a") }).await.unwrap();
+    }
+}
+
+async fn keys(mount: &Mount) -> Result<Vec<TrashKey>, FsError> {
+    let request = TrashRequest::Entries { directory: ROOT, name: None, after: None };
+    match mount.client.get(typed!(MetadataRequest::Trash { session: mount.session, request })).await? {
+        TrashReply::Entries(page, _) => Ok(page.into_iter().map(|entry| entry.key).collect()),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_lets_entries_expire_on_time_and_otherwise_proposes_nothing() {
+    let (mut cluster, [mount]) = Cluster::with_mounts(3, quick(), ["m"]).await;
+    let (admin, _beat) = (keep(&cluster, 60).await, mount.beat());
+    create_and_remove(&mount, 1).await;
+    let leader = cluster.leader().await;
+    cluster.stop_node(leader).await;
+    sleep(Duration::from_secs(30)).await;
+    let before = cluster.applied().await;
+    for (seconds, entries, commands) in [(25, 1, 0), (10, 0, 1), (20, 0, 1)] {
+        sleep(Duration::from_secs(seconds)).await;
+        let found = summary(&admin).await;
+        assert_eq!((found.entries, cluster.applied().await - before, found.early_expiry), (entries, commands, None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiry_works_off_a_backlog_without_waiting_for_its_interval() {
+    let (cluster, [mount]) = Cluster::with_mounts(1, quick(), ["m"]).await;
+    let (admin, _beat) = (keep(&cluster, 3600).await, mount.beat());
+    let count = 2 * tunables().garbage_batch + 1;
+    create_and_remove(&mount, count).await;
+    assert_eq!(summary(&admin).await.entries, u64::from(count));
+    keep(&cluster, 0).await;
+    sleep(Duration::from_millis(900)).await;
+    assert_eq!(summary(&admin).await.entries, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_administrators_change_the_trash_and_the_audit_log_records_it() {
+    let (cluster, [mount]) = Cluster::with_mounts(1, quick(), ["m"]).await;
+    let (admin, _beat) = (keep(&cluster, MAX_KEEP_S).await, mount.beat());
+    create_and_remove(&mount, 2).await;
+    let (found, log) = (keys(&mount).await.unwrap(), Log::of(&cluster, 0));
+    let purge = |count: usize| {
+        let absent = std::iter::repeat_n(TrashKey { id: u64::MAX, ..found[0].clone() }, count - 1);
+        TrashAdminRequest::Purge(absent.chain([found[0].clone()]).collect())
+    };
+    let (most, member) = (tunables().leases_per_message, cluster.client(Role::Metadata, "other"));
+    for request in [purge(most + 1), TrashAdminRequest::Set { keep_s: MAX_KEEP_S + 1 }] {
+        let refused = admin.admin(AdminRequest::Trash(request)).await;
+        assert!(matches!(refused, Err(ServiceError::Invalid { .. })), "{refused:?}");
+    }
+    let exclude = TrashAdminRequest::Exclude { path: "/".into(), excluded: true };
+    for request in [purge(most), purge(1), exclude, TrashAdminRequest::Set { keep_s: 600 }] {
+        let refused = member.admin(AdminRequest::Trash(request.clone())).await;
+        assert!(matches!(refused, Err(ServiceError::Forbidden { .. })), "{refused:?}");
+        admin.admin(AdminRequest::Trash(request)).await.unwrap();
+    }
+    assert_eq!(summary(&member).await.entries, 1, "the status page of each server shows the trash");
+    assert_eq!(keys(&mount).await.unwrap(), found[1..]);
+    assert_eq!(
+        log.lines(3),
+        [r#"purged "/a""#, r#"gave "/" to "an exclusion from the trash""#, r#"gave "/" to "a trash of 600 s""#]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_about_the_trash_enters_the_log_below_its_feature_level() {
+    let cluster = Cluster::start_before_claims(quick()).await;
+    let (admin, mount) = (cluster.client(Role::Admin, "admin"), cluster.renewed_mount("m").await);
+    let (inode, source) = (mount.create("a", None).await, TrashKey { parent: ROOT, name: name("a"), id: 1 });
+    assert_eq!(summary(&admin).await.period.keep_s, 0);
+    assert_eq!(keys(&mount).await, Err(FsError::NotSupported));
+    let copy = mount.change(Mutation::CopyFromTrash { source: source.clone(), inode, offset: 0, length: 1 });
+    for error in [
+        mount.client.metadata(copy).await.unwrap_err(),
+        admin.admin(AdminRequest::Trash(TrashAdminRequest::Set { keep_s: 1 })).await.unwrap_err(),
+        admin.admin(AdminRequest::Trash(TrashAdminRequest::Purge(vec![source]))).await.unwrap_err(),
+    ] {
+        assert!(error.to_string().contains("feature-level --raise"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trash_counts_as_free_and_is_repaired_until_a_disk_nears_its_floor() {
+    let (mut cluster, mount, servers) = with_three_servers(patient()).await;
+    let admin = keep(&cluster, 3600).await;
+    let inode = mount.create("a", None).await;
+    for server in &servers {
+        server.replicas.blocks.lock().insert(block(0), Generation(1));
+    }
+    mount.mutate(stored(commit(inode, 0, block(0), vec![]), 1)).await.unwrap();
+    mount.mutate(Mutation::Unlink { parent: ROOT, name: name("a") }).await.unwrap();
+    // This client acknowledges no recall, so the leader assumes that it has the file open until its session ends.
+    mount.client.get(typed!(MetadataRequest::CloseSession { session: mount.session, epoch: mount.epoch })).await;
+    until("the file's bytes to enter the trash", || async { (summary(&admin).await.bytes == 4096).then_some(()) })
+        .await;
+    let mount = cluster.mount("m2").await;
+    until("the trash to count as free space", || async {
+        let Ok(QueryResult::Statfs(space)) = mount.query(Query::Statfs).await else { panic!("statfs") };
+        (space.free_bytes == space.total_bytes / 2 + 4096).then_some(())
+    })
+    .await;
+    let (tasks, _) = servers[0].report(vec![block(0)], vec![], 1).await;
+    let tasks = if tasks.is_empty() { servers[0].tasks().await } else { tasks };
+    assert_eq!((tasks[0].block, summary(&admin).await.entries), (block(0), 1));
+
+    // The floor is 51 MiB, so this disk still accepts repairs.
+    servers[2].replicas.free_bytes.store(60 << 20, SeqCst);
+    let is_gone = || servers.iter().all(|server| server.replicas.blocks.lock().is_empty());
+    until("the deletion of the block", || async { is_gone().then_some(()) }).await;
+    let found = summary(&admin).await;
+    assert_eq!((found.bytes, found.early_expiry.map(|(_, cause)| cause)), (0, Some(TrashPressure::Space)));
+    cluster.stop().await;
+}

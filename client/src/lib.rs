@@ -23,6 +23,7 @@ pub mod lock_table;
 mod loss_reports;
 pub mod on_behalf_of;
 pub mod open_files;
+pub mod origin;
 pub mod release_task;
 #[cfg(test)]
 mod samples;

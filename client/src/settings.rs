@@ -13,6 +13,7 @@ use cairn_runtime::rate_options::Rates;
 
 use crate::disk_cache::DiskCache;
 use crate::lease::CacheLimits;
+use crate::origin::Origin;
 
 /// Whether reads update access times. A remount may change the setting, and all clones share it.
 #[derive(Clone, Debug)]
@@ -101,6 +102,8 @@ pub struct MountSettings {
     pub read_memory_bytes: usize,
     /// The cache of block data on a local disk, if there is one. The `Connector` sets its scope for each session.
     pub disk_cache: Option<DiskCache>,
+    /// What the client shows. The `Connector` sets this for each session.
+    pub origin: Option<Origin>,
     /// The size of the kernel's own read-ahead, in KiB. Linux also reads this much around every page fault.
     pub kernel_read_ahead_kib: u32,
     /// How long a file stays registered as open for reading after its last close, so that reopening it needs no
@@ -169,6 +172,7 @@ impl Default for MountSettings {
             uploads_at_once: 8,
             read_memory_bytes: 96 << 20,
             disk_cache: None,
+            origin: None,
             kernel_read_ahead_kib: 128,
             read_release_delay: Duration::from_secs(1),
             write_release_delay: Duration::from_secs(1),

@@ -36,6 +36,7 @@ use crate::filesystem::session_recovery::KernelLeftovers;
 use crate::handover::{HandoverError, Journal, Record, Remains};
 use crate::kernel_caches::KernelCaches;
 use crate::open_files::read_ahead::longest_window;
+use crate::origin::Origin;
 use crate::serving::Serving;
 use crate::settings::MountSettings;
 use crate::snapshots::SnapshotTree;
@@ -239,7 +240,9 @@ impl Connector {
     fn settings_of_session(&self, grant: KnownGrant, root: InodeId) -> MountSettings {
         let scope = Scope::of(self.cluster, &self.certificate, grant, root);
         let disk_cache = self.settings.disk_cache.as_ref().map(|cache| cache.in_scope(scope));
-        MountSettings { disk_cache, ..self.settings.clone().under(grant) }
+        let confined = grant.is_subdirectory.then(|| self.certificate.clone());
+        let origin = Some(Origin { cluster: self.cluster, root, confined });
+        MountSettings { disk_cache, origin, ..self.settings.clone().under(grant) }
     }
 
     fn no_session(&self, error: ClientError) -> StartError {

@@ -16,6 +16,7 @@ mod health;
 mod inspection;
 mod nodes;
 mod output;
+mod paths;
 mod quotas;
 mod s3;
 mod setup;

@@ -21,8 +21,8 @@ pub struct Mount {
     pub id: u64,
     /// The device number as `MAJOR:MINOR`, which all mounts of one file system share.
     pub device: String,
-    /// Whether the mount shows the root of its file system, and not a subdirectory.
-    pub shows_root: bool,
+    /// The directory of the file system that the mount shows, which is `/` except for some bind mounts.
+    pub root: PathBuf,
     /// The mount point.
     pub path: PathBuf,
     /// The options of this mount, separated by commas.
@@ -45,7 +45,7 @@ impl Mount {
         Some(Self {
             id: text(id).parse().ok()?,
             device: text(device),
-            shows_root: root == b"/",
+            root: unescape(root).into(),
             path: unescape(path).into(),
             options: text(options),
             kind: text(kind),
@@ -155,8 +155,8 @@ mod tests {
         let summary = |mount: &Mount| (mount.id, mount.is_read_only(), mount.has_option("noatime"), mount.user());
         assert_eq!([summary(&upper), summary(&other)], [(31, true, true, 1000), (32, true, false, 0)]);
         assert_eq!((&*upper.device, upper.device_number()), ("0:51", Some(makedev(0, 51))));
-        assert!(upper.source == "work:/a b" && upper.shows_root && upper.is_cairn());
-        assert!(root.kind == "ext4" && !root.shows_root && !root.is_cairn() && !root.is_read_only());
+        assert!(upper.source == "work:/a b" && upper.root == Path::new("/") && upper.is_cairn());
+        assert!(root.kind == "ext4" && root.root == Path::new("/sub") && !root.is_cairn() && !root.is_read_only());
         assert!(other.has_option("relatime") && other.has_shared_option("user_id=0"));
         assert!(!other.has_option("atime") && !other.has_option("ro"));
         assert_eq!([at("/mnt"), at("/mnt/a")], [None, None]);

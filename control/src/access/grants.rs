@@ -1,8 +1,6 @@
 //! `cairnctl grant …`: manages grants, the access rules for client certificates. The JSON field names are a stable
 //! interface: fields may be added, but are never renamed.
 
-use std::path::PathBuf;
-
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::GrantStatus;
@@ -16,6 +14,7 @@ use serde::Serialize;
 use super::known_names::NameCheck;
 use crate::admin::{AdminClient, catalog, path_bytes};
 use crate::error::ControlError;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
 use crate::{compat, output, quotas};
 
@@ -60,9 +59,9 @@ pub(crate) struct AddArguments {
     target: Target,
     /// The name in the certificate.
     certificate: String,
-    /// The directory that the client sees as its root, given as a path from the root of the Cairn file system.
+    /// The directory that the client sees as its root, given as a path on a mount or from the cluster's root.
     #[arg(long, value_name = "PATH", default_value = "/", help_heading = "Restrictions")]
-    folder: PathBuf,
+    folder: ClusterPath,
     /// Allow only read access.
     #[arg(long, help_heading = "Restrictions")]
     read_only: bool,
@@ -137,18 +136,19 @@ impl GrantView {
 pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
     match command {
         GrantCommand::Add(arguments) => {
+            let client = arguments.target.client()?;
+            let folder = arguments.folder.for_change(Scope::Administrator(&client), Reading::Directory).await?;
             let message = typed!(AdminRequest::Grant {
                 certificate: arguments.certificate.clone(),
-                folder: Some(path_bytes(&arguments.folder)),
+                folder: Some(path_bytes(&folder)),
                 read_only: arguments.read_only,
                 users: arguments.users.unwrap_or((u32::from(arguments.squash_root), u32::MAX)),
             });
-            let client = arguments.target.client()?;
             arguments.check.check(&client, Role::Mount, &arguments.certificate).await?;
             let appoint = "make the certificate a manager";
             if arguments.manage {
                 // The grant must stay unchanged if the cluster does not support managers yet.
-                quotas::usage(&client, appoint, &arguments.folder).await?;
+                quotas::usage(&client, appoint, &folder).await?;
             }
             let appoint_gateway = "make the certificate a gateway";
             if arguments.gateway {
@@ -156,7 +156,7 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
                 catalog::keys(&client, appoint_gateway).await?;
             }
             client.request("change the grant", &message).await?;
-            let (name, folder) = (&arguments.certificate, arguments.folder.display().to_string());
+            let (name, folder) = (&arguments.certificate, folder.display().to_string());
             output::line(format!(
                 "{name} now authorizes {} to {}; its clients will start new sessions",
                 if arguments.read_only { "read-only access" } else { "access" },

@@ -1,6 +1,5 @@
 //! `cairnctl token …`: manages tokens, the one-line secrets with which machines join the cluster.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_proto::clock::Timestamp;
@@ -18,6 +17,7 @@ use serde::Serialize;
 
 use crate::admin::{AdminClient, RETRY_DELAY, catalog, path_bytes, repeat};
 use crate::error::ControlError;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
 use crate::{compat, output};
 
@@ -99,9 +99,9 @@ pub(crate) struct CreateArguments {
     /// The number of hours until the token expires.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1_000_000), value_name = "N")]
     hours: u32,
-    /// The directory that the clients see as their root, given as a path from the root of the Cairn file system.
+    /// The directory that the clients see as their root, given as a path on a mount or from the cluster's root.
     #[arg(long, value_name = "PATH", default_value = "/", help_heading = "Restrictions for clients")]
-    folder: PathBuf,
+    folder: ClusterPath,
     /// Allow the clients only read access.
     #[arg(long, help_heading = "Restrictions for clients")]
     read_only: bool,
@@ -166,7 +166,9 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
         TokenCommand::Create(arguments) => {
             let CreateArguments { uses, read_only, programs, .. } = *arguments;
             let (valid_s, users) = (arguments.hours * 3600, (u32::from(arguments.squash_root), u32::MAX));
-            let folder = path_bytes(&arguments.folder);
+            let client = arguments.target.client()?;
+            let folder =
+                path_bytes(&arguments.folder.for_change(Scope::Administrator(&client), Reading::Directory).await?);
             let message = match programs {
                 TokenRole::Mount if arguments.manage => {
                     typed!(AdminRequest::CreateManagerToken { uses, valid_s, folder })
@@ -187,7 +189,7 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
                     users
                 }),
             };
-            output::line(arguments.target.client()?.request(CREATE, &message).await?);
+            output::line(client.request(CREATE, &message).await?);
             Ok(())
         }
         TokenCommand::List(Listing { target, json }) => {

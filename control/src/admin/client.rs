@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_admin::cluster_report::{Details, MissingDetail};
 use cairn_net::membership::{KnownServers, Round};
 use cairn_net::transport::{Transport, TransportError, request};
-use cairn_proto::ids::{MetadataNodeId, RequestId};
+use cairn_proto::ids::{ClusterId, MetadataNodeId, RequestId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, LocalStatus};
 use cairn_proto::protocol::{Service, ServiceError, Typed};
 use cairn_proto::typed;
@@ -47,17 +47,23 @@ pub(crate) struct AdminClient {
     transport: Arc<dyn Transport>,
     metadata: KnownServers,
     certificate_directory: Option<PathBuf>,
+    cluster: Option<ClusterId>,
 }
 
 impl AdminClient {
     /// Creates a client that reaches these servers over the given transport.
     pub(crate) fn new(transport: Arc<dyn Transport>, metadata: KnownServers) -> Self {
-        Self { transport, metadata, certificate_directory: None }
+        Self { transport, metadata, certificate_directory: None, cluster: None }
     }
 
-    /// Records the location of the administrator's certificate.
-    pub(crate) fn with_certificate(self, file: &Path) -> Self {
-        Self { certificate_directory: file.parent().map(Path::to_owned), ..self }
+    /// Records the location and the cluster of the administrator's certificate.
+    pub(crate) fn with_certificate(self, file: &Path, cluster: ClusterId) -> Self {
+        Self { certificate_directory: file.parent().map(Path::to_owned), cluster: Some(cluster), ..self }
+    }
+
+    /// Returns the cluster of the administrator's certificate.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.cluster
     }
 
     /// Returns the directory of the administrator's certificate.

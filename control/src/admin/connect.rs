@@ -40,5 +40,5 @@ pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Resul
     let metadata = KnownServers::kept_beside(&files.certificate, metadata);
     let known = metadata.clone();
     keep_renewed(&identity, transport.clone(), move || known.list(), files.certificate.clone(), Arc::new(SystemClock));
-    Ok(AdminClient::new(transport, metadata).with_certificate(&files.certificate))
+    Ok(AdminClient::new(transport, metadata).with_certificate(&files.certificate, identity.peer().cluster))
 }

@@ -3,7 +3,6 @@
 
 use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use cairn_admin::cluster_report::counted;
 use cairn_proto::clock::Timestamp;
@@ -19,6 +18,7 @@ use serde::Serialize;
 use crate::admin::{AdminClient, BUSY_TIMEOUT, path_bytes};
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
 
 /// `cairnctl leases`
@@ -26,10 +26,10 @@ use crate::target::{Listing, Target};
 pub(crate) struct LeasesArguments {
     #[command(flatten)]
     target: Target,
-    /// Show the sessions that hold a lease on this path, given from the root of the Cairn file system [default: a
+    /// Show the sessions that hold a lease on this path, given on a mount or from the cluster's root [default: a
     /// summary of all leases]
     #[arg(long, value_name = "PATH", conflicts_with = "session")]
-    path: Option<PathBuf>,
+    path: Option<ClusterPath>,
     /// Show the leases that this session holds [default: a summary of all sessions]
     #[arg(long, value_name = "N")]
     session: Option<u64>,
@@ -204,12 +204,15 @@ async fn fetch(client: &AdminClient, of: LeasesOf) -> Result<LeaseReport, Contro
 
 /// Prints leases.
 pub(crate) async fn show(arguments: &LeasesArguments) -> Result<(), ControlError> {
+    let client = arguments.target.client()?;
     let of = match (&arguments.path, arguments.session) {
-        (Some(path), _) => LeasesOf::Path(path_bytes(path)),
+        (Some(path), _) => {
+            LeasesOf::Path(path_bytes(&path.for_viewing(Scope::Administrator(&client), Reading::Entry).await?))
+        }
         (None, Some(session)) => LeasesOf::Session(SessionId(session)),
         (None, None) => LeasesOf::Cluster,
     };
-    let report = fetch(&arguments.target.client()?, of).await?;
+    let report = fetch(&client, of).await?;
     let leases = Leases::of(report, arguments.session.is_some());
     output::show(&leases, arguments.json);
     Ok(())

@@ -2,7 +2,6 @@
 //! interface: fields may be added, but are never renamed.
 
 use std::fmt;
-use std::path::PathBuf;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::printable::Printable;
@@ -16,6 +15,7 @@ use serde::Serialize;
 use crate::admin::{BUSY_TIMEOUT, path_bytes};
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::Target;
 
 /// `cairnctl locks`
@@ -23,9 +23,9 @@ use crate::target::Target;
 pub(crate) struct LocksArguments {
     #[command(flatten)]
     target: Target,
-    /// Show only the locks on this path, given from the root of the Cairn file system [default: all files]
+    /// Show only the locks on this path, given on a mount or from the cluster's root [default: all files]
     #[arg(long, value_name = "PATH")]
-    path: Option<PathBuf>,
+    path: Option<ClusterPath>,
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
@@ -123,8 +123,11 @@ impl fmt::Display for Locks {
 
 /// Prints locks.
 pub(crate) async fn show(arguments: &LocksArguments) -> Result<(), ControlError> {
-    let path = arguments.path.as_deref().map(path_bytes);
     let client = arguments.target.client()?;
+    let path = match &arguments.path {
+        Some(path) => Some(path_bytes(&path.for_viewing(Scope::Administrator(&client), Reading::Entry).await?)),
+        None => None,
+    };
     let (leader, _) = client.status(BUSY_TIMEOUT).await?;
     let report = client.query_at(leader, "list the locks", &typed!(AdminRequest::Locks { path }), BUSY_TIMEOUT).await?;
     output::show(&Locks::of(report, arguments.path.is_some()), arguments.json);

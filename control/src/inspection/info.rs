@@ -20,6 +20,7 @@ use crate::admin::path_bytes;
 use crate::clients::locks::Locks;
 use crate::error::ControlError;
 use crate::output::{self, directory_text};
+use crate::paths::{ClusterPath, Reading};
 use crate::snapshots::connection::{Connection, Selection};
 use crate::snapshots::copies::interruption;
 use crate::snapshots::interval;
@@ -31,9 +32,9 @@ const WHAT: &str = "describe the file";
 pub(crate) struct InfoArguments {
     #[command(flatten)]
     selection: Selection,
-    /// The file or directory, given as a path from the root of the Cairn file system.
+    /// The file or directory, given as a path on a mount or from the cluster's root.
     #[arg(value_name = "PATH")]
-    path: PathBuf,
+    path: ClusterPath,
     /// List each block of a file with its disks.
     #[arg(long)]
     blocks: bool,
@@ -108,11 +109,12 @@ pub(crate) async fn run(arguments: &InfoArguments) -> Result<(), ControlError> {
 }
 
 async fn fetch(connection: &mut Connection<'_>, arguments: &InfoArguments) -> Result<InfoView, ControlError> {
-    let absolute = path_bytes(&PathBuf::from_iter(Path::new("/").join(&arguments.path).components()));
+    let given = arguments.path.for_viewing(connection.scope(), Reading::Described).await?;
+    let absolute = path_bytes(&PathBuf::from_iter(Path::new("/").join(given).components()));
     let path = directory_text(&absolute);
     let not_found = || {
-        let remedy = "give the path from the root of the Cairn file system, without the mount point, `..`, `.snapshots` \
-                      and symbolic links";
+        let remedy =
+            "give a path on a mount, or one from the cluster's root without `..`, `.snapshots` and symbolic links";
         ControlError::failed(format!("there is no file or directory \"{}\"", Printable(&path)), remedy)
     };
     let found = connection.inspect_if_supported(WHAT, typed!(InspectRequest::Path(absolute.clone()))).await?;

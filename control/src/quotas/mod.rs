@@ -5,7 +5,6 @@ mod limit;
 mod requests;
 
 use std::fmt;
-use std::path::PathBuf;
 
 use cairn_admin::cluster_report::UsageView;
 use cairn_proto::protocol::quotas::{DirectoryUsage, Quota, QuotaRequest};
@@ -19,6 +18,7 @@ pub(crate) use self::requests::usage;
 use crate::admin::path_bytes;
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
 
 /// `cairnctl quota …`
@@ -48,9 +48,9 @@ pub(crate) enum QuotaCommand {
 pub(crate) struct DirectoryArguments {
     #[command(flatten)]
     target: Target,
-    /// The directory, given as a path from the root of the Cairn file system.
+    /// The directory, given as a path on a mount or from the cluster's root.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    directory: ClusterPath,
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
@@ -61,8 +61,8 @@ pub(crate) struct DirectoryArguments {
 pub(crate) struct SetArguments {
     #[command(flatten)]
     common: DirectoryArguments,
-    /// The limit on bytes, or `none`. The units K, M, G, T and P are powers of 1024. Required unless `--inodes` is
-    /// given.
+    /// The limit on bytes, or `none`. Units such as G and GiB are powers of 1024, and GB is a power of 1000. Required
+    /// unless `--inodes` is given.
     #[arg(long, value_name = "SIZE", value_parser = limit::bytes, required_unless_present = "inodes")]
     bytes: Option<Limit>,
     /// The limit on files, directories and other inodes, or `none`. The units K, M and G are powers of 1000. Required
@@ -130,6 +130,7 @@ async fn change(
     inodes: Option<Limit>,
 ) -> Result<(), ControlError> {
     let client = target.client()?;
+    let directory = &directory.for_change(Scope::Administrator(&client), Reading::Directory).await?;
     let (before, counting) = usage(&client, what, directory).await?;
     let changed = |given: Option<Limit>, old| given.map_or(old, |Limit(new)| new);
     let quota = Quota { bytes: changed(bytes, before.quota.bytes), inodes: changed(inodes, before.quota.inodes) };
@@ -145,7 +146,8 @@ async fn change(
 /// Runs `cairnctl du`.
 pub(crate) async fn du(DuArguments { common, subdirectories }: &DuArguments) -> Result<(), ControlError> {
     let (client, what) = (common.target.client()?, "report the usage");
-    let (found, counting) = usage(&client, what, &common.directory).await?;
+    let directory = common.directory.for_viewing(Scope::Administrator(&client), Reading::Directory).await?;
+    let (found, counting) = usage(&client, what, &directory).await?;
     let mut view = DirectoryView { usage: UsageView::of(&found), counting, subdirectories: None };
     if *subdirectories {
         let page_after = |after| typed!(QuotaRequest::Subdirectories { directory: found.directory, after });

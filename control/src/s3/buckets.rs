@@ -1,8 +1,6 @@
 //! `cairnctl s3 bucket …`: manages buckets. The JSON field names are a stable interface: fields may be added, but are
 //! never renamed.
 
-use std::path::PathBuf;
-
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::catalog::CatalogRequest;
 use cairn_proto::typed;
@@ -14,6 +12,7 @@ use super::settings::{self, SettingsCommand, SettingsView};
 use crate::admin::{AdminClient, catalog, path_bytes};
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
 
 /// `cairnctl s3 bucket …`
@@ -28,8 +27,8 @@ pub(crate) enum BucketCommand {
         target: Target,
         /// The name of the bucket.
         name: String,
-        /// The directory, given as a path from the root of the Cairn file system.
-        path: PathBuf,
+        /// The directory, given as a path on a mount or from the cluster's root.
+        path: ClusterPath,
     },
     /// List the buckets, including those that S3 clients have created.
     #[command(after_help = examples(&[("Show the buckets with their directories", "cairnctl s3 bucket list")]))]
@@ -63,8 +62,10 @@ struct BucketView {
 pub(super) async fn run(command: &BucketCommand) -> Result<(), ControlError> {
     match command {
         BucketCommand::Add { target, name, path } => {
+            let client = target.client()?;
+            let path = &path.for_change(Scope::Administrator(&client), Reading::Directory).await?;
             let request = typed!(CatalogRequest::AddBucket { name: name.clone(), path: path_bytes(path) });
-            target.client()?.request("add the bucket", &request).await?;
+            client.request("add the bucket", &request).await?;
             output::line(format!("the gateways serve {} as s3://{name}", Printable(&path.to_string_lossy())));
         }
         BucketCommand::List(Listing { target, json }) => {

@@ -2,7 +2,6 @@
 //! are never renamed.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::catalog::{BucketCreation, CatalogRequest, Credentials, DAY_SECONDS, KeyStatus, KeyUser};
@@ -16,6 +15,7 @@ use crate::admin::{catalog, path_bytes};
 use crate::compat;
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
 
 /// `cairnctl s3 key …`
@@ -57,10 +57,10 @@ pub(crate) struct CreateArguments {
     /// The user's supplementary group IDs, separated by commas [default: none]
     #[arg(long, value_name = "GID", value_delimiter = ',', value_parser = parse_id, help_heading = "Permissions")]
     groups: Vec<u32>,
-    /// The key can use the buckets at and below this directory, and creates its new buckets in it. Give the path from
-    /// the root of the Cairn file system.
+    /// The key can use the buckets at and below this directory, and creates its new buckets in it. Give a path on a
+    /// mount or from the cluster's root.
     #[arg(long, value_name = "PATH", default_value = "/", help_heading = "Permissions")]
-    folder: PathBuf,
+    folder: ClusterPath,
     /// Allow only read access.
     #[arg(long, help_heading = "Permissions")]
     read_only: bool,
@@ -157,6 +157,8 @@ pub(super) async fn run(command: &KeyCommand) -> Result<(), ControlError> {
 
 async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
     let CreateArguments { target, name, user: (uid, gid), groups, folder, read_only, json, .. } = arguments;
+    let client = target.client()?;
+    let folder = &folder.for_change(Scope::Administrator(&client), Reading::Directory).await?;
     let credentials = Credentials::random();
     let creation = match (arguments.no_create_buckets, arguments.allow_expiry) {
         (true, _) => BucketCreation::Refused,
@@ -173,7 +175,7 @@ async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
             typed!(CatalogRequest::CreateKeyWith { name, credentials, user, folder, creation })
         }
     };
-    target.client()?.request("create the access key", &request).await?;
+    client.request("create the access key", &request).await?;
     let Credentials { id, secret } = &credentials;
     let text = format!(
         "# The access key {name}. Keep the secret, because it is not shown again.\n\

@@ -1,7 +1,5 @@
 //! `cairnctl snapshot expect`, and the lines of `cairnctl snapshot list` that show whether backups still work.
 
-use std::path::PathBuf;
-
 use cairn_admin::cluster_report::DirectoryHealthView;
 use cairn_proto::ids::InodeId;
 use cairn_proto::printable::Printable;
@@ -14,6 +12,7 @@ use super::interval;
 use super::requests::Leader;
 use crate::admin::path_bytes;
 use crate::error::ControlError;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::Target;
 use crate::{compat, output};
 
@@ -22,11 +21,10 @@ use crate::{compat, output};
 pub(crate) struct ExpectArguments {
     #[command(flatten)]
     target: Target,
-    /// The directory that receives snapshots, given as a path from the root of the Cairn file system.
+    /// The directory that receives snapshots, given as a path on a mount or from the cluster's root.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
-    /// The longest time between two successful transfers, as a number followed by s, m, h, d or w. Required unless
-    /// `--off` is given.
+    directory: ClusterPath,
+    /// The longest time between two successful transfers, such as 26h or "8 days". Required unless `--off` is given.
     #[arg(long, value_name = "INTERVAL", value_parser = interval::parse, required_unless_present = "off")]
     within: Option<u64>,
     /// Expect no further transfers.
@@ -40,9 +38,10 @@ pub(crate) struct ExpectArguments {
 /// Sets or ends the expectation of transfers.
 pub(super) async fn expect(arguments: &ExpectArguments) -> Result<(), ControlError> {
     let (client, within_s) = (arguments.target.client()?, arguments.within);
-    let request = typed!(AdminRequest::ExpectTransfers { path: path_bytes(&arguments.directory), within_s });
+    let directory = arguments.directory.for_change(Scope::Administrator(&client), Reading::Directory).await?;
+    let request = typed!(AdminRequest::ExpectTransfers { path: path_bytes(&directory), within_s });
     let health = Leader::find(&client).await?.request("change the expectation of transfers", &request).await?;
-    let path = Printable(&arguments.directory.to_string_lossy()).to_string();
+    let path = Printable(&directory.to_string_lossy()).to_string();
     let text = match within_s.map(interval::text) {
         Some(within) => format!("`cairnctl status` reports a problem if no transfer into {path} succeeds for {within}"),
         None => format!("{path} expects no further transfers"),

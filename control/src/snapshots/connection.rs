@@ -23,6 +23,7 @@ use crate::admin::connect::connect;
 use crate::admin::{AdminClient, path_bytes};
 use crate::error::ControlError;
 use crate::files::locations::{name_ending, only_config};
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::system::units::CONFIG_DIRECTORY;
 use crate::target::own_administrator;
 use crate::{compat, dev};
@@ -57,7 +58,7 @@ pub(crate) enum Connection<'a> {
 
 /// Selects a snapshot.
 pub(super) enum Wanted<'a> {
-    Named(&'a Path, &'a str),
+    Named(&'a ClusterPath, &'a str),
     Id(SnapshotId),
 }
 
@@ -106,6 +107,14 @@ fn own_client(directory: &Path) -> Option<PathBuf> {
 }
 
 impl Connection<'_> {
+    /// Returns the scope in which the command's paths are read.
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        match self {
+            Self::Administrator(leader) => Scope::Administrator(leader.client),
+            Self::Client(session) => Scope::Client(&session.0),
+        }
+    }
+
     /// Sends a request of `top` or `info`.
     pub(crate) async fn inspect<T>(
         &mut self,
@@ -169,10 +178,11 @@ impl Connection<'_> {
         }
     }
 
-    /// Looks up a snapshot, and returns it with its directory.
+    /// Looks up a snapshot that is to be changed, and returns it with its directory.
     pub(super) async fn find(&mut self, wanted: &Wanted<'_>) -> Result<(InodeId, SnapshotView), ControlError> {
         let (directories, text) = match *wanted {
             Wanted::Named(path, name) => {
+                let path = &path.for_change(self.scope(), Reading::Directory).await?;
                 (self.directories(Some(path)).await?, format!("{name:?} of {}", path_text(path)))
             }
             Wanted::Id(id) => (self.directories(None).await?, format!("with the ID {id}")),
@@ -232,7 +242,7 @@ impl Connection<'_> {
 
 impl<'a> Wanted<'a> {
     /// Returns the snapshot that the arguments of a command select, if they select one.
-    pub(super) fn of(directory: Option<&'a Path>, name: Option<&'a str>, id: Option<u64>) -> Option<Self> {
+    pub(super) fn of(directory: Option<&'a ClusterPath>, name: Option<&'a str>, id: Option<u64>) -> Option<Self> {
         let named = directory.zip(name).map(|(directory, name)| Self::Named(directory, name));
         named.or(id.map(|id| Self::Id(SnapshotId(id))))
     }

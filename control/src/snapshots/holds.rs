@@ -1,7 +1,6 @@
 //! `cairnctl snapshot hold`, `holds` and `release`. The JSON field names are a stable interface.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotId};
@@ -17,15 +16,16 @@ use super::ListArguments;
 use super::connection::{Connection, Selection, Wanted};
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading};
 
 /// `cairnctl snapshot hold`
 #[derive(Args)]
 pub(crate) struct HoldArguments {
     #[command(flatten)]
     selection: Selection,
-    /// The directory, given as a path from the root of the Cairn file system. Required unless `--id` is given.
+    /// The directory, given as a path on a mount or from the cluster's root. Required unless `--id` is given.
     #[arg(value_name = "DIR", required_unless_present = "id")]
-    directory: Option<PathBuf>,
+    directory: Option<ClusterPath>,
     /// The name of the snapshot. Required unless `--id` is given.
     #[arg(required_unless_present = "id")]
     name: Option<String>,
@@ -45,10 +45,10 @@ pub(crate) struct HoldArguments {
 pub(crate) struct ReleaseArguments {
     #[command(flatten)]
     selection: Selection,
-    /// The directory, given as a path from the root of the Cairn file system. Required unless `--id` or `--holder` is
+    /// The directory, given as a path on a mount or from the cluster's root. Required unless `--id` or `--holder` is
     /// given.
     #[arg(value_name = "DIR", required_unless_present_any = ["id", "holder"], requires = "name")]
-    directory: Option<PathBuf>,
+    directory: Option<ClusterPath>,
     /// The name of the snapshot. Required unless `--id` or `--holder` is given.
     #[arg(required_unless_present_any = ["id", "holder"])]
     name: Option<String>,
@@ -125,7 +125,7 @@ impl HoldView {
 #[boxed(?Send)]
 pub(super) async fn hold(arguments: &HoldArguments) -> Result<(), ControlError> {
     let HoldArguments { selection, directory, name, id, tag, json } = arguments;
-    let wanted = Wanted::of(directory.as_deref(), name.as_deref(), *id).expect("the parser requires a snapshot");
+    let wanted = Wanted::of(directory.as_ref(), name.as_deref(), *id).expect("the parser requires a snapshot");
     let place = async |connection: &mut Connection<'_>| {
         let (within, mut view) = connection.find(&wanted).await?;
         let (snapshot, description) = (SnapshotId(view.id), String::new());
@@ -145,7 +145,10 @@ pub(super) async fn hold(arguments: &HoldArguments) -> Result<(), ControlError> 
 pub(super) async fn list(arguments: &ListArguments) -> Result<(), ControlError> {
     let find = async |connection: &mut Connection<'_>| {
         let directory = match &arguments.directory {
-            Some(path) => connection.directories(Some(path)).await?.first().map(|found| InodeId(found.inode)),
+            Some(path) => {
+                let path = path.for_viewing(connection.scope(), Reading::Directory).await?;
+                connection.directories(Some(&path)).await?.first().map(|found| InodeId(found.inode))
+            }
             None => None,
         };
         let holds = connection.holds(directory).await?;
@@ -164,7 +167,7 @@ pub(super) async fn release(arguments: &ReleaseArguments) -> Result<(), ControlE
     let ReleaseArguments { selection, directory, name, id, holder, tag, json } = arguments;
     let release = async |connection: &mut Connection<'_>| {
         // An ID needs no lookup, so a client can also release its hold on a snapshot that it can no longer see.
-        let (directory, snapshot) = match Wanted::of(directory.as_deref(), name.as_deref(), None) {
+        let (directory, snapshot) = match Wanted::of(directory.as_ref(), name.as_deref(), None) {
             Some(wanted) => connection.find(&wanted).await.map(|(inode, found)| (Some(inode), Some(found.id)))?,
             None => (None, *id),
         };

@@ -10,7 +10,6 @@ mod session;
 mod view;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
@@ -27,6 +26,7 @@ use self::view::{DirectoryView, SnapshotView, schedule_text};
 use crate::admin::path_bytes;
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::Target;
 
 /// `cairnctl snapshot …`
@@ -112,9 +112,9 @@ pub(crate) enum SnapshotCommand {
 pub(crate) struct CreateArguments {
     #[command(flatten)]
     selection: Selection,
-    /// The directory, given as a path from the root of the Cairn file system.
+    /// The directory, given as a path on a mount or from the cluster's root.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    directory: ClusterPath,
     /// The name of the snapshot [default: the time in UTC, such as 2027-01-04_120000]
     #[arg(value_parser = parse_name)]
     name: Option<String>,
@@ -128,9 +128,9 @@ pub(crate) struct CreateArguments {
 pub(crate) struct ListArguments {
     #[command(flatten)]
     selection: Selection,
-    /// The directory, given as a path from the root of the Cairn file system [default: all directories]
+    /// The directory, given as a path on a mount or from the cluster's root [default: all directories]
     #[arg(value_name = "DIR")]
-    directory: Option<PathBuf>,
+    directory: Option<ClusterPath>,
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
@@ -141,9 +141,9 @@ pub(crate) struct ListArguments {
 pub(crate) struct DeleteArguments {
     #[command(flatten)]
     selection: Selection,
-    /// The directory, given as a path from the root of the Cairn file system. Required unless `--id` is given.
+    /// The directory, given as a path on a mount or from the cluster's root. Required unless `--id` is given.
     #[arg(value_name = "DIR", required_unless_present = "id")]
-    directory: Option<PathBuf>,
+    directory: Option<ClusterPath>,
     /// The name of the snapshot. Required unless `--id` is given.
     #[arg(required_unless_present = "id")]
     name: Option<String>,
@@ -160,10 +160,10 @@ pub(crate) struct DeleteArguments {
 pub(crate) struct ScheduleArguments {
     #[command(flatten)]
     target: Target,
-    /// The directory, given as a path from the root of the Cairn file system.
+    /// The directory, given as a path on a mount or from the cluster's root.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
-    /// The time between two snapshots, as a number followed by s, m, h, d or w. Required unless `--off` is given.
+    directory: ClusterPath,
+    /// The time between two snapshots, such as 10m or "2 days". Required unless `--off` is given.
     #[arg(long, value_name = "INTERVAL", value_parser = interval::parse, required_unless_present = "off")]
     every: Option<u64>,
     /// Remove the schedule. Its snapshots remain.
@@ -205,8 +205,12 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<(), ControlError> {
 async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
     let CreateArguments { selection, directory, name, json } = arguments;
     let name = name.clone().unwrap_or_else(|| name_for_time(SystemClock.wall()));
-    let view = SnapshotView::of(selection.with(async |connection| connection.create(directory, name).await).await?);
-    output::show_as(&view, *json, format!("created {} of {}", view.title(), path_text(directory)));
+    let create = async |connection: &mut Connection<'_>| {
+        let directory = directory.for_change(connection.scope(), Reading::Directory).await?;
+        Ok((SnapshotView::of(connection.create(&directory, name).await?), directory))
+    };
+    let (view, directory) = selection.with(create).await?;
+    output::show_as(&view, *json, format!("created {} of {}", view.title(), path_text(&directory)));
     Ok(())
 }
 
@@ -214,6 +218,10 @@ async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
 async fn list(arguments: &ListArguments) -> Result<(), ControlError> {
     let ListArguments { selection, directory, json } = arguments;
     let find = async |connection: &mut Connection<'_>| {
+        let directory = match directory {
+            Some(path) => Some(path.for_viewing(connection.scope(), Reading::Directory).await?),
+            None => None,
+        };
         let (mut views, mut holds) = (connection.directories(directory.as_deref()).await?, BTreeMap::new());
         let only = views.first().filter(|_| directory.is_some()).map(|only| InodeId(only.inode));
         for hold in connection.holds(only).await? {
@@ -244,7 +252,7 @@ async fn list(arguments: &ListArguments) -> Result<(), ControlError> {
 #[boxed(?Send)]
 async fn delete(arguments: &DeleteArguments) -> Result<(), ControlError> {
     let DeleteArguments { selection, directory, name, id, json } = arguments;
-    let wanted = Wanted::of(directory.as_deref(), name.as_deref(), *id).expect("the parser requires a snapshot");
+    let wanted = Wanted::of(directory.as_ref(), name.as_deref(), *id).expect("the parser requires a snapshot");
     let delete = async |connection: &mut Connection<'_>| {
         // The leader would also acknowledge the deletion of a snapshot that does not exist.
         let (_, view) = connection.find(&wanted).await?;
@@ -261,8 +269,9 @@ async fn schedule(arguments: &ScheduleArguments) -> Result<(), ControlError> {
         *arguments;
     let schedule = every.map(|every_s| Schedule { every_s, keep_last, hourly, daily, weekly, monthly });
     schedule.iter().try_for_each(Schedule::check).map_err(|reason| ControlError::BadSchedule { reason })?;
-    let (client, request) =
-        (target.client()?, typed!(SnapshotRequest::SetSchedule { path: path_bytes(directory), schedule }));
+    let client = target.client()?;
+    let directory = &directory.for_change(Scope::Administrator(&client), Reading::Directory).await?;
+    let request = typed!(SnapshotRequest::SetSchedule { path: path_bytes(directory), schedule });
     Leader::find(&client).await?.request("change the snapshot schedule", &request).await?;
     output::line(match schedule {
         Some(schedule) => format!("scheduled snapshots of {} {}", path_text(directory), schedule_text(&schedule)),

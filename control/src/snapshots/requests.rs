@@ -20,7 +20,7 @@ const LIST: &str = "list snapshots";
 
 /// The leader to which a command sends its requests.
 pub(crate) struct Leader<'a> {
-    client: &'a AdminClient,
+    pub(super) client: &'a AdminClient,
     address: SocketAddr,
 }
 

@@ -8,10 +8,8 @@ use cairn_client::cluster::ClientError;
 use cairn_client::settings::{MountSettings, Relatime};
 use cairn_client::startup::Connector;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
-use cairn_proto::name::Name;
 use cairn_proto::protocol::holds::HoldRequest;
 use cairn_proto::protocol::management::ManageRequest;
-use cairn_proto::protocol::metadata::{NodeKind, Query};
 use cairn_proto::protocol::snapshots::SnapshotStatus;
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::tunables::tunables;
@@ -22,11 +20,9 @@ use uuid::Uuid;
 
 use super::view::{DirectoryView, SnapshotView};
 use crate::error::ControlError;
+use crate::paths::{Places, path_for_client};
 
 const LIST: &str = "list snapshots";
-
-/// The parent and the name of each directory that has been seen in a listing.
-type Places = BTreeMap<InodeId, (InodeId, Name)>;
 
 /// An open session of a client.
 pub(crate) struct Session(pub(super) Client);
@@ -123,40 +119,9 @@ impl Session {
     pub(super) async fn paths(&self, directories: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>, ControlError> {
         let (mut places, mut paths) = (Places::new(), Vec::new());
         for directory in directories {
-            paths.push(match self.path_of(*directory, &mut places).await {
-                Err(ClientError::Fs(FsError::NotFound | FsError::Stale) | ClientError::Refused { .. }) => None,
-                found => found.map_err(|error| cannot("find the path of a directory", error))?,
-            });
+            paths.push(path_for_client(&self.0, *directory, &mut places).await?);
         }
         Ok(paths)
-    }
-
-    async fn path_of(&self, mut directory: InodeId, places: &mut Places) -> Result<Option<Vec<u8>>, ClientError> {
-        let mut names: Vec<Name> = Vec::new();
-        while directory != InodeId::ROOT {
-            if !places.contains_key(&directory) {
-                self.add_subdirectories(self.0.parent(directory).await?, places).await?;
-            }
-            // Concurrent renames could make the remembered places form a loop.
-            let Some((parent, name)) = places.get(&directory).filter(|_| names.len() < places.len()) else {
-                return Ok(None);
-            };
-            names.push(name.clone());
-            directory = *parent;
-        }
-        Ok(Some(names.iter().rev().flat_map(|name| [&b"/"[..], name.as_bytes()].concat()).collect()))
-    }
-
-    async fn add_subdirectories(&self, inode: InodeId, places: &mut Places) -> Result<(), ClientError> {
-        let (mut after, limit) = (0, tunables().page_entries);
-        loop {
-            let query = typed!(Query::ReadDirectory { inode, after, up_to: u64::MAX, limit, attributes: false });
-            let (entries, ..) = self.0.query(None, query).await?;
-            let Some(last) = entries.last() else { return Ok(()) };
-            after = last.cookie;
-            let directories = entries.into_iter().filter(|entry| entry.kind == NodeKind::Directory);
-            places.extend(directories.map(|entry| (entry.inode, (inode, entry.name))));
-        }
     }
 
     /// Sends a request about holds. Returns `None` if the leader predates holds.

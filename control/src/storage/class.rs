@@ -1,7 +1,5 @@
 //! `cairnctl class …` and `cairnctl disk label`: sets the storage class of directories, and the labels of disks.
 
-use std::path::PathBuf;
-
 use cairn_proto::ids::{DiskId, PoolId};
 use cairn_proto::limits::MAX_REPLICAS;
 use cairn_proto::pools::{Code, DiskLabel};
@@ -18,6 +16,7 @@ use super::replicas::{ONE_REPLICA, send_change, wait_for_conversion};
 use crate::admin::path_bytes;
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::snapshots::interval;
 use crate::target::{Listing, Target};
 
@@ -60,8 +59,8 @@ pub(crate) enum ClassCommand {
 pub(crate) struct DirectoryArguments {
     #[command(flatten)]
     target: Target,
-    /// The directory, given as a path from the root of the Cairn file system.
-    path: PathBuf,
+    /// The directory, given as a path on a mount or from the cluster's root.
+    path: ClusterPath,
     /// Wait until all existing data that is due has been converted. If you press Ctrl-C, the command exits but the
     /// cluster continues to convert the data.
     #[arg(long)]
@@ -125,7 +124,8 @@ pub(crate) async fn run(command: &ClassCommand) -> Result<(), ControlError> {
 }
 
 async fn change(directory: &DirectoryArguments, class: Option<StorageClass>) -> Result<(), ControlError> {
-    let (client, path) = (directory.target.client()?, path_bytes(&directory.path));
+    let (client, changes) = (directory.target.client()?, !directory.preview.dry_run);
+    let path = path_bytes(&directory.path.read(Scope::Administrator(&client), Reading::Directory, changes).await?);
     if !directory.preview.show(&client, Change::Class(path.clone(), class)).await? {
         return Ok(());
     }

@@ -19,7 +19,7 @@ pub(crate) const NOTHING_CHANGED: &str = "dry run: nothing was changed";
 pub(crate) struct Preview {
     /// Only show what the change would do. The command fails if the cluster would refuse the change.
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
 }
 
 impl Preview {

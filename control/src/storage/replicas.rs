@@ -2,7 +2,6 @@
 //! interface: fields may be added, but are never renamed.
 
 use std::fmt;
-use std::path::PathBuf;
 
 use cairn_admin::cluster_report::bytes;
 use cairn_proto::limits::MAX_REPLICAS;
@@ -21,6 +20,7 @@ use super::plan::Preview;
 use crate::admin::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT, path_bytes, repeat};
 use crate::error::ControlError;
 use crate::output::progress::Progress;
+use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
 use crate::{output, snapshots};
 
@@ -61,8 +61,8 @@ pub(crate) enum ReplicasCommand {
 pub(crate) struct DirectoryArguments {
     #[command(flatten)]
     target: Target,
-    /// The directory, given as a path from the root of the Cairn file system.
-    path: PathBuf,
+    /// The directory, given as a path on a mount or from the cluster's root.
+    path: ClusterPath,
     /// Wait until all existing data has the new replication factor. If you press Ctrl-C, the command exits but the
     /// cluster continues to convert the data.
     #[arg(long)]
@@ -130,7 +130,8 @@ pub(crate) async fn run(command: &ReplicasCommand) -> Result<(), ControlError> {
 }
 
 async fn change(folder: &DirectoryArguments, replicas: Option<u8>) -> Result<(), ControlError> {
-    let (client, path) = (folder.target.client()?, path_bytes(&folder.path));
+    let (client, changes) = (folder.target.client()?, !folder.preview.dry_run);
+    let path = path_bytes(&folder.path.read(Scope::Administrator(&client), Reading::Directory, changes).await?);
     if !folder.preview.show(&client, Change::Class(path.clone(), replicas.map(StorageClass::with_replicas))).await? {
         return Ok(());
     }

@@ -93,7 +93,7 @@ async fn mount(node: &Node, wanted: &Staging) -> Result<Arc<Volume>, Status> {
     if let Some(known) = node.holder.at(path) {
         // Only the staging mount is missing. The pods that still use the file system must not lose it.
         let mounts = mount_table::all().map_err(failed("read the mount table for", path))?;
-        let others = mounts.into_iter().filter(|mount| mount.device == known.device && mount.shows_root);
+        let others = mounts.into_iter().filter(|mount| mount.device == known.device && mount.root.as_os_str() == "/");
         if let Some(other) = others.min_by_key(|mount| mount.has_option("ro")) {
             target::bind(&other.path, path).map_err(failed("mount at", path))?;
             return Ok(known);

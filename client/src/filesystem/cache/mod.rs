@@ -29,6 +29,7 @@ use super::shared::Shared;
 use crate::cluster::ClientError;
 use crate::lease::{KernelCached, KnownName, ListingEntries};
 use crate::open_files::{FileInner, FileState, OpenReference};
+use crate::origin;
 use crate::xattr_names::check_name;
 
 /// The cached result of a lookup, with the TTLs for the kernel.
@@ -170,6 +171,11 @@ impl MetadataCache {
 
     /// Returns an extended attribute, or the error for the application if the attribute does not exist.
     pub fn try_xattr(&self, inode: InodeId, name: &[u8]) -> Option<Result<Bytes, ClientError>> {
+        if name == origin::XATTR.as_bytes()
+            && let Some(origin) = &self.shared.settings.origin
+        {
+            return Some(Ok(origin.to_string().into()));
+        }
         if let Err(error) = check_name(name) {
             return Some(Err(error.into()));
         }

@@ -23,7 +23,7 @@ use super::router::Router;
 use super::shared::Shared;
 use super::usage::{Space, UsageAttribute};
 use crate::cluster::ClientError;
-use crate::xattr_names::{check_name, flags_in, join_names};
+use crate::xattr_names::{flags_in, join_names};
 
 component! {
     /// Reads metadata from the cache or from the cluster.
@@ -100,7 +100,6 @@ impl Lookups {
             let used = Box::pin(self.router.usage(caller.request, inode)).await?.used;
             return Ok(attribute.value(used.ok_or(FsError::NoAttribute)?));
         }
-        check_name(&name)?;
         if let Some(answer) = self.cache.try_xattr(inode, &name) {
             return answer;
         }

@@ -16,13 +16,14 @@ use super::location::Location;
 use super::site::Site;
 use crate::error::ControlError;
 use crate::output;
+use crate::paths::{ClusterPath, Reading};
 
 /// `cairnctl snapshot diff`
 #[derive(Args)]
 pub(crate) struct DiffArguments {
-    /// The directory, given as a path from the client's root.
+    /// The directory, given as a path on a mount or from the client's root.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    directory: ClusterPath,
     /// The name of the snapshot to compare from.
     old: String,
     /// The name of the snapshot to compare to.
@@ -34,21 +35,21 @@ pub(crate) struct DiffArguments {
 /// `cairnctl snapshot clone`
 #[derive(Args)]
 pub(crate) struct CloneArguments {
-    /// The directory, given as a path from the client's root. Required unless `--id` is given.
+    /// The directory, given as a path on a mount or from the client's root. Required unless `--id` is given.
     #[arg(value_name = "DIR", required_unless_present = "id")]
-    directory: Option<PathBuf>,
+    directory: Option<ClusterPath>,
     /// The name of the snapshot. Required unless `--id` is given.
     #[arg(required_unless_present = "id")]
     name: Option<String>,
     /// The directory that becomes the copy. Required unless `--to` is given.
     #[arg(required_unless_present = "to")]
-    destination: Option<PathBuf>,
+    destination: Option<ClusterPath>,
     /// The ID that `cairnctl snapshot list` shows. Required unless a directory and a name are given.
     #[arg(long, conflicts_with_all = ["directory", "name"], requires = "to")]
     id: Option<u64>,
     /// The directory that becomes the copy. Required unless it follows the name of the snapshot.
     #[arg(long, value_name = "DIR", conflicts_with = "destination")]
-    to: Option<PathBuf>,
+    to: Option<ClusterPath>,
     /// The directory to copy, given as a path within the snapshot.
     #[arg(long, value_name = "DIR", default_value = ".")]
     path: PathBuf,
@@ -59,9 +60,9 @@ pub(crate) struct CloneArguments {
 /// `cairnctl snapshot rollback`
 #[derive(Args)]
 pub(crate) struct RollbackArguments {
-    /// The directory, given as a path from the client's root.
+    /// The directory, given as a path on a mount or from the client's root.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    directory: ClusterPath,
     /// The name of the snapshot.
     name: String,
     #[command(flatten)]
@@ -105,9 +106,10 @@ impl DifferenceView {
 
 #[boxed(?Send)]
 pub(super) async fn diff(arguments: &DiffArguments) -> Result<(), ControlError> {
-    let location = Location::local(&arguments.directory)?;
+    let location = Location::local(arguments.directory.typed())?;
     let differences = Site::with(arguments.options.load()?, None, async |site| {
-        let directory = Directory::open(&site.client, location.path).await?;
+        let path = location.read(&site.client, Reading::Directory, false).await?;
+        let directory = Directory::open(&site.client, path).await?;
         let (old, new) = (directory.snapshot(&arguments.old).await?, directory.snapshot(&arguments.new).await?);
         let (old, new) = (directory.at(old.id), directory.at(new.id));
         let hold = SessionHold::take(&[&old, &new], "part of a running comparison").await?;
@@ -125,16 +127,18 @@ pub(super) async fn diff(arguments: &DiffArguments) -> Result<(), ControlError> 
 #[boxed(?Send)]
 pub(super) async fn clone(arguments: &CloneArguments) -> Result<(), ControlError> {
     let CloneArguments { directory, name, destination, id, to, path, options } = arguments;
-    let to = Location::local(destination.as_ref().or(to.as_ref()).expect("the parser requires a destination"))?;
-    let from = directory.as_deref().map(Location::local).transpose()?;
+    let to = Location::local(destination.as_ref().or(to.as_ref()).expect("the parser requires a destination").typed())?;
+    let from = directory.as_ref().map(|path| Location::local(path.typed())).transpose()?;
     let view = Site::with(options.load()?, None, async |site| {
         let whole = if let (Some(from), Some(name)) = (&from, name) {
-            let directory = Directory::open(&site.client, from.path).await?;
+            let path = from.read(&site.client, Reading::Directory, true).await?;
+            let directory = Directory::open(&site.client, path).await?;
             directory.at(directory.snapshot(name).await?.id)
         } else {
             site.tree_by_id(SnapshotId(id.expect("the parser requires an ID if there is no name"))).await?
         };
         let source = whole.subtree(path).await?;
+        to.read(&site.client, Reading::Destination, true).await?;
         let copy = async |to: &Directory| {
             with_progress(async |progress| cairn_transfer::clone(&source, to, progress).await).await
         };
@@ -151,9 +155,10 @@ pub(super) async fn clone(arguments: &CloneArguments) -> Result<(), ControlError
 
 #[boxed(?Send)]
 pub(super) async fn roll_back(arguments: &RollbackArguments) -> Result<(), ControlError> {
-    let location = Location::local(&arguments.directory)?;
+    let location = Location::local(arguments.directory.typed())?;
     let view = Site::with(arguments.options.load()?, None, async |site| {
-        let directory = Directory::open(&site.client, location.path).await?;
+        let path = location.read(&site.client, Reading::Directory, true).await?;
+        let directory = Directory::open(&site.client, path).await?;
         let (id, admin) = (directory.snapshot(&arguments.name).await?.id, site.admin());
         let (preserved, amount) =
             with_progress(async |progress| cairn_transfer::roll_back(&directory, id, admin, progress).await).await?;

@@ -1,27 +1,35 @@
 //! Interprets the arguments that name directories. An argument that may be meant as a cluster never becomes a directory
 //! of the local cluster, because the user would then trust a copy that is not off-site.
 
+use std::cell::OnceCell;
 use std::ffi::OsStr;
 use std::fmt::{self, Display};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use cairn_client::api::parts_of;
+use cairn_client::api::{Client, parts_of};
 use cairn_proto::printable::Printable;
 
 use super::configs::{ClientOptions, Configs, is_cluster};
 use super::display::path_text;
 use crate::error::ControlError;
+use crate::paths::{ClusterPath, Reading, Scope, mounted_working_directory};
 
 /// A directory as the user has named it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Location<'a> {
     /// The first part of CLUSTER:DIR.
     cluster: Option<&'a Path>,
-    pub(super) path: &'a Path,
+    pub(super) typed: &'a Path,
+    /// The path from the client's root, once it is known.
+    resolved: OnceCell<PathBuf>,
 }
 
 impl<'a> Location<'a> {
+    fn new(cluster: Option<&'a Path>, typed: &'a Path) -> Self {
+        Self { cluster, typed, resolved: OnceCell::new() }
+    }
+
     /// Interprets an argument of the form [CLUSTER:]DIR.
     pub(super) fn parse(argument: &'a Path) -> Result<Self, ControlError> {
         Self::split(argument, &is_cluster).map_err(|reason| ControlError::unusable(argument, reason))
@@ -36,7 +44,7 @@ impl<'a> Location<'a> {
                     --client-config FILE or --data DIR, and give only the directory";
                 Err(ControlError::unusable(argument, reason))
             }
-            _ => Ok(Self { cluster: None, path: argument }),
+            _ => Ok(Self::new(None, argument)),
         }
     }
 
@@ -48,7 +56,7 @@ impl<'a> Location<'a> {
                 return Err("USER@HOST does not name a cluster: join that cluster with `cairnctl join --config-dir \
                     /etc/cairn/NAME`, and write NAME:/DIR");
             }
-            return Ok(Self { cluster: Some(cluster), path: path(&bytes[colon + 1..]) });
+            return Ok(Self::new(Some(cluster), path(&bytes[colon + 1..])));
         }
         let mut colons = (0..bytes.len()).filter(|at| bytes[*at] == b':');
         if colons.any(|at| !argument.is_absolute() || is_cluster(path(&bytes[..at]))) {
@@ -61,13 +69,36 @@ impl<'a> Location<'a> {
         {
             return Err(MAY_BE_CLUSTER);
         }
-        Ok(Self { cluster: None, path: argument })
+        Ok(Self::new(None, argument))
     }
 
     /// Returns whether the argument is a single name, which may be a misspelled cluster.
     pub(super) fn is_bare_name(&self) -> bool {
-        let bytes = self.path.as_os_str().as_bytes();
-        parts_of(self.path).len() == 1 && !bytes.starts_with(b"/") && !bytes.starts_with(b"./")
+        let bytes = self.typed.as_os_str().as_bytes();
+        parts_of(self.typed).len() == 1 && !bytes.starts_with(b"/") && !bytes.starts_with(b"./")
+    }
+
+    /// Decides which directory is meant, as [`ClusterPath::read`] does. CLUSTER:DIR never leads into a mount.
+    pub(super) async fn read(&self, client: &Client, reading: Reading, changes: bool) -> Result<&Path, ControlError> {
+        if self.cluster.is_some() {
+            return Ok(self.typed);
+        }
+        let typed = ClusterPath::from(self.typed.as_os_str().to_owned());
+        let path = typed.read(Scope::Client(client), reading, changes).await?;
+        Ok(self.resolved.get_or_init(|| path).as_path())
+    }
+
+    /// Returns the result of [`Self::read`], or the argument before that call.
+    pub(super) fn path(&self) -> &Path {
+        self.resolved.get().map_or(self.typed, PathBuf::as_path)
+    }
+
+    /// Returns a text that differs for different directories, and needs no session.
+    pub(super) fn key(&self) -> String {
+        match mounted_working_directory().filter(|_| self.typed.is_relative()) {
+            Some(start) => format!("{} in {}", self.absolute(), start.display()),
+            None => self.absolute(),
+        }
     }
 
     /// Loads the configurations of the directory's cluster.
@@ -77,7 +108,7 @@ impl<'a> Location<'a> {
 
     /// Returns the path from the client's root, in the one form that all its spellings have.
     pub(super) fn absolute(&self) -> String {
-        format!("/{}", path_text(&parts_of(self.path).join(&b'/')))
+        format!("/{}", path_text(&parts_of(self.path()).join(&b'/')))
     }
 }
 

@@ -81,7 +81,7 @@ impl Site {
         location: &Location<'_>,
         work: impl AsyncFnOnce(&Directory) -> Result<T, cairn_transfer::Error>,
     ) -> Result<T, ControlError> {
-        let directory = Directory::open_or_create(&self.client, location.path).await?;
+        let directory = Directory::open_or_create(&self.client, location.path()).await?;
         let outcome = work(&directory).await;
         if outcome.is_err()
             && let Err(error) = directory.undo_creation().await

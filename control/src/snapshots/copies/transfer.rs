@@ -14,19 +14,20 @@ use super::location::{Location, MAY_BE_CLUSTER};
 use super::send_input;
 use super::site::Site;
 use crate::error::ControlError;
+use crate::paths::{ClusterPath, Reading};
 use crate::system::backup_output::BackupOutput;
 
 /// `cairnctl snapshot send`
 #[derive(Args)]
 pub(crate) struct SendArguments {
-    /// The directory, given as a path from the client's root.
+    /// The directory, given as a path on a mount or from the client's root.
     #[arg(value_name = "[CLUSTER:]DIR")]
-    directory: PathBuf,
+    directory: ClusterPath,
     /// The name of the snapshot [default: the newest snapshot]
     name: Option<String>,
     /// The directory that receives the snapshot. Required unless `--file` is given.
     #[arg(long, value_name = "[CLUSTER:]DIR", required_unless_present = "file", conflicts_with = "file")]
-    to: Option<PathBuf>,
+    to: Option<ClusterPath>,
     /// Compare all files of the destination with the snapshot, and not only those that were sent.
     #[arg(long, conflicts_with = "file")]
     verify: bool,
@@ -48,9 +49,9 @@ pub(crate) struct SendArguments {
 pub(crate) struct ReceiveArguments {
     /// The file that `cairnctl snapshot send` has written, or - for standard input.
     file: PathBuf,
-    /// The directory that receives the snapshot, given as a path from the client's root.
+    /// The directory that receives the snapshot, given as a path on a mount or from the client's root.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    directory: ClusterPath,
     /// Do not keep the snapshot held as the base of the next transfer.
     #[arg(long)]
     no_hold: bool,
@@ -68,11 +69,12 @@ struct Source {
 
 #[boxed(?Send)]
 pub(super) async fn send(arguments: &SendArguments) -> Result<(), ControlError> {
-    let from = Location::parse(&arguments.directory)?;
-    let to = arguments.to.as_deref().map(Location::parse).transpose()?;
+    let from = Location::parse(arguments.directory.typed())?;
+    let to = arguments.to.as_ref().map(|path| Location::parse(path.typed())).transpose()?;
     let file = || arguments.file.as_deref().expect("the parser requires a directory or a file");
     let work = async |site: &Site| {
-        let directory = Directory::open(&site.client, from.path).await?;
+        let path = from.read(&site.client, Reading::Directory, true).await?;
+        let directory = Directory::open(&site.client, path).await?;
         let (snapshot, hold) = cairn_transfer::choose(&directory, arguments.name.as_deref()).await?;
         let source = Source { directory, snapshot, place: site.place(&from), address: site.address(&from) };
         let outcome = match &to {
@@ -91,10 +93,12 @@ pub(super) async fn send(arguments: &SendArguments) -> Result<(), ControlError> 
 
 async fn send_to_cluster(source: Source, to: &Location<'_>, arguments: &SendArguments) -> Result<(), ControlError> {
     let Source { directory, snapshot, place, address } = source;
-    let view = Site::with(to.configs(&arguments.options)?, Some(to.absolute()), async |site| {
-        if to.is_bare_name() && matches!(Directory::open(&site.client, to.path).await, Err(Error::NoDirectory { .. })) {
-            return Err(ControlError::unusable(to.path, MAY_BE_CLUSTER));
+    let view = Site::with(to.configs(&arguments.options)?, Some(to.key()), async |site| {
+        if to.is_bare_name() && matches!(Directory::open(&site.client, to.typed).await, Err(Error::NoDirectory { .. }))
+        {
+            return Err(ControlError::unusable(to.typed, MAY_BE_CLUSTER));
         }
+        to.read(&site.client, Reading::Destination, true).await?;
         let options = Options {
             holds: (!arguments.no_hold).then(|| Route { source: address, destination: site.address(to) }),
             is_same_cluster: place.cluster == site.cluster.to_string(),
@@ -145,7 +149,7 @@ async fn send_to_file(source: Source, file: &Path, arguments: &SendArguments) ->
 
 #[boxed(?Send)]
 pub(super) async fn receive(arguments: &ReceiveArguments) -> Result<(), ControlError> {
-    let to = Location::local(&arguments.directory)?;
+    let to = Location::local(arguments.directory.typed())?;
     let view = receive_file(arguments, &to).await.map_err(|error| {
         ControlError::failed(format!("cannot receive {} into {to}", ShellPath(&arguments.file)), error)
     })?;
@@ -158,7 +162,8 @@ async fn receive_file(arguments: &ReceiveArguments, to: &Location<'_>) -> Result
     let file = send_input::open(&arguments.file)?;
     let amount = cairn_transfer::check_file(&file)?;
     checking.finish();
-    Site::with(configs, Some(to.absolute()), async |site| {
+    Site::with(configs, Some(to.key()), async |site| {
+        to.read(&site.client, Reading::Destination, true).await?;
         let route = Route { source: "a file".to_owned(), destination: site.address(to) };
         let options = Options { holds: (!arguments.no_hold).then_some(route), ..Options::default() };
         let copy = async |destination: &Directory| {

@@ -1,0 +1,119 @@
+//! Translates a path on a mount into a path in the cluster. A translation counts only if the cluster has the same
+//! directory there as the mount.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cairn_client::origin::{self, Origin};
+use cairn_proto::ids::{ClusterId, InodeId};
+use cairn_runtime::blocking;
+use rustix::io::Errno;
+
+use super::local::{self, Place};
+use super::scope::Scope;
+use crate::error::ControlError;
+
+/// How long a mount may take to respond.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a path means on this machine.
+pub(super) enum Mounted {
+    /// It is not on a Cairn mount.
+    Outside,
+    /// It is on a mount of another cluster.
+    Foreign(ClusterId),
+    /// It has this path from the root of the scope.
+    At(PathBuf),
+}
+
+pub(super) async fn find(scope: Scope<'_>, typed: &Path, follows_last: bool) -> Result<Mounted, ControlError> {
+    let Some(Place { point, directory, inside, rest }) =
+        probe(typed, move |path| local::find(path, follows_last)).await?
+    else {
+        return Ok(Mounted::Outside);
+    };
+    let (origin, own) = (probe(&point, origin_of).await?, scope.origin().await?);
+    let root = match &origin {
+        Some(origin) if origin.cluster != own.cluster => return Ok(Mounted::Foreign(origin.cluster)),
+        Some(origin) if origin.root != InodeId::ROOT => scope.path_of(origin.root).await?,
+        Some(origin) if origin.confined == own.confined => Some(PathBuf::from("/")),
+        Some(Origin { confined: Some(certificate), .. }) => scope.granted_to(certificate).await?,
+        _ => None,
+    };
+    let (guess, is_own) = (root.as_deref().unwrap_or(Path::new("/")).join(&inside), origin.is_some());
+    // A mount hides the inode number of its root, but a subdirectory can stand in for it.
+    let mut found =
+        if inside.as_os_str().is_empty() { root } else { locate(scope, &directory, &guess, is_own).await? };
+    if found.is_none()
+        && let Some(name) = probe(&directory, first_subdirectory).await?
+    {
+        let child = locate(scope, &directory.join(&name), &guess.join(&name), is_own).await?;
+        found = child.filter(|child| child.ends_with(&name)).and_then(|child| child.parent().map(Path::to_owned));
+    }
+    let reason = match found {
+        Some(found) => return Ok(Mounted::At(found.iter().chain(&rest).collect())),
+        None if is_own => "it lies in a snapshot, or this command's certificate cannot reach it",
+        None => "a mount of release 0.4.0 or earlier does not name its cluster, so update its client",
+    };
+    Err(ControlError::failed("its place in the cluster is unknown", reason))
+}
+
+/// Finds a local directory in the cluster. Asking for `guess` also makes a client send a directory that it has just
+/// created. Unless the mount is known to be the cluster's own, the change time must match to the nanosecond.
+async fn locate(
+    scope: Scope<'_>,
+    directory: &Path,
+    guess: &Path,
+    is_own: bool,
+) -> Result<Option<PathBuf>, ControlError> {
+    let inode = InodeId(probe(directory, Path::metadata).await?.ino());
+    let (mut path, mut found) = (guess.to_owned(), scope.attributes(guess).await?);
+    if found.as_ref().is_none_or(|found| found.inode != inode) {
+        // A confined client cannot find its own root by the inode number.
+        path = scope.path_of(inode).await?.unwrap_or_else(|| PathBuf::from("/"));
+        found = scope.attributes(&path).await?;
+    }
+    let Some(found) = found.filter(|found| found.inode == inode) else { return Ok(None) };
+    let seen = probe(directory, Path::metadata).await?;
+    let has_same_time = (seen.ctime(), seen.ctime_nsec()) == (found.ctime.seconds, i64::from(found.ctime.nanos));
+    Ok((is_own || has_same_time).then_some(path))
+}
+
+/// Runs system calls on a thread that is abandoned if they hang.
+async fn probe<T: Send + 'static>(
+    path: &Path,
+    call: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, ControlError> {
+    let path = path.to_owned();
+    let reason = match tokio::time::timeout(MOUNT_TIMEOUT, blocking::run(move || call(&path))).await {
+        Ok(Ok(Ok(found))) => return Ok(found),
+        Ok(Ok(Err(error))) => error.to_string(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("a mount has not responded for {} s", MOUNT_TIMEOUT.as_secs()),
+    };
+    Err(ControlError::failed("it cannot be followed on this machine", reason))
+}
+
+fn origin_of(point: &Path) -> io::Result<Option<Origin>> {
+    let mut value = [0_u8; 1024];
+    match rustix::fs::getxattr(point, origin::XATTR, &mut value[..]) {
+        Ok(length) => Ok(Origin::parse(&value[..length])),
+        Err(Errno::OPNOTSUPP | Errno::NODATA) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the name of a subdirectory on which nothing else is mounted.
+fn first_subdirectory(directory: &Path) -> io::Result<Option<PathBuf>> {
+    let device = directory.metadata()?.dev();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() && entry.metadata().is_ok_and(|found| found.dev() == device) {
+            return Ok(Some(entry.file_name().into()));
+        }
+    }
+    Ok(None)
+}

@@ -413,7 +413,7 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
         }
     }
     let unnamed = wanted.iter().filter(|inode| !found.contains_key(inode));
-    let remark = "which no longer has a directory entry; it may still be open, or exist only in snapshots";
+    let remark = "which no longer has a directory entry; it may still be open, or exist only in snapshots or the trash";
     let unnamed: Vec<String> = unnamed.map(|inode| format!("inode {inode}, {remark}")).collect();
     Ok(found.into_values().flatten().chain(unnamed).collect())
 }
@@ -485,7 +485,7 @@ mod tests {
     async fn a_listed_file_may_exist_only_in_snapshots() {
         let files = paths(&client(Duration::ZERO), &BTreeSet::from([InodeId(2), InodeId(5)])).await.unwrap();
         let text = Findings { files, may_affect_snapshots: true, ..Findings::default() }.to_string();
-        for part in ["  /a\n  inode 5, ", "exist only in snapshots\n", "an older version of it in a snapshot"] {
+        for part in ["  /a\n  inode 5, ", "snapshots or the trash\n", "an older version of it in a snapshot"] {
             assert!(text.contains(part), "{part} is missing in: {text}");
         }
     }

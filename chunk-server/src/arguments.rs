@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use cairn_runtime::address;
 use cairn_runtime::config::NodeConfig;
 use cairn_runtime::help_text::examples;
+use cairn_runtime::unit::{ANY_U64, Unit};
 use clap::Parser;
 
 /// Run a Cairn chunk server, which stores file data as blocks on the disks of one machine.
@@ -49,6 +50,7 @@ pub struct Arguments {
     /// The maximum number of bytes to store on each disk, or 0 to allow the full size of the disk's file system
     /// [default: `capacity_bytes` in the configuration, or 0]
     #[arg(long, value_name = "BYTES", help_heading = "Storage")]
+    #[arg(value_parser = Unit::Bytes.parser::<u64>(ANY_U64))]
     pub capacity_bytes: Option<u64>,
     /// The share of each disk's file system to leave free, from 0 to 90 percent. The disk counts as full when no more
     /// than this share is free, even if other programs have used the space
@@ -58,6 +60,7 @@ pub struct Arguments {
     /// The rate of scrubbing, in bytes per second for each disk. Scrubbing reads stored blocks in the background to
     /// detect corruption. A rate of 0 disables it [default: 8388608]
     #[arg(long, value_name = "BYTES", help_heading = "Storage")]
+    #[arg(value_parser = Unit::Bytes.parser::<u64>(ANY_U64))]
     pub scrub_bytes_per_second: Option<u64>,
 }
 

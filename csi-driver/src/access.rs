@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_runtime::unit::Unit;
 use cairn_runtime::{cache_options, rate_options};
 use tonic::Status;
 
@@ -98,8 +99,10 @@ impl Access {
                 continue;
             }
             if let Some((name, value)) = option.split_once('=').filter(|(name, _)| MEMORY_OPTIONS.contains(name)) {
-                let Ok(mib @ 1..=9999) = value.parse::<u16>() else {
-                    return unsupported(&format!("the mount option {name} must be a number from 1 to 9999"));
+                let Ok(mib) = Unit::Mib.parse::<u16>(value, &(1..=9999)) else {
+                    return unsupported(&format!(
+                        "the mount option {name} must be a number from 1 to 9999, or a size such as 1Gi"
+                    ));
                 };
                 limits.insert(name, format!("--{}={mib}", name.replace('_', "-")));
                 continue;
@@ -229,7 +232,7 @@ mod tests {
     fn the_memory_options_are_passed_on_within_their_bounds() {
         let flags = access(5, "dirty_limit_mib=64,read_memory_mib=9999 dirty_limit_mib=1", "").unwrap().flags;
         assert_eq!(Vec::from_iter(flags), ["--dirty-limit-mib=1", "--read-memory-mib=9999"]);
-        for options in ["dirty_limit_mib=0", "read_memory_mib=10000", "read_memory_mib=1G", "dirty_limit_mib"] {
+        for options in ["dirty_limit_mib=0", "read_memory_mib=10000", "read_memory_mib=10G", "dirty_limit_mib"] {
             assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");
         }
     }

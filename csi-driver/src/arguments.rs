@@ -8,7 +8,8 @@ use cairn_runtime::address;
 use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
 use cairn_runtime::help_text::examples;
-use clap::{Args, Parser, Subcommand, ValueEnum, value_parser};
+use cairn_runtime::unit::Unit;
+use clap::{Args, Parser, Subcommand, ValueEnum};
 
 /// The longest time that a flag can set, in seconds.
 const MAX_SECONDS: u64 = 3600;
@@ -127,7 +128,7 @@ pub struct Holding {
     /// Abort a mount that has had no process for this many seconds. A role that is told to stop waits equally long for
     /// another process to hold the mounts
     #[arg(long, value_name = "SECONDS", default_value_t = SUCCESSOR_TIMEOUT.as_secs())]
-    #[arg(value_parser = value_parser!(u64).range(1..=MAX_SECONDS))]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(1..=MAX_SECONDS))]
     pub successor_timeout: u64,
 }
 
@@ -173,7 +174,8 @@ pub struct MountsArguments {
     pub holding: Holding,
     /// When told to stop, wait this many seconds for a newer process of this role. Then pause the mounts and exit, so
     /// that Kubernetes starts that process
-    #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = value_parser!(u64).range(..=MAX_SECONDS))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 3)]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(0..=MAX_SECONDS))]
     pub linger: u64,
     /// The options for the disk cache, which all volumes of the node share.
     #[command(flatten)]

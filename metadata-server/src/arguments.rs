@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use cairn_proto::ids::{ClusterId, Incarnation};
 use cairn_runtime::address;
 use cairn_runtime::help_text::examples;
+use cairn_runtime::unit::{ANY_U32, Unit};
 use clap::{Args, Parser, Subcommand};
 
 /// Run a Cairn metadata server, which replicates directories, file attributes and the locations of file data.
@@ -103,18 +104,22 @@ pub struct RunArguments {
     /// Silence after which a client loses an exclusive lease that another client needs
     /// [default: `lease_timeout_s` in the configuration, or 10]
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
+    #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
     pub lease_timeout_s: Option<u32>,
     /// Time that a responsive client has to release an exclusive lease that another client needs
     /// [default: `recall_timeout_s` in the configuration, or 120]
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
+    #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
     pub recall_timeout_s: Option<u32>,
     /// Silence after which a session expires if another client needs one of its locks
     /// [default: `lock_timeout_s` in the configuration, or 30]
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
+    #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
     pub lock_timeout_s: Option<u32>,
     /// Silence after which a session expires in any case
     /// [default: `session_timeout_s` in the configuration, or 300]
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
+    #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
     pub session_timeout_s: Option<u32>,
 }
 

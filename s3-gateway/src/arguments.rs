@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::help_text::examples;
+use cairn_runtime::unit::Unit;
 use cairn_runtime::{address, cache_options};
 use clap::{Parser, value_parser};
 use hyper::header::HeaderName;
@@ -67,23 +68,23 @@ pub struct Arguments {
     pub max_connections: u32,
     /// Close a connection if the headers of its next request are not complete after this many seconds
     #[arg(long, default_value_t = 20, value_name = "SECONDS", help_heading = "Limits")]
-    #[arg(value_parser = value_parser!(u64).range(1..=MAX_TIMEOUT_S))]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(1..=MAX_TIMEOUT_S))]
     pub header_timeout: u64,
     /// End a request if its client sends no more of the body, or accepts no more of the response, for this many seconds
     #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Limits")]
-    #[arg(value_parser = value_parser!(u64).range(1..=MAX_TIMEOUT_S))]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(1..=MAX_TIMEOUT_S))]
     pub idle_timeout: u64,
     /// Remove a multipart upload that has received no part for this many seconds
     #[arg(long, default_value_t = UPLOAD_IDLE.as_secs(), value_name = "SECONDS", help_heading = "Limits")]
-    #[arg(value_parser = value_parser!(u64).range(1..=u64::from(u32::MAX)))]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(1..=u64::from(u32::MAX)))]
     pub upload_expiry: u64,
     /// Buffer at most this many MiB of uploads that are not yet stored in the cluster. Values below 8 are treated as 8
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Limits")]
-    #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
+    #[arg(value_parser = Unit::Mib.parser::<u32>(1..=1 << 20))]
     pub dirty_limit_mib: u32,
     /// Use at most this many MiB for reading ahead and for caching data that has been read
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Limits")]
-    #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
+    #[arg(value_parser = Unit::Mib.parser::<u32>(1..=1 << 20))]
     pub read_memory_mib: u32,
     /// The options for the disk cache.
     #[command(flatten)]

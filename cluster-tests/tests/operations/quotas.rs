@@ -42,7 +42,7 @@ pub(crate) fn write_until_refused(path: &Path) -> ErrorKind {
 fn check_bad_input(cluster: &DevCluster) {
     for (command, reason) in [
         ("quota set /home", "--bytes"),
-        ("quota set /home --bytes 1GB", "such as 100G"),
+        ("quota set /home --bytes 1Gbit", "such as 100G"),
         ("quota set /home --inodes many", "such as 5000"),
         ("quota set /missing --bytes 1G", "did not set the quota"),
         ("quota remove /missing", "did not remove the quota"),

@@ -91,7 +91,8 @@ stored_as_text!(CacheSize, CacheFree);
 
 /// Parses the number of files whose metadata a client caches.
 pub fn cached_files(text: &str) -> Result<usize, String> {
-    let files = text.parse().ok().filter(|files| (MIN_CACHED_FILES..=MAX_LEASES_PER_SESSION).contains(files));
+    let files = text.parse().ok().or_else(|| usize::try_from(quantity::parse(text, 1000)?).ok());
+    let files = files.filter(|files| (MIN_CACHED_FILES..=MAX_LEASES_PER_SESSION).contains(files));
     files.ok_or_else(|| {
         format!("expected a number from {MIN_CACHED_FILES} to {MAX_LEASES_PER_SESSION}, the most leases of one client")
     })
@@ -104,11 +105,11 @@ mod tests {
     #[test]
     fn each_value_is_accepted_up_to_its_bounds() {
         let size = |text: &str| text.parse().ok().map(|size: CacheSize| size.0);
-        assert_eq!(["16777215", "16M", "500", "500GB", ""].map(size), [None, Some(16 << 20), None, None, None]);
+        assert_eq!(["16777215", "16M", "500", "16MB", ""].map(size), [None, Some(16 << 20), None, None, None]);
         assert_eq!(["500G", "500Gi", "500GiB", "500g"].map(size), [Some(500 << 30); 4]);
         let free = |text: &str| text.parse().ok().map(|free: CacheFree| free.0);
         assert_eq!(["0%", "90", "91%", "-1%", "0.2", "20G"].map(free), [Some(0), Some(90), None, None, None, None]);
-        let files = ["9999", "10000", "1048576", "1048577"].map(|text| cached_files(text).ok());
+        let files = ["9999", "10k", "1048576", "1048577"].map(|text| cached_files(text).ok());
         assert_eq!(files, [None, Some(10_000), Some(1 << 20), None]);
     }
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::address;
 use crate::cache_options::{CacheFree, CacheSize};
+use crate::{address, unit};
 use cairn_proto::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS, MAX_REPLICAS};
 use cairn_proto::partition_table::most_partitions;
 
@@ -52,25 +52,25 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status_page_hosts: Option<Vec<String>>,
     /// `cairn-meta`: the size of the namespace database's cache, in MiB. The default depends on the machine's memory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "unit::read_mib", skip_serializing_if = "Option::is_none")]
     pub cache_mib: Option<u32>,
     /// `cairn-meta`: the number of threads that compact the databases. The default depends on the number of CPUs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compaction_threads: Option<u32>,
     /// `cairn-meta`: the maximum amount of Raft log that the leader retains for a member that is behind, in MiB.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "unit::read_mib", skip_serializing_if = "Option::is_none")]
     pub retained_log_mib: Option<u32>,
     /// `cairn-meta`: the seconds of silence after which a client loses an exclusive lease that another client needs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub lease_timeout_s: Option<u32>,
     /// `cairn-meta`: the seconds that a responsive client has to release an exclusive lease that another client needs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub recall_timeout_s: Option<u32>,
     /// `cairn-meta`: the seconds of silence after which a session expires if another client needs one of its locks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub lock_timeout_s: Option<u32>,
     /// `cairn-meta`: the seconds of silence after which a session expires in any case.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub session_timeout_s: Option<u32>,
 
     /// `cairn-chunk`: the failure domain, such as a rack, that this server belongs to. The default is the server's
@@ -81,7 +81,7 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<PathBuf>,
     /// `cairn-chunk`: the number of bytes that each disk may store. Zero means the size of the disk's file system.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "unit::read_bytes")]
     pub capacity_bytes: u64,
 
     /// `cairn-mount`: the directory in which the client saves changes that it could not store in the cluster.

@@ -31,6 +31,7 @@ pub mod supervision;
 pub mod task;
 pub mod telemetry;
 pub mod throughput;
+pub mod unit;
 mod unwritten_ranges;
 pub mod weak_map;
 pub mod workers;

@@ -1,6 +1,6 @@
 //! The values of a mount's rate limits. Flags, mount options and the CSI driver all use these parsers.
 
-use crate::quantity;
+use crate::quantity::{self, is_zero};
 
 /// The lowest limit on bytes. A smaller number most likely lacks its unit.
 const MIN_BYTES: u64 = 64_000;
@@ -18,21 +18,17 @@ pub struct Rates {
 
 /// Parses a number of bytes per second. `M`, `Mi` and `MiB` are powers of 1024, and `MB` is a power of 1000.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let size = text.strip_suffix("/s").unwrap_or(text);
-    let rate = quantity::bytes(size).or_else(|| quantity::parse(size.strip_suffix('B')?, 1000));
+    let size = text.strip_suffix("/s").unwrap_or(text).trim();
+    // In a rate, `Mb` usually means megabits.
+    let rate = quantity::bytes(size).filter(|_| !size.ends_with('b') || size.ends_with("ib"));
     rate.filter(|rate| is_zero(text) || *rate >= MIN_BYTES).ok_or_else(|| {
         "expected from 64KB to 16000P bytes (not bits) per second, such as 200M or 1.5G, or 0 for no limit".to_owned()
     })
 }
 
-/// A fraction that is rounded down to 0 must not switch a limit off.
-fn is_zero(text: &str) -> bool {
-    !text.contains(|digit: char| ('1'..='9').contains(&digit))
-}
-
 /// Parses a number of operations per second.
 pub fn operations(text: &str) -> Result<u64, String> {
-    let number = text.strip_suffix("/s").unwrap_or(text);
+    let number = text.strip_suffix("/s").unwrap_or(text).trim();
     // In Kubernetes, `500m` means one half.
     let rate = quantity::parse(number, 1000).filter(|rate| (*rate > 0 || is_zero(text)) && !number.ends_with('m'));
     rate.ok_or_else(|| "expected a whole number per second, such as 500 or 2k, or 0 for no limit".to_owned())
@@ -44,7 +40,7 @@ mod tests {
 
     #[test]
     fn rates_are_accepted_in_their_usual_spellings() {
-        assert_eq!(["200M", "200m", "200Mi", "200MiB/s", "200M/s"].map(|text| bytes(text).unwrap()), [200 << 20; 5]);
+        assert_eq!(["200M", "200m", "200 mib", "200MiB/s", "200M/s"].map(|text| bytes(text).unwrap()), [200 << 20; 5]);
         assert_eq!(["0", "64KB", "1.5G", "2MB/s"].map(|text| bytes(text).unwrap()), [0, 64_000, 3 << 29, 2_000_000]);
         for text in ["", "200", "63999", "0.0001K", "-1M", "100Mb", "100Mbit", "1Gbps", "1M/h", "99999999P"] {
             assert!(bytes(text).unwrap_err().contains("such as 200M"), "{text}");

@@ -12,6 +12,7 @@ use cairn_proto::protocol::join_token::{JoinToken, TokenError};
 use cairn_proto::protocol::joining::TokenStatus;
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
+use cairn_runtime::unit::Unit;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
@@ -97,7 +98,7 @@ pub(crate) struct CreateArguments {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     uses: u32,
     /// The number of hours until the token expires.
-    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1_000_000), value_name = "N")]
+    #[arg(long, default_value_t = 24, value_parser = Unit::Hours.parser::<u32>(1..=1_000_000), value_name = "N")]
     hours: u32,
     /// The directory that the clients see as their root, given as a path on a mount or from the cluster's root.
     #[arg(long, value_name = "PATH", default_value = "/", help_heading = "Restrictions for clients")]

@@ -1,6 +1,7 @@
 //! Parses and prints the values that the commands for keys and for buckets share.
 
 use cairn_proto::protocol::catalog::DAY_SECONDS;
+use cairn_runtime::unit::Unit;
 
 /// Parses a user ID or a group ID. The largest number stands for "no ID" in POSIX.
 pub(super) fn parse_id(text: &str) -> Result<u32, String> {
@@ -15,8 +16,7 @@ pub(super) fn parse_user(text: &str) -> Result<(u32, u32), String> {
 
 /// Parses the length of a day in lifecycle rules.
 pub(super) fn parse_day(text: &str) -> Result<u32, String> {
-    let day_s = text.parse().ok().filter(|day_s| (1..=DAY_SECONDS).contains(day_s));
-    day_s.ok_or_else(|| format!("expected 1 to {DAY_SECONDS} seconds"))
+    Unit::Seconds.parse(text, &(1..=u64::from(DAY_SECONDS)))
 }
 
 /// Describes a shortened day. A real day needs no text.

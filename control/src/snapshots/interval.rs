@@ -1,13 +1,14 @@
 //! Parses and formats the interval of a schedule, such as `10m`.
 
+use cairn_runtime::quantity;
+
 /// The units with their lengths in seconds, longest first.
 const UNITS: [(char, u64); 5] = [('w', 7 * 86_400), ('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
 
 /// Returns the number of seconds in an interval.
 pub(crate) fn parse(text: &str) -> Result<u64, String> {
-    let seconds = |(unit, length): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(length);
-    let found = UNITS.into_iter().find_map(seconds).filter(|seconds| *seconds > 0);
-    found.ok_or_else(|| "expected a positive whole number followed by s, m, h, d or w, such as 10m".to_owned())
+    let found = quantity::seconds(text).filter(|seconds| *seconds > 0);
+    found.ok_or_else(|| "expected a positive duration in s, m, h, d or w, such as 10m, 1h30m or \"30 days\"".to_owned())
 }
 
 /// Formats an interval in the longest unit that divides it.
@@ -29,8 +30,8 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_needs_a_positive_number_and_one_unit() {
-        for wrong in ["", "10", "m", "0s", "-1m", "1.5h", "1h30m", "10M", "1 d", "1é", "18446744073709551615w"] {
+    fn an_interval_needs_a_positive_number_and_a_unit() {
+        for wrong in ["", "10", "m", "0s", "-1m", "10M", "1é", "18446744073709551615w"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
     }

@@ -12,6 +12,7 @@ use cairn_proto::protocol::backups::BackupStatus;
 use cairn_proto::typed;
 use cairn_runtime::config;
 use cairn_runtime::help_text::examples;
+use cairn_runtime::unit::Unit;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -86,7 +87,7 @@ pub(crate) struct BackupArguments {
     /// The file to create, or `-` for standard output.
     file: PathBuf,
     /// The number of days for which the cluster retains the data that the backup references.
-    #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    #[arg(long, value_name = "N", default_value_t = 7, value_parser = Unit::Days.parser::<u32>(1..=36_500))]
     keep_days: u32,
 }
 

@@ -36,7 +36,7 @@
     {{- if or (lt $files 10000) (gt $files 1048576) }}
       {{- fail (printf "the driver refuses the mount option %s. Use a number from 10000 to 1048576" .) }}
     {{- end }}
-  {{- else if not (or (has . $options) (regexMatch "^(read|write|op)_limit=[0-9]" .) (regexMatch "^(dirty_limit|read_memory)_mib=[1-9][0-9]{0,3}$" .)) }}
+  {{- else if not (or (has . $options) (regexMatch "^(read|write|op)_limit=[0-9]" .) (regexMatch "^(dirty_limit|read_memory)_mib=([1-9][0-9]{0,3}([Mm]i?[Bb]?)?|[1-9][Gg]i?[Bb]?)$" .)) }}
     {{- fail (printf "the driver refuses the mount option %s. Use only %s, cached_files=N, read_limit=RATE, write_limit=RATE, op_limit=RATE, dirty_limit_mib=N, read_memory_mib=N" . (join ", " $options)) }}
   {{- end }}
 {{- end }}

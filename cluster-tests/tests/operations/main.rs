@@ -45,6 +45,7 @@ mod next_authority;
 mod nfs_and_smb;
 #[cfg(target_arch = "x86_64")]
 mod old_processor;
+mod paths;
 mod plans;
 mod program_version;
 mod quiet_logs;

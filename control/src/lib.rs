@@ -42,6 +42,7 @@ use crate::health::{fsck, repair, status, workers};
 use crate::inspection::{info, top};
 use crate::nodes::drain;
 use crate::setup::{cluster, join, token_source};
+use crate::snapshots::copies::watch;
 use crate::storage::{class, defrag, feature_level, meta, replicas};
 
 /// Set up and administer clusters of the Cairn distributed file system.
@@ -115,6 +116,15 @@ enum Command {
     /// Create, schedule, compare, copy and send snapshots of directories.
     #[command(subcommand)]
     Snapshot(snapshots::SnapshotCommand),
+    /// Print the paths that any client adds, removes, renames or modifies in a directory.
+    ///
+    /// Without an administrator's configuration, the directory needs a snapshot schedule. The exit code is 3 if the
+    /// directory or the last snapshot is gone.
+    #[command(after_help = examples(&[
+        ("Show the changes until Ctrl-C is pressed", "cairnctl watch /incoming"),
+        ("Feed a program, without a gap after a crash", "cairnctl watch /incoming --cursor index.cursor --exec ./index"),
+    ]))]
+    Watch(watch::WatchArguments),
     /// Set, list and remove the quotas of directories.
     #[command(subcommand)]
     Quota(quotas::QuotaCommand),
@@ -262,6 +272,7 @@ async fn execute(command: &Command) -> Result<ExitCode, ControlError> {
     let running = match command {
         Command::Fsck(arguments) => return fsck::run(arguments).boxed_local().await,
         Command::Status(arguments) => return status::run(arguments).boxed_local().await,
+        Command::Watch(arguments) => return watch::run(arguments).await,
         Command::Node(command) => return nodes::run(command).boxed_local().await,
         Command::Cache(command) => return cache::run(command).map(|()| ExitCode::SUCCESS),
         Command::Disk(command) => drain::run(command).boxed_local(),

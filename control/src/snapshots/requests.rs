@@ -72,7 +72,7 @@ impl<'a> Leader<'a> {
     }
 }
 
-fn is_temporary(error: &ControlError) -> bool {
+pub(super) fn is_temporary(error: &ControlError) -> bool {
     matches!(
         error,
         ControlError::NoResponse { .. }

@@ -59,6 +59,11 @@ impl<'a> Feed<'a> {
         Ok(feed)
     }
 
+    /// Continues in a new session, even if the directory has been renamed.
+    pub fn resume(self, client: &Client) -> Result<Self> {
+        Ok(Self { client: pinned_root(client)?, is_reconciled: false, ..self })
+    }
+
     /// Returns the position.
     pub fn position(&self) -> &Position {
         &self.position

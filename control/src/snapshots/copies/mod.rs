@@ -10,6 +10,7 @@ mod location;
 mod send_input;
 mod site;
 mod transfer;
+pub(crate) mod watch;
 
 use cairn_runtime::help_text::examples;
 use clap::Subcommand;

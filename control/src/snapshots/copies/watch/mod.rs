@@ -1,0 +1,208 @@
+//! `cairnctl watch`, which follows the changes of a directory (`docs/watch.md`).
+
+mod cursor;
+mod delivery;
+mod notices;
+mod temporary;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use cairn_client::api::Client;
+use cairn_net::identity::Identity;
+use cairn_proto::clock::{Clock, SystemClock};
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::snapshots::is_for_watch;
+use cairn_runtime::boxed;
+use cairn_transfer::watch::{Feed, Options, Store, TemporarySnapshots, WatchError};
+use clap::{ArgGroup, Args};
+use tokio::process::Command;
+
+use self::cursor::Cursor;
+use self::notices::Notices;
+use self::temporary::Administrator;
+use super::configs::{ClientOptions, Configs};
+use super::interruption;
+use super::site::Site;
+use crate::admin::connect::connect;
+use crate::error::ControlError;
+use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
+use crate::snapshots::interval;
+
+/// The exit code if the feed cannot continue without a gap, so that a restart does not help.
+const EXIT_ENDED: u8 = 3;
+/// The pause between two temporary snapshots. A schedule adds its own delay, so it is polled twice as often.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// `cairnctl watch`
+#[derive(Args)]
+#[command(group(ArgGroup::new("consumer").args(["exec", "forget"])))]
+pub(crate) struct WatchArguments {
+    /// The directory, given as a path on a mount or from the client's root.
+    #[arg(value_name = "DIR")]
+    directory: ClusterPath,
+    /// Begin by reporting everything in the directory as added. An existing cursor continues instead.
+    #[arg(long)]
+    initial: bool,
+    /// Run this program for each batch, without a shell, with the batch as JSON lines on its standard input [default:
+    /// print the changes]
+    #[arg(long, value_name = "PROGRAM", help_heading = "Feeding a program")]
+    exec: Option<OsString>,
+    /// Keep the position in this file, and advance it only when the program has succeeded [default: none]
+    #[arg(long, value_name = "FILE", requires = "consumer", help_heading = "Feeding a program")]
+    cursor: Option<PathBuf>,
+    /// Release the snapshots that the cursor holds, remove its file, and exit.
+    #[arg(long, requires = "cursor", conflicts_with = "initial", help_heading = "Feeding a program")]
+    forget: bool,
+    /// The pause between two checks for changes [default: 1s with temporary snapshots, and otherwise 0.5s]
+    #[arg(long, value_name = "INTERVAL", value_parser = interval::parse)]
+    every: Option<u64>,
+    /// Follow the existing snapshots, even with an administrator's configuration.
+    #[arg(long)]
+    scheduled: bool,
+    /// The arguments of the program [default: none]
+    #[arg(last = true, requires = "exec")]
+    arguments: Vec<OsString>,
+    #[command(flatten)]
+    options: ClientOptions,
+}
+
+#[boxed(?Send)]
+pub(crate) async fn run(arguments: &WatchArguments) -> Result<ExitCode, ControlError> {
+    interruption::end_quietly();
+    let configs = arguments.options.load()?;
+    let client = Identity::load(&configs.client.identity)?.peer().name.clone();
+    let holder = format!("{client} of cluster {}", configs.cluster);
+    let cursor = arguments.cursor.as_deref().map(|file| Cursor::lock(file, holder)).transpose()?;
+    let cursor = cursor.as_ref();
+    if let Some(cursor) = cursor.filter(|_| arguments.forget) {
+        return forget(configs, cursor).await.map(|()| ExitCode::SUCCESS);
+    }
+    let admin = configs.admin.filter(|_| !arguments.scheduled);
+    let connection = admin.map(|admin| connect(&admin.identity, admin.metadata)).transpose()?;
+    let administrator = connection.map(|connection| Administrator { connection, client });
+    let description =
+        cursor.map_or("a running watcher".to_owned(), |cursor| format!("cursor {}", cursor.path.display()));
+    let options = Options {
+        administrator: administrator.as_ref().map(|one| one as &dyn TemporarySnapshots),
+        store: cursor.map(|cursor| cursor as &dyn Store),
+        initial: arguments.initial,
+        description: &description,
+    };
+    let (mut path, mut earlier) = (PathBuf::new(), None::<Feed<'_>>);
+    loop {
+        let end = Site::with(arguments.options.load()?, None, async |site| {
+            let opened = if let Some(feed) = earlier.take() {
+                feed.resume(&site.client)
+            } else {
+                path = arguments.directory.for_viewing(Scope::Client(&site.client), Reading::LocalDirectory).await?;
+                if let Some(cursor) = cursor {
+                    check_outside(&site.client, cursor, &path).await?;
+                }
+                Feed::open(&site.client, &path, cursor.map_or(Ok(None), Cursor::load)?, options).await
+            };
+            match opened {
+                Ok(feed) => follow(earlier.insert(feed), &path, arguments, cursor).await,
+                Err(error) => Ok(Some(error)),
+            }
+        })
+        .await?;
+        match end {
+            None => return Ok(ExitCode::SUCCESS),
+            Some(error @ WatchError::SessionEnded) => output::remark(format!("warning: {error}; opening a new one")),
+            Some(error) => return Ok(report(&error, &path, cursor)),
+        }
+    }
+}
+
+/// Delivers batches. Returns the error that has ended the feed, or `None` if the output has been closed.
+async fn follow(
+    feed: &mut Feed<'_>,
+    path: &Path,
+    arguments: &WatchArguments,
+    cursor: Option<&Cursor>,
+) -> Result<Option<WatchError>, ControlError> {
+    let (mut notices, mut was_unavailable, shown) = (Notices::default(), false, ShellPath(path).to_string());
+    loop {
+        let polled = feed.poll().await;
+        if let Some(newest) = feed.position().newest().filter(|_| polled.is_ok())
+            && let Some(notice) = notices.next(&shown, newest, SystemClock.wall().seconds)
+        {
+            output::remark(notice);
+        }
+        let outcome = match polled {
+            Ok(Some(batch)) => {
+                if let Some(program) = &arguments.exec {
+                    let mut command = Command::new(program);
+                    command.args(&arguments.arguments);
+                    delivery::execute(command, batch, cursor).await?;
+                } else if !delivery::print(batch, arguments.options.json) {
+                    return Ok(None);
+                }
+                feed.acknowledge().await
+            }
+            other => other.map(drop),
+        };
+        match outcome {
+            Ok(()) => was_unavailable = false,
+            Err(WatchError::Unavailable(_)) if was_unavailable => {}
+            Err(WatchError::Unavailable(reason)) => {
+                output::remark(format!("warning: waiting for the cluster: {reason}"));
+                (notices, was_unavailable) = (Notices::default(), true);
+            }
+            Err(error) => return Ok(Some(error)),
+        }
+        let is_temporary = feed.position().newest().is_some_and(|newest| is_for_watch(newest.uuid));
+        let usual = if is_temporary { PAUSE } else { PAUSE / 2 };
+        tokio::time::sleep(arguments.every.map_or(usual, Duration::from_secs)).await;
+    }
+}
+
+/// Refuses a cursor in the watched directory, where each batch would cause another one.
+async fn check_outside(client: &Client, cursor: &Cursor, directory: &Path) -> Result<(), ControlError> {
+    let file = ClusterPath::from(cursor.path.clone().into_os_string());
+    let found = file.for_viewing(Scope::Client(client), Reading::LocalEntry).await;
+    // A path that is on no mount of the cluster stays as it is.
+    match found.is_ok_and(|found| found != cursor.path && found.starts_with(directory)) {
+        true => Err(ControlError::unusable(&cursor.path, "it lies in the watched directory: choose another place")),
+        false => Ok(()),
+    }
+}
+
+async fn forget(configs: Configs, cursor: &Cursor) -> Result<(), ControlError> {
+    let Some(position) = cursor.load()? else {
+        cursor.remove()?;
+        let reason = "it does not exist: `cairnctl snapshot holds` lists the holds that a lost cursor has left";
+        return Err(ControlError::unusable(&cursor.path, reason));
+    };
+    Site::with(configs, None, async |site| {
+        position.forget(&site.client).await.map_err(|error| ControlError::failed("cannot release the holds", error))
+    })
+    .await?;
+    cursor.remove()?;
+    output::remark(format!("Removed the cursor {} and released its snapshots", cursor.path.display()));
+    Ok(())
+}
+
+/// Prints the error that has ended the feed, with its remedy.
+fn report(error: &WatchError, path: &Path, cursor: Option<&Cursor>) -> ExitCode {
+    let path = ShellPath(path);
+    let has_ended = matches!(error, WatchError::DirectoryGone | WatchError::OtherDirectory | WatchError::Gap);
+    let remedy = match (error, cursor) {
+        (WatchError::NoSnapshots, _) => format!(
+            "; wait for the next one if there is a schedule. Otherwise give an administrator's --config, which needs \
+             servers of release 0.5.0, or have one run `cairnctl snapshot schedule {path} --every 1s --keep-last 5`"
+        ),
+        (_, Some(cursor)) if has_ended => format!(
+            "; run `cairnctl watch {path} --cursor {} --forget`, and begin again with --initial",
+            ShellPath(&cursor.path)
+        ),
+        _ if has_ended => "; begin again with --initial".to_owned(),
+        _ => String::new(),
+    };
+    output::remark(format!("cairnctl: cannot watch {path}: {error}{remedy}"));
+    if has_ended { ExitCode::from(EXIT_ENDED) } else { ExitCode::FAILURE }
+}

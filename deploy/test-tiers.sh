@@ -37,6 +37,7 @@ MAIN_NAMES=(
     snapshots::a_schedule_follows_changes_and_deletes_only_its_own_snapshots
     snapshot_copies::clones::a_snapshot_is_compared_cloned_and_rolled_back
     snapshot_copies::outcomes::a_send_file_is_received_from_a_pipe
+    snapshot_copies::watch::a_consumer_gets_the_same_batch_after_a_failure_and_a_kill
     backups::a_backup_passes_through_pipes
     quotas::quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata
     folder_replicas::a_folder_with_two_copies_does_without_a_server_and_heals

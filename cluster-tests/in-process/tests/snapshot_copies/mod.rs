@@ -10,3 +10,5 @@ mod refusals;
 mod scattered;
 mod site;
 mod walk;
+mod watch;
+mod watch_mirror;

@@ -4,3 +4,5 @@ mod clones;
 mod outcomes;
 mod transfers;
 pub(crate) mod trees;
+mod watch;
+mod watch_figures;

@@ -1,0 +1,233 @@
+//! The feed of changes: its snapshots, its holds, and the ways in which it ends.
+
+use std::cell::{Cell, RefCell};
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cairn_client::api::Client;
+use cairn_proto::ids::{InodeId, SnapshotUuid};
+use cairn_proto::limits::SESSION_TIMEOUT;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::holds::HoldError;
+use cairn_proto::protocol::metadata::RenameMode;
+use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotStatus};
+use cairn_transfer::watch::{Feed, Options, Position, Store, TemporarySnapshots, WatchError};
+use cairn_transfer::{Error, Progress, SnapshotAdmin};
+use tokio::time::sleep;
+
+use super::site::{Site, data};
+use crate::memory_cluster::{caller, create_in, impatient, mount, mount_under, mount_with, name, own_directory, sync};
+
+const ROOT: InodeId = InodeId::ROOT;
+/// The leader deletes a temporary snapshot without a hold within this time.
+pub(super) const CLEANUP: Duration = Duration::from_secs(15);
+
+#[async_trait(?Send)]
+impl TemporarySnapshots for Site {
+    async fn current(&self, directory: InodeId) -> Result<Option<SnapshotStatus>, WatchError> {
+        let request = SnapshotRequest::Watch { directory, client: "guest".to_owned() };
+        match self.cluster.administer(&AdminRequest::Snapshot(request)).await {
+            Ok(AdminReply::Snapshot(SnapshotReply::Created(created))) => Ok(Some(created)),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// A cursor in memory.
+#[derive(Default)]
+pub(super) struct Cursor {
+    position: RefCell<Option<Position>>,
+    /// Makes the next save fail, and says whether it takes effect first.
+    pub(super) crash: Cell<Option<bool>>,
+}
+
+impl Cursor {
+    pub(super) fn load(&self) -> Option<Position> {
+        self.position.borrow().clone()
+    }
+}
+
+impl Store for Cursor {
+    fn save(&self, position: &Position) -> std::io::Result<()> {
+        if self.crash.get() != Some(false) {
+            self.position.replace(Some(position.clone()));
+        }
+        self.crash.take().map_or(Ok(()), |_| Err(std::io::Error::other("a crash")))
+    }
+}
+
+pub(super) fn administered(site: &Site) -> Options<'_> {
+    Options { administrator: Some(site), ..Options::default() }
+}
+
+async fn begin<'a>(client: &Client, path: &str, options: Options<'a>) -> Feed<'a> {
+    let mut feed = Feed::open(client, Path::new(path), None, options).await.expect("open");
+    assert_eq!(feed.poll().await.expect("the first poll"), None);
+    feed
+}
+
+/// Acknowledges the next batch, and returns its changes of names as `OLD>NEW`.
+async fn next(feed: &mut Feed<'_>) -> Vec<String> {
+    let batch = feed.poll().await.expect("poll").expect("a batch");
+    feed.acknowledge().await.expect("acknowledge");
+    let text = |path: Option<Vec<u8>>| path.unwrap_or_default().escape_ascii().to_string();
+    let names = batch.differences.into_iter().filter(|one| !one.is_modified);
+    names.map(|one| format!("{}>{}", text(one.old), text(one.new))).collect()
+}
+
+async fn add(site: &Site, parent: InodeId, text: &str) -> InodeId {
+    let inode = site.mkdir(parent, text, 0o755).await;
+    site.user.sync_directory(caller()).await.expect("fsync");
+    inode
+}
+
+#[tokio::test(start_paused = true)]
+async fn temporary_snapshots_are_shared_follow_only_changes_and_recall_nothing() {
+    let site = Site::start().await;
+    let top = add(&site, ROOT, "top").await;
+    let mut feed = begin(&site.copier, "/top", administered(&site)).await;
+    let first = feed.position().newest().cloned();
+    let writer = mount_with(&site.cluster, true).await;
+    own_directory(&writer.filesystem, "elsewhere", 0o755).await;
+    sleep(CLEANUP).await;
+    assert_eq!(begin(&site.copier, "/top", administered(&site)).await.position().newest(), first.as_ref());
+
+    let (file, handle) = create_in(&writer.filesystem, top, "file", 0o644).await;
+    sync(&writer.filesystem, handle).await.expect("fsync");
+    let holders = || [top, file].map(|inode| site.cluster.exclusive_holder(inode));
+    let before = holders();
+    assert_eq!(before[1], Some(writer.session));
+    assert_eq!(next(&mut feed).await, [">file"]);
+    assert_eq!(holders(), before);
+    let chosen = cairn_transfer::choose(&site.directory("/top").await, None).await.err();
+    assert!(matches!(chosen, Some(Error::NoSnapshots)), "a transfer must not send one: {chosen:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_cursor_keeps_a_temporary_snapshot_of_a_killed_watcher() {
+    let (site, cursor) = (Site::start().await, Cursor::default());
+    let (top, watcher) = (site.directory("/top").await, mount(&site.cluster).await);
+    site.snapshot(&top, "watch-manual").await;
+    let client = Client::of(watcher.filesystem.clone());
+    let options = Options { store: Some(&cursor), ..administered(&site) };
+    begin(&client, "/top", options).await;
+    add(&site, top.inode(), "a").await;
+    let lost = begin(&client, "/top", administered(&site)).await.position().clone();
+    add(&site, top.inode(), "b").await;
+    site.current(top.inode()).await.expect("a snapshot that is never held");
+    watcher.kill();
+    sleep(CLEANUP / 2).await;
+    assert_eq!(site.names(&top).await.len(), 4);
+    site.cluster.change_leader().await;
+    sleep(CLEANUP).await;
+    assert_eq!(site.names(&top).await.len(), 3);
+    sleep(SESSION_TIMEOUT * 2).await;
+    assert_eq!(site.names(&top).await.len(), 2);
+
+    let path = Path::new("/top");
+    let polled = Feed::open(&site.copier, path, Some(lost), administered(&site)).await.expect("open").poll().await;
+    assert!(matches!(polled, Err(WatchError::Gap)), "{polled:?}");
+    let alone = Options { administrator: None, ..options };
+    let polled = Feed::open(&site.copier, path, cursor.load(), alone).await.expect("open").poll().await;
+    assert!(matches!(polled, Err(WatchError::NoAdministrator)), "{polled:?}");
+    let mut feed = Feed::open(&site.copier, path, cursor.load(), options).await.expect("open");
+    assert_eq!(next(&mut feed).await, [">a", ">b"]);
+    cursor.load().expect("a position").forget(&site.copier).await.expect("forget");
+    sleep(CLEANUP).await;
+    assert_eq!(site.names(&top).await, ["watch-manual"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_feed_ends_with_its_directory_or_its_snapshot() {
+    let site = Site::start().await;
+    let (tree, mut feeds) = (add(&site, ROOT, "tree").await, Vec::new());
+    for text in ["moved", "removed"] {
+        add(&site, tree, text).await;
+    }
+    let mut whole = Feed::open(&site.copier, Path::new("/tree"), None, Options::default()).await.expect("open");
+    assert!(matches!(whole.poll().await, Err(WatchError::NoSnapshots)));
+    let snapshot = site.cluster.create_snapshot("/tree", "one").await;
+    assert_eq!(whole.poll().await.expect("poll"), None);
+    feeds.push(begin(&site.copier, "/tree/moved", Options::default()).await);
+    for options in [administered(&site), Options::default()] {
+        feeds.push(begin(&site.copier, "/tree/removed", options).await);
+    }
+    site.user.rename(caller(), (tree, name("moved")), (ROOT, name("out")), RenameMode::Replace).await.expect("rename");
+    site.user.remove_directory(caller(), tree, name("removed")).await.expect("rmdir");
+    add(&site, tree, "removed").await;
+    for mut feed in feeds {
+        let (polled, saved) = (feed.poll().await, Some(feed.position().clone()));
+        assert!(matches!(polled, Err(WatchError::DirectoryGone)), "{saved:?}: {polled:?}");
+        let error = Feed::open(&site.copier, Path::new("/tree/removed"), saved, Options::default()).await.err();
+        assert!(matches!(error, Some(WatchError::OtherDirectory)), "{error:?}");
+    }
+    // After a restore of the metadata, another snapshot can have the same ID and name.
+    site.rename(snapshot, "one", SnapshotUuid::random()).await.expect("rename");
+    assert!(matches!(whole.poll().await, Err(WatchError::Gap)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_only_client_sees_only_its_directory_and_needs_the_user_root() {
+    let site = Site::start().await;
+    let volumes = add(&site, ROOT, "volumes").await;
+    let own = add(&site, volumes, "own").await;
+    let below = add(&site, own, "below").await;
+    site.cluster.create_snapshot("/volumes", "one").await;
+    site.cluster.grant("guest", "/volumes/own", true, (0, u32::MAX)).await;
+    let guest = Client::of(mount_under(&site.cluster, "guest", impatient(false)).await.filesystem);
+    let mut feeds = [begin(&guest, "/", administered(&site)).await, begin(&guest, "/", Options::default()).await];
+    let mut inner = begin(&guest, "/below", Options::default()).await;
+    add(&site, volumes, "foreign").await;
+    add(&site, below, "a").await;
+    site.cluster.create_snapshot("/volumes", "two").await;
+    site.cluster.create_snapshot("/", "unrelated").await;
+    for feed in &mut feeds {
+        assert_eq!(next(feed).await, [">below/a"]);
+    }
+    assert_eq!(site.names(&site.directory("/").await).await, ["unrelated"]);
+    assert_eq!(inner.poll().await.expect("poll").expect("a batch").snapshot, b"../.snapshots/two/below");
+
+    site.cluster.grant("user", "/volumes/own", true, (5, 5)).await;
+    let user = Client::of(mount_under(&site.cluster, "user", impatient(false)).await.filesystem);
+    let error = Feed::open(&user, Path::new("/"), None, Options::default()).await.err();
+    assert!(matches!(error, Some(WatchError::Other(Error::NotRoot))), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_and_the_snapshots_of_transfers_are_skipped_and_a_rollback_is_a_change() {
+    let site = Site::start().await;
+    let top = site.directory("/top").await;
+    let first = site.snapshot(&top, "one").await.id;
+    let mut feed = begin(&site.copier, "/top", Options::default()).await;
+    let uploads = add(&site, top.inode(), ".cairn-uploads").await;
+    for parent in [uploads, top.inode()] {
+        site.write(parent, "object", 0, data(0, 5)).await;
+    }
+    site.create(top.inode(), "receiving-start", SnapshotUuid(0xca17_0000_0001_8000 << 64)).await.expect("create");
+    assert_eq!(feed.poll().await.expect("poll"), None);
+    site.snapshot(&top, "two").await;
+    assert_eq!(next(&mut feed).await, [">object"]);
+    let (from, to) = ((uploads, name("object")), (top.inode(), name("object")));
+    site.user.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+    site.snapshot(&top, "three").await;
+    assert_eq!(next(&mut feed).await, ["object>", ">object"]);
+    cairn_transfer::roll_back(&top, first, &site, &Progress::default()).await.expect("rollback");
+    site.snapshot(&top, "four").await;
+    assert_eq!(next(&mut feed).await, ["object>"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_certificate_serves_eight_watchers_that_all_lag_differently() {
+    let site = Site::start().await;
+    let top = add(&site, ROOT, "top").await;
+    for number in 0..8 {
+        let mut feed = begin(&site.copier, "/top", administered(&site)).await;
+        add(&site, top, &format!("a{number}")).await;
+        feed.poll().await.expect("poll").expect("a batch");
+        add(&site, top, &format!("b{number}")).await;
+    }
+    let polled =
+        Feed::open(&site.copier, Path::new("/top"), None, administered(&site)).await.expect("open").poll().await;
+    assert!(matches!(polled, Err(WatchError::Hold(HoldError::TooManyInDirectory { .. }))), "{polled:?}");
+}

@@ -19,6 +19,7 @@ use cairn_proto::protocol::repair::RepairOutlook;
 use cairn_proto::protocol::slow_disks::SlowDisk;
 use cairn_proto::protocol::snapshot_health::SnapshotHealth;
 use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotSummary};
+use cairn_proto::protocol::trash::{TrashAdminRequest, TrashSummary};
 use cairn_proto::protocol::waiting_work::WaitingWork;
 use cairn_proto::protocol::weights::WeightStatus;
 use cairn_proto::protocol::workers::FailingWorker;
@@ -59,6 +60,8 @@ pub struct Details {
     pub repair: Option<RepairOutlook>,
     /// The snapshots of directories, and what they retain.
     pub snapshots: Option<SnapshotSummary>,
+    /// What the trash holds.
+    pub trash: Option<TrashSummary>,
     /// The quotas of directories.
     pub quotas: Option<QuotaSummary>,
     /// The S3 gateways and the size of their catalog.
@@ -96,6 +99,7 @@ impl Details {
             fetch(&asker, typed!(AdminRequest::RepairOutlook), &mut all.repair),
             fetch(&asker, typed!(SnapshotRequest::Summary), &mut all.snapshots),
             fetch(&asker, typed!(QuotaRequest::Summary), &mut all.quotas),
+            fetch(&asker, typed!(TrashAdminRequest::Summary), &mut all.trash),
             fetch(&asker, typed!(CatalogRequest::Summary), &mut all.catalog),
             fetch(&asker, typed!(AdminRequest::Losses), &mut all.losses),
             fetch(&asker, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),

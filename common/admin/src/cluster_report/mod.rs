@@ -19,6 +19,7 @@ mod snapshots;
 mod space;
 mod stored_data;
 pub mod text;
+mod trash;
 mod waiting_work;
 
 pub use details::{Details, MissingDetail};
@@ -29,3 +30,4 @@ pub use snapshot_health::DirectoryHealthView;
 pub use snapshots::SnapshotsView;
 pub use stored_data::{StoredDataView, least_tolerated};
 pub use text::{bytes, counted, json_text, quantity, some_of};
+pub use trash::{TrashView, retention};

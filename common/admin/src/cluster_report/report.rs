@@ -31,6 +31,7 @@ use crate::cluster_report::snapshots::SnapshotsView;
 use crate::cluster_report::space::SpaceView;
 use crate::cluster_report::stored_data::StoredDataView;
 use crate::cluster_report::text::bytes;
+use crate::cluster_report::trash::TrashView;
 use crate::cluster_report::waiting_work::WaitingView;
 
 /// The state of a cluster. An unknown value is shown as null in JSON and as "?" in text.
@@ -80,6 +81,8 @@ pub struct Report {
     pub snapshot_health: Option<SnapshotHealthView>,
     /// The leader's workers that keep failing, or null if the leader is too old to report them.
     pub failing_workers: Option<Vec<FailingWorker>>,
+    /// The trash, or null if the leader is too old to report it.
+    pub trash: Option<TrashView>,
     /// The quotas of directories, or null if the leader is too old to report them.
     pub quotas: Option<QuotasView>,
     /// The S3 gateways, or null if the leader is too old to report them.
@@ -303,6 +306,7 @@ impl Report {
             snapshots: details.snapshots.map(SnapshotsView::of),
             snapshot_health: details.snapshot_health.as_ref().map(SnapshotHealthView::of),
             failing_workers: details.failing_workers.clone(),
+            trash: details.trash.as_ref().map(TrashView::of),
             quotas: details.quotas.as_ref().map(QuotasView::of),
             s3: details.catalog.as_ref().map(GatewaysView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
@@ -431,6 +435,9 @@ impl fmt::Display for Report {
         }
         if let Some(health) = &self.snapshot_health {
             write!(f, "{health}")?;
+        }
+        if let Some(trash) = &self.trash {
+            write!(f, "{trash}")?;
         }
         if let Some(quotas) = &self.quotas {
             write!(f, "{quotas}")?;

@@ -24,6 +24,7 @@ mod snapshots;
 mod storage;
 mod system;
 mod target;
+mod trash;
 
 use std::process::ExitCode;
 
@@ -125,6 +126,9 @@ enum Command {
         ("Feed a program, without a gap after a crash", "cairnctl watch /incoming --cursor index.cursor --exec ./index"),
     ]))]
     Watch(watch::WatchArguments),
+    /// Restore removed files, and decide how long the cluster keeps them.
+    #[command(subcommand)]
+    Trash(trash::TrashCommand),
     /// Set, list and remove the quotas of directories.
     #[command(subcommand)]
     Quota(quotas::QuotaCommand),
@@ -274,6 +278,7 @@ async fn execute(command: &Command) -> Result<ExitCode, ControlError> {
         Command::Status(arguments) => return status::run(arguments).boxed_local().await,
         Command::Watch(arguments) => return watch::run(arguments).await,
         Command::Node(command) => return nodes::run(command).boxed_local().await,
+        Command::Trash(command) => return trash::run(command).boxed_local().await,
         Command::Cache(command) => return cache::run(command).map(|()| ExitCode::SUCCESS),
         Command::Disk(command) => drain::run(command).boxed_local(),
         Command::Repair(arguments) => repair::run(arguments).boxed_local(),

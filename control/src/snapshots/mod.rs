@@ -5,7 +5,7 @@ pub(crate) mod connection;
 pub(crate) mod copies;
 mod holds;
 pub(crate) mod interval;
-mod requests;
+pub(crate) mod requests;
 mod session;
 mod view;
 

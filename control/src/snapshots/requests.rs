@@ -26,12 +26,12 @@ pub(crate) struct Leader<'a> {
 
 impl<'a> Leader<'a> {
     /// Finds the leader.
-    pub(super) async fn find(client: &'a AdminClient) -> Result<Self, ControlError> {
+    pub(crate) async fn find(client: &'a AdminClient) -> Result<Self, ControlError> {
         Ok(Self { client, address: client.leader().await? })
     }
 
     /// Sends a request, and follows a change of the leader.
-    pub(super) async fn request<T>(&mut self, what: &'static str, request: &Request<T>) -> Result<T, ControlError> {
+    pub(crate) async fn request<T>(&mut self, what: &'static str, request: &Request<T>) -> Result<T, ControlError> {
         let mut first_failure = None;
         loop {
             let error = match self.client.request_at(self.address, what, request).await {

@@ -14,15 +14,15 @@ use crate::system::units::CONFIG_DIRECTORY;
 
 /// The options of all commands that connect as a client. They select the output format, a cluster and a certificate.
 #[derive(Args)]
-pub(super) struct ClientOptions {
+pub(crate) struct ClientOptions {
     /// Print the output as JSON.
     #[arg(long)]
-    pub(super) json: bool,
+    pub(crate) json: bool,
     /// The configuration file of the client that reads and writes the files [default: the only NAME-mount.toml in
     /// /etc/cairn, or beside the file that --config names]
     #[arg(long, value_name = "FILE", help_heading = "Cluster selection")]
     client_config: Option<PathBuf>,
-    /// The configuration file of the administrator who creates snapshots. Without one, the client must be a manager
+    /// The administrator's configuration file. Without one, only a manager can create snapshots
     /// [default: the only NAME-admin.toml beside the client's file]
     #[arg(long, value_name = "FILE", help_heading = "Cluster selection")]
     config: Option<PathBuf>,
@@ -33,14 +33,14 @@ pub(super) struct ClientOptions {
 }
 
 /// The configurations for one cluster.
-pub(super) struct Configs {
+pub(crate) struct Configs {
     pub(super) cluster: ClusterId,
     pub(super) client: NodeConfig,
-    pub(super) admin: Option<NodeConfig>,
+    pub(crate) admin: Option<NodeConfig>,
 }
 
 impl ClientOptions {
-    pub(super) fn load(&self) -> Result<Configs, ControlError> {
+    pub(crate) fn load(&self) -> Result<Configs, ControlError> {
         let (admin, directory) = match (&self.config, &self.data) {
             (Some(file), _) => (Some(file.clone()), directory_of(file)),
             (None, Some(data)) if !data.join("cluster.toml").try_exists().doing("read", data)? => {

@@ -16,7 +16,7 @@ use crate::output::progress::Progress;
 const REDRAW: Duration = Duration::from_millis(250);
 
 /// Runs an operation, and shows its progress and its warnings on standard error.
-pub(super) async fn with_progress<T>(work: impl AsyncFnOnce(&cairn_transfer::Progress) -> T) -> T {
+pub(crate) async fn with_progress<T>(work: impl AsyncFnOnce(&cairn_transfer::Progress) -> T) -> T {
     let (progress, mut display) = (cairn_transfer::Progress::default(), Progress::new());
     let (mut work, mut shown) = (Box::pin(work(&progress)), None::<(Stage, Instant)>);
     loop {
@@ -155,7 +155,7 @@ fn titled(name: &str) -> String {
 }
 
 /// Returns a path within a snapshot as text. Backslashes and bytes that are not UTF-8 are escaped.
-pub(super) fn path_text(path: &[u8]) -> String {
+pub(crate) fn path_text(path: &[u8]) -> String {
     let chunks = path.utf8_chunks();
     chunks.map(|chunk| format!("{}{}", chunk.valid().replace('\\', "\\\\"), chunk.invalid().escape_ascii())).collect()
 }

@@ -2,13 +2,13 @@
 //! connect as a client.
 
 mod admin;
-mod configs;
-mod display;
+pub(crate) mod configs;
+pub(crate) mod display;
 pub(crate) mod interruption;
 mod local;
 mod location;
 mod send_input;
-mod site;
+pub(crate) mod site;
 mod transfer;
 pub(crate) mod watch;
 

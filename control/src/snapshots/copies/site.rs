@@ -20,8 +20,8 @@ use crate::admin::connect::connect;
 use crate::error::ControlError;
 
 /// An open session.
-pub(super) struct Site {
-    pub(super) client: Client,
+pub(crate) struct Site {
+    pub(crate) client: Client,
     pub(super) cluster: ClusterId,
     /// The name in the client's certificate.
     name: String,
@@ -34,7 +34,7 @@ impl Site {
     ///
     /// `receives_into` is the destination of a transfer. The session then ends any earlier session of this machine that
     /// had the same destination, so the leases of an interrupted transfer do not delay the next one.
-    pub(super) async fn with<T>(
+    pub(crate) async fn with<T>(
         configs: Configs,
         receives_into: Option<String>,
         work: impl AsyncFnOnce(&Self) -> Result<T, ControlError>,

@@ -1,0 +1,58 @@
+//! `cairnctl trash …`: configures the trash, and lists, restores and destroys removed files. The JSON field names are a
+//! stable interface: fields may be added, but are never renamed.
+
+mod list;
+mod purge;
+mod restore;
+mod settings;
+mod text;
+
+use std::process::ExitCode;
+
+use cairn_runtime::help_text::examples;
+use clap::Subcommand;
+
+use crate::error::ControlError;
+
+/// `cairnctl trash …`
+#[derive(Subcommand)]
+pub(crate) enum TrashCommand {
+    /// Set how long the cluster keeps removed files.
+    ///
+    /// The time also applies to what the trash already holds, so a shorter time destroys the older entries.
+    #[command(after_help = examples(&[
+        ("Keep removed files for a week", "cairnctl trash set --keep 7d"),
+        ("Empty the trash, and switch it off", "cairnctl trash set --keep off"),
+    ]))]
+    Set(settings::SetArguments),
+    /// Make removals below a directory final, or list such directories.
+    #[command(after_help = examples(&[("Keep temporary files out of the trash", "cairnctl trash exclude /scratch")]))]
+    Exclude(settings::ExcludeArguments),
+    /// List removed files and trees, oldest first. A tree takes one line.
+    #[command(after_help = examples(&[("Show the removals of the last hour", "cairnctl trash list /home --since 1h")]))]
+    List(list::ListArguments),
+    /// Bring back the latest removal at or below a path, without copying file data.
+    ///
+    /// The command replaces nothing, and can be repeated. The exit code is 4 if a name was taken, a file may be
+    /// incomplete, or a part of the removal has expired.
+    #[command(after_help = examples(&[
+        ("Undo the removal of a tree", "cairnctl trash restore /home/ann/thesis"),
+        ("Restore a line of the list elsewhere", "cairnctl trash restore --id 4711 --to /recovered"),
+    ]))]
+    Restore(restore::RestoreArguments),
+    /// Destroy all removed files at and below a path. This cannot be undone.
+    #[command(after_help = examples(&[("Destroy all versions of a removed file", "cairnctl trash purge /home/key")]))]
+    Purge(purge::PurgeArguments),
+}
+
+/// Runs a `trash` command.
+pub(crate) async fn run(command: &TrashCommand) -> Result<ExitCode, ControlError> {
+    match command {
+        TrashCommand::Restore(arguments) => return restore::run(arguments).await,
+        TrashCommand::Set(arguments) => settings::set(arguments).await?,
+        TrashCommand::Exclude(arguments) => settings::exclude(arguments).await?,
+        TrashCommand::List(arguments) => list::run(arguments).await?,
+        TrashCommand::Purge(arguments) => purge::run(arguments).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}

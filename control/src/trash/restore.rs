@@ -1,0 +1,174 @@
+//! `cairnctl trash restore`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use cairn_admin::cluster_report::{quantity, some_of};
+use cairn_proto::printable::Printable;
+use cairn_runtime::boxed;
+use cairn_transfer::trash::{self, Options, Restored, Selection};
+use clap::Args;
+use serde::Serialize;
+
+use super::text::{amount, text_of};
+use crate::error::ControlError;
+use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
+use crate::snapshots::copies::configs::ClientOptions;
+use crate::snapshots::copies::display::with_progress;
+use crate::snapshots::copies::site::Site;
+use crate::snapshots::interval;
+
+/// The exit code of a restore whose result may lack something.
+const INCOMPLETE: u8 = 4;
+
+/// `cairnctl trash restore`
+#[derive(Args)]
+pub(crate) struct RestoreArguments {
+    /// An existing or a removed path, on a mount or from the client's root. Required unless `--id` is given.
+    #[arg(required_unless_present = "id")]
+    path: Option<ClusterPath>,
+    /// Restore all removals within this time, such as 20m [default: the latest removal]
+    #[arg(long, value_name = "TIME", value_parser = interval::parse, conflicts_with = "id")]
+    since: Option<u64>,
+    /// Restore the removal with this ID from `cairnctl trash list` [default: the latest removal]
+    #[arg(long)]
+    id: Option<u64>,
+    /// The directory that receives the file, or the contents of the tree [default: the original place]
+    #[arg(long, value_name = "DIR")]
+    to: Option<ClusterPath>,
+    /// Show what would be restored, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    options: ClientOptions,
+}
+
+/// The result of a restore.
+#[derive(Default, Serialize)]
+struct RestoredView {
+    dry_run: bool,
+    /// Whether the exit code is 0.
+    complete: bool,
+    /// The tops of what has returned.
+    paths: Vec<String>,
+    entries: u64,
+    bytes: u64,
+    /// The number of entries that were already there.
+    present: u64,
+    /// The names that other files have now.
+    taken: Vec<String>,
+    /// The files that were destroyed, or exist only outside the grant.
+    unavailable: Vec<String>,
+    /// The files that were open for writing when they were removed.
+    possibly_incomplete: Vec<String>,
+    /// Whether a part of the removal may have expired.
+    expired: bool,
+    /// The time of the earliest selected removal, in seconds since 1970.
+    since_s: i64,
+    /// The number of names that were removed at other times, and were not selected.
+    unselected: u64,
+    /// The warnings, which also go to standard error.
+    warnings: Vec<String>,
+}
+
+impl RestoredView {
+    fn of(restored: &Restored, dry_run: bool, warnings: Vec<String>) -> Self {
+        let texts = |paths: &[PathBuf]| Vec::from_iter(paths.iter().map(text_of));
+        Self {
+            dry_run,
+            complete: restored.is_complete(),
+            paths: texts(&restored.paths),
+            entries: restored.entries,
+            bytes: restored.bytes,
+            present: restored.present,
+            taken: texts(&restored.taken),
+            unavailable: texts(&restored.unavailable),
+            possibly_incomplete: texts(&restored.possibly_incomplete),
+            expired: restored.expired,
+            since_s: restored.since.seconds,
+            unselected: restored.older,
+            warnings,
+        }
+    }
+
+    fn text(&self) -> String {
+        let (mut lines, total) = (Vec::new(), amount(self.entries, self.bytes));
+        let verb = if self.dry_run { "would restore" } else { "restored" };
+        if self.paths.is_empty() {
+            lines.push(format!("{verb} nothing"));
+        } else if self.dry_run && self.paths.len() > 1 {
+            lines.push(format!("{verb} {total}:"));
+            lines.extend(self.paths.iter().map(|path| format!("  {}", Printable(path))));
+        } else {
+            lines.push(format!("{verb} {}: {total}", Printable(&some_of(&self.paths))));
+        }
+        if self.present > 0 {
+            lines.push(format!("{} already there", quantity(self.present, "entry was", "entries were")));
+        }
+        if self.unselected > 0 {
+            let names = quantity(self.unselected, "other name was", "other names were");
+            lines.push(format!("{names} removed at another time; see `cairnctl trash list`, and use --since or --id"));
+        }
+        for (heading, paths) in [
+            ("NOT RESTORED, because other files have these names; use --to DIR:", &self.taken),
+            ("NOT RESTORED, because they were destroyed, or lie outside the client's grant:", &self.unavailable),
+            ("POSSIBLY INCOMPLETE, because they were removed during or just after a write:", &self.possibly_incomplete),
+        ] {
+            lines.extend((!paths.is_empty()).then(|| heading.to_owned()));
+            lines.extend(paths.iter().map(|path| format!("  {}", Printable(path))));
+        }
+        if self.expired {
+            lines.push("FILES MAY BE MISSING, because removals of that time have expired".to_owned());
+        }
+        lines.join("\n")
+    }
+}
+
+#[boxed(?Send)]
+pub(super) async fn run(arguments: &RestoreArguments) -> Result<ExitCode, ControlError> {
+    let since = arguments.since.map(|seconds| Selection::Since(Duration::from_secs(seconds)));
+    let (selection, dry_run) = (arguments.id.map(Selection::Id).or(since).unwrap_or_default(), arguments.dry_run);
+    let view = Site::with(arguments.options.load()?, None, async |site| {
+        let scope = Scope::Client(&site.client);
+        let path = match &arguments.path {
+            Some(path) => path.read(scope, Reading::LocalEntry, !dry_run).await?,
+            None => PathBuf::from("/"),
+        };
+        let mut options = Options { selection, to: None, dry_run };
+        if let Some(to) = &arguments.to {
+            options.to = Some(to.read(scope, Reading::LocalDirectory, !dry_run).await?);
+        }
+        let (restored, warnings) = with_progress(async |progress| {
+            (trash::restore(&site.client, &path, &options, progress).await, progress.warnings())
+        })
+        .await;
+        Ok(RestoredView::of(&restored?, dry_run, warnings))
+    })
+    .await
+    .map_err(|error| ControlError::failed("cannot restore from the trash", error))?;
+    output::show_as(&view, arguments.options.json, view.text());
+    Ok(if view.complete { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_list_of_complete_files_is_shortened() {
+        let paths = || Vec::from_iter((1..=6).map(|number| format!("/{number}")));
+        let restored = || RestoredView { paths: paths(), entries: 6, ..RestoredView::default() };
+        assert_eq!(restored().text(), "restored /1, /2, /3, /4, /5 and 1 more: 6 entries, 0 B");
+        for view in [
+            RestoredView { dry_run: true, ..restored() },
+            RestoredView { unavailable: paths(), ..restored() },
+            RestoredView { taken: paths(), ..restored() },
+            RestoredView { possibly_incomplete: paths(), ..restored() },
+        ] {
+            assert!(view.text().ends_with("\n  /6"), "{}", view.text());
+        }
+        assert!(RestoredView { expired: true, ..restored() }.text().contains("MAY BE MISSING"));
+    }
+}

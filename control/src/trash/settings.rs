@@ -1,0 +1,125 @@
+//! `cairnctl trash set` and `exclude`, which decide what the trash keeps.
+
+use cairn_admin::cluster_report::{TrashView, retention};
+use cairn_proto::ids::InodeId;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::trash::{MAX_KEEP_S, TrashAdminRequest};
+use cairn_proto::typed;
+use cairn_runtime::{boxed, quantity};
+use clap::Args;
+use serde::Serialize;
+
+use super::text::text_of;
+use crate::admin::path_bytes;
+use crate::error::ControlError;
+use crate::output;
+use crate::paths::{ClusterPath, Reading, Scope};
+use crate::snapshots::requests::Leader;
+use crate::target::Listing;
+
+/// `cairnctl trash set`
+#[derive(Args)]
+pub(crate) struct SetArguments {
+    /// The retention time, such as 24h or 7d, or `off`.
+    #[arg(long, value_name = "TIME", value_parser = parse_retention)]
+    keep: u64,
+    #[command(flatten)]
+    listing: Listing,
+}
+
+/// `cairnctl trash exclude`
+#[derive(Args)]
+pub(crate) struct ExcludeArguments {
+    /// The directory, given as a path on a mount or from the cluster's root [default: list the excluded directories]
+    #[arg(value_name = "DIR")]
+    directory: Option<ClusterPath>,
+    /// Remove the directory's exclusion.
+    #[arg(long, requires = "directory")]
+    remove: bool,
+    #[command(flatten)]
+    listing: Listing,
+}
+
+/// An excluded directory.
+#[derive(Serialize)]
+struct ExclusionView {
+    inode: u64,
+    /// The path, or null if the directory is nested too deeply.
+    path: Option<String>,
+}
+
+fn parse_retention(text: &str) -> Result<u64, String> {
+    let is_off = ["0", "off", "none"].iter().any(|word| text.eq_ignore_ascii_case(word));
+    let seconds = if is_off { Some(0) } else { quantity::seconds(text) };
+    let expected = || format!("expected `off`, or a time such as 24h or 7d of at most {}", retention(MAX_KEEP_S));
+    seconds.filter(|seconds| *seconds <= MAX_KEEP_S).ok_or_else(expected)
+}
+
+#[boxed(?Send)]
+pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
+    let (client, keep_s) = (arguments.listing.target.client()?, arguments.keep);
+    let mut leader = Leader::find(&client).await?;
+    leader.request("configure the trash", &typed!(TrashAdminRequest::Set { keep_s })).await?;
+    let summary = leader.request("report the trash", &typed!(TrashAdminRequest::Summary)).await?;
+    let text = match keep_s {
+        0 => "the trash is off: removals are final, and what it holds is being destroyed".to_owned(),
+        _ => format!("the trash keeps removed files for {}", retention(keep_s)),
+    };
+    output::show_as(&TrashView::of(&summary), arguments.listing.json, text);
+    Ok(())
+}
+
+/// Changes an exclusion if a directory is given, and then lists all of them.
+#[boxed(?Send)]
+pub(super) async fn exclude(arguments: &ExcludeArguments) -> Result<(), ControlError> {
+    let client = arguments.listing.target.client()?;
+    let (mut leader, mut lines) = (Leader::find(&client).await?, Vec::new());
+    if let Some(directory) = &arguments.directory {
+        let path = directory.for_change(Scope::Administrator(&client), Reading::LocalDirectory).await?;
+        let request = typed!(TrashAdminRequest::Exclude { path: path_bytes(&path), excluded: !arguments.remove });
+        leader.request("change an exclusion from the trash", &request).await?;
+        if arguments.remove {
+            lines.push(format!("{} has no exclusion of its own now", Printable(&text_of(path))));
+        }
+    }
+    let all = exclusions(&mut leader).await?;
+    lines.extend(all.iter().map(|ExclusionView { inode, path }| match path {
+        Some(path) => format!("removals below {} are final", Printable(path)),
+        None => format!("removals below the directory with the inode {inode} are final"),
+    }));
+    if all.is_empty() {
+        lines.push("no directory is excluded from the trash".to_owned());
+    }
+    output::show_as(&all, arguments.listing.json, lines.join("\n"));
+    Ok(())
+}
+
+async fn exclusions(leader: &mut Leader<'_>) -> Result<Vec<ExclusionView>, ControlError> {
+    let mut all: Vec<ExclusionView> = Vec::new();
+    loop {
+        let request = typed!(TrashAdminRequest::Exclusions { after: all.last().map(|last| InodeId(last.inode)) });
+        let page = leader.request("list the exclusions from the trash", &request).await?;
+        if page.is_empty() {
+            all.sort_by(|a, b| a.path.cmp(&b.path));
+            return Ok(all);
+        }
+        for (inode, path) in page {
+            all.push(ExclusionView { inode: inode.0, path: path.as_deref().map(output::directory_text) });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_time_has_a_unit_and_a_limit() {
+        for (text, seconds) in [("Off", 0), ("0", 0), ("0h", 0), ("30 days", 30 * 86_400), ("3650d", MAX_KEEP_S)] {
+            assert_eq!(parse_retention(text), Ok(seconds), "{text}");
+        }
+        for wrong in ["", "24", "on", "-1h", "3651d"] {
+            assert!(parse_retention(wrong).is_err(), "{wrong}");
+        }
+    }
+}

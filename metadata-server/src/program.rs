@@ -289,8 +289,13 @@ impl Server {
         .await
         .with_context(|| format!("cannot start the metadata group from {}", data.display()))?;
         namespace::feature_level::check_state(&*group.view())?;
-        let options =
-            ServiceOptions { cluster: node.cluster, partitions: config.partitions, replicas: config.replicas, timings };
+        let options = ServiceOptions {
+            cluster: node.cluster,
+            partitions: config.partitions,
+            replicas: config.replicas,
+            trash_keep_s: config.trash_keep_s.unwrap_or(0),
+            timings,
+        };
         let service = {
             let _entered = background.enter();
             MetadataService::start(group.clone(), transport.clone(), clock, options)

@@ -10,6 +10,14 @@ use cairn_proto::protocol::Role;
 use crate::machines::{BOUND, Machines, failed};
 
 impl Machines {
+    /// The configuration of the first server must not override the administrator's choice.
+    fn switch_the_trash_off_and_restart(&mut self) {
+        wait_until("the trash", BOUND, || self.json(&["status"])["trash"]["keep_s"] == 86_400);
+        self.administer(&["trash", "set", "--keep", "off"]);
+        self.stop(&self.config(1, "meta"));
+        self.start_first_metadata_server();
+    }
+
     /// An administrator has the next certificate after some commands.
     fn renews_the_administrators(&self) {
         let config = self.path("m1/etc/m1-admin.toml");
@@ -95,6 +103,7 @@ impl Machines {
 fn machines_join_with_a_token_and_nothing_else() {
     let mut machines = Machines::new();
     let said = run(&mut machines.command(1, &["cluster", "create"]));
+    assert!(said.contains("keeps removed files for 24 hours"), "{said}");
     machines.start(&said);
 
     let has_leader = || machines.administrator(&["token", "list"]).status.success().then_some(());
@@ -103,6 +112,7 @@ fn machines_join_with_a_token_and_nothing_else() {
         let made = machines.administrator(&["token", "create", "--for", "server", "--uses", "2"]);
         made.status.success().then(|| String::from_utf8(made.stdout).expect("text").trim().to_owned())
     });
+    machines.switch_the_trash_off_and_restart();
     assert!(failed(&machines.try_join(2, &[&token[..token.len() - 1]])).contains("copy the whole line again"));
     machines.join(2, &token);
     machines.join(3, &token);
@@ -124,6 +134,7 @@ fn machines_join_with_a_token_and_nothing_else() {
         !status["availability"]["owners"][2].is_null() && status["moving_partitions"] == 0
     });
 
+    assert_eq!(wait_for("the trash", BOUND, || machines.json(&["status"])["trash"]["keep_s"].as_u64()), 0);
     machines.renews_its_certificate(3);
     machines.renews_the_administrators();
     machines.adds_a_disk(2);

@@ -12,6 +12,7 @@ use crate::cache_options::{CacheFree, CacheSize};
 use crate::{address, unit};
 use cairn_proto::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS, MAX_REPLICAS};
 use cairn_proto::partition_table::most_partitions;
+use cairn_proto::protocol::trash::MAX_KEEP_S;
 
 /// The environment variable that replaces the default of `recovery_dir`. Programs that start a client use it, because
 /// clients of older releases reject the key and the flag.
@@ -42,6 +43,9 @@ pub struct NodeConfig {
     /// `cairn-meta`: the replication factor of a new cluster's default pool, from 1 to 8.
     #[serde(default = "default_replicas")]
     pub replicas: u8,
+    /// `cairn-meta`: the retention time in seconds of a trash that has never been switched on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash_keep_s: Option<u64>,
 
     /// `cairn-meta`: the path of the audit log. The log records removals, renames and permission changes, and names the
     /// client and user behind each change. No audit log is written if this key is absent.
@@ -273,6 +277,9 @@ impl NodeConfig {
         if !(1..=MAX_REPLICAS).contains(&self.replicas) {
             return value("replicas", format!("is {}, but must be 1 to {MAX_REPLICAS}", self.replicas));
         }
+        if let Some(seconds) = self.trash_keep_s.filter(|seconds| *seconds > MAX_KEEP_S) {
+            return value("trash_keep_s", format!("is {seconds}, but must be at most {MAX_KEEP_S}"));
+        }
         let most = most_partitions(self.replicas);
         if self.partitions > most {
             let reason =
@@ -362,6 +369,8 @@ key = "/pki/mount1.key"
         let config = parse_at(SMALLEST).unwrap();
         assert_eq!(config.partitions, 65_536);
         assert_eq!(config.replicas, 3);
+        assert_eq!(config.trash_keep_s, None);
+        assert!(parse_at(&format!("trash_keep_s = {MAX_KEEP_S}{SMALLEST}")).is_ok());
         assert_eq!(config.identity.certificate, Path::new("/etc/cairn/mount1.pem"));
         assert_eq!(config.identity.ca, Path::new("/pki/ca.pem"));
         let missing = config.listen().unwrap_err().to_string();
@@ -420,6 +429,7 @@ key = "/pki/mount1.key"
             (SMALLEST.replace("\"mount1\"", "\"a/b\""), "`name`"),
             (format!("partitions = 1000{SMALLEST}"), "power of two"),
             (format!("replicas = 0{SMALLEST}"), "`replicas`"),
+            (format!("trash_keep_s = {}{SMALLEST}", MAX_KEEP_S + 1), "`trash_keep_s`"),
             (format!("cache_mib = 7{SMALLEST}"), "`cache_mib` is 7"),
             (format!("cache_mib = 1073741824{SMALLEST}"), "`cache_mib` is 1073741824"),
             (format!("compaction_threads = 0{SMALLEST}"), "must be 1 to 64"),

@@ -42,6 +42,7 @@ pub(crate) fn identity_config(name: &str, metadata: &[SocketAddr]) -> NodeConfig
         metadata: metadata.to_vec(),
         partitions: DEFAULT_PARTITIONS,
         replicas: DEFAULT_REPLICAS,
+        trash_keep_s: None,
         audit_log: None,
         status_page_hosts: None,
         cache_mib: None,

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cairn_admin::cluster_report::retention;
 use cairn_net::identity::ClusterAuthority;
 use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId};
 use cairn_proto::limits::DEFAULT_REPLICAS;
@@ -24,6 +25,8 @@ use crate::target::configured;
 
 /// The name of the record from which this command resumes after an interruption.
 const RECORD: &str = "create";
+/// How long a new cluster keeps removed files, in seconds.
+const TRASH_KEEP_S: u64 = 86_400;
 
 /// `cairnctl cluster create`
 #[derive(Args)]
@@ -64,6 +67,7 @@ fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), Cont
     let configure = |role| machine.configure(role, address, &metadata);
     let mut server = configure(Role::Metadata)?;
     (server.config.replicas, server.config.joining) = (replicas, Some(joining_files("")));
+    server.config.trash_keep_s = Some(TRASH_KEEP_S);
     let (name, incarnation) = (server.config.name.clone(), Incarnation::random());
     let member = MetadataMember { node: MetadataNodeId(1), incarnation, name, address: metadata[0] };
     let programs = [server, configure(Role::Chunk)?, configure(Role::Admin)?];
@@ -95,6 +99,9 @@ async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), 
         "The key of the cluster's certificate authority is in {}. Move it to a safe place off this machine.",
         authority.display()
     ));
+    if let Some(time) = programs.iter().find_map(|program| program.config.trash_keep_s).map(retention) {
+        output::line(format!("The trash keeps removed files for {time}. `cairnctl trash set` changes that."));
+    }
     if let Some(own) = pending.plan().metadata.iter().find(|own| own.ip().is_loopback()) {
         output::line(format!("{} is a loopback address, so other machines cannot join this cluster.", own.ip()));
     }

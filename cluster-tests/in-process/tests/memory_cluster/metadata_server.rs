@@ -99,8 +99,13 @@ impl MetadataServer {
                 .expect("a runtime")
         });
         let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
-        let service =
-            ServiceOptions { cluster: CLUSTER, partitions: 16, replicas: 1, timings: ServiceTimings::default() };
+        let service = ServiceOptions {
+            cluster: CLUSTER,
+            partitions: 16,
+            replicas: 1,
+            trash_keep_s: 0,
+            timings: ServiceTimings::default(),
+        };
         let starting = handle.spawn(self.disks.clone().start(self.group_options(), service));
         let server = starting.await.expect("the task ends").expect("the server starts");
         let leads = async {

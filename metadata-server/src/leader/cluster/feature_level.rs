@@ -13,9 +13,9 @@ use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
-use crate::namespace::cluster;
-use crate::namespace::command::Action;
-use crate::namespace::feature_level::{Features, OFFERED_FEATURE_LEVEL};
+use crate::namespace::command::{Action, TrashChange};
+use crate::namespace::feature_level::{Feature, Features, OFFERED_FEATURE_LEVEL};
+use crate::namespace::{cluster, trash};
 use crate::raft::MemberStatus;
 
 /// The timeout of a request to a member.
@@ -62,7 +62,7 @@ pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<Featu
 
 /// Raises the level automatically if the cluster has no files, so that a new cluster starts with all features. In a
 /// cluster with files, only the administrator raises the level, because the administrator may want to roll back to an
-/// older version.
+/// older version. The worker then switches on the trash of a new cluster, which needs that level.
 pub(crate) struct InitialFeatureLevel;
 
 impl Worker for InitialFeatureLevel {
@@ -74,8 +74,17 @@ impl Worker for InitialFeatureLevel {
         if is_behind_and_empty(context).unwrap_or(true) {
             raise(context, RequestId::random()).await.map_err(Failure::expected)?;
         }
+        let keep_s = context.options.trash_keep_s;
+        if keep_s > 0 && has_unused_trash(context)? {
+            context.propose(Action::ChangeTrash(TrashChange::Set { keep_s })).await?;
+        }
         Ok(Next::Finished)
     }
+}
+
+fn has_unused_trash(context: &Context) -> Result<bool, ServiceError> {
+    let summary = trash::summary(&*context.group.view(), context.clock.wall()).map_err(broken)?;
+    Ok(context.features()?.has(Feature::Trash) && summary.period.enabled.is_none())
 }
 
 fn is_behind_and_empty(context: &Context) -> Result<bool, ServiceError> {

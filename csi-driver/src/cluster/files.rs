@@ -24,7 +24,7 @@ pub(crate) const DELETING: &str = ".deleting-";
 const PATH_ATTRIBUTE: &str = "path";
 
 /// Returns the name that a directory has in the granted directory while it is being deleted.
-pub(crate) fn trash_name(directory: InodeId) -> Name {
+pub(crate) fn deleting_name(directory: InodeId) -> Name {
     Name::new(format!("{DELETING}{directory}")).expect("a prefix and a number form a valid name")
 }
 
@@ -122,8 +122,8 @@ impl Files {
 
     /// Returns whether an inode is a directory that is not being deleted.
     pub(crate) async fn is_volume(&self, inode: InodeId) -> Result<bool, Status> {
-        // The directory leaves the trash only by being removed, so the trash is checked first.
-        Ok(!self.is_at(InodeId::ROOT, &trash_name(inode), inode).await? && self.directory(inode).await?.is_some())
+        // The directory loses this name only by being removed, so the name is checked first.
+        Ok(!self.is_at(InodeId::ROOT, &deleting_name(inode), inode).await? && self.directory(inode).await?.is_some())
     }
 
     async fn resolve(&self, path: &str) -> Result<InodeId, Status> {

@@ -7,6 +7,6 @@ pub(crate) mod joining;
 mod session;
 
 pub(crate) use failure::status_of;
-pub(crate) use files::{DELETING, Files, trash_name};
+pub(crate) use files::{DELETING, Files, deleting_name};
 pub(crate) use group::give_to_group;
 pub(crate) use session::Session;

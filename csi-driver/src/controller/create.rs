@@ -114,7 +114,7 @@ pub(super) async fn create_volume(
             let built = build(&files, &wanted, parent, &temporary).await;
             drop(building);
             if built.is_err() || parent != InodeId::ROOT || matches!(wanted.source, Some(Source::Volume(_))) {
-                controller.has_trash.notify_one();
+                controller.has_removals.notify_one();
             }
             if let Err(failure) = &built
                 && failure.code() != Code::Unavailable

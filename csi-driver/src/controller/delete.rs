@@ -1,4 +1,4 @@
-//! `DeleteVolume`. The call only moves the volume into the trash, so it takes the same time for any number of files.
+//! `DeleteVolume`. The call only renames the volume, so it takes the same time for any number of files.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::mark::Mark;
 use super::state::Controller;
-use crate::cluster::{Files, status_of, trash_name};
+use crate::cluster::{Files, deleting_name, status_of};
 use crate::handles::{VolumeHandle, require};
 use crate::messages::{Empty, Reference};
 
@@ -27,20 +27,20 @@ pub(super) async fn delete_volume(controller: Arc<Controller>, Reference { id }:
             return refuse("was not created by the driver; use the reclaim policy Retain, and remove it manually");
         };
         let place = place_of(&files, inode, mark.name).await?.ok_or_else(moved)?;
-        let trash = (InodeId::ROOT, trash_name(inode));
-        if !files.rename(place.clone(), trash.clone()).await? {
+        let deleting = (InodeId::ROOT, deleting_name(inode));
+        if !files.rename(place.clone(), deleting.clone()).await? {
             return refuse(
                 "cannot be renamed; remove the entry whose name begins with `.deleting-` and has its number",
             );
         }
-        if files.lookup(trash.0, &trash.1).await?.is_some_and(|found| found.inode != inode) {
+        if files.lookup(deleting.0, &deleting.1).await?.is_some_and(|found| found.inode != inode) {
             // Another client has just given the volume's name to something else.
-            files.rename(trash, place).await?;
+            files.rename(deleting, place).await?;
             return Err(moved());
         }
         tracing::info!(volume = id, "deleted a volume");
     }
-    controller.has_trash.notify_one();
+    controller.has_removals.notify_one();
     Ok(Empty {})
 }
 

@@ -5,9 +5,9 @@ mod create;
 mod delete;
 mod mark;
 mod parameters;
+mod removal;
 mod service;
 mod snapshots;
 mod state;
-mod trash;
 
 pub(crate) use service::start;

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::capacity::{self, Capacity};
 use super::parameters::Parameters;
 use super::state::Controller;
-use super::{create, delete, snapshots, trash};
+use super::{create, delete, removal, snapshots};
 use crate::access::{Access, Refusal};
 use crate::cluster::{Session, status_of};
 use crate::grpc::Router;
@@ -28,9 +28,9 @@ use crate::messages::{
 
 /// Starts the background work of the controller, and adds its methods.
 pub(crate) fn start(router: Router, session: Arc<Session>) -> Router {
-    let (pending, has_trash, unheard_failures) = Default::default();
-    let controller = &Arc::new(Controller { session, pending, has_trash, unheard_failures });
-    cairn_runtime::task::spawn(trash::keep_empty(controller.clone()));
+    let (pending, has_removals, unheard_failures) = Default::default();
+    let controller = &Arc::new(Controller { session, pending, has_removals, unheard_failures });
+    cairn_runtime::task::spawn(removal::keep_removing(controller.clone()));
     let capabilities = Capabilities::of(&[
         CREATE_DELETE_VOLUME,
         CREATE_DELETE_SNAPSHOT,

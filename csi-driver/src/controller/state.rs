@@ -20,7 +20,7 @@ pub(super) struct Controller {
     /// The objects of the running calls, and the names of the volumes that are being built.
     pub(super) pending: Pending,
     /// Signals that there is something to remove in the background.
-    pub(super) has_trash: Notify,
+    pub(super) has_removals: Notify,
     /// The creations that have failed after their caller had stopped waiting, by the name of the volume.
     pub(super) unheard_failures: Mutex<HashMap<String, (CreateVolumeRequest, Status)>>,
 }

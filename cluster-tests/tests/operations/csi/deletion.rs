@@ -29,7 +29,7 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     for (path, mode) in [("doomed/a/b/c", 0o555), ("doomed/a/b", 0), ("doomed", 0o500)] {
         fs::set_permissions(at(path), Permissions::from_mode(mode)).expect("chmod");
     }
-    // The copy has the attribute that marks a volume, and the other directories only look like trash.
+    // The copy has the attribute that marks a volume, and the other directories only look deleted.
     run(Command::new("cp").arg("-a").arg(at("kept")).arg(at("copy")));
     [".creating-mine", ".deleting-1", "manual"].into_iter().for_each(|name| fs::create_dir(at(name)).expect("mkdir"));
 

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::mark::Mark;
 use super::snapshots;
 use super::state::{CREATING, Controller};
-use crate::cluster::{DELETING, Files, status_of, trash_name};
+use crate::cluster::{DELETING, Files, deleting_name, status_of};
 
 /// The delay after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -30,9 +30,9 @@ struct Entry {
     inode: InodeId,
 }
 
-pub(super) async fn keep_empty(controller: Arc<Controller>) {
+pub(super) async fn keep_removing(controller: Arc<Controller>) {
     loop {
-        let delay = match empty(&controller).await {
+        let delay = match remove_all(&controller).await {
             Ok(()) => INTERVAL,
             Err(status) => {
                 tracing::warn!(reason = status.message(), "cannot remove the deleted volumes yet");
@@ -40,13 +40,13 @@ pub(super) async fn keep_empty(controller: Arc<Controller>) {
             }
         };
         tokio::select! {
-            () = controller.has_trash.notified() => {}
+            () = controller.has_removals.notified() => {}
             () = tokio::time::sleep(delay) => {}
         }
     }
 }
 
-async fn empty(controller: &Controller) -> Result<(), Status> {
+async fn remove_all(controller: &Controller) -> Result<(), Status> {
     let files = controller.session.files().await?;
     let is_abandoned = |name: &str| is_temporary(name) && !controller.pending.contains(name);
     // A snapshot or a volume that cannot be removed does not delay the others.
@@ -67,14 +67,15 @@ async fn empty(controller: &Controller) -> Result<(), Status> {
             if files.directory(parent).await?.is_some()
                 && let Some(found) = files.lookup(parent, &name).await?
             {
-                files.rename((parent, name.clone()), (InodeId::ROOT, trash_name(found.inode))).await?;
+                files.rename((parent, name.clone()), (InodeId::ROOT, deleting_name(found.inode))).await?;
             }
         }
     }
     for name in files.names_with_prefix(DELETING).await? {
-        // The name must contain the directory's own number, which rules out an entry that only looks like trash.
+        // The name must contain the directory's own number, which rules out an entry that only looks deleted.
         let found = files.lookup(InodeId::ROOT, &name).await?;
-        if let Some(found) = found.filter(|found| found.kind == NodeKind::Directory && trash_name(found.inode) == name)
+        if let Some(found) =
+            found.filter(|found| found.kind == NodeKind::Directory && deleting_name(found.inode) == name)
         {
             outcome = remove_tree(&files, Entry { parent: InodeId::ROOT, name, inode: found.inode }).await.and(outcome);
         }
@@ -90,7 +91,7 @@ fn is_temporary(name: &str) -> bool {
 async fn remove_tree(files: &Files, top: Entry) -> Result<(), Status> {
     let mut stack = vec![top.clone()];
     while let Some(directory) = stack.last().cloned() {
-        // An administrator can save what remains by moving it out of the trash.
+        // An administrator can save what remains by renaming it.
         if !files.is_at(top.parent, &top.name, top.inode).await? {
             return Ok(());
         }

@@ -38,6 +38,7 @@ MAIN_NAMES=(
     snapshot_copies::clones::a_snapshot_is_compared_cloned_and_rolled_back
     snapshot_copies::outcomes::a_send_file_is_received_from_a_pipe
     snapshot_copies::watch::a_consumer_gets_the_same_batch_after_a_failure_and_a_kill
+    trash::commands::a_removed_tree_is_listed_restored_and_purged
     backups::a_backup_passes_through_pipes
     quotas::quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata
     folder_replicas::a_folder_with_two_copies_does_without_a_server_and_heals
@@ -78,6 +79,7 @@ LARGE_WORKLOADS='test(=soak::nothing_grows_but_the_data)
     + test(=s3::calls::memory_stays_below_512_mib_with_64_uploads)
     + test(=space_returns::a_file_that_is_overwritten_for_long_takes_little_more_than_its_size)
     + test(=space_returns::removed_files_leave_nothing_on_the_disks)
+    + test(=trash::failures::several_times_the_capacity_is_written_and_removed)
     + test(=storage_classes::eight_plus_three_takes_its_share_of_space_and_survives_three_lost_servers)'
 
 # CI runs all but these. `kernel_races` tests Linux, and not Cairn.

@@ -64,5 +64,6 @@ mod space_returns;
 mod stalls;
 mod status_page;
 mod storage_classes;
+mod trash;
 mod true_reports;
 mod unmounting;

@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use tonic::Code;
 
 use super::driver::{BOUND, Driver, MIB, code, end_with};
+use crate::trash::support::settle;
 
 #[test]
 fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() {
@@ -82,4 +83,28 @@ fn an_immutable_file_outlives_the_deletion_of_its_volume_until_its_flag_is_clear
     wait_until("the warning", BOUND, || driver.log("controller").contains("chattr -R -ia"));
     assert_eq!(run(&mut shell(&driver.volumes(), "cat .deleting-*/file; chattr -i .deleting-*/file")).trim(), "kept");
     driver.wait_for_volumes(&[]);
+}
+
+#[test]
+fn a_deleted_volume_returns_from_the_trash_into_a_new_one() {
+    let driver = Driver::start();
+    let (cluster, volumes) = (&driver.cluster, driver.volumes());
+    cluster.administer(&["trash", "set", "--keep", "24h"]);
+    let create = || driver.controller.create_volume("data", MIB, None).expect("a volume").volume_id;
+    let old = create();
+    run(&mut shell(&volumes, "mkdir data/a; echo kept >data/a/file; touch data/earlier"));
+    settle(cluster, &volumes);
+    run(&mut shell(&volumes, "rm data/earlier; sync ."));
+    driver.controller.delete_volume(&old).expect("a deletion");
+    driver.wait_for_volumes(&[]);
+
+    let (new, deleted) = (create(), format!(".deleting-{}", old.split_once(':').expect("a handle").1));
+    let trash = |arguments: &[&str]| run(cluster.command(&[&["trash"], arguments].concat()).current_dir(&volumes));
+    assert_eq!(trash(&["list", "data", "--json"]).trim(), "[]");
+    trash(&["restore", &deleted, "--to", "data"]);
+    assert_eq!(fs::read_to_string(volumes.join("data/a/file")).expect("read"), "kept\n");
+    // The new volume keeps its own mark, and the driver spares a volume that was restored in place.
+    trash(&["restore", &deleted]);
+    driver.controller.delete_volume(&new).expect("a deletion");
+    driver.wait_for_volumes(&[&deleted]);
 }

@@ -71,3 +71,8 @@ fn requests_are_understood_as_clients_mean_them() {
 fn forms_upload_what_their_policies_allow() {
     pass(&mut Gateways::start().python("forms"));
 }
+
+#[test]
+fn the_trash_keeps_objects_but_no_parts() {
+    pass(&mut Gateways::start().python("trash"));
+}

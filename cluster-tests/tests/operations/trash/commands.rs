@@ -1,0 +1,112 @@
+//! What `cairnctl trash` does and prints.
+
+use std::fs;
+
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, names, open, run, said, shell, sync, wait_until};
+use serde_json::{Value, json};
+
+use super::support::{BOUND, contents, remove_synced, settle, summary, with_trash};
+use crate::snapshot_copies::trees::populate;
+
+fn listed(cluster: &DevCluster, path: &str) -> Vec<Value> {
+    cluster.json(&["trash", "list", path]).as_array().expect("a list").clone()
+}
+
+#[test]
+fn a_removed_tree_is_listed_restored_and_purged() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    cluster.assert_prints(&["status"], "\ntrash     off");
+    assert_eq!(cluster.json(&["trash", "set", "--keep", "2 days"])["keep_s"], 172_800);
+    let (mount, tree) = (cluster.mount(1), cluster.mount(1).join("tree"));
+    populate(&tree);
+    let (before, entries) = (contents(&tree), run(&mut shell(&tree, "find .")).lines().count());
+    // A user does not sync the removal before asking for the files.
+    fs::remove_dir_all(&tree).expect("rm -r");
+
+    let list = listed(&cluster, "/tree");
+    assert!(list.len() == 1 && list[0]["path"] == "/tree" && list[0]["entries"] == entries, "{entries}: {list:?}");
+    cluster.assert_prints(&["trash", "list", "--since", "1H"], " MiB  /tree/\n");
+    assert_eq!(summary(&cluster)["entries"], entries);
+    cluster
+        .assert_prints(&["trash", "restore", "/tree", "--dry-run"], &format!("would restore /tree: {entries} entries"));
+    assert!(names(&mount).is_empty(), "a dry run has created {:?}", names(&mount));
+
+    let printed = run(cluster.command(&["trash", "restore", "tree"]).current_dir(&mount));
+    assert!(printed.starts_with(&format!("restored /tree: {entries} entries")), "{printed}");
+    cluster.assert_prints(&["trash", "restore", "/tree"], "restored nothing");
+    cluster.administer(&["trash", "restore", "--id", &list[0]["id"].to_string(), "--to", "/copy"]);
+    assert_eq!(names(&mount), ["copy", "tree"]);
+
+    // A removed file exists until its client has released it, and a purge would report that.
+    settle(&cluster, &mount);
+    assert_eq!(cluster.json(&["trash", "purge", "/", "--dry-run"])["entries"], entries);
+    assert_eq!(cluster.json(&["trash", "purge", "/tree/linked"])["remaining_files"], 1);
+    assert_eq!(cluster.json(&["trash", "purge", "/tree"])["remaining_files"], 0);
+    cluster.assert_prints(&["trash", "list"], "holds no removals");
+    cluster.assert_refused(&["trash", "purge", "/tree"], "nothing matches");
+    cluster.assert_refused(&["trash", "restore", "/tree"], "cannot restore");
+    for copy in [tree, mount.join("copy")] {
+        assert!(contents(&copy) == before, "{copy:?} differs:\n{}", run(&mut shell(&copy, "ls -lRn --full-time")));
+    }
+}
+
+#[test]
+fn a_restore_that_lacks_something_exits_with_4() {
+    let cluster = with_trash(Shape::of(1));
+    let mount = cluster.mount(1);
+    run(&mut shell(&mount, "echo old >taken; echo first >log; sync ."));
+    let writer = open(&mount.join("log"));
+    std::io::Write::write_all(&mut &writer, b"later").expect("write");
+    writer.sync_all().expect("fsync");
+    run(&mut shell(&mount, "rm taken log; echo newer >taken"));
+    sync(&mount);
+    drop(writer);
+    settle(&cluster, &mount);
+    for (path, warning) in [("/taken", "NOT RESTORED"), ("/log", "POSSIBLY INCOMPLETE")] {
+        let (code, text) = said(&mut cluster.command(&["trash", "restore", path]));
+        assert!(code == 4 && text.contains(warning) && text.contains(&format!("\n  {path}\n")), "{code}: {text}");
+    }
+    let again = cluster.try_json(&["trash", "restore", "/log"]).expect("a result");
+    assert!(again["complete"] == false && again["possibly_incomplete"] == json!(["/log"]), "{again}");
+    cluster.administer(&["trash", "restore", "/taken", "--to", "/aside"]);
+    assert_eq!(run(&mut shell(&mount, "cat taken aside/taken")), "newer\nold\n");
+
+    // A purge through this client would not find the entries of its root.
+    let confined = cluster.issue("confined");
+    cluster.administer(&["grant", "add", "--unused", "confined", "--folder", "/aside"]);
+    cluster
+        .assert_refused(&["trash", "purge", "/", "--client-config", confined.to_str().expect("UTF-8")], "is confined");
+}
+
+#[test]
+fn excluded_directories_and_the_work_of_a_rollback_leave_no_entries() {
+    let cluster = with_trash(Shape::of(1));
+    let mount = cluster.mount(1);
+    run(&mut shell(&mount, "mkdir -p scratch/a scratch/b site; touch scratch/a/file site/old; sync ."));
+    cluster.assert_prints(&["trash", "exclude", "/scratch"], "removals below /scratch are final");
+    assert_eq!(cluster.json(&["trash", "exclude"])[0]["path"], "/scratch");
+    remove_synced(&mount.join("scratch/a"));
+    cluster.administer(&["snapshot", "create", "/site", "first"]);
+    run(&mut shell(&mount, "mv site/old site/new"));
+    cluster.administer(&["snapshot", "rollback", "/site", "first"]);
+    assert_eq!(summary(&cluster)["entries"], 0, "{:?}", listed(&cluster, "/"));
+
+    assert_eq!(cluster.json(&["trash", "exclude", "/scratch", "--remove"]), json!([]));
+    remove_synced(&mount.join("scratch/b"));
+    assert_eq!(summary(&cluster)["entries"], 1);
+    cluster.assert_prints(&["trash", "set", "--keep", "off"], "the trash is off");
+    wait_until("an empty trash", BOUND, || summary(&cluster)["entries"] == 0);
+}
+
+#[test]
+fn a_removal_by_a_client_of_0_4_0_is_undone() {
+    let cluster = with_trash(Shape::of(1));
+    let old = OwnMount::of_release(&cluster, "0.4.0");
+    let tree = old.point().join("tree");
+    populate(&tree);
+    let before = contents(&tree);
+    settle(&cluster, &tree);
+    remove_synced(&tree);
+    cluster.administer(&["trash", "restore", "/tree"]);
+    assert!(contents(&tree) == before, "{}", run(&mut shell(&tree, "ls -lRn --full-time")));
+}

@@ -1,0 +1,6 @@
+//! The trash in a cluster of real processes.
+
+mod commands;
+mod failures;
+mod speed;
+pub(crate) mod support;

@@ -6,6 +6,11 @@ use std::process::Command;
 
 use cairn_cluster_tests::harness::{DevCluster, program, repository, run};
 
+/// Waits until the second client has released its file, which takes less time than a reader needs for a section.
+const AWAIT_RELEASE: &str = r#"for _ in {1..300}; do
+    [[ $(cairnctl status --data "$DATA") =~ [1-9][0-9]*' files open' ]] || break; sleep 0.2
+done"#;
+
 /// Returns the page's commands as a script, and what the script must print. The page shows no output for `sh` blocks.
 fn script_and_output(page: &str) -> (String, String) {
     let (mut script, mut output) = (String::new(), String::new());
@@ -32,10 +37,12 @@ fn the_tutorial_prints_what_it_shows() {
     assert!(output.contains("from S3"), "the page was not read to its end");
     // This cluster takes the place of the one that the quickstart builds and starts.
     let cluster = DevCluster::start();
+    cluster.administer(&["trash", "set", "--keep", "24h"]);
     let home = cluster.outside();
     symlink(cluster.mount(1), home.join("cairn")).expect("symlink");
     let script = script
         .replace("./deploy/quickstart --all", "")
+        .replace("rm -rf ", &format!("{AWAIT_RELEASE}\nrm -rf "))
         .replace("~/.local/share/cairn/quickstart", cluster.data().to_str().expect("UTF-8"));
 
     let clients = std::env::var("CAIRN_S3_CLIENTS").expect("CAIRN_S3_CLIENTS is not set; use deploy/test");

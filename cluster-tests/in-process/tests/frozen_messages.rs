@@ -200,6 +200,7 @@ fn log_entries() -> Tracer {
         cairn_meta::namespace::command::RestoreChange,
         cairn_meta::namespace::command::Use,
         TrashPressure,
+        cairn_meta::namespace::command::TrashChange,
         Action,
         Command,
         Content,

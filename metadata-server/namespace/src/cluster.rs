@@ -88,7 +88,7 @@ impl ChunkServerRecord {
 /// Returns the cluster record, or `None` before `Initialize`.
 pub fn cluster(view: &dyn ReadView) -> Result<Option<ClusterRecord>, StorageError> {
     let cluster = read::plain::<Cluster>(view, &keys::cluster())?;
-    Ok(cluster.map(|Cluster { cluster, partitions, replicas, feature_level }| ClusterRecord {
+    Ok(cluster.map(|Cluster { cluster, partitions, replicas, feature_level, .. }| ClusterRecord {
         cluster,
         partitions,
         replicas,

@@ -32,6 +32,7 @@ use cairn_proto::storage_class::StorageClass;
 use serde::{Deserialize, Serialize};
 
 use super::records::DirectorySettings;
+pub use super::trash_change::TrashChange;
 
 /// One command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -453,6 +454,8 @@ pub enum Action {
         /// The entries of the queue, each with the pool in which its block would be larger.
         kept: Vec<(WaitingBlock, PoolId)>,
     },
+    /// Configures the trash, or destroys some of its entries.
+    ChangeTrash(TrashChange),
 }
 
 /// A use of an inode that can conflict with the changes that another session has buffered for it.
@@ -782,4 +785,11 @@ pub enum Outcome {
     Held,
     /// Whether holds were placed. After an error, nothing has changed.
     Holds(Result<(), HoldError>),
+    /// A step of expiry has ended.
+    TrashExpired {
+        /// The number of destroyed entries.
+        entries: u64,
+        /// The allocated bytes of the destroyed files.
+        bytes: u64,
+    },
 }

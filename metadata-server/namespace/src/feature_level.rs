@@ -99,6 +99,8 @@ pub enum Feature {
     EmptyPools,
     /// The logged contents of a new file are refused unless the same batch creates the file.
     CheckedContents,
+    /// Removed names and their inodes may be kept in the trash.
+    Trash,
 }
 
 impl Feature {
@@ -133,7 +135,8 @@ impl Feature {
             | Self::RenameTimes
             | Self::RevisedWaiting
             | Self::EmptyPools
-            | Self::CheckedContents => 8,
+            | Self::CheckedContents
+            | Self::Trash => 8,
         }
     }
 }

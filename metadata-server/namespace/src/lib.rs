@@ -50,6 +50,8 @@ pub mod test_kit;
 #[cfg(test)]
 mod tests;
 pub mod tokens;
+pub mod trash;
+mod trash_change;
 pub mod usage;
 pub mod waiting_blocks;
 pub mod weights;
@@ -160,6 +162,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::SetIdle { session, epoch, is_idle } => ops::set_idle(state, *session, *epoch, *is_idle),
         Action::UseClaimed { session, uses } => ops::use_claimed(state, *session, uses).map(|()| Outcome::Done),
         Action::ChangeRestore(change) => ops::change_restore(state, change),
+        Action::ChangeTrash(change) => ops::change_trash(state, change),
         Action::ChangeCatalog(change) => ops::change_catalog(state, change),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
         Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),

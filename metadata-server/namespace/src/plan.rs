@@ -11,6 +11,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode};
 use cairn_proto::protocol::publication::{Condition, Content};
 
+use super::trash::index;
 use super::{keys, ops, read};
 use crate::storage::{ReadView, StorageError};
 
@@ -118,6 +119,15 @@ impl Plan<'_> {
                 self.change(*inode, false)?;
                 if source != inode {
                     self.show(*source, false)?;
+                }
+            }
+            Mutation::CopyFromTrash { source, inode, .. } => {
+                self.change(*inode, false)?;
+                if let Some(entry) = index::entry(self.view, source)?
+                    && entry.inode != *inode
+                    && !index::holds(self.view, entry.inode)?
+                {
+                    self.show(entry.inode, false)?;
                 }
             }
             Mutation::Link { inode, parent, .. } => {

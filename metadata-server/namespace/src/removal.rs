@@ -12,12 +12,14 @@ use super::feature_level::Feature;
 use super::file_map;
 use super::keys::{self, Counter, KeyFields, Table};
 use super::read::{self, Direction};
-use super::records::{self, Garbage, Inode, StoredExtent};
+use super::records::{self, Garbage, Inode, StoredExtent, TrashedInode};
 use super::state::State;
+use super::trash::index;
 use crate::storage::StorageError;
 
 /// Removes an inode and all records that belong to it. The inode must have no directory entry and must not be open.
-pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: Inode) -> Result<(), StorageError> {
+/// Returns true if the records stay, because the trash has a name of the inode.
+pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, inode: Inode) -> Result<bool, StorageError> {
     // The search for snapshots reads the inode, so it must happen before the inode is deleted.
     state.coverage(id)?;
     state.delete_inode(id, &inode)?;
@@ -26,6 +28,21 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: In
         state.delete(keys::exclusive(id));
         state.delete(keys::session_open(holder, id));
     }
+    let trashed = if state.trash_keep_s()?.is_some() { index::trashed(state.view(), id)? } else { None };
+    let Some(trashed) = trashed else { return remove_contents(state, id, inode).map(|()| false) };
+    // Without the inode, `collect` would remove all extents. The saved inode continues to hide the truncated ones.
+    if inode.trim.is_some() {
+        state.delete(keys::garbage(id));
+    }
+    let mut totals = index::totals(state.view())?;
+    totals.bytes += u128::from(inode.allocated);
+    state.put(keys::trash_totals(), &totals);
+    state.put(keys::trash_inode(id), &TrashedInode { saved: Some(inode), ..trashed });
+    Ok(true)
+}
+
+/// Removes the extended attributes, the symlink target and the extents of a deleted inode, or leaves them as garbage.
+pub(crate) fn remove_contents(state: &mut State<'_, '_>, id: InodeId, mut inode: Inode) -> Result<(), StorageError> {
     if inode.xattr_list_bytes > 0 {
         let is_bounded = state.features()?.has(Feature::StrictQuotas);
         let limit = if is_bounded { state.removals_left } else { usize::MAX };

@@ -2,6 +2,7 @@
 //! All changes pass through this type, so that versioned records always carry the commit sequence, and so that their
 //! old versions are preserved for snapshots.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use cairn_proto::clock::Timestamp;
@@ -25,8 +26,10 @@ use crate::storage::{ReadView, StorageError, Transaction};
 /// The context of the command that is being applied.
 pub(crate) struct State<'t, 'base> {
     tx: &'t mut Transaction<'base>,
-    /// The command's time.
+    /// The time of the current operation. Only in a batch can it be earlier than `command_time`.
     pub(crate) time: Timestamp,
+    /// The command's time.
+    pub(crate) command_time: Timestamp,
     /// The command's commit sequence.
     pub(crate) sequence: CommitSequence,
     /// The number of extents that the command may still remove. Any further extents are left to garbage collection.
@@ -49,6 +52,8 @@ pub(crate) struct State<'t, 'base> {
     is_numbered: bool,
     /// The searches for the snapshots that contain an inode.
     searches: Searches,
+    /// For some directories, whether they lie in a subtree that bypasses the trash.
+    exclusions: BTreeMap<InodeId, bool>,
 }
 
 impl<'t, 'base> State<'t, 'base> {
@@ -61,6 +66,7 @@ impl<'t, 'base> State<'t, 'base> {
         Ok(Self {
             tx,
             time,
+            command_time: time,
             sequence: CommitSequence(last + 1),
             removals_left: max_removals,
             affected: AffectedInodes::default(),
@@ -72,6 +78,7 @@ impl<'t, 'base> State<'t, 'base> {
             newest_backup: None,
             is_numbered: false,
             searches: Searches::new(CommitSequence(last + 1)),
+            exclusions: BTreeMap::new(),
         })
     }
 
@@ -100,6 +107,7 @@ impl<'t, 'base> State<'t, 'base> {
         let mut state = State {
             tx: &mut *self.tx,
             time: self.time,
+            command_time: self.command_time,
             sequence: self.sequence,
             removals_left: self.removals_left,
             affected: AffectedInodes::default(),
@@ -111,10 +119,12 @@ impl<'t, 'base> State<'t, 'base> {
             newest_backup: self.newest_backup,
             is_numbered: self.is_numbered,
             searches: std::mem::take(&mut self.searches),
+            exclusions: std::mem::take(&mut self.exclusions),
         };
         let result = work(&mut state);
         let (cluster, newest_backup, is_numbered) = (state.cluster, state.newest_backup, state.is_numbered);
         self.searches = state.searches;
+        self.exclusions = state.exclusions;
         let (charges, usage_stage) = (state.charges, state.usage_stage);
         if result.is_ok() {
             self.tx.keep(savepoint);
@@ -123,6 +133,7 @@ impl<'t, 'base> State<'t, 'base> {
             (self.cluster, self.newest_backup, self.is_numbered) = (cluster, newest_backup, is_numbered);
         } else {
             self.tx.roll_back(savepoint);
+            self.exclusions.clear();
             self.searches.forget();
         }
         result
@@ -145,6 +156,21 @@ impl<'t, 'base> State<'t, 'base> {
     /// not depend on a feature does not pay for that read.
     pub(crate) fn features(&mut self) -> Result<Features, StorageError> {
         self.cluster().map(Features::of)
+    }
+
+    /// Returns the retention time of the trash, or `None` if removals can ignore the trash.
+    pub(crate) fn trash_keep_s(&mut self) -> Result<Option<u64>, StorageError> {
+        Ok(self.cluster()?.and_then(|cluster| cluster.trash_keep_s))
+    }
+
+    /// Returns the cached exclusions from the trash together with the view.
+    pub(crate) fn exclusions_and_view(&mut self) -> (&mut BTreeMap<InodeId, bool>, &dyn ReadView) {
+        (&mut self.exclusions, &*self.tx)
+    }
+
+    /// Must be called when a directory gets another name or another parent.
+    pub(crate) fn forget_exclusions(&mut self) {
+        self.exclusions.clear();
     }
 
     /// Returns the commit sequence of the last command whose writes may be in a backup, or 0 if there are no backups.

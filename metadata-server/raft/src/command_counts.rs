@@ -40,6 +40,7 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
         | Outcome::Snapshot(Ok(_))
         | Outcome::Holds(Ok(()))
         | Outcome::Catalog(Ok(()))
+        | Outcome::TrashExpired { .. }
         | Outcome::Condemned { .. } => "ok",
     }
 }
@@ -51,6 +52,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::OpenSession { .. } | Action::OpenSessionOf { .. } => "open_session",
         Action::EndSession { .. } | Action::ExpireSession { .. } => "end_session",
         Action::ChangeRestore(_) => "change_restore",
+        Action::ChangeTrash(_) => "change_trash",
         Action::SetIdle { .. } => "set_idle",
         Action::ResumeSession { .. } => "resume_session",
         Action::UseClaimed { .. } => "use_claimed",
@@ -127,6 +129,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::Allocate { .. } => "allocate",
         Mutation::CopyRange { .. } => "copy_range",
         Mutation::CopyFromSnapshot { .. } => "copy_from_snapshot",
+        Mutation::CopyFromTrash { .. } => "copy_from_trash",
         Mutation::Publish(_) => "publish",
         Mutation::RemoveIf { .. } => "remove_if",
         Mutation::Batch { .. } => "batch",

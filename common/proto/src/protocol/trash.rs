@@ -37,6 +37,8 @@ pub struct TrashEntry {
     /// A counter of the parent that rises whenever a name is added to it, also by a rename. Removals with the same
     /// value had no such change between them.
     pub additions: u64,
+    /// Whether a rename or a publication gave the name to another inode in the same step.
+    pub replaced: bool,
     /// The attributes of the inode. They are `None` if it is gone for good, or survives only outside the grant.
     pub attributes: Option<Attributes>,
     /// Whether the inode still exists, because it has another name or is open.
@@ -45,6 +47,8 @@ pub struct TrashEntry {
     pub may_be_incomplete: bool,
     /// Whether the inode is a directory that had a quota, a schedule or a storage class.
     pub has_settings: bool,
+    /// Whether the inode is a directory whose contents have bypassed the trash.
+    pub was_excluded: bool,
     /// The target of a symlink, or all bytes of a file that consists of one inline extent.
     pub contents: Option<Bytes>,
 }

@@ -16,7 +16,7 @@ use crate::command::{DefragItem, SharedRange};
 use crate::records::Inode;
 use crate::snapshots::coverage::Searches;
 use crate::storage::{ReadView, StorageError};
-use crate::{condemned, partition_blocks, read};
+use crate::{condemned, partition_blocks, read, trash};
 
 /// Decides whether a merge is worth the copying. Merging a full range must save more than this many reads, and a
 /// shorter merge must save proportionally fewer. In production, that is one saved read per 512 KiB, so a full range is
@@ -171,7 +171,8 @@ impl Examiner<'_> {
             (after, self.extents) = (Some(*last), self.extents + page.len());
             for file in page.iter().map(|(file, _)| *file).collect::<BTreeSet<_>>() {
                 if !read::inode(self.view, file)?.is_some_and(|inode| self.conditions.allows(&inode)) {
-                    return Ok(Finding::Later);
+                    // The block is queued again when a file in the trash loses its reference.
+                    return Ok(if trash::holds(self.view, file)? { Finding::Finished } else { Finding::Later });
                 }
             }
             let recipe = Recipe::relocate(self.view, &block, &page)?;

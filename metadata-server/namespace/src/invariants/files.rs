@@ -14,23 +14,40 @@ use crate::keys::{self, Table, VOLUME};
 use crate::read::{self, Direction};
 use crate::records::{self, Garbage, Inode, KeptBlock, Marker, Opaque, StoredExtent};
 use crate::storage::{ReadView, StorageError};
+use crate::trash::index;
 
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     each_versioned::<Inode>(view, Table::Inode, &mut |mut key, _, inode| {
         let id = InodeId(key.u64()?);
-        check_extents(view, findings, id, &inode)?;
-        let listed = listed_bytes(view, id)?;
-        findings.expect(listed == u64::from(inode.xattr_list_bytes), || {
-            format!("inode {id} records {} bytes of attribute names but has {listed}", inode.xattr_list_bytes)
+        let garbage = read::plain::<Garbage>(view, &keys::garbage(id))?.is_some();
+        findings.expect(garbage == inode.trim.is_some(), || {
+            format!(
+                "the trim state of inode {id} ({:?}) does not match its garbage record (present: {garbage})",
+                inode.trim
+            )
         });
-        check_acls(view, findings, id, &inode)?;
-        let target = read::latest::<Opaque>(view, &keys::symlink(id))?.map(|(_, Opaque(target))| target.len() as u64);
-        let expected = (inode.kind == NodeKind::Symlink).then_some(inode.size);
-        findings
-            .expect(target == expected, || format!("inode {id} has an unexpected symlink target length: {target:?}"));
-        Ok(())
+        check_inode(view, findings, id, &inode)
     })?;
     check_leftovers(view, findings)
+}
+
+/// Checks the records of an inode that exists or is saved in the trash.
+pub(super) fn check_inode(
+    view: &dyn ReadView,
+    findings: &mut Findings,
+    id: InodeId,
+    inode: &Inode,
+) -> Result<(), StorageError> {
+    check_extents(view, findings, id, inode)?;
+    let listed = listed_bytes(view, id)?;
+    findings.expect(listed == u64::from(inode.xattr_list_bytes), || {
+        format!("inode {id} records {} bytes of attribute names but has {listed}", inode.xattr_list_bytes)
+    });
+    check_acls(view, findings, id, inode)?;
+    let target = read::latest::<Opaque>(view, &keys::symlink(id))?.map(|(_, Opaque(target))| target.len() as u64);
+    let expected = (inode.kind == NodeKind::Symlink).then_some(inode.size);
+    findings.expect(target == expected, || format!("inode {id} has an unexpected symlink target length: {target:?}"));
+    Ok(())
 }
 
 /// Checks the extents of one inode. Visible extents must not overlap or extend beyond the end of the file, and the
@@ -56,13 +73,6 @@ fn check_extents(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inod
         format!("inode {id} records {} allocated bytes but has {allocated}", inode.allocated)
     });
     findings.expect(inode.is_file() || allocated == 0, || format!("inode {id} has extents but is not a regular file"));
-    let garbage = read::plain::<Garbage>(view, &keys::garbage(id))?.is_some();
-    findings.expect(garbage == inode.trim.is_some(), || {
-        format!(
-            "the trim state of inode {id} ({:?}) does not match its garbage record (present: {garbage})",
-            inode.trim
-        )
-    });
     Ok(())
 }
 
@@ -110,7 +120,7 @@ fn check_acls(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: 
     Ok(())
 }
 
-/// Checks that the remaining extents of deleted inodes are queued for garbage collection, and that extents and
+/// Checks that the remaining extents of deleted inodes are garbage or in the trash, and that extents and
 /// back-references match.
 fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     each_versioned::<StoredExtent>(view, Table::Extent, &mut |mut key, _, stored| {
@@ -121,7 +131,9 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
             findings.expect(there, || format!("extent {extent:?} of inode {id} has no back-reference"));
         }
         let kept = read::inode(view, id)?.is_some() || read::plain::<Garbage>(view, &keys::garbage(id))?.is_some();
-        findings.expect(kept, || format!("extent {} belongs to inode {id}, which does not exist", extent.offset));
+        findings.expect(kept || index::holds(view, id)?, || {
+            format!("extent {} belongs to inode {id}, which does not exist", extent.offset)
+        });
         Ok(())
     })?;
     each::<Marker>(view, Table::Backref, &mut |mut key, _| {
@@ -152,7 +164,7 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
         each_versioned::<Opaque>(view, table, &mut |mut key, _, _| {
             let id = InodeId(key.u64()?);
             let is_garbage = table == Table::Xattr && read::plain::<Garbage>(view, &keys::garbage(id))?.is_some();
-            let there = is_garbage || read::inode(view, id)?.is_some();
+            let there = is_garbage || read::inode(view, id)?.is_some() || index::holds(view, id)?;
             findings.expect(there, || format!("{table:?} has a record for inode {id}, which does not exist"));
             Ok(())
         })?;

@@ -14,6 +14,7 @@ mod restores;
 mod sessions;
 mod snapshots;
 mod transfers;
+mod trash;
 mod uploads;
 mod usage;
 
@@ -45,6 +46,7 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     pools::check(view, &mut findings)?;
     snapshots::check(view, &mut findings)?;
     transfers::check(view, &mut findings)?;
+    trash::check(view, &mut findings)?;
     uploads::check(view, &mut findings)?;
     usage::check(view, &mut findings)?;
     catalog::check(view, &mut findings)?;

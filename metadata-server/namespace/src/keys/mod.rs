@@ -11,6 +11,7 @@ mod restores;
 mod snapshots;
 mod tables;
 mod transfers;
+mod trash;
 mod uploads;
 mod usage;
 
@@ -21,6 +22,7 @@ pub(crate) use restores::*;
 pub(crate) use snapshots::*;
 pub(crate) use tables::*;
 pub(crate) use transfers::*;
+pub(crate) use trash::*;
 pub(crate) use uploads::*;
 pub(crate) use usage::*;
 

@@ -152,11 +152,21 @@ pub(crate) enum Table {
     BucketSettings = 0xa8,
     /// `{directory}` → when the directory was last renamed from feature level 8 on, in seconds since 1970.
     RenameTime = 0xb0,
+    /// `{parent}{name}{0 u8}{id u64}` → a removed name.
+    TrashEntry = 0xb8,
+    /// `{is short-lived u8}{second of the removal u64}{id u64}` → the key in `TrashEntry`.
+    TrashOrder = 0xb9,
+    /// `{inode}` → the number of its entries in the trash, and its last record once it is deleted.
+    TrashInode = 0xba,
+    /// The totals of the trash.
+    TrashTotals = 0xbb,
+    /// `{directory}`: the directories whose subtrees bypass the trash.
+    TrashExclusion = 0xbc,
 }
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 70] = [
+    pub(crate) const ALL: [Self; 75] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -227,6 +237,11 @@ impl Table {
         Self::UploadHolder,
         Self::BucketSettings,
         Self::RenameTime,
+        Self::TrashEntry,
+        Self::TrashOrder,
+        Self::TrashInode,
+        Self::TrashTotals,
+        Self::TrashExclusion,
     ];
 }
 

@@ -21,6 +21,7 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
         Mutation::Commit { inode, .. }
         | Mutation::CommitStored { inode, .. }
         | Mutation::Allocate { inode, .. }
+        | Mutation::CopyFromTrash { inode, .. }
         | Mutation::CopyFromSnapshot { inode, .. } => vec![(*inode, Use::Overwrite)],
         Mutation::CopyRange { source, inode, .. } => vec![(*inode, Use::Overwrite), (*source, Use::Read)],
         Mutation::SetAttributes { inode, changes } => {

@@ -22,6 +22,7 @@ use crate::restores::settings_of;
 use crate::snapshots::catalog::totals;
 use crate::state::State;
 use crate::storage::StorageError;
+use crate::trash::exclusion;
 use crate::{access, tokens};
 
 /// Fails with `NotPermitted` if the removal of an empty directory that has this label would lose a setting.
@@ -30,8 +31,9 @@ pub(super) fn check_removal(state: &mut State<'_, '_>, id: InodeId, label: &[u8]
     if directory.size != 0 || !state.features()?.has(Feature::ProtectedNames) {
         return Ok(());
     }
+    let is_excluded = state.trash_keep_s()?.is_some() && exclusion::is_set(state.view(), id)?;
     // Before feature level 7, a change did not end the label.
-    if (label == IMPLICIT_LABEL && !is_as_made(state, id, &directory)?) || has_attachments(state, id)? {
+    if (label == IMPLICIT_LABEL && !is_as_made(state, id, &directory)?) || is_excluded || has_attachments(state, id)? {
         return Err(FsError::NotPermitted.into());
     }
     Ok(())

@@ -25,7 +25,13 @@ pub(crate) fn initialize(
     if state.cluster()?.is_some() {
         return Ok(());
     }
-    state.put_cluster(Cluster { cluster, partitions, replicas, feature_level: FIRST_FEATURE_LEVEL });
+    state.put_cluster(Cluster {
+        cluster,
+        partitions,
+        replicas,
+        feature_level: FIRST_FEATURE_LEVEL,
+        trash_keep_s: None,
+    });
     state.next(Counter::LastInode, InodeId::ROOT.0 - 1)?;
     state.next(Counter::Inodes, 0)?;
     let root = new_inode(NodeKind::Directory, 0o755, 0, 0, state.time);

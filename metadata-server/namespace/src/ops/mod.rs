@@ -43,6 +43,8 @@ mod set_attributes;
 mod snapshots;
 mod tokens;
 mod transfers;
+mod trash;
+mod trashing;
 mod unlink;
 mod uploads;
 mod usage;
@@ -75,6 +77,7 @@ pub(crate) use snapshots::{
 };
 pub(crate) use tokens::{put_token, use_token};
 pub(crate) use transfers::expect as expect_transfers;
+pub(crate) use trash::change as change_trash;
 pub(crate) use usage::{count as count_usage, set_quota};
 pub(crate) use weights::{label_disks, remove_chunk_server, set_weight};
 pub(crate) use xattr::check_name as check_xattr_name;

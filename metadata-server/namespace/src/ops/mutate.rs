@@ -251,6 +251,10 @@ pub(crate) fn perform(
             let to = Range { inode: *inode, offset, length, clear_suid_sgid };
             ranges::copy_from_snapshot(state, (*snapshot, *source), *source_offset, to)
         }
+        Mutation::CopyFromTrash { source, inode, offset, length } => {
+            let to = Range { inode: *inode, offset: *offset, length: *length, clear_suid_sgid: false };
+            ranges::copy_from_trash(state, source, to)
+        }
         Mutation::SetLock { lock, ticket: _, behind } => locks::set(state, session, lock, *behind),
         Mutation::Unlock { inode, owners, range } => locks::unlock(state, session, *inode, owners, *range),
         Mutation::RetainLocks { inode, owner, range, unlock } => {

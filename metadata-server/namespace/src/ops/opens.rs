@@ -286,7 +286,7 @@ pub(super) fn close(state: &mut State<'_, '_>, session: SessionId, id: InodeId) 
     if state.features()?.has(Feature::Claims) {
         state.affected.closed_orphans.insert(id);
     }
-    removal::remove_inode(state, id, inode)
+    removal::remove_inode(state, id, inode).map(drop)
 }
 
 /// Returns whether any session has the file open.

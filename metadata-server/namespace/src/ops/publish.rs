@@ -36,7 +36,7 @@ pub(super) fn publish(
             directory::remove(state, new.parent, new.name.as_bytes(), &old)?;
             // The name exists both before and after the change, so it keeps its position in the listing.
             let id = add_entry(state, session, new, Some(old.cookie))?;
-            unlink::drop_name(state, new.parent, &old, openers)?;
+            unlink::drop_name(state, (new.parent, &new.name), &old, openers)?;
             id
         }
     };

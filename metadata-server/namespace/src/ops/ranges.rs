@@ -7,6 +7,7 @@ use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, MutationResult};
+use cairn_proto::protocol::trash::TrashKey;
 use cairn_proto::tunables::tunables;
 
 use super::{conversion, privileges};
@@ -18,6 +19,7 @@ use crate::records::{Inode, StoredExtent};
 use crate::snapshots::SnapshotView;
 use crate::state::State;
 use crate::storage::ReadView;
+use crate::trash::index;
 use crate::waiting_blocks::Age;
 use crate::{file_map, keys, read};
 
@@ -114,6 +116,17 @@ pub(super) fn copy_from_snapshot(
         Some(found) => Source::look_up(&view, source_id, source_offset, found)?,
         None => Source::read(&view, source_id, &source, range)?,
     };
+    paste(state, source, to, inode)
+}
+
+/// Does the same as [`copy`] for the file of an entry in the trash, with the same offset in both files.
+pub(super) fn copy_from_trash(state: &mut State<'_, '_>, key: &TrashKey, to: Range) -> Result<MutationResult, Fault> {
+    let entry = index::entry(state.view(), key)?.ok_or(FsError::Stale)?;
+    let Some(saved) = index::inode_of(state.view(), &entry)?.0.saved else {
+        return copy(state, entry.inode, to.offset, to);
+    };
+    let (source, inode) = (read::regular(saved)?, read::file(state.view(), to.inode)?);
+    let source = Source::read(state.view(), entry.inode, &source, (to.offset, to.end()?))?;
     paste(state, source, to, inode)
 }
 

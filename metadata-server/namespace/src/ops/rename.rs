@@ -66,7 +66,7 @@ pub(super) fn rename(
             directory::remove(state, to.parent, to.name.as_bytes(), &target)?;
             // The target name exists both before and after the rename, so that name keeps its position in the listing.
             move_entry(state, from, to, &source, Some(target.cookie))?;
-            drop_name(state, to.parent, &target, openers)?;
+            drop_name(state, (to.parent, to.name), &target, openers)?;
         }
         None => {
             // A file that is renamed within one directory also keeps its position, unless the old name needs it.
@@ -197,6 +197,7 @@ fn update_moved_inode(
             )));
         }
         inode.parent = new_parent;
+        state.forget_exclusions();
         if state.features()?.has(Feature::RenameTimes) {
             state.put(keys::rename_time(entry.inode), &Number(inode.ctime.seconds as u64));
         }

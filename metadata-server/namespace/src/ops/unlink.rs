@@ -3,9 +3,11 @@
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::protocol::metadata::{MutationResult, NodeKind};
 
-use super::{catalog, conversion, directory, folder_replicas, names, opens, payers, restores, snapshots, usage};
+use super::{
+    catalog, conversion, directory, folder_replicas, names, opens, payers, restores, snapshots, trashing, usage,
+};
 use crate::fault::{Fault, corrupt};
 use crate::feature_level::Feature;
 use crate::keys;
@@ -26,7 +28,7 @@ pub(super) fn unlink(
         return Err(FsError::IsDirectory.into());
     }
     directory::remove(state, parent, name.as_bytes(), &entry)?;
-    drop_name(state, parent, &entry, openers)?;
+    drop_name(state, (parent, name), &entry, openers)?;
     Ok(MutationResult::Done)
 }
 
@@ -44,7 +46,7 @@ pub(super) fn remove_directory(
         return Err(FsError::NotEmpty.into());
     }
     directory::remove(state, parent, name.as_bytes(), &entry)?;
-    drop_name(state, parent, &entry, &[])?;
+    drop_name(state, (parent, name), &entry, &[])?;
     Ok(MutationResult::Done)
 }
 
@@ -59,12 +61,13 @@ fn entry_to_remove(state: &State<'_, '_>, parent: InodeId, name: &Name) -> Resul
 /// have not registered the open yet. A directory has only one entry, so it is always deleted, and must be empty.
 pub(super) fn drop_name(
     state: &mut State<'_, '_>,
-    parent: InodeId,
+    (parent, name): (InodeId, &Name),
     entry: &Entry,
     openers: &[SessionId],
 ) -> Result<(), StorageError> {
     let id = entry.inode;
     let mut inode = read::named_inode(state.view(), id)?;
+    trashing::name_removed(state, (parent, name), id, &inode)?;
     if inode.is_directory() {
         if inode.size != 0 || inode.links != 2 {
             return Err(corrupt(format!("directory {id} is being removed but is not empty")));
@@ -109,7 +112,10 @@ pub(super) fn drop_name(
 fn delete(state: &mut State<'_, '_>, id: InodeId, inode: Inode, parent: InodeId) -> Result<(), StorageError> {
     let has_records =
         inode.allocated > 0 || (inode.xattr_list_bytes > 0 && state.features()?.has(Feature::StrictQuotas));
-    removal::remove_inode(state, id, inode)?;
-    let leaves_garbage = has_records && read::raw(state.view(), &keys::garbage(id))?.is_some();
-    if leaves_garbage { state.record_departure(id, parent, None) } else { Ok(()) }
+    let has_target = inode.kind == NodeKind::Symlink;
+    let leaves_records = match removal::remove_inode(state, id, inode)? {
+        true => has_records || has_target,
+        false => has_records && read::raw(state.view(), &keys::garbage(id))?.is_some(),
+    };
+    if leaves_records { state.record_departure(id, parent, None) } else { Ok(()) }
 }

@@ -12,6 +12,9 @@ pub(crate) struct Cluster {
     pub(crate) partitions: u32,
     pub(crate) replicas: u8,
     pub(crate) feature_level: u32,
+    /// The retention time of the trash in seconds. With `None`, the trash is off and has neither entries nor
+    /// exclusions. Every removal reads this record anyway, so it then costs no further key.
+    pub(crate) trash_keep_s: Option<u64>,
 }
 
 /// A counter, or any other number that is stored under a key.
@@ -21,13 +24,23 @@ pub(crate) struct Number(pub(crate) u64);
 impl Record for Cluster {
     const NAME: &'static str = "cluster";
 
+    fn version(&self) -> u8 {
+        1 + u8::from(self.trash_keep_s.is_some())
+    }
+
+    /// Version 2 adds `{retention time u64}`.
     fn write(&self, out: &mut Writer) {
         v1::write_cluster(self, out);
+        self.trash_keep_s.into_iter().for_each(|seconds| out.u64(seconds));
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
         match version {
             1 => v1::read_cluster(input),
+            2 => {
+                let cluster = v1::read_cluster(input)?;
+                Some(Self { trash_keep_s: Some(input.u64()?), ..cluster })
+            }
             _ => None,
         }
     }
@@ -65,6 +78,7 @@ mod v1 {
             partitions: input.u32()?,
             replicas: input.u8()?,
             feature_level: input.u32()?,
+            trash_keep_s: None,
         })
     }
 

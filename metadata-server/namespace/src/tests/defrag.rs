@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 
 use super::model_defrag::{command, is_done};
 use super::model_snapshots::create;
-use crate::command::{Action, ConvertedBlocks, Defragmented, Outcome};
+use crate::command::{Action, ConvertedBlocks, Defragmented, Outcome, TrashChange};
 use crate::defrag::deferred::{self, Deletions};
 use crate::defrag::queue;
 use crate::defrag::step::{Conditions, Step};
@@ -456,4 +456,20 @@ fn an_outdated_deferral_leaves_the_range_in_the_queue() {
         let expected = if is_deferred { (queued - 1, 1) } else { (queued, 0) };
         assert_eq!(queued_and_deferred(&files), expected, "event {number}");
     }
+}
+
+#[test]
+fn a_block_that_the_trash_uses_leaves_the_queue_until_the_entry_expires() {
+    let mut files = Files::at_level(Feature::Trash.level());
+    files.machine.act(Action::ChangeTrash(TrashChange::Set { keep_s: 60 }));
+    let file = files.create();
+    files.write(file, &[(0, RANGE)]);
+    let part = files.copy(file, 5000);
+    files.mutate(unlink(ROOT, "1"));
+    files.defragment();
+    assert_eq!(files.space(part), RANGE);
+    let now = files.machine.now().plus(Duration::from_secs(61));
+    files.machine.act(Action::ChangeTrash(TrashChange::Expire { now, limit: 9, early: None }));
+    files.defragment();
+    assert_eq!(files.space(part), 5000);
 }

@@ -13,7 +13,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::model_snapshots::create;
-use crate::command::{Action, ConvertedBlocks};
+use crate::command::{Action, ConvertedBlocks, TrashChange};
 use crate::feature_level::Feature;
 use crate::folder_pools;
 use crate::snapshots::catalog;
@@ -245,4 +245,20 @@ fn a_snapshot_gains_replicas_with_its_files_but_never_loses_any() {
     tree.convert_all();
     assert_eq!(tree.replicas(file), BTreeSet::from([1]));
     assert!(is_used(&tree, PoolId::with_replicas(4)));
+}
+
+#[test]
+fn the_trash_keeps_its_pool_in_use() {
+    let mut tree = Tree::new();
+    tree.machine.raise_to(Feature::Trash.level());
+    tree.machine.act(Action::ChangeTrash(TrashChange::Set { keep_s: 60 }));
+    tree.set(ROOT, Some(2));
+    let (file, pool) = (tree.make(ROOT, "a", NewNode::File), tree.pools()[1]);
+    tree.write(file, 0, pool).unwrap();
+    tree.machine.mutate(tree.session, unlink(ROOT, "a")).unwrap();
+    tree.set(ROOT, None);
+    tree.convert_all();
+    tree.machine.act(Action::RemovePool { pool });
+    assert!(tree.pools().contains(&pool));
+    assert!(condemned::is_referenced(&tree.machine.base, &BlockId { pool, hash: HASH }).unwrap());
 }

@@ -10,11 +10,13 @@ use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::NamedKey;
 use cairn_proto::protocol::holds::{HoldId, Holder};
 use cairn_proto::protocol::locks::{LockKind, LockOwner};
+use cairn_proto::protocol::trash::TrashKey;
 use cairn_proto::protocol::weights::Weighed;
 
 use super::golden_records::{FROZEN, assert_golden};
 use crate::feature_level::NEWEST_FEATURE_LEVEL;
 use crate::keys::{self, Counter, Table};
+use crate::test_kit::builders::named;
 
 #[test]
 fn keys_are_what_they_were() {
@@ -146,6 +148,16 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::weight(&Weighed::Server("a".into())), "45 00000000 01 61");
     assert_golden(&keys::weight(&Weighed::Disk(DiskId(5))), "45 00000000 02 00000005");
     assert_golden(&keys::removed_chunk_node(ChunkNodeId(9)), "46 00000000 00000009");
+}
+
+#[test]
+fn keys_of_the_trash_are_what_they_were() {
+    let key = TrashKey { parent: InodeId(2), name: named("a"), id: 3 };
+    assert_golden(&keys::trash_entry(&key), "b8 00000001 0000000000000002 61 00 0000000000000003");
+    assert_golden(&keys::trash_order(true, 4, 3), "b9 00000001 01 0000000000000004 0000000000000003");
+    assert_golden(&keys::trash_inode(InodeId(2)), "ba 00000001 0000000000000002");
+    assert_golden(&keys::trash_totals(), "bb 00000001");
+    assert_golden(&keys::trash_exclusion(InodeId(2)), "bc 00000001 0000000000000002");
 }
 
 #[test]

@@ -20,6 +20,7 @@ use cairn_proto::protocol::locks::{LockKind, LockRange};
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
+use cairn_proto::protocol::trash::TrashPressure;
 use proptest::prelude::*;
 
 use crate::command::Appointment;
@@ -27,8 +28,8 @@ use crate::records::{
     self, Amount, Backup, ChunkNode, Claim, Claimants, Cluster, Disk, Entry, ExpiredSession, Garbage, Granted, Indexed,
     Inode, KeptBlock, Lapse, Lock, Marker, Number, OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow,
     PartitionRows, Record, RecordedKey, Release, Repair, ReservedInodes, RevokedCertificates, Session, Slot, Snapshot,
-    SnapshotTotals, StoredBucket, StoredExtent, StoredKey, Token, Trim, UsageRow, Versioned, VersionedName, Waiting,
-    Weight,
+    SnapshotTotals, StoredBucket, StoredExtent, StoredKey, Token, TrashTotals, TrashedInode, TrashedName, Trim,
+    UsageRow, Versioned, VersionedName, Waiting, Weight,
 };
 
 pub(super) const FROZEN: &str = "feature levels up to 7 are frozen: new keys and records belong in level 8";
@@ -253,9 +254,34 @@ fn what_slots_remember_is_what_it_was() {
 }
 
 #[test]
+fn the_trash_is_what_it_was() {
+    let name =
+        TrashedName { inode: InodeId(2), removed: time(3, 4), is_short_lived: true, additions: 5, replaced: false };
+    plain(&name, "01 0000000000000002 0000000000000003 00000004 01 0000000000000005 00");
+    let trashed = TrashedInode {
+        entries: 1,
+        last_parent: InodeId(2),
+        complete: Some(DataVersion(3)),
+        was_excluded: false,
+        settings: Default::default(),
+        saved: Some(inode(NodeKind::Fifo)),
+    };
+    plain(&trashed, &format!("01 0000000000000001 0000000000000002 01 0000000000000003 00 0100 01 02 04 {INODE} 00"));
+    let (enabled, early_expiry) = (Some(time(4, 0)), Some((time(5, 0), TrashPressure::Space)));
+    plain(
+        &TrashTotals { last_id: 1, entries: 2, bytes: 3, enabled, early_expiry, ..TrashTotals::default() },
+        "01 0000000000000001 0000000000000002 00000000000000000000000000000003 \
+         01 0000000000000004 00000000 00 00 01 0000000000000005 00000000 01",
+    );
+}
+
+#[test]
 fn the_cluster_is_what_it_was() {
-    let cluster = Cluster { cluster: ClusterId(7), partitions: 65_536, replicas: 3, feature_level: 1 };
+    let cluster =
+        Cluster { cluster: ClusterId(7), partitions: 65_536, replicas: 3, feature_level: 1, trash_keep_s: None };
     plain(&cluster, "01 00000000000000000000000000000007 00010000 03 00000001");
+    let with_trash = Cluster { feature_level: 8, trash_keep_s: Some(9), ..cluster };
+    plain(&with_trash, "02 00000000000000000000000000000007 00010000 03 00000008 0000000000000009");
     plain(&Number(8), "01 0000000000000008");
     let waiting = Waiting { block_bytes: 5, pool: PoolId(6), written_s: None };
     plain(&waiting, "01 0000 00000005 0006");

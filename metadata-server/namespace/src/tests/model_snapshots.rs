@@ -84,6 +84,11 @@ impl Copies {
     }
 }
 
+/// Returns the allocated bytes of an existing file by their offset.
+pub(super) fn bytes_of(live: &dyn ReadView, blocks: &Blocks, file: InodeId) -> BTreeMap<u64, u8> {
+    copy(live, blocks, file, &|query| answer(live, query).unwrap()).remove(&file).unwrap().bytes
+}
+
 fn subtree(tree: &Tree, top: InodeId) -> BTreeSet<InodeId> {
     tree[&top].entries.iter().flat_map(|(_, _, inode)| subtree(tree, *inode)).chain([top]).collect()
 }

@@ -64,7 +64,7 @@ fn units(mutation: &Mutation) -> usize {
     let listed: usize = match mutation {
         Mutation::Batch { operations } => operations.iter().map(|logged| units(&logged.mutation)).sum(),
         Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => extents.len(),
-        Mutation::CopyRange { length, .. } => {
+        Mutation::CopyRange { length, .. } | Mutation::CopyFromTrash { length, .. } => {
             (length / COPIED_EXTENT_BYTES).min(MAX_EXTENTS_PER_MESSAGE as u64) as usize
         }
         Mutation::Hold { inodes } | Mutation::GiveUpExclusive { inodes } => inodes.len(),

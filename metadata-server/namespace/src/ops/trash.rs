@@ -1,0 +1,167 @@
+//! Configures the trash, and destroys its entries in bounded steps.
+
+use std::ops::ControlFlow;
+
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::trash::{TrashKey, TrashPressure};
+
+use crate::command::{Outcome, TrashChange};
+use crate::fault::corrupt;
+use crate::feature_level::{Feature, Features};
+use crate::keys::{self, KeyFields, Table, VOLUME};
+use crate::records::{Cluster, Marker, Number, TrashTotals, TrashedInode, TrashedName};
+use crate::state::State;
+use crate::storage::StorageError;
+use crate::trash::index;
+use crate::{read, removal};
+
+/// A step may remove this many extents for each entry of its limit. The value affects the replicated state.
+const EXTENTS_PER_ENTRY: usize = 4;
+
+/// Applies `Action::ChangeTrash`.
+pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<Outcome, StorageError> {
+    let Some(cluster) = state.cluster()?.filter(|cluster| Features::of(Some(*cluster)).has(Feature::Trash)) else {
+        return Ok(Outcome::Fenced);
+    };
+    let (mut keep_s, mut totals) = (cluster.trash_keep_s.unwrap_or(0), index::totals(state.view())?);
+    let (before, mut outcome) = (totals, Outcome::Done);
+    match change {
+        TrashChange::Set { keep_s: new } => {
+            if keep_s == 0 && *new > 0 {
+                totals.enabled = Some(state.time);
+            }
+            keep_s = *new;
+        }
+        TrashChange::Exclude { directory, excluded } => {
+            match read::inode(state.view(), *directory)?.filter(|inode| inode.is_directory()) {
+                Some(_) if *excluded => state.put(keys::trash_exclusion(*directory), &Marker),
+                Some(_) => state.delete(keys::trash_exclusion(*directory)),
+                None => return Ok(Outcome::Fenced),
+            }
+        }
+        TrashChange::Purge { entries, limit } => {
+            let mut step = Step::begin(state, &mut totals, *limit, false);
+            for key in entries {
+                step.destroy_tree(state, key)?;
+            }
+        }
+        TrashChange::Expire { now, limit, early } => {
+            Step::begin(state, &mut totals, *limit, true).expire(state, *now, *early)?;
+            let bytes = u64::try_from(before.bytes - totals.bytes).unwrap_or(u64::MAX);
+            outcome = Outcome::TrashExpired { entries: before.entries - totals.entries, bytes };
+        }
+    }
+    state.put(keys::trash_totals(), &totals);
+    let is_used =
+        keep_s > 0 || totals.entries > 0 || read::any(state.view(), keys::table_range(Table::TrashExclusion, VOLUME))?;
+    state.put_cluster(Cluster { trash_keep_s: is_used.then_some(keep_s), ..cluster });
+    Ok(outcome)
+}
+
+/// The destruction of entries by one command.
+struct Step<'t> {
+    totals: &'t mut TrashTotals,
+    /// The number of entries that may still be visited.
+    left: usize,
+    /// A purge is intended, so it does not shorten the period that the trash covers.
+    is_expiry: bool,
+}
+
+impl<'t> Step<'t> {
+    fn begin(state: &mut State<'_, '_>, totals: &'t mut TrashTotals, limit: u32, is_expiry: bool) -> Self {
+        let left = limit as usize;
+        state.removals_left = state.removals_left.min(left.saturating_mul(EXTENTS_PER_ENTRY));
+        Self { totals, left, is_expiry }
+    }
+
+    fn expire(
+        &mut self,
+        state: &mut State<'_, '_>,
+        now: Timestamp,
+        early: Option<(TrashPressure, u64)>,
+    ) -> Result<(), StorageError> {
+        let before = self.totals.bytes;
+        for (key, is_due) in index::next_to_expire(state.view(), now, self.left)? {
+            match early {
+                _ if self.left == 0 => break,
+                _ if is_due => {}
+                Some((pressure, bytes)) if before - self.totals.bytes < u128::from(bytes) => {
+                    self.totals.early_expiry = Some((now, pressure));
+                }
+                _ => break,
+            }
+            self.destroy_tree(state, &key)?;
+        }
+        Ok(())
+    }
+
+    /// Destroys an entry, as far as the limit allows. The entries below a deleted directory go first.
+    fn destroy_tree(&mut self, state: &mut State<'_, '_>, top: &TrashKey) -> Result<(), StorageError> {
+        while self.left > 0
+            && let Some(mut entry) = index::entry(state.view(), top)?
+        {
+            let (mut key, mut visited) = (top.clone(), 1);
+            while index::inode_of(state.view(), &entry)?.1.is_directory()
+                && let Some(child) = index::first(state.view(), keys::trash_entries(entry.inode))?
+            {
+                (key, entry) = child;
+                visited += 1;
+            }
+            let flow = self.destroy(state, &key, &entry)?;
+            self.left = if flow.is_break() { 0 } else { self.left.saturating_sub(visited) };
+        }
+        Ok(())
+    }
+
+    /// Destroys an entry, and a deleted inode with its last entry. Breaks if that inode exceeds the limit of the step.
+    fn destroy(
+        &mut self,
+        state: &mut State<'_, '_>,
+        key: &TrashKey,
+        entry: &TrashedName,
+    ) -> Result<ControlFlow<()>, StorageError> {
+        let (id, totals) = (entry.inode, &mut *self.totals);
+        let too_small = || corrupt("the trash is larger than its recorded size");
+        state.delete(keys::trash_entry(key));
+        state.delete(index::order_key(key, entry));
+        totals.entries = totals.entries.checked_sub(1).ok_or_else(too_small)?;
+        if self.is_expiry {
+            let expired = if entry.is_short_lived { &mut totals.short_lived_expired } else { &mut totals.expired };
+            // A time from a clock that was ahead would make all later removals seem expired.
+            *expired = Some(entry.removed).max(*expired).min(Some(state.time));
+        }
+        let (trashed, _) = index::inode_of(state.view(), entry)?;
+        if trashed.entries > 1 {
+            state.put(keys::trash_inode(id), &TrashedInode { entries: trashed.entries - 1, ..trashed });
+            return Ok(ControlFlow::Continue(()));
+        }
+        state.delete(keys::trash_inode(id));
+        if let Some(inode) = trashed.saved {
+            totals.bytes = totals.bytes.checked_sub(inode.allocated.into()).ok_or_else(too_small)?;
+            removal::remove_contents(state, id, inode)?;
+            if read::raw(state.view(), &keys::garbage(id))?.is_some() {
+                return Ok(ControlFlow::Break(()));
+            }
+            forget_departures(state, id)?;
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+/// Removes the departures of an inode that has no records left. Otherwise an old snapshot would retain two records for
+/// every file that was created and removed since.
+fn forget_departures(state: &mut State<'_, '_>, id: InodeId) -> Result<(), StorageError> {
+    if state.coverage(id)?.is_empty() {
+        return Ok(());
+    }
+    for key in read::keys_of(state.view(), keys::former_directories(id))? {
+        let mut fields = KeyFields::of(&key);
+        fields.u64()?;
+        if let Some(Number(end)) = read::plain(state.view(), &key)? {
+            state.delete(keys::history_by_end(InodeId(fields.u64()?), end, &key));
+        }
+        state.delete(key);
+    }
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Puts removed names into the trash. Nothing here can make a removal fail.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::trash::TrashKey;
+
+use crate::keys;
+use crate::read::{self, Direction};
+use crate::records::{self, DirectorySettings, Inode, Opaque, Open, TrashedInode, TrashedName};
+use crate::restores::settings_of;
+use crate::state::State;
+use crate::storage::{ReadView, StorageError};
+use crate::trash::{exclusion, index};
+
+/// Records that an inode loses a name. `inode` still counts that link, and a directory still has its settings.
+pub(super) fn name_removed(
+    state: &mut State<'_, '_>,
+    (parent, name): (InodeId, &Name),
+    id: InodeId,
+    inode: &Inode,
+) -> Result<(), StorageError> {
+    let Some(keep_s) = state.trash_keep_s()? else { return Ok(()) };
+    let (known, view) = state.exclusions_and_view();
+    let mut is_kept = keep_s > 0 && !exclusion::covers(view, parent, known)?;
+    let (mut settings, mut was_excluded) = (DirectorySettings::default(), false);
+    if inode.is_directory() {
+        let has_exclusion = exclusion::is_set(view, id)?;
+        is_kept &= !exclusion::is_scratch(name.as_bytes());
+        (settings, was_excluded) = (settings_of(view, id)?, has_exclusion || !is_kept);
+        // Earlier entries can be found, restored and purged only through their directory.
+        is_kept = is_kept || read::any(view, keys::trash_entries(id))?;
+        if has_exclusion {
+            state.delete(keys::trash_exclusion(id));
+        }
+    }
+    // The entries of other hard links depend on how the last name goes, even if that name is not kept.
+    let entries = index::trashed(state.view(), id)?.map_or(0, |earlier| earlier.entries) + u64::from(is_kept);
+    if entries == 0 {
+        return Ok(());
+    }
+    let is_complete = !inode.is_file() || !may_have_buffered_writes(state.view(), id)?;
+    let complete = is_complete.then_some(inode.data_version);
+    let trashed = TrashedInode { entries, last_parent: parent, complete, was_excluded, settings, saved: None };
+    state.put(keys::trash_inode(id), &trashed);
+    if is_kept {
+        let mut totals = index::totals(state.view())?;
+        (totals.last_id, totals.entries) = (totals.last_id + 1, totals.entries + 1);
+        state.put(keys::trash_totals(), &totals);
+        let (key, removed) = (TrashKey { parent, name: name.clone(), id: totals.last_id }, state.command_time);
+        let short_life = inode.btime..inode.btime.plus(Duration::from_secs(index::SHORT_LIFE_S));
+        let is_short_lived = !inode.is_directory() && short_life.contains(&removed);
+        // The version of a directory is the sum of its additions and its removals, and its size is their difference.
+        let directory = read::named_inode(state.view(), parent)?;
+        let additions = directory.data_version.0.midpoint(directory.size);
+        let replaced = read::entry(state.view(), parent, name.as_bytes())?.is_some();
+        let entry = TrashedName { inode: id, removed, is_short_lived, additions, replaced };
+        state.put(index::order_key(&key, &entry), &Opaque(keys::trash_entry(&key).into()));
+        state.put(keys::trash_entry(&key), &entry);
+    }
+    Ok(())
+}
+
+/// A client of any release buffers writes only while it is registered as a writer. A delegated create registers it in
+/// the same log, ahead of the removal. If its session expires, a claim takes the place of the registration.
+fn may_have_buffered_writes(view: &dyn ReadView, id: InodeId) -> Result<bool, StorageError> {
+    let mut has_writer = false;
+    read::scan(view, keys::opens(id), Direction::Forward, &mut |_, value| {
+        has_writer = records::decode::<Open>(value)?.writers > 0;
+        Ok(if has_writer { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    Ok(has_writer || !read::claimants(view, id)?.is_empty())
+}

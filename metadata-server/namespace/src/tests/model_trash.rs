@@ -1,0 +1,174 @@
+//! The reference for the trash: a list of all removals, and the bytes that each file last had. Random removals must be
+//! restorable beside truncations, snapshots, garbage collection, purges and expiry.
+
+use std::collections::BTreeMap;
+
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, OpenMode, RenameMode, XattrMode};
+use cairn_proto::protocol::trash::{TrashKey, TrashPressure, TrashSummary};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::model_snapshots::{assert_no_history, bytes_of};
+use super::tree::Files;
+use crate::command::{Action, Outcome, TrashChange};
+use crate::feature_level::Feature;
+use crate::test_kit::builders::{ROOT, truncate};
+use crate::{read, trash};
+
+pub(super) fn with_trash(keep_s: u64) -> Files {
+    let mut files = Files::at_level(Feature::Trash.level());
+    change(&mut files, TrashChange::Set { keep_s });
+    files
+}
+
+pub(super) fn change(files: &mut Files, change: TrashChange) {
+    assert_ne!(files.machine.act(Action::ChangeTrash(change)), Outcome::Fenced);
+}
+
+pub(super) fn summary(files: &Files) -> TrashSummary {
+    trash::summary(&files.machine.base, files.machine.now()).unwrap()
+}
+
+pub(super) fn expire(files: &mut Files, limit: u32, early: Option<(TrashPressure, u64)>) {
+    let now = files.machine.now();
+    change(files, TrashChange::Expire { now, limit, early });
+}
+
+/// Switches the trash off, and removes all that it has kept.
+pub(super) fn empty(files: &mut Files) {
+    change(files, TrashChange::Set { keep_s: 0 });
+    (0..summary(files).entries).for_each(|_| expire(files, 100, None));
+    files.machine.act(Action::CollectGarbage { limit: u32::MAX });
+    assert_eq!((summary(files).entries, summary(files).bytes), (0, 0));
+    files.check();
+}
+
+pub(super) fn bytes(files: &Files, inode: InodeId) -> BTreeMap<u64, u8> {
+    bytes_of(&files.machine.base, &files.blocks, inode)
+}
+
+/// Copies an entry into an unnamed file, and returns the bytes of the copy.
+pub(super) fn restore(files: &mut Files, key: &TrashKey) -> Result<BTreeMap<u64, u8>, FsError> {
+    let (parent, open) = (ROOT, OpenMode::Write);
+    let (mode, umask, uid, gid, exclusive_lease, may_be_named) = Default::default();
+    let create = Mutation::CreateUnnamed { parent, mode, umask, uid, gid, open, exclusive_lease, may_be_named };
+    let (inode, mut offset) = (files.machine.make_node(files.session, create).unwrap().inode, 0);
+    let result = loop {
+        let copy = Mutation::CopyFromTrash { source: key.clone(), inode, offset, length: 1 << 30 };
+        match files.machine.mutate(files.session, copy) {
+            Ok(MutationResult::Ranged { done, .. }) if done > 0 => offset += done,
+            other => break other.map(|_| bytes(files, inode)),
+        }
+    };
+    files.mutate(Mutation::Release { opens: vec![(inode, open)] });
+    result
+}
+
+pub(super) fn set_xattr(inode: InodeId, name: &str) -> Mutation {
+    Mutation::SetXattr { inode, name: name.to_owned().into(), value: vec![7].into(), mode: XattrMode::Any }
+}
+
+const KEEP_S: u64 = 150;
+
+struct Run {
+    files: Files,
+    last_id: u64,
+    /// The entries that must exist, each with its inode and the second of its removal.
+    removed: Vec<(TrashKey, InodeId, i64)>,
+    last_bytes: BTreeMap<InodeId, BTreeMap<u64, u8>>,
+}
+
+impl Run {
+    fn mutate(&mut self, mutation: Mutation) {
+        let base = &self.files.machine.base;
+        let inode_at = |parent: &InodeId, name: &[u8]| read::entry(base, *parent, name).unwrap().map(|at| at.inode);
+        let place = match &mutation {
+            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => Some((parent, name)),
+            Mutation::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace } => {
+                let is_other = inode_at(parent, name.as_bytes()) != inode_at(new_parent, new_name.as_bytes());
+                is_other.then_some((new_parent, new_name))
+            }
+            _ => None,
+        };
+        let victim = place.and_then(|(parent, name)| Some((*parent, name.clone(), inode_at(parent, name.as_bytes())?)));
+        if let (Ok(()), Some((parent, name, inode))) = (self.files.attempt(mutation), victim) {
+            self.last_id += 1;
+            self.removed.push((TrashKey { parent, name, id: self.last_id }, inode, self.files.machine.clock));
+        }
+        for file in self.files.inodes(NodeKind::File) {
+            self.last_bytes.insert(file, bytes(&self.files, file));
+        }
+    }
+
+    /// Forgets the entries that are gone. None of them may have been removed after the second `latest`.
+    fn forget_destroyed(&mut self, latest: i64) {
+        for (key, inode, time) in std::mem::take(&mut self.removed) {
+            if trash::exists(&self.files.machine.base, &key).unwrap() {
+                self.removed.push((key, inode, time));
+            } else {
+                assert!(time <= latest, "{key:?} of second {time} is gone, but the limit is {latest}");
+                assert_eq!(restore(&mut self.files, &key), Err(FsError::Stale), "{key:?}");
+            }
+        }
+    }
+
+    fn compare(&mut self) {
+        assert_eq!(summary(&self.files).entries, self.removed.len() as u64, "{:?}", self.removed);
+        for (key, inode, _) in &self.removed {
+            let expected = self.last_bytes.get(inode).cloned().ok_or(FsError::IsDirectory);
+            assert_eq!(restore(&mut self.files, key), expected, "{key:?} of inode {inode}");
+        }
+        self.files.check();
+    }
+
+    fn step(&mut self, rng: &mut StdRng) {
+        let file = self.files.inodes(NodeKind::File).choose(rng).copied().unwrap_or(InodeId(0));
+        let directory = *self.files.inodes(NodeKind::Directory).choose(rng).unwrap();
+        let limit = rng.random_range(1..4);
+        match rng.random_range(0..64) {
+            0..4 => self.mutate(truncate(file, rng.random_range(0..20))),
+            4 | 5 => self.mutate(set_xattr(if rng.random() { file } else { directory }, "user.a")),
+            6 | 7 => _ = self.files.snapshot(directory),
+            8 => _ = self.files.delete(rng.random_range(0..9)),
+            9 => _ = self.files.machine.act(Action::CollectGarbage { limit }),
+            10..13 => {
+                let (now, is_early) = (self.files.machine.clock, rng.random_ratio(1, 4));
+                expire(&mut self.files, limit, is_early.then_some((TrashPressure::Space, 9)));
+                let period = summary(&self.files).period;
+                let reported = period.expired.max(period.short_lived_expired).map_or(0, |time| time.seconds);
+                self.forget_destroyed(if is_early { reported } else { reported.min(now - KEEP_S as i64) });
+            }
+            13 => {
+                let Some((key, _, time)) = self.removed.choose(rng).cloned() else { return };
+                change(&mut self.files, TrashChange::Purge { entries: vec![key], limit });
+                self.forget_destroyed(time);
+            }
+            14 | 15 => self.compare(),
+            _ => {
+                let mutation = self.files.random_change(rng);
+                self.mutate(mutation);
+            }
+        }
+    }
+}
+
+#[test]
+fn random_removals_can_be_restored_until_they_expire() {
+    let mut removals = 0;
+    for seed in 0..12 * cairn_testing::scale() as u32 {
+        eprintln!("seed {seed}");
+        let (mut files, mut rng) = (with_trash(KEEP_S), StdRng::seed_from_u64(seed.into()));
+        files.machine.max_removals = [0, 2, 10_000][seed as usize % 3];
+        let mut run = Run { files, last_id: 0, removed: Vec::new(), last_bytes: BTreeMap::new() };
+        (0..600).for_each(|_| run.step(&mut rng));
+        run.compare();
+        empty(&mut run.files);
+        while run.files.delete(0) {}
+        assert_no_history(&run.files.machine.base);
+        removals += run.last_id;
+    }
+    assert!(removals > 100, "only {removals} removals");
+}

@@ -1,0 +1,9 @@
+//! Reads the trash, which keeps removed names and their inodes for some time. See `docs/design/trash.md`.
+
+pub(crate) mod exclusion;
+pub(crate) mod index;
+mod reads;
+
+pub use exclusion::exclusions;
+pub use index::{SHORT_KEEP_S, SHORT_LIFE_S, exists, holds, is_due, summary};
+pub use reads::{answer, may_read, settings};

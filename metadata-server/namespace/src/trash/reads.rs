@@ -1,0 +1,241 @@
+//! Answers the requests of a client about the trash, in pages, and only for what lies within its granted directory.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::InodeId;
+use cairn_proto::inode_flags::is_hidden_xattr;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::protocol::trash::{TrashDirectory, TrashEntry, TrashKey, TrashReply, TrashRequest};
+use cairn_proto::tunables::tunables;
+
+use super::exclusion::{self, is_full};
+use super::index;
+use crate::ancestry::{self, Step};
+use crate::fault::{Fault, corrupt};
+use crate::feature_level::{Feature, Features};
+use crate::keys::{self, KeyFields, Table, VOLUME};
+use crate::read::{self, Direction};
+use crate::records::{self, DirectorySettings, Inode, Opaque, StoredExtent, TrashedInode, TrashedName};
+use crate::storage::{ReadView, StorageError};
+
+/// Answers a request that changes nothing, for a client that is confined to `granted`.
+pub fn answer(
+    view: &dyn ReadView,
+    granted: InodeId,
+    now: Timestamp,
+    request: &TrashRequest,
+) -> Result<Result<TrashReply, FsError>, StorageError> {
+    if !Features::read(view)?.has(Feature::Trash) {
+        return Ok(Err(FsError::NotSupported));
+    }
+    let mut subtree = Subtree::of(view, granted);
+    Fault::split(match request {
+        TrashRequest::Period(directory) => subtree.period(*directory, now),
+        TrashRequest::Directories { top, after } => {
+            subtree.require(*top).and_then(|()| Subtree::of(view, *top).directories(*after))
+        }
+        TrashRequest::Entries { directory, name, after } => subtree.entries(*directory, name.as_ref(), after.as_ref()),
+        TrashRequest::Xattrs { entry, after } => subtree.xattrs(entry, after.as_deref()),
+        TrashRequest::CopySettings { .. } => Err(FsError::Invalid.into()),
+    })
+}
+
+/// Returns whether an entry exists, and a client that is confined to `granted` may read its inode.
+pub fn may_read(view: &dyn ReadView, granted: InodeId, key: &TrashKey) -> Result<bool, StorageError> {
+    Ok(Subtree::of(view, granted).find(key)?.is_some())
+}
+
+/// Returns the last settings of a removed directory, if [`may_read`] allows it.
+pub fn settings(
+    view: &dyn ReadView,
+    granted: InodeId,
+    key: &TrashKey,
+) -> Result<Option<DirectorySettings>, StorageError> {
+    Ok(Subtree::of(view, granted).find(key)?.map(|(_, trashed)| trashed.settings))
+}
+
+/// The existing and the removed directories below an existing directory.
+struct Subtree<'v> {
+    view: &'v dyn ReadView,
+    top: InodeId,
+    known: BTreeMap<InodeId, bool>,
+}
+
+impl<'v> Subtree<'v> {
+    fn of(view: &'v dyn ReadView, top: InodeId) -> Self {
+        Self { view, top, known: BTreeMap::new() }
+    }
+
+    fn has(&mut self, directory: InodeId) -> Result<bool, StorageError> {
+        let (view, top) = (self.view, self.top);
+        ancestry::walk_once(directory, &mut self.known, |at| {
+            let live = read::inode(view, at)?;
+            let is_inside = top == InodeId::ROOT || (at == top && live.is_some());
+            let inode = if live.is_some() { live } else { index::trashed(view, at)?.and_then(|found| found.saved) };
+            Ok(match inode.filter(Inode::is_directory) {
+                Some(_) if is_inside => Step::Found(()),
+                Some(inode) => Step::Up(inode.parent),
+                None => Step::End,
+            })
+        })
+    }
+
+    fn require(&mut self, directory: InodeId) -> Result<(), Fault> {
+        if self.has(directory)? { Ok(()) } else { Err(FsError::Stale.into()) }
+    }
+
+    /// Returns whether an inode has a name in the subtree, or has lost its last name there. Otherwise it may contain
+    /// what was written through a hard link after the subtree had lost the inode.
+    fn owns(&mut self, id: InodeId, trashed: &TrashedInode, inode: &Inode) -> Result<bool, StorageError> {
+        if self.top == InodeId::ROOT || has_name(trashed, inode) {
+            return ancestry::lies_within(self.view, id, self.top);
+        }
+        self.has(trashed.last_parent)
+    }
+
+    fn find(&mut self, key: &TrashKey) -> Result<Option<(InodeId, TrashedInode)>, StorageError> {
+        let Some(entry) = index::entry(self.view, key)? else { return Ok(None) };
+        let (trashed, inode) = index::inode_of(self.view, &entry)?;
+        Ok((self.has(key.parent)? && self.owns(entry.inode, &trashed, &inode)?).then_some((entry.inode, trashed)))
+    }
+
+    fn period(&mut self, directory: InodeId, now: Timestamp) -> Result<TrashReply, Fault> {
+        self.require(directory)?;
+        read::requested_inode(self.view, directory)?;
+        let is_excluded = exclusion::covers(self.view, directory, &mut BTreeMap::new())?;
+        Ok(TrashReply::Period(index::summary(self.view, now)?.period, is_excluded))
+    }
+
+    fn directories(&mut self, mut after: Option<InodeId>) -> Result<TrashReply, Fault> {
+        read::requested_inode(self.view, self.top)?;
+        let (mut page, mut examined, mut bytes) = (Vec::new(), 0, 0);
+        while !is_full(examined, bytes) {
+            let (from, to) = keys::table_range(Table::TrashEntry, VOLUME);
+            let from = after.map_or(from, |after| keys::trash_entries(after).1);
+            let Some((TrashKey { parent: directory, .. }, _)) = index::first(self.view, (from, to))? else {
+                return Ok(TrashReply::Directories(page, None));
+            };
+            (after, examined) = (Some(directory), examined + 1);
+            if read::inode(self.view, directory)?.is_some() && self.has(directory)? {
+                let path = self.path(directory)?;
+                examined += path.len();
+                bytes += path.iter().map(|name| name.as_bytes().len()).sum::<usize>();
+                page.push(TrashDirectory { directory, path });
+            }
+        }
+        Ok(TrashReply::Directories(page, after))
+    }
+
+    /// Returns the names that lead from the top to an existing directory of the subtree.
+    fn path(&self, mut directory: InodeId) -> Result<Vec<Name>, Fault> {
+        let mut names = Vec::new();
+        while directory != self.top {
+            let entry = match ancestry::indexed_entry(self.view, directory)? {
+                None => ancestry::scan_for_entry(self.view, directory)?,
+                indexed => indexed,
+            };
+            let (parent, name) = entry.ok_or_else(|| corrupt(format!("directory {directory} has no name")))?;
+            names.push(Name::new(name)?);
+            directory = parent;
+        }
+        names.reverse();
+        Ok(names)
+    }
+
+    fn entries(&mut self, parent: InodeId, name: Option<&Name>, after: Option<&TrashKey>) -> Result<TrashReply, Fault> {
+        self.require(parent)?;
+        name.map(Name::check).transpose()?;
+        let range = name.map_or_else(|| keys::trash_entries(parent), |name| keys::trash_versions(parent, name));
+        let (view, mut page, mut bytes, mut next) = (self.view, Vec::<TrashEntry>::new(), 0, None);
+        read::scan(view, rest_of(range, after.map(keys::trash_entry)), Direction::Forward, &mut |key, value| {
+            if is_full(page.len(), bytes) {
+                next = page.last().map(|last| last.key.clone());
+                return Ok(ControlFlow::Break(()));
+            }
+            let entry = self.describe(KeyFields::of(key).trash_entry()?, &records::decode(value)?)?;
+            bytes += entry.key.name.as_bytes().len() + entry.contents.as_ref().map_or(0, Bytes::len);
+            page.push(entry);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(TrashReply::Entries(page, next))
+    }
+
+    fn describe(&mut self, key: TrashKey, entry: &TrashedName) -> Result<TrashEntry, StorageError> {
+        let (id, (trashed, inode)) = (entry.inode, index::inode_of(self.view, entry)?);
+        let (is_readable, survives) = (self.owns(id, &trashed, &inode)?, trashed.saved.is_none());
+        let mut attributes = inode.attributes(id);
+        if !survives && !inode.is_directory() {
+            attributes.links = u32::try_from(trashed.entries).unwrap_or(u32::MAX);
+        }
+        let is_complete = has_name(&trashed, &inode) || trashed.complete == Some(inode.data_version);
+        let DirectorySettings { quota, schedule, class, .. } = trashed.settings;
+        // A client may have buffered newer data for a file that survives.
+        let may_be_buffered = survives && inode.is_file();
+        Ok(TrashEntry {
+            key,
+            inode: id,
+            kind: inode.kind,
+            removed: entry.removed,
+            additions: entry.additions,
+            replaced: entry.replaced,
+            attributes: is_readable.then_some(attributes),
+            survives,
+            may_be_incomplete: inode.is_file() && !is_complete,
+            has_settings: quota.is_set() || schedule.is_some() || class.is_some(),
+            was_excluded: trashed.was_excluded,
+            contents: if is_readable && !may_be_buffered { contents(self.view, id, &inode)? } else { None },
+        })
+    }
+
+    fn xattrs(&mut self, key: &TrashKey, after: Option<&[u8]>) -> Result<TrashReply, Fault> {
+        let (id, _) = self.find(key)?.ok_or(FsError::Stale)?;
+        let range = rest_of(keys::xattrs(id), after.map(|name| keys::xattr(id, name)));
+        let (mut page, mut bytes, mut has_more) = (Vec::new(), 0, false);
+        read::scan(self.view, range, Direction::Forward, &mut |key, value| {
+            has_more = is_full(page.len(), bytes);
+            let mut fields = KeyFields::of(key);
+            fields.u64()?;
+            let name = fields.rest();
+            if !has_more && !is_hidden_xattr(name) {
+                let (_, Opaque(value)) = records::decode_versioned(value)?;
+                bytes += name.len() + value.len();
+                page.push((Bytes::copy_from_slice(name), value));
+            }
+            Ok(if has_more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(TrashReply::Xattrs(page, has_more))
+    }
+}
+
+fn has_name(trashed: &TrashedInode, inode: &Inode) -> bool {
+    trashed.saved.is_none() && inode.links > 0
+}
+
+/// Returns the part of a range that follows a key. The key comes from a client, and may lie outside the range.
+fn rest_of((from, to): (Vec<u8>, Vec<u8>), after: Option<Vec<u8>>) -> (Vec<u8>, Vec<u8>) {
+    let mut next = after.unwrap_or_default();
+    next.push(0);
+    (next.clamp(from, to.clone()), to)
+}
+
+/// Returns the target of a symlink, or the bytes of a file that consists of one inline extent.
+fn contents(view: &dyn ReadView, id: InodeId, inode: &Inode) -> Result<Option<Bytes>, StorageError> {
+    if inode.kind == NodeKind::Symlink {
+        return Ok(read::latest::<Opaque>(view, &keys::symlink(id))?.map(|(_, Opaque(target))| target));
+    }
+    if inode.allocated == 0 || inode.size > tunables().inline_bytes as u64 || inode.trim.is_some() {
+        return Ok(None);
+    }
+    Ok(match read::latest::<StoredExtent>(view, &keys::extent(id, 0))? {
+        Some((_, StoredExtent { length, content: ExtentContent::Inline(bytes) })) if length == inode.size => {
+            Some(bytes)
+        }
+        _ => None,
+    })
+}

@@ -33,6 +33,11 @@ impl Applier {
         Self { target, scheduler, top, is_removing: true }
     }
 
+    /// See [`Target::identify`].
+    pub(crate) fn identify(&self, source: InodeId, inode: InodeId, path: String) {
+        self.target.identify(source, inode, path);
+    }
+
     /// See [`Target::stop_inheritance`].
     pub(crate) async fn stop_inheritance(&self, directory: Attributes) -> Result<()> {
         self.target.bounded(move |target| async move { target.stop_inheritance(&directory).await }).await

@@ -9,6 +9,7 @@ use cairn_proto::block::BlockHash;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{NewNode, NodeKind};
+use cairn_proto::protocol::trash::TrashKey;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
@@ -57,6 +58,9 @@ pub(crate) enum Content {
     Shared(SnapshotId, InodeId),
     /// Data with this hash, which is enough for a check.
     Hashed(BlockHash),
+    /// The same range of a file in the trash. It is never stored, and must stay the last variant.
+    #[serde(skip)]
+    Removed(TrashKey),
 }
 
 impl Change {

@@ -201,7 +201,7 @@ impl Trees {
                 Content::Bytes(bytes) => hashes.push((range, BlockHash::of(&bytes))),
                 Content::Hashed(hash) => hashes.push((range, hash)),
                 Content::Shared(snapshot, inode) => shared.entry((snapshot, inode)).or_default().push(range),
-                Content::Unread(_) => return Err(Error::INCONSISTENT),
+                Content::Unread(_) | Content::Removed(_) => return Err(Error::INCONSISTENT),
             }
         }
         gaps.push(at..end);

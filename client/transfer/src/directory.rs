@@ -33,6 +33,11 @@ struct Creation {
 }
 
 impl Directory {
+    /// The client must be pinned, and act as root.
+    pub(crate) fn of(client: &Client, inode: InodeId) -> Self {
+        Self { client: client.clone(), inode, created: None }
+    }
+
     /// Finds a directory by its path from the client's root.
     pub async fn open(client: &Client, path: &Path) -> Result<Self> {
         Self::resolve(client, path, false).await

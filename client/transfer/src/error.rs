@@ -138,6 +138,26 @@ pub enum Error {
         /// The part that differs.
         what: String,
     },
+    /// The cluster is too old to have a trash.
+    #[error("the trash needs feature level 8; upgrade all servers, and run `cairnctl feature-level --raise`")]
+    NoTrash,
+    /// The trash has nothing that a restore has asked for.
+    #[error("the trash has nothing to restore at {path:?}: {reason}")]
+    NotInTrash {
+        /// The path.
+        path: String,
+        /// The cause and the remedy.
+        reason: &'static str,
+    },
+    /// Something that a restore needs has disappeared.
+    #[error("an entry has just left the trash, or another program has changed the directory; run the command again")]
+    TrashChanged,
+    /// A user's file has the name of the directory in which a restore works.
+    #[error("the restore needs the name {path:?} for its private directory; rename what has that name")]
+    StagingTaken {
+        /// The path.
+        path: String,
+    },
     /// A send file cannot be used.
     #[error("the send file is refused because {reason}")]
     BadFile {

@@ -85,6 +85,9 @@ impl FileWriter {
                 Content::Shared(snapshot, inode) => {
                     self.bounded(self.file.share_from_snapshot(at, (*snapshot, *inode, at), range.end - at)).await?
                 }
+                Content::Removed(key) => {
+                    self.bounded(self.file.share_from_trash(at, key.clone(), range.end - at)).await?
+                }
                 _ => return Err(Error::INCONSISTENT),
             };
             if count == 0 {

@@ -37,6 +37,7 @@ mod snapshot_admin;
 mod spans;
 mod step;
 mod target;
+pub mod trash;
 mod tree;
 pub mod watch;
 mod window;

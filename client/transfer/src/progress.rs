@@ -43,7 +43,7 @@ impl Amount {
     pub(crate) fn add(&mut self, change: &Change) {
         match change.action {
             Action::Finish(_) => self.inodes += 1,
-            Action::Write { length, content: Content::Shared(..), .. } => {
+            Action::Write { length, content: Content::Shared(..) | Content::Removed(_), .. } => {
                 self.shared_bytes = self.shared_bytes.saturating_add(length);
             }
             _ => self.bytes = self.bytes.saturating_add(change.data_bytes()),

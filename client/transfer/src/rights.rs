@@ -52,6 +52,6 @@ pub(crate) async fn require_owners(destination: &Directory, changes: Incoming<'_
     Ok(())
 }
 
-fn require_ids(grant: &Grant, ids: impl IntoIterator<Item = u32>) -> Result<()> {
+pub(crate) fn require_ids(grant: &Grant, ids: impl IntoIterator<Item = u32>) -> Result<()> {
     ids.into_iter().find(|id| !grant.speaks_for(*id)).map_or(Ok(()), |id| Err(Error::ForeignOwner { id }))
 }

@@ -150,7 +150,7 @@ impl<R: Read> Reader<R> {
                 let has_content = match content {
                     Content::Hole | Content::Allocated => true,
                     Content::Bytes(bytes) => bytes.len() as u64 == *length && bytes.len() <= MAX_BLOCK_BYTES,
-                    Content::Unread(_) | Content::Shared(..) | Content::Hashed(_) => false,
+                    Content::Unread(_) | Content::Shared(..) | Content::Hashed(_) | Content::Removed(_) => false,
                 };
                 has_content && *length > 0 && offset.saturating_add(*length) <= FILE_MAX_BYTES
             }

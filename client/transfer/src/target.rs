@@ -64,6 +64,11 @@ impl Target {
         Self { client, directory, start, staging: OnceCell::new(), state: Mutex::new(state) }
     }
 
+    /// Records which existing inode the changes mean by the number `source`.
+    pub(crate) fn identify(&self, source: InodeId, inode: InodeId, path: String) {
+        self.state.lock().inodes.insert(source, Found { inode, is_needed_later: true, is_new: false, path });
+    }
+
     fn inode(&self, source: InodeId) -> Result<InodeId> {
         self.state.lock().inodes.get(&source).map(|found| found.inode).ok_or(Error::INCONSISTENT)
     }
@@ -117,8 +122,7 @@ impl Target {
             Action::Identify(place) => {
                 let (parent, name) = self.place(place)?;
                 let found = self.start.as_ref().ok_or(Error::INCONSISTENT)?.lookup(parent, name).await?;
-                let inode = found.ok_or(Error::INCONSISTENT)?.inode;
-                self.state.lock().inodes.insert(source, Found { inode, is_needed_later: true, is_new: false, path });
+                self.identify(source, found.ok_or(Error::INCONSISTENT)?.inode, path);
                 Ok(())
             }
             Action::Remove { place, kind, is_kept } => self.remove(source, self.place(place)?, kind, is_kept).await,

@@ -5,7 +5,7 @@ use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Query;
-use cairn_proto::protocol::quotas::{Limit, Quota, TightestLimits};
+use cairn_proto::protocol::quotas::{Limit, Quota, TightestLimits, Usage};
 use cairn_proto::typed;
 
 use super::ledger::{Account, Charge, Ledger, TOP};
@@ -53,6 +53,15 @@ impl Limits {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the limits that an addition to the destination would exceed.
+    pub(super) fn exceeded_by(&self, addition: Usage) -> Vec<Shortage> {
+        Vec::from_iter(self.0.iter().filter_map(|&Bound { directory, unit, limit, used }| {
+            let needed = used + Charge::of(addition).0[unit];
+            let shortage = Shortage { directory, is_of_inodes: unit == 1, limit, needed, is_temporary: false };
+            (needed > used.max(limit.into())).then_some(shortage)
+        }))
     }
 
     /// Returns the limits that are too low. Without an exemption, every step has to fit, and not only the result.

@@ -40,6 +40,17 @@ pub(crate) async fn check_clone(source: &Tree, destination: &Directory) -> Resul
     check_quotas(destination, None, source, None).await.map(drop)
 }
 
+/// Checks that the quotas on and above a directory have room for an addition.
+pub(crate) async fn check_addition(directory: Directory, addition: Usage) -> Result<()> {
+    if Limits::above(&directory).await?.exceeded_by(addition).is_empty() {
+        return Ok(());
+    }
+    tokio::time::sleep(CLOSE_DELAY).await;
+    let shortages = Limits::above(&directory).await?.exceeded_by(addition);
+    let Some(first) = shortages.first() else { return Ok(()) };
+    Err(first.explain(&directory.client, shortages.len() - 1).await)
+}
+
 /// The permission to change a directory. It includes an exemption from quotas if the cluster offers one.
 pub(crate) struct Room(Option<Client>);
 

@@ -9,6 +9,7 @@ mod random_changes;
 mod refusals;
 mod scattered;
 mod site;
+mod trash;
 mod walk;
 mod watch;
 mod watch_mirror;

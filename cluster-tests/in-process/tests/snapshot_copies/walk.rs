@@ -57,6 +57,14 @@ impl Walked {
         Self(all)
     }
 
+    /// A directory returns from the trash with the time of the last removal in it.
+    pub(super) fn without_times_of_directories(mut self) -> Self {
+        for found in self.0.values_mut().filter(|found| found.node.kind == NodeKind::Directory) {
+            found.node.mtime = Timestamp::default();
+        }
+        self
+    }
+
     /// Returns each path with its node and with the first path of the same inode.
     fn comparable(&self) -> Vec<(String, &Node, String)> {
         let (mut first, mut all) = (HashMap::new(), Vec::new());

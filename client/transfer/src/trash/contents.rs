@@ -1,0 +1,156 @@
+//! Reads all entries of the trash at and below a path. Several directories can have had one path, of which at most one
+//! still exists.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use cairn_client::api::{Client, parts_of};
+use cairn_client::cluster::ClientError;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query};
+use cairn_proto::protocol::trash::{TrashEntry, TrashKey, TrashPeriod, TrashRequest};
+use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
+use cairn_runtime::boxed;
+
+use crate::error::{Error, Result};
+use crate::tree::no_directory;
+use crate::window::for_all;
+
+/// An entry with its path.
+pub(super) struct Found {
+    pub(super) path: PathBuf,
+    pub(super) entry: TrashEntry,
+}
+
+/// What the trash holds for a path.
+pub(super) struct Contents {
+    pub(super) path: PathBuf,
+    /// The entries at and below the path, newest first. A directory thus comes before its contents.
+    pub(super) entries: Vec<Found>,
+    /// The entries of the path's ancestors.
+    pub(super) above: Vec<Found>,
+    /// It was read last, so it shows whether anything has expired during the search.
+    pub(super) period: TrashPeriod,
+    pub(super) is_excluded: bool,
+}
+
+impl Contents {
+    #[boxed]
+    pub(super) async fn read(client: &Client, wanted: &Path) -> Result<Self> {
+        let (mut path, mut live, mut nearest) = (PathBuf::from("/"), Some(InodeId::ROOT), InodeId::ROOT);
+        let (mut entries, mut above) = (Vec::<Found>::new(), Vec::new());
+        for part in parts_of(wanted) {
+            let name = Name::new(part).map_err(|_| no_directory(wanted))?;
+            let parents = Vec::from_iter(entries.iter().filter_map(directory_of).map(|(inode, _)| inode).chain(live));
+            // The lookup comes first, because it makes a client with a delegation send its removals.
+            if let Some(parent) = live {
+                let found = look_up(client.clone(), parent, name.clone()).await?;
+                live = found.filter(|found| found.kind == NodeKind::Directory).map(|found| found.inode);
+            }
+            (path, nearest) = (join(&path, &name), live.unwrap_or(nearest));
+            above.append(&mut entries);
+            let named = for_all(parents, |parent| versions(client.clone(), parent, name.clone())).await?;
+            entries.extend(named.into_iter().flatten().map(|entry| Found { path: path.clone(), entry }));
+        }
+        let mut directories = Vec::from_iter(entries.iter().filter_map(directory_of));
+        let mut after = None;
+        while let Some(top) = live {
+            let (page, next) = client.trash(typed!(TrashRequest::Directories { top, after })).await.map_err(explain)?;
+            for found in page {
+                directories
+                    .push((found.directory, found.path.iter().fold(path.clone(), |path, name| join(&path, name))));
+            }
+            (live, after) = (next.and(live), next);
+        }
+        descend(client, directories, &mut entries).await?;
+        entries.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
+        let (period, is_excluded) = client.trash(typed!(TrashRequest::Period(nearest))).await.map_err(explain)?;
+        Ok(Self { path, entries, above, period, is_excluded })
+    }
+}
+
+/// Adds the entries of these directories, and of all removed directories below them.
+async fn descend(client: &Client, directories: Vec<(InodeId, PathBuf)>, entries: &mut Vec<Found>) -> Result<()> {
+    // A directory that is removed during the search can be found twice.
+    let mut seen: HashSet<InodeId> = directories.iter().map(|(inode, _)| *inode).collect();
+    let mut pending = Vec::from_iter(directories.into_iter().map(|(inode, path)| (inode, path, None)));
+    let mut inline_bytes = 0;
+    while !pending.is_empty() {
+        let batch = pending.split_off(pending.len().saturating_sub(tunables().session_slots.into()));
+        let pages = for_all(batch.clone(), |(inode, _, after)| page(client.clone(), inode, None, after)).await?;
+        for ((inode, path, _), (listed, next)) in batch.into_iter().zip(pages) {
+            for mut entry in listed {
+                inline_bytes += entry.contents.as_ref().map_or(0, |bytes| bytes.len());
+                if entry.kind == NodeKind::File && inline_bytes > tunables().cached_inline_bytes {
+                    entry.contents = None;
+                }
+                let path = join(&path, &entry.key.name);
+                if entry.kind == NodeKind::Directory && seen.insert(entry.inode) {
+                    pending.push((entry.inode, path.clone(), None));
+                }
+                entries.push(Found { path, entry });
+            }
+            if next.is_some() {
+                pending.push((inode, path, next));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the entries of one name.
+pub(super) async fn versions(client: Client, directory: InodeId, name: Name) -> Result<Vec<TrashEntry>> {
+    let (mut all, mut after) = (Vec::new(), None);
+    loop {
+        let (listed, next) = page(client.clone(), directory, Some(name.clone()), after).await?;
+        all.extend(listed);
+        if next.is_none() {
+            return Ok(all);
+        }
+        after = next;
+    }
+}
+
+async fn page(
+    client: Client,
+    directory: InodeId,
+    name: Option<Name>,
+    after: Option<TrashKey>,
+) -> Result<(Vec<TrashEntry>, Option<TrashKey>)> {
+    match client.trash(typed!(TrashRequest::Entries { directory, name, after })).await {
+        // The directory has just left the trash, with its contents.
+        Err(ClientError::Fs(FsError::Stale)) => Ok((Vec::new(), None)),
+        listed => listed.map_err(explain),
+    }
+}
+
+/// Looks up a live name without taking a lease.
+pub(super) async fn look_up(client: Client, parent: InodeId, name: Name) -> Result<Option<Attributes>> {
+    match client.query(None, typed!(Query::Lookup { parent, name })).await {
+        Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => Ok(None),
+        found => Ok(Some(found?)),
+    }
+}
+
+/// Converts the error of a request about the trash.
+pub(super) fn explain(error: ClientError) -> Error {
+    match error {
+        ClientError::Fs(FsError::Stale) => Error::TrashChanged,
+        error if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => Error::NoTrash,
+        error => error.into(),
+    }
+}
+
+fn directory_of(found: &Found) -> Option<(InodeId, PathBuf)> {
+    (found.entry.kind == NodeKind::Directory).then(|| (found.entry.inode, found.path.clone()))
+}
+
+pub(super) fn join(directory: &Path, name: &Name) -> PathBuf {
+    directory.join(OsStr::from_bytes(name.as_bytes()))
+}

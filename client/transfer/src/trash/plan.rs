@@ -1,0 +1,261 @@
+//! Compares the selected entries with the live directories, and finds the gaps. It changes nothing.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use cairn_client::api::{Client, Resolved, View};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Attributes, NewNode, NodeKind};
+use cairn_proto::protocol::trash::TrashEntry;
+
+use super::contents::{Contents, Found, join, look_up};
+use crate::change::Place;
+use crate::error::{Error, Result};
+use crate::tree::{Tree, no_directory};
+use crate::window::for_all;
+
+/// The result of a restore, or the forecast of a dry run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restored {
+    /// The files and the tops of the trees that have returned.
+    pub paths: Vec<PathBuf>,
+    /// The number of names that have returned.
+    pub entries: u64,
+    /// The allocated bytes of their files.
+    pub bytes: u64,
+    /// The number of names that were there already.
+    pub present: u64,
+    /// What has not returned because another file has its name.
+    pub taken: Vec<PathBuf>,
+    /// What has not returned because it was destroyed, or still exists only outside the client's grant.
+    pub unavailable: Vec<PathBuf>,
+    /// The files that were open for writing when they were removed, whether this run or an earlier one restored them.
+    pub possibly_incomplete: Vec<PathBuf>,
+    /// Whether a part of what was asked for may have expired.
+    pub expired: bool,
+    /// The time of the earliest removal that was selected.
+    pub since: Timestamp,
+    /// The number of other names below the path, which were removed at other times.
+    pub older: u64,
+}
+
+impl Restored {
+    /// Returns whether all that was asked for is known to be back.
+    pub fn is_complete(&self) -> bool {
+        self.taken.is_empty() && self.unavailable.is_empty() && self.possibly_incomplete.is_empty() && !self.expired
+    }
+}
+
+/// A name that is to be created.
+#[derive(Clone)]
+pub(super) struct Item {
+    pub(super) path: PathBuf,
+    /// The parent is a live directory for the top of a gap, and otherwise the original of an earlier item.
+    pub(super) place: Place,
+    /// The index of the top of its gap.
+    pub(super) top: usize,
+    pub(super) original: Attributes,
+    /// It is `None` for the copy of a live directory, in a restore to another place.
+    pub(super) entry: Option<TrashEntry>,
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    /// A directory comes before its contents.
+    pub(super) items: Vec<Item>,
+    /// The names that are wanted in each live directory, whether they exist or not.
+    pub(super) names: BTreeMap<InodeId, Vec<Name>>,
+    /// The files that seem to have been restored already, by their originals.
+    pub(super) copies: HashMap<InodeId, InodeId>,
+    pub(super) report: Restored,
+}
+
+/// The newest entry of each path. A directory that only leads to entries has none.
+type Wanted<'a> = BTreeMap<&'a Path, Option<&'a TrashEntry>>;
+
+/// A directory of the destination, with the top of its gap unless it exists.
+type Parent = (PathBuf, InodeId, Option<usize>);
+
+fn is_directory(wanted: Option<&TrashEntry>) -> bool {
+    wanted.is_none_or(|entry| entry.kind == NodeKind::Directory)
+}
+
+/// Merges directories with the same path. Between a file and a directory, the later removal decides.
+fn merge<'a>(selected: &[&'a Found]) -> Wanted<'a> {
+    let mut wanted = Wanted::new();
+    for Found { path, entry } in selected.iter().copied() {
+        if path.ancestors().find_map(|at| wanted.get(at)).is_some_and(|nearest| !is_directory(*nearest)) {
+            continue;
+        }
+        let newest = wanted.entry(path.as_path()).or_insert(Some(entry));
+        if newest.is_none() && entry.kind == NodeKind::Directory {
+            *newest = Some(entry);
+        }
+        let missing = Vec::from_iter(path.ancestors().skip(1).take_while(|at| !wanted.contains_key(at)));
+        wanted.extend(missing.into_iter().map(|at| (at, None)));
+    }
+    wanted
+}
+
+fn last_name(path: &Path) -> Result<Name> {
+    Name::new(path.file_name().unwrap_or_default().as_bytes().to_vec()).map_err(|_| no_directory(path))
+}
+
+/// Divides the paths below `base` by their depth.
+fn levels<'a>(wanted: &Wanted<'a>, base: &Path) -> Vec<Vec<&'a Path>> {
+    let mut levels = BTreeMap::<usize, Vec<&Path>>::new();
+    for path in wanted.keys().copied().filter(|path| *path != base && path.starts_with(base)) {
+        levels.entry(path.iter().count()).or_default().push(path);
+    }
+    levels.into_values().collect()
+}
+
+impl Plan {
+    /// Plans the return of entries at and below `top`, to their places or to the directory `to`.
+    pub(super) async fn make(
+        client: &Client,
+        contents: &Contents,
+        selected: &[&Found],
+        top: &Path,
+        to: Option<&Path>,
+    ) -> Result<Self> {
+        let (wanted, mut plan, root) = (merge(selected), Self::default(), Path::new("/"));
+        let (base, to) = match to {
+            None => (root, root.to_owned()),
+            Some(to) if is_directory(wanted[top]) => (top, root.join(to)),
+            Some(to) => (top.parent().unwrap_or(root), root.join(to)),
+        };
+        let start = match client.resolve(View::Uncached, InodeId::ROOT, &to).await? {
+            Resolved::Directory(inode) => {
+                // An earlier run may have created the directory, and left its staging directory beside it.
+                if inode != InodeId::ROOT {
+                    plan.names.insert(client.parent(inode).await?, Vec::from_iter(last_name(&to).ok()));
+                }
+                Some((to, inode, None))
+            }
+            Resolved::LastMissing(parent, name) => {
+                plan.names.insert(parent, vec![name.clone()]);
+                plan.add(to, Place { parent, name }, None, original(client, contents, base, wanted[base]).await?)
+            }
+            _ => return Err(no_directory(&to)),
+        };
+        let mut parents: HashMap<&Path, Parent> = start.map(|start| (base, start)).into_iter().collect();
+        for level in levels(&wanted, base) {
+            let (mut steps, mut lookups) = (Vec::new(), Vec::new());
+            for source in level {
+                let Some((path, parent, gap)) = parents.get(source.parent().unwrap_or(root)) else { continue };
+                let place = Place { parent: *parent, name: last_name(source)? };
+                if gap.is_none() {
+                    plan.names.entry(*parent).or_default().push(place.name.clone());
+                    lookups.push((place.clone(), wanted[source].cloned()));
+                }
+                steps.push((source, join(path, &place.name), place, *gap));
+            }
+            let mut found = for_all(lookups, |(place, entry)| examine(client.clone(), place, entry)).await?.into_iter();
+            for (source, path, place, gap) in steps {
+                let occupant = if gap.is_none() { found.next().flatten() } else { None };
+                let parent = match occupant {
+                    None => plan.add(path, place, gap, original(client, contents, source, wanted[source]).await?),
+                    Some((inode, true)) => plan.keep(path, inode, wanted[source]),
+                    Some((_, false)) => {
+                        plan.report.taken.push(path);
+                        None
+                    }
+                };
+                if let Some(parent) = parent {
+                    parents.insert(source, parent);
+                }
+            }
+        }
+        Ok(plan)
+    }
+
+    fn add(&mut self, path: PathBuf, place: Place, gap: Option<usize>, original: Original) -> Option<Parent> {
+        let (Some(original), entry) = original else {
+            self.report.unavailable.push(path);
+            return None;
+        };
+        let top = gap.unwrap_or(self.items.len());
+        self.items.push(Item { path: path.clone(), place, top, original, entry });
+        (original.kind == NodeKind::Directory).then_some((path, original.inode, Some(top)))
+    }
+
+    fn keep(&mut self, path: PathBuf, inode: InodeId, entry: Option<&TrashEntry>) -> Option<Parent> {
+        if let Some(entry) = entry {
+            self.report.present += 1;
+            self.copies.insert(entry.inode, inode);
+            if entry.may_be_incomplete {
+                self.report.possibly_incomplete.push(path.clone());
+            }
+        }
+        is_directory(entry).then_some((path, inode, None))
+    }
+
+    /// Returns the indexes of the tops of the gaps.
+    pub(super) fn tops(&self) -> Vec<usize> {
+        (0..self.items.len()).filter(|index| self.items[*index].top == *index).collect()
+    }
+
+    /// Completes the report. `taken` are the gaps that another client has filled in the meantime.
+    pub(super) fn into_report(self, taken: &HashSet<usize>) -> Restored {
+        let (mut report, mut seen) = (self.report, HashSet::new());
+        for (index, Item { path, top, original, entry, .. }) in self.items.into_iter().enumerate() {
+            if taken.contains(&top) {
+                report.taken.extend((top == index).then_some(path));
+                continue;
+            }
+            report.entries += 1;
+            if seen.insert(original.inode) {
+                report.bytes = report.bytes.saturating_add(original.allocated);
+            }
+            if entry.is_some_and(|entry| entry.may_be_incomplete) {
+                report.possibly_incomplete.push(path.clone());
+            }
+            report.paths.extend((top == index).then_some(path));
+        }
+        report
+    }
+}
+
+/// The attributes of what is copied, unless they cannot be read, and its entry.
+type Original = (Option<Attributes>, Option<TrashEntry>);
+
+/// A directory without a selected entry is copied from the live one, or else from the one that was removed last.
+async fn original(client: &Client, contents: &Contents, path: &Path, entry: Option<&TrashEntry>) -> Result<Original> {
+    if let Some(entry) = entry {
+        return Ok((entry.attributes, Some(entry.clone())));
+    }
+    if let Resolved::Directory(inode) = client.resolve(View::Uncached, InodeId::ROOT, path).await? {
+        return Ok((Some(live_tree(client).attributes(inode).await?), None));
+    }
+    let named = contents.above.iter().chain(&contents.entries).filter(|found| found.path == path);
+    let last = named.filter(|found| found.entry.kind == NodeKind::Directory).max_by_key(|found| found.entry.key.id);
+    last.map(|found| (found.entry.attributes, Some(found.entry.clone()))).ok_or(Error::TrashChanged)
+}
+
+/// Returns the inode that has a name, and whether it counts as the wanted one. A file does if it has the same owner,
+/// size and modification time, and the same contents as far as the entry includes them.
+async fn examine(client: Client, place: Place, entry: Option<TrashEntry>) -> Result<Option<(InodeId, bool)>> {
+    let Some(found) = look_up(client.clone(), place.parent, place.name).await? else { return Ok(None) };
+    let Some(entry) = entry.filter(|entry| entry.kind != NodeKind::Directory) else {
+        return Ok(Some((found.inode, found.kind == NodeKind::Directory)));
+    };
+    let (tree, looks) = (live_tree(&client), |of: Attributes| (of.kind, of.uid, of.size, of.mtime, of.device));
+    let is_same = match entry.contents {
+        _ if found.inode == entry.inode => true,
+        _ if entry.attributes.map(looks) != Some(looks(found)) => false,
+        Some(target) if found.kind == NodeKind::Symlink => tree.node(&found).await? == NewNode::Symlink(target),
+        Some(bytes) => tree.read(found.inode, 0, found.size).await? == bytes,
+        // A copy is younger than the removal, unlike the file that has replaced the original.
+        None => !entry.replaced || found.btime > entry.removed,
+    };
+    Ok(Some((found.inode, is_same)))
+}
+
+/// Returns a reader of the present state.
+pub(super) fn live_tree(client: &Client) -> Tree {
+    Tree { client: client.clone(), snapshot: SnapshotId(0), top: InodeId::ROOT, is_live: true }
+}

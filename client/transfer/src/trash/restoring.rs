@@ -1,0 +1,138 @@
+//! The course of a restore: select, plan, check, build, and report what may be missing.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::{Path, PathBuf};
+
+use cairn_client::api::Client;
+use cairn_client::cluster::ClientError;
+use cairn_proto::charge;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::protocol::quotas::Usage;
+use cairn_runtime::boxed;
+
+use super::builder::fill;
+use super::contents::{Contents, Found};
+use super::plan::{Item, Plan, Restored};
+use super::removals::{PAUSE, Selection, count_others, select};
+use super::staging::{STAGING, Staging};
+use crate::directory::Directory;
+use crate::error::{Error, Result};
+use crate::progress::Progress;
+use crate::rights::{require_ids, require_writable};
+use crate::room::check_addition;
+use crate::tree::pinned_root;
+use crate::window::for_all;
+
+/// The choices of a restore.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// What is restored.
+    pub selection: Selection,
+    /// A directory that takes the place of the restored one, or that receives the restored file. Its parent must exist.
+    pub to: Option<PathBuf>,
+    /// Whether to change nothing, and only to report.
+    pub dry_run: bool,
+}
+
+/// Restores what is missing at and below a path. It replaces nothing, leaves the trash as it is, and can be repeated.
+#[boxed]
+pub async fn restore(client: &Client, path: &Path, options: &Options, progress: &Progress) -> Result<Restored> {
+    let client = pinned_root(client)?;
+    let contents = Contents::read(&client, path).await?;
+    let selected = select(&contents, options.selection);
+    let since = selected.iter().map(|found| found.entry.removed).min().ok_or_else(|| nothing_found(&contents))?;
+    let top = if matches!(options.selection, Selection::Id(_)) { &selected[0].path } else { &contents.path };
+    let mut plan = Plan::make(&client, &contents, &selected, top, options.to.as_deref()).await?;
+    let expired = check_period(&contents, &selected, (top, since), options.selection, progress);
+    let taken = if options.dry_run {
+        check(&client, &plan).await.map(|()| HashSet::new())?
+    } else {
+        carry_out(&client, &mut plan, progress).await.map_err(explain_change)?
+    };
+    Ok(Restored { expired, since, older: count_others(&contents, top, &selected), ..plan.into_report(&taken) })
+}
+
+async fn carry_out(client: &Client, plan: &mut Plan, progress: &Progress) -> Result<HashSet<usize>> {
+    require_writable(&Directory::of(client, InodeId::ROOT))?;
+    let (staging, parents) = (Staging::new(client), Vec::from_iter(plan.names.keys().copied()));
+    let names = Vec::from_iter(std::mem::take(&mut plan.names));
+    for_all(names, |(parent, names)| staging.clone().clear(parent, names)).await?;
+    staging.bounded(client.sync()).await?;
+    check(client, plan).await?;
+    let outcome = fill(&staging, plan, progress).await;
+    if let Err(error) = for_all(parents, |parent| staging.clone().clear(parent, Vec::new())).await {
+        progress.warn(format!("a directory named {STAGING} may remain until the command is repeated: {error}"));
+    }
+    let synced = staging.bounded(client.sync()).await;
+    let taken = outcome?;
+    synced?;
+    Ok(taken)
+}
+
+/// Refuses a plan that the grant or a quota does not allow. The gaps of different directories are checked separately,
+/// and without extended attributes, so the cluster can still refuse a step.
+async fn check(client: &Client, plan: &Plan) -> Result<()> {
+    let (grant, mut seen, mut needs) = (client.grant(), HashSet::new(), BTreeMap::new());
+    for Item { top, original, entry, .. } in &plan.items {
+        // The staging directory needs one inode.
+        let need = needs.entry(plan.items[*top].place.parent).or_insert(Usage { bytes: 0, inodes: 1 });
+        let exists = entry.as_ref().is_some_and(|entry| entry.survives) || plan.copies.contains_key(&original.inode);
+        if !exists && seen.insert(original.inode) {
+            require_ids(&grant, [original.uid, original.gid])?;
+            let bytes = charge::of_data(original.allocated) + charge::of_target(original.kind, original.size);
+            *need = Usage { bytes: need.bytes.saturating_add(bytes), inodes: need.inodes + 1 };
+        }
+    }
+    for_all(Vec::from_iter(needs), |(parent, need)| check_addition(Directory::of(client, parent), need)).await.map(drop)
+}
+
+/// Returns whether a part of the selection may have expired, and warns of what the trash does not promise to keep.
+fn check_period(
+    contents: &Contents,
+    selected: &[&Found],
+    (top, since): (&PathBuf, Timestamp),
+    selection: Selection,
+    progress: &Progress,
+) -> bool {
+    if selected[0].path == *top && selected[0].entry.kind != NodeKind::Directory {
+        return false;
+    }
+    let period = contents.period;
+    let (length, end) = if let Selection::Since(age) = selection { (age, period.now) } else { (PAUSE, since) };
+    let is_within = |time: &Timestamp| time.plus(length) >= end;
+    if period.short_lived_expired.as_ref().is_some_and(is_within) {
+        progress.warn("files that existed for less than a minute may have expired already".to_owned());
+    }
+    if let (Selection::Since(_), Some(enabled)) = (selection, period.enabled.filter(is_within)) {
+        progress.warn(format!("the trash has only been on since {enabled}"));
+    }
+    for Found { path, .. } in selected.iter().filter(|found| found.entry.was_excluded) {
+        progress.warn(format!("{path:?} was excluded from the trash, so its contents and its exclusion do not return"));
+    }
+    period.expired.as_ref().is_some_and(is_within)
+}
+
+fn nothing_found(contents: &Contents) -> Error {
+    let reason = if !contents.entries.is_empty() {
+        "no removal matches; `cairnctl trash list` shows the times and IDs"
+    } else if contents.period.keep_s == 0 {
+        "the trash is off; `cairnctl trash set --keep 24h` protects later removals"
+    } else if contents.is_excluded || contents.above.iter().any(|found| found.entry.was_excluded) {
+        "it is excluded from the trash; look for it in a snapshot"
+    } else {
+        "it has expired, was purged, or had another path; `cairnctl trash list /` shows all removals"
+    };
+    Error::NotInTrash { path: contents.path.to_string_lossy().into_owned(), reason }
+}
+
+fn explain_change(error: Error) -> Error {
+    match error {
+        Error::Cluster(ClientError::Fs(FsError::Stale | FsError::NotFound))
+        | Error::Destination { cause: ClientError::Fs(FsError::Stale | FsError::NotFound), .. }
+        | Error::SnapshotGone => Error::TrashChanged,
+        error => error,
+    }
+}

@@ -26,6 +26,7 @@ use crate::planted_log::planted_log;
 use crate::programs::Mount;
 use crate::reader::Reader;
 use crate::request_gate::RequestGate;
+use crate::restorer::Restorer;
 use crate::sim_kernel::SimKernel;
 use crate::slow_commits::slow_commits;
 use crate::snapshot_reader::SnapshotProgram;
@@ -85,6 +86,11 @@ pub(crate) async fn run(
         Some(filesystem) if client.workload.has_contenders.load(Ordering::Relaxed) => {
             serve_contenders(&client, filesystem, seeds).await;
         }
+        Some(filesystem) if client.workload.has_restorers.load(Ordering::Relaxed) => {
+            let serving = Arc::new(Serving::new(filesystem));
+            cairn_runtime::task::spawn(Restorer::new(serving.clone(), client.workload.clone(), chance).run());
+            keep_session(&client, &serving).await;
+        }
         Some(filesystem) => {
             let mount = start_programs(&client, &filesystem, seeds, chance);
             keep_serving(&client, &mount, filesystem, chance).await;
@@ -123,6 +129,11 @@ async fn serve_contenders(client: &Client, filesystem: Arc<Filesystem>, seeds: V
         let user = User { uid, serving: serving.clone(), locks: locks.clone(), skips_gate };
         cairn_runtime::task::spawn(Contender::new(user, client.life, client.workload.clone(), seed).run());
     }
+    keep_session(client, &serving).await
+}
+
+/// Works like [`keep_serving`] for programs that use no kernel.
+async fn keep_session(client: &Client, serving: &Serving) -> Option<()> {
     loop {
         let lost = serving.core();
         let _ = lost.backend().metadata().fenced().wait_for(|fenced| *fenced).await;

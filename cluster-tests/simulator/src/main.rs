@@ -33,6 +33,7 @@ mod programs;
 mod reader;
 mod report;
 mod request_gate;
+mod restorer;
 mod revocations;
 mod run;
 mod sim_kernel;

@@ -97,6 +97,8 @@ pub(crate) struct Workload {
     pub(crate) lock_holders: Holders,
     /// Whether contenders run instead of the other programs. It must be set before the first session is opened.
     pub(crate) has_contenders: AtomicBool,
+    /// The same for the programs that restore from the trash.
+    pub(crate) has_restorers: AtomicBool,
     pub(crate) contest: Contest,
     state: Mutex<State>,
 }
@@ -163,6 +165,7 @@ impl Workload {
             locks_files: AtomicBool::new(false),
             lock_holders: Holders::default(),
             has_contenders: AtomicBool::new(false),
+            has_restorers: AtomicBool::new(false),
             contest: Contest::default(),
             state: Mutex::new(state),
         })

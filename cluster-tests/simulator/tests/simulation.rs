@@ -100,6 +100,11 @@ fn a_client_that_returns_overrules_nobody() {
 }
 
 #[test]
+fn removed_trees_return_from_the_trash_until_they_expire() {
+    plays("trash", size(3, 60, 1000), "1", &["restored tree"]);
+}
+
+#[test]
 fn a_full_quota_discards_nothing() {
     is_survived("quotas", &["full quota", "publish"]);
 }

@@ -63,6 +63,8 @@ pub(crate) enum Story {
     /// Programs take over the files, names and locks of an absent client, which then returns. No seed selects this
     /// story.
     ContestedFiles,
+    /// Programs remove and restore trees while the trash expires and leaders are killed. No seed selects this story.
+    Trash,
 }
 
 /// The stories that a seed can select without `--story`. The product must survive all of them.

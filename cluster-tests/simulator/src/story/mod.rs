@@ -23,6 +23,7 @@ mod storage_classes;
 mod streaming_writers;
 mod swapped_files;
 mod thin_links;
+mod trash;
 mod watched_names;
 mod wiped_metadata;
 mod wrong_clocks;
@@ -56,6 +57,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::SilentClient => failed_clients::silence(run),
         Story::CrashedClient => failed_clients::kill(run),
         Story::ServerOutage => server_outage::play(run),
+        Story::Trash => trash::play(run),
         Story::Quotas => quotas::play(run),
         Story::WatchedNames => watched_names::play(run),
     }

@@ -10,6 +10,7 @@ use cairn_proto::protocol::metadata::AccessRule;
 use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::help_text::examples;
 use cairn_runtime::rate_options::{self, Rates};
+use cairn_runtime::unit::{ANY_U64, Unit};
 use cairn_runtime::{address, cache_options};
 use clap::Parser;
 
@@ -64,14 +65,15 @@ pub struct Arguments {
     /// Buffer at most this many MiB of data that has been written but not yet stored in the cluster. Values below 8 are
     /// treated as 8
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Buffering")]
+    #[arg(value_parser = Unit::Mib.parser::<u64>(ANY_U64))]
     pub dirty_limit_mib: u64,
     /// Use at most this many MiB for reading ahead and for caching data that has been read
     #[arg(long, default_value_t = 96, value_name = "MIB", help_heading = "Buffering")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
+    #[arg(value_parser = Unit::Mib.parser::<u32>(1..=1 << 20))]
     pub read_memory_mib: u32,
     /// Let the kernel read this many KiB ahead, and around each page fault of a memory mapping. Requires root
     #[arg(long, default_value_t = 128, value_name = "KIB", help_heading = "Buffering")]
-    #[arg(value_parser = clap::value_parser!(u32).range(0..=16_384))]
+    #[arg(value_parser = Unit::Kib.parser::<u32>(0..=16_384))]
     pub read_ahead_kb: u32,
     /// Save changes that cannot be stored in the cluster in this local directory [default: `recovery_dir` in the
     /// configuration, or /var/lib/cairn/recovery for root and ~/.local/state/cairn/recovery for other users]
@@ -89,10 +91,11 @@ pub struct Arguments {
     pub cached_files: Option<usize>,
     /// Stop renewing leases after this many seconds without a call or an open file. 0 means never
     #[arg(long, default_value_t = limits::IDLE_AFTER.as_secs(), value_name = "SECONDS", help_heading = "Caching")]
-    #[arg(value_parser = clap::value_parser!(u64).range(..=86_400))]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(0..=86_400))]
     pub idle_after_s: u64,
     /// Fail a file system call with ETIMEDOUT after this many seconds without progress
     #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Network")]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(ANY_U64))]
     pub call_timeout_s: u64,
     /// Let applications read at most this many bytes per second, such as 200M. Reads from the kernel's page cache do
     /// not count. 0 means no limit

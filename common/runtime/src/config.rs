@@ -44,7 +44,7 @@ pub struct NodeConfig {
     #[serde(default = "default_replicas")]
     pub replicas: u8,
     /// `cairn-meta`: the retention time in seconds of a trash that has never been switched on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub trash_keep_s: Option<u64>,
 
     /// `cairn-meta`: the path of the audit log. The log records removals, renames and permission changes, and names the

@@ -87,7 +87,7 @@ pub(crate) fn read_mib<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>
     Unit::Mib.read(from, &ANY_U32).map(Some)
 }
 
-pub(crate) fn read_seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+pub(crate) fn read_seconds<'de, T: TryFrom<u64>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
     Unit::Seconds.read(from, &ANY_U32).map(Some)
 }
 
@@ -116,6 +116,7 @@ mod tests {
         };
         let plain = read("cache_mib = 1024\nsession_timeout_s = 600\ncapacity_bytes = 10000000000").unwrap();
         assert_eq!(read("cache_mib = '1G'\nsession_timeout_s = '10 min'\ncapacity_bytes = '10GB'"), Ok(plain));
+        assert_eq!(read("trash_keep_s = '1 day'").unwrap().trash_keep_s, Some(86_400));
         for wrong in ["cache_mib = -1", "cache_mib = '1 day'", "lock_timeout_s = 4294967296"] {
             let error = read(wrong).unwrap_err();
             assert!(error.contains("with a unit"), "{error}");

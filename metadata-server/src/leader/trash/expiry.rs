@@ -10,6 +10,7 @@ use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 
 use super::pressure::{Disk, Pressure, excess_entries};
+use crate::leader::cluster::members::own_disk_space;
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
@@ -29,6 +30,8 @@ pub(crate) struct TrashExpiry {
     next_survey: Duration,
     /// The bytes that must still expire according to the last examination.
     wanted_bytes: u64,
+    /// The free bytes of this server's own disk at that time.
+    metadata_free: Option<u64>,
 }
 
 impl Worker for TrashExpiry {
@@ -48,7 +51,7 @@ impl Worker for TrashExpiry {
             self.survey(context, leader, summary.bytes).await?;
         }
         let is_due = || trash::is_due(&*context.group.view(), now).map_err(broken);
-        let (batch, excess) = (tunables().garbage_batch, excess_entries(summary.entries));
+        let (batch, excess) = (tunables().garbage_batch, excess_entries(summary.entries, self.metadata_free));
         let (limit, early) = if self.wanted_bytes > 0 && summary.bytes > 0 {
             (batch, Some((TrashPressure::Space, self.wanted_bytes)))
         } else if excess > 0 {
@@ -83,6 +86,7 @@ impl TrashExpiry {
         let has_backlog = is_short && held > 0 && has_backlog(context).await?;
         self.pressure.settle(has_backlog, DELETION_TIME + pace.heartbeat_interval(), now);
         self.wanted_bytes = self.pressure.wanted_bytes(held, leader.cluster.replicas);
+        self.metadata_free = own_disk_space(context).await.map(|room| room.free_bytes);
         self.next_survey = now + Self::INTERVAL + pace.scan_pause();
         Ok(())
     }

@@ -10,6 +10,8 @@ use cairn_proto::ids::DiskId;
 
 /// The maximum number of entries.
 const MAX_ENTRIES: u64 = 10_000_000;
+/// The free space on the metadata disk that each entry requires, because a small file keeps its data there.
+const ENTRY_BYTES: u64 = 4096;
 /// The share of each disk that the trash leaves free.
 const FREE_PERCENT: u64 = 15;
 /// A round frees this much more, so that rounds are rare.
@@ -19,9 +21,10 @@ const SMALL_PERCENT: u64 = 1;
 /// A disk also keeps free what it receives in this time, but at most half of its capacity.
 const LEAD_TIME: Duration = Duration::from_secs(8);
 
-/// Returns the number of entries above the limit.
-pub(super) fn excess_entries(entries: u64) -> u32 {
-    u32::try_from(entries.saturating_sub(MAX_ENTRIES)).unwrap_or(u32::MAX)
+/// Returns the number of entries above the limit, given the free bytes of the metadata disk if they are known.
+pub(super) fn excess_entries(entries: u64, free: Option<u64>) -> u32 {
+    let limit = free.map_or(MAX_ENTRIES, |free| MAX_ENTRIES.min(free / ENTRY_BYTES));
+    u32::try_from(entries.saturating_sub(limit)).unwrap_or(u32::MAX)
 }
 
 /// The last report of a disk, in bytes.
@@ -135,8 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn ten_million_entries_fit() {
-        assert_eq!([10_000_000, 10_000_001, u64::MAX].map(excess_entries), [0, 1, u32::MAX]);
+    fn ten_million_entries_fit_unless_the_metadata_disk_is_small() {
+        for (free, limit) in [(None, 10_000_000), (Some(100 * GB), 10_000_000), (Some(1 << 30), 1 << 18)] {
+            assert_eq!([limit, limit + 1, u64::MAX].map(|entries| excess_entries(entries, free)), [0, 1, u32::MAX]);
+        }
     }
 
     #[test]

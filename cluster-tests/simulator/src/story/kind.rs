@@ -63,7 +63,7 @@ pub(crate) enum Story {
     /// Programs take over the files, names and locks of an absent client, which then returns. No seed selects this
     /// story.
     ContestedFiles,
-    /// Programs remove and restore trees while the trash expires and leaders are killed. No seed selects this story.
+    /// Programs remove and restore trees while the trash expires and leaders are killed.
     Trash,
 }
 
@@ -91,6 +91,7 @@ const DRAWN: &[Story] = &[
     Story::ServerOutage,
     Story::Quotas,
     Story::StorageClasses,
+    Story::Trash,
 ];
 
 impl Story {

@@ -49,6 +49,11 @@ impl<'a> Cursor<'a> {
         Self { file, bounds, covered: 0..0, extents: Vec::new() }
     }
 
+    /// Works like [`Self::new`] if all extents within `bounds` are known already.
+    pub(crate) fn loaded(file: File<'a>, bounds: Range<u64>, extents: Vec<Extent>) -> Self {
+        Self { file: Some(file), covered: bounds.clone(), bounds, extents }
+    }
+
     /// Loads the page that contains an offset, and returns the end of that page.
     pub(crate) async fn load(&mut self, at: u64) -> Result<u64> {
         while !self.covered.contains(&at) {

@@ -18,11 +18,8 @@ use crate::applier::Applier;
 use crate::change::{Action, Change, Content, Place, Sink};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
-use crate::file_writer::FileWriter;
 use crate::metadata::Metadata;
 use crate::progress::{Amount, Progress, Stage};
-use crate::ranges::have_same_bytes;
-use crate::step::Write;
 use crate::window::{Window, for_all};
 
 /// Fills the gaps, and returns those that another client has filled first.
@@ -188,12 +185,10 @@ impl Builder<'_> {
 /// Gives a live file a temporary name, which also keeps it alive. If that is not possible, returns the item to copy.
 async fn try_link(staging: Staging, live: InodeId, place: Place, item: Item) -> Result<Option<Item>> {
     let client = &staging.client;
-    if live == item.original.inode || has_same_data(&staging, live, place.parent, &item).await? {
-        match staging.bounded(client.link(live, place.parent, place.name)).await {
-            Ok(_) => return Ok(None),
-            Err(ClientError::Fs(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
+    match staging.bounded(client.link(live, place.parent, place.name)).await {
+        Ok(_) => return Ok(None),
+        Err(ClientError::Fs(_)) => {}
+        Err(error) => return Err(error.into()),
     }
     // This makes a client that still has the original open store its writes.
     match staging.bounded(client.attributes(item.original.inode)).await {
@@ -204,15 +199,6 @@ async fn try_link(staging: Staging, live: InodeId, place: Place, item: Item) -> 
     let current = versions(client.clone(), key.parent, key.name.clone()).await?;
     let entry = current.into_iter().find(|entry| entry.key == key).ok_or(Error::TrashChanged)?;
     Ok(Some(Item { original: entry.attributes.ok_or(Error::TrashChanged)?, entry: Some(entry), ..item }))
-}
-
-/// Compares a file with an unnamed copy of the original. Equal attributes do not justify giving it another name.
-async fn has_same_data(staging: &Staging, live: InodeId, directory: InodeId, item: &Item) -> Result<bool> {
-    let (client, tree, range) = (&staging.client, live_tree(&staging.client), 0..item.original.size);
-    let Some(entry) = item.entry.as_ref().filter(|entry| entry.kind == NodeKind::File) else { return Ok(true) };
-    let copy = FileWriter::new(client, staging.bounded(client.create_unnamed(directory, 0, 0)).await?, None);
-    copy.write(vec![Write { range: range.clone(), content: Content::Removed(entry.key.clone()) }]).await?;
-    have_same_bytes(Some((&tree, copy.file.inode)), (&tree, live), range).await
 }
 
 /// Writing a small file needs no request of its own.

@@ -9,11 +9,14 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode, NodeKind};
-use cairn_proto::protocol::trash::TrashEntry;
+use cairn_proto::protocol::trash::{TrashEntry, TrashRequest};
+use cairn_proto::typed;
 
-use super::contents::{Contents, Found, join, look_up};
+use super::contents::{Contents, Found, explain, join, look_up};
 use crate::change::Place;
+use crate::cursor::Cursor;
 use crate::error::{Error, Result};
+use crate::ranges::are_equal;
 use crate::tree::{Tree, no_directory};
 use crate::window::for_all;
 
@@ -68,7 +71,7 @@ pub(super) struct Plan {
     pub(super) items: Vec<Item>,
     /// The names that are wanted in each live directory, whether they exist or not.
     pub(super) names: BTreeMap<InodeId, Vec<Name>>,
-    /// The files that seem to have been restored already, by their originals.
+    /// The files that have been restored already, by their originals.
     pub(super) copies: HashMap<InodeId, InodeId>,
     pub(super) report: Restored,
 }
@@ -237,22 +240,36 @@ async fn original(client: &Client, contents: &Contents, path: &Path, entry: Opti
 }
 
 /// Returns the inode that has a name, and whether it counts as the wanted one. A file does if it has the same owner,
-/// size and modification time, and the same contents as far as the entry includes them.
+/// modification time and contents.
 async fn examine(client: Client, place: Place, entry: Option<TrashEntry>) -> Result<Option<(InodeId, bool)>> {
     let Some(found) = look_up(client.clone(), place.parent, place.name).await? else { return Ok(None) };
     let Some(entry) = entry.filter(|entry| entry.kind != NodeKind::Directory) else {
         return Ok(Some((found.inode, found.kind == NodeKind::Directory)));
     };
     let (tree, looks) = (live_tree(&client), |of: Attributes| (of.kind, of.uid, of.size, of.mtime, of.device));
-    let is_same = match entry.contents {
+    let is_same = match entry.contents.clone() {
         _ if found.inode == entry.inode => true,
         _ if entry.attributes.map(looks) != Some(looks(found)) => false,
         Some(target) if found.kind == NodeKind::Symlink => tree.node(&found).await? == NewNode::Symlink(target),
-        Some(bytes) => tree.read(found.inode, 0, found.size).await? == bytes,
-        // A copy is younger than the removal, unlike the file that has replaced the original.
-        None => !entry.replaced || found.btime > entry.removed,
+        _ => found.kind != NodeKind::File || has_same_bytes(&tree, &entry, &found).await?,
     };
     Ok(Some((found.inode, is_same)))
+}
+
+/// Compares a removed file with a live one of the same size. Only the data that they store differently is read.
+async fn has_same_bytes(tree: &Tree, entry: &TrashEntry, live: &Attributes) -> Result<bool> {
+    let mut from = 0;
+    while from < live.size {
+        let request = typed!(TrashRequest::Extents { entry: entry.key.clone(), from });
+        let (extents, end) = tree.client.trash(request).await.map_err(explain)?;
+        let range = from..end.min(live.size);
+        let mut removed = Cursor::loaded((tree, entry.inode), range.clone(), extents);
+        if !are_equal(&mut removed, &mut Cursor::new(Some((tree, live.inode)), range.clone()), vec![range]).await? {
+            return Ok(false);
+        }
+        from = end;
+    }
+    Ok(true)
 }
 
 /// Returns a reader of the present state.

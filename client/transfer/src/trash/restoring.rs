@@ -45,7 +45,8 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     let selected = select(&contents, options.selection);
     let since = selected.iter().map(|found| found.entry.removed).min().ok_or_else(|| nothing_found(&contents))?;
     let top = if matches!(options.selection, Selection::Id(_)) { &selected[0].path } else { &contents.path };
-    let mut plan = Plan::make(&client, &contents, &selected, top, options.to.as_deref()).await?;
+    let mut plan =
+        Plan::make(&client, &contents, &selected, top, options.to.as_deref()).await.map_err(explain_change)?;
     let expired = check_period(&contents, &selected, (top, since), options.selection, progress);
     let taken = if options.dry_run {
         check(&client, &plan).await.map(|()| HashSet::new())?

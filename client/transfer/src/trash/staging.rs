@@ -1,5 +1,5 @@
 //! The private directory in which missing names are built. It lies beside them, so that the same quotas and the same
-//! storage class apply. Restores of different names share it, and a restore removes what others have left for its names.
+//! storage class apply. Restores of different names share it, and each removes what others have left for its names.
 
 use std::collections::HashSet;
 

@@ -48,6 +48,7 @@ async fn the_trash_belongs_to_the_grant_in_which_its_directory_lies() {
         TrashRequest::Entries { directory: inner, name: None, after: None },
         TrashRequest::Entries { directory: other, name: None, after: None },
         TrashRequest::Directories { top: other, after: None },
+        TrashRequest::Extents { entry: file.clone(), from: 0 },
         TrashRequest::Xattrs { entry: file.clone(), after: None },
         TrashRequest::CopySettings { original, copy: directory },
     ] {

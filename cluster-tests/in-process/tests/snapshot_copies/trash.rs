@@ -264,7 +264,7 @@ async fn links_are_joined_across_restores_but_never_to_other_bytes() {
     let similar = scene.file(scene.site.mkdir(scene.top, "other", 0o755).await, "a", 3).await;
     scene.user.set_attributes(similar, AttributeChanges { mtime, ..AttributeChanges::default() }).await.expect("touch");
     scene.settle().await;
-    scene.attempt(TREE, to("/top/other")).await.expect("restore");
+    assert_eq!(scene.attempt(TREE, to("/top/other")).await.expect("restore").taken, [Path::new("/top/other/a")]);
     assert!(scene.has_data("/top/other", "b", 1).await);
 }
 

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::Timestamp;
+use crate::extent::Extent;
 use crate::ids::InodeId;
 use crate::name::Name;
 use crate::protocol::attributes::{Attributes, NodeKind};
@@ -114,6 +115,13 @@ pub enum TrashRequest {
         /// The copy.
         copy: InodeId,
     },
+    /// Reads a page of the extents of a file.
+    Extents {
+        /// An entry of the file.
+        entry: TrashKey,
+        /// The offset at which the page begins.
+        from: u64,
+    },
 }
 
 crate::requests! {
@@ -122,6 +130,7 @@ crate::requests! {
     V5 Directories -> (Vec<TrashDirectory>, Option<InodeId>): { Directories(page, next) => (page, next) }
     V5 Entries -> (Vec<TrashEntry>, Option<TrashKey>): { Entries(page, next) => (page, next) }
     V5 Xattrs -> (Vec<(Bytes, Bytes)>, bool): { Xattrs(page, more) => (page, more) }
+    V5 Extents -> (Vec<Extent>, u64): { Extents(page, end) => (page, end) }
     V5 CopySettings -> (): { Done => () }
 }
 
@@ -138,6 +147,8 @@ pub enum TrashReply {
     Entries(Vec<TrashEntry>, Option<TrashKey>),
     /// A page of names and values that includes the ACLs and is ordered by name, and whether more follow.
     Xattrs(Vec<(Bytes, Bytes)>, bool),
+    /// A page of extents, and the offset up to which it is complete.
+    Extents(Vec<Extent>, u64),
 }
 
 /// An administrator's request about the trash. Changes need feature level 8.

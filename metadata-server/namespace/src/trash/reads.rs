@@ -19,6 +19,7 @@ use super::index;
 use crate::ancestry::{self, Step};
 use crate::fault::{Fault, corrupt};
 use crate::feature_level::{Feature, Features};
+use crate::file_map;
 use crate::keys::{self, KeyFields, Table, VOLUME};
 use crate::read::{self, Direction};
 use crate::records::{self, DirectorySettings, Inode, Opaque, StoredExtent, TrashedInode, TrashedName};
@@ -42,6 +43,7 @@ pub fn answer(
         }
         TrashRequest::Entries { directory, name, after } => subtree.entries(*directory, name.as_ref(), after.as_ref()),
         TrashRequest::Xattrs { entry, after } => subtree.xattrs(entry, after.as_deref()),
+        TrashRequest::Extents { entry, from } => subtree.extents(entry, *from),
         TrashRequest::CopySettings { .. } => Err(FsError::Invalid.into()),
     })
 }
@@ -191,6 +193,27 @@ impl<'v> Subtree<'v> {
             was_excluded: trashed.was_excluded,
             contents: if is_readable && !may_be_buffered { contents(self.view, id, &inode)? } else { None },
         })
+    }
+
+    fn extents(&mut self, key: &TrashKey, from: u64) -> Result<TrashReply, Fault> {
+        let (id, trashed) = self.find(key)?.ok_or(FsError::Stale)?;
+        let inode = match trashed.saved {
+            Some(saved) => read::regular(saved)?,
+            None => read::file(self.view, id)?,
+        };
+        let (mut page, mut bytes, mut end) = (Vec::new(), 0, u64::MAX);
+        file_map::visit(self.view, id, &inode, (from, u64::MAX), &mut |extent| {
+            if is_full(page.len(), bytes) {
+                end = extent.offset;
+                return ControlFlow::Break(());
+            }
+            if let ExtentContent::Inline(inline) = &extent.content {
+                bytes += inline.len();
+            }
+            page.push(extent);
+            ControlFlow::Continue(())
+        })?;
+        Ok(TrashReply::Extents(page, end))
     }
 
     fn xattrs(&mut self, key: &TrashKey, after: Option<&[u8]>) -> Result<TrashReply, Fault> {

@@ -85,6 +85,7 @@ impl Check<'_> {
                     TrashRequest::Period(_)
                     | TrashRequest::Directories { .. }
                     | TrashRequest::Entries { .. }
+                    | TrashRequest::Extents { .. }
                     | TrashRequest::Xattrs { .. } => Ok(()),
                 }
             }

@@ -14,6 +14,9 @@ use clap::Subcommand;
 
 use crate::error::ControlError;
 
+/// The exit code of a restore or a purge that has not achieved all that was asked for.
+const INCOMPLETE: u8 = 4;
+
 /// `cairnctl trash …`
 #[derive(Subcommand)]
 pub(crate) enum TrashCommand {
@@ -41,18 +44,20 @@ pub(crate) enum TrashCommand {
     ]))]
     Restore(restore::RestoreArguments),
     /// Destroy all removed files at and below a path. This cannot be undone.
+    ///
+    /// The exit code is 4 if a file remains, because it is open or has another name.
     #[command(after_help = examples(&[("Destroy all versions of a removed file", "cairnctl trash purge /home/key")]))]
     Purge(purge::PurgeArguments),
 }
 
 /// Runs a `trash` command.
 pub(crate) async fn run(command: &TrashCommand) -> Result<ExitCode, ControlError> {
-    match command {
-        TrashCommand::Restore(arguments) => return restore::run(arguments).await,
-        TrashCommand::Set(arguments) => settings::set(arguments).await?,
-        TrashCommand::Exclude(arguments) => settings::exclude(arguments).await?,
-        TrashCommand::List(arguments) => list::run(arguments).await?,
-        TrashCommand::Purge(arguments) => purge::run(arguments).await?,
-    }
-    Ok(ExitCode::SUCCESS)
+    let is_complete = match command {
+        TrashCommand::Set(arguments) => settings::set(arguments).await.map(|()| true),
+        TrashCommand::Exclude(arguments) => settings::exclude(arguments).await.map(|()| true),
+        TrashCommand::List(arguments) => list::run(arguments).await.map(|()| true),
+        TrashCommand::Restore(arguments) => restore::run(arguments).await,
+        TrashCommand::Purge(arguments) => purge::run(arguments).await,
+    }?;
+    Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
 }

@@ -29,7 +29,7 @@ pub(crate) struct PurgeArguments {
     /// An existing or a removed path, on a mount or from the cluster's root. Required unless `--id` is given.
     #[arg(required_unless_present = "id")]
     path: Option<ClusterPath>,
-    /// Destroy only the file or the tree with this ID from `cairnctl trash list` [default: all]
+    /// Destroy only the entry with this ID, and all that was ever removed below it [default: all]
     #[arg(long)]
     id: Option<u64>,
     /// Show how much would be destroyed, and change nothing.
@@ -50,8 +50,9 @@ struct PurgedView {
     remaining_files: u64,
 }
 
+/// Returns whether no file outlasts the purge.
 #[boxed(?Send)]
-pub(super) async fn run(arguments: &PurgeArguments) -> Result<(), ControlError> {
+pub(super) async fn run(arguments: &PurgeArguments) -> Result<bool, ControlError> {
     let mut configs = arguments.options.load()?;
     let admin = configs.admin.take().ok_or_else(|| refusal("only an administrator can; specify --config FILE"))?;
     let admin = connect(&admin.identity, admin.metadata)?;
@@ -66,7 +67,7 @@ pub(super) async fn run(arguments: &PurgeArguments) -> Result<(), ControlError> 
         text += &format!("\n{files} another name, possibly in the trash, so that data remains");
     }
     output::show_as(&view, arguments.options.json, text);
-    Ok(())
+    Ok(view.remaining_files == 0)
 }
 
 async fn purge(arguments: &PurgeArguments, site: &Site, admin: &AdminClient) -> Result<PurgedView, ControlError> {

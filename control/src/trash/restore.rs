@@ -1,7 +1,6 @@
 //! `cairnctl trash restore`.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_admin::cluster_report::{quantity, some_of};
@@ -19,9 +18,6 @@ use crate::snapshots::copies::configs::ClientOptions;
 use crate::snapshots::copies::display::with_progress;
 use crate::snapshots::copies::site::Site;
 use crate::snapshots::interval;
-
-/// The exit code of a restore whose result may lack something.
-const INCOMPLETE: u8 = 4;
 
 /// `cairnctl trash restore`
 #[derive(Args)]
@@ -126,8 +122,9 @@ impl RestoredView {
     }
 }
 
+/// Returns whether the result is known to be complete.
 #[boxed(?Send)]
-pub(super) async fn run(arguments: &RestoreArguments) -> Result<ExitCode, ControlError> {
+pub(super) async fn run(arguments: &RestoreArguments) -> Result<bool, ControlError> {
     let since = arguments.since.map(|seconds| Selection::Since(Duration::from_secs(seconds)));
     let (selection, dry_run) = (arguments.id.map(Selection::Id).or(since).unwrap_or_default(), arguments.dry_run);
     let view = Site::with(arguments.options.load()?, None, async |site| {
@@ -149,7 +146,7 @@ pub(super) async fn run(arguments: &RestoreArguments) -> Result<ExitCode, Contro
     .await
     .map_err(|error| ControlError::failed("cannot restore from the trash", error))?;
     output::show_as(&view, arguments.options.json, view.text());
-    Ok(if view.complete { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
+    Ok(view.complete)
 }
 
 #[cfg(test)]

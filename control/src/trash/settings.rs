@@ -1,6 +1,6 @@
 //! `cairnctl trash set` and `exclude`, which decide what the trash keeps.
 
-use cairn_admin::cluster_report::{TrashView, retention};
+use cairn_admin::cluster_report::retention;
 use cairn_proto::ids::InodeId;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::trash::{MAX_KEEP_S, TrashAdminRequest};
@@ -60,12 +60,11 @@ pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
     let (client, keep_s) = (arguments.listing.target.client()?, arguments.keep);
     let mut leader = Leader::find(&client).await?;
     leader.request("configure the trash", &typed!(TrashAdminRequest::Set { keep_s })).await?;
-    let summary = leader.request("report the trash", &typed!(TrashAdminRequest::Summary)).await?;
     let text = match keep_s {
         0 => "the trash is off: removals are final, and what it holds is being destroyed".to_owned(),
         _ => format!("the trash keeps removed files for {}", retention(keep_s)),
     };
-    output::show_as(&TrashView::of(&summary), arguments.listing.json, text);
+    output::show_as(&serde_json::json!({ "keep_s": keep_s }), arguments.listing.json, text);
     Ok(())
 }
 

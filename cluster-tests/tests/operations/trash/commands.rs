@@ -16,6 +16,7 @@ fn listed(cluster: &DevCluster, path: &str) -> Vec<Value> {
 fn a_removed_tree_is_listed_restored_and_purged() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     cluster.assert_prints(&["status"], "\ntrash     off");
+    cluster.assert_prints(&["trash", "list"], "it is off");
     assert_eq!(cluster.json(&["trash", "set", "--keep", "2 days"])["keep_s"], 172_800);
     let (mount, tree) = (cluster.mount(1), cluster.mount(1).join("tree"));
     populate(&tree);
@@ -40,7 +41,7 @@ fn a_removed_tree_is_listed_restored_and_purged() {
     // A removed file exists until its client has released it, and a purge would report that.
     settle(&cluster, &mount);
     assert_eq!(cluster.json(&["trash", "purge", "/", "--dry-run"])["entries"], entries);
-    assert_eq!(cluster.json(&["trash", "purge", "/tree/linked"])["remaining_files"], 1);
+    assert_eq!(cluster.output(&["trash", "purge", "/tree/linked"]).status.code(), Some(4), "it has another name");
     assert_eq!(cluster.json(&["trash", "purge", "/tree"])["remaining_files"], 0);
     cluster.assert_prints(&["trash", "list"], "holds no removals");
     cluster.assert_refused(&["trash", "purge", "/tree"], "nothing matches");
@@ -86,6 +87,7 @@ fn excluded_directories_and_the_work_of_a_rollback_leave_no_entries() {
     cluster.assert_prints(&["trash", "exclude", "/scratch"], "removals below /scratch are final");
     assert_eq!(cluster.json(&["trash", "exclude"])[0]["path"], "/scratch");
     remove_synced(&mount.join("scratch/a"));
+    cluster.assert_prints(&["trash", "list", "/scratch/a"], "is excluded");
     cluster.administer(&["snapshot", "create", "/site", "first"]);
     run(&mut shell(&mount, "mv site/old site/new"));
     cluster.administer(&["snapshot", "rollback", "/site", "first"]);

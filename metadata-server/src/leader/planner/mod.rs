@@ -44,7 +44,7 @@ pub(crate) async fn plan(context: &Context, leader: &Leader, actions: Vec<Action
     let trash = leader.trash_bytes.load(Relaxed);
     if let Some(reason) = outcome.refusal.as_mut().filter(|_| trash > 0) {
         *reason +=
-            &format!(". The data includes {} of removed files; `cairnctl trash purge /` destroys them", bytes(trash));
+            &format!(". The trash holds {}; if that is enough, `cairnctl trash purge /` destroys it", bytes(trash));
     }
     Ok(outcome)
 }

@@ -63,7 +63,11 @@ impl Worker for TrashExpiry {
         };
         // Without a quorum, each retry would leave a command in the log, and all of them would destroy entries later.
         context.group.linearize().await?;
-        let outcome = context.propose(Action::ChangeTrash(TrashChange::Expire { now, limit, early })).await?;
+        let outcome = context.propose(Action::ChangeTrash(TrashChange::Expire { now, limit, early })).await;
+        // A command that has failed may still be applied.
+        let outcome = outcome.inspect_err(|_| {
+            self.pressure.note_released(std::mem::take(&mut self.wanted_bytes), context.clock.monotonic());
+        })?;
         let Outcome::TrashExpired { entries, bytes } = outcome else { return Err(unexpected(&outcome).into()) };
         self.pressure.note_released(bytes, context.clock.monotonic());
         self.wanted_bytes = self.wanted_bytes.saturating_sub(bytes);
@@ -81,9 +85,9 @@ impl TrashExpiry {
     async fn survey(&mut self, context: &Context, leader: &Leader, held: u64) -> Result<(), ServiceError> {
         let (now, pace) = (context.clock.monotonic(), leader.chunk_servers.pace());
         self.pressure.observe(disks(context, leader)?, now);
-        let is_short = self.pressure.is_short();
-        leader.collection.is_urgent.store(is_short, Relaxed);
-        let has_backlog = is_short && held > 0 && has_backlog(context).await?;
+        let is_yielding = self.pressure.is_short() && (held > 0 || self.pressure.is_releasing());
+        leader.collection.is_urgent.store(is_yielding, Relaxed);
+        let has_backlog = is_yielding && has_backlog(context).await?;
         self.pressure.settle(has_backlog, DELETION_TIME + pace.heartbeat_interval(), now);
         self.wanted_bytes = self.pressure.wanted_bytes(held, leader.cluster.replicas);
         self.metadata_free = own_disk_space(context).await.map(|room| room.free_bytes);

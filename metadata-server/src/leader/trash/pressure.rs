@@ -20,6 +20,8 @@ const MARGIN_PERCENT: u64 = 2;
 const SMALL_PERCENT: u64 = 1;
 /// A disk also keeps free what it receives in this time, but at most half of its capacity.
 const LEAD_TIME: Duration = Duration::from_secs(8);
+/// The longest wait for a backlog of garbage collection, which other work may never let end.
+const MAX_WAIT: Duration = Duration::from_secs(300);
 
 /// Returns the number of entries above the limit, given the free bytes of the metadata disk if they are known.
 pub(super) fn excess_entries(entries: u64, free: Option<u64>) -> u32 {
@@ -93,9 +95,13 @@ impl Pressure {
     /// Forgets the releases that are `delay` old. A backlog postpones this, unless a disk cannot wait.
     pub(super) fn settle(&mut self, has_backlog: bool, delay: Duration, now: Duration) {
         self.backlog = if has_backlog { Some(now) } else { self.backlog.filter(|last| now < *last + delay) };
-        if self.backlog.is_none() || self.disks.values().any(|(disk, _)| disk.free < disk.critical()) {
-            self.released.retain(|(at, _)| now < *at + delay);
-        }
+        let may_wait = self.backlog.is_some() && self.disks.values().all(|(disk, _)| disk.free >= disk.critical());
+        let delay = if may_wait { MAX_WAIT } else { delay };
+        self.released.retain(|(at, _)| now < *at + delay);
+    }
+
+    pub(super) fn is_releasing(&self) -> bool {
+        !self.released.is_empty()
     }
 
     /// Returns how many of the `held` bytes of files must expire now.
@@ -106,12 +112,10 @@ impl Pressure {
             // The replicas of a file are spread over all disks in proportion to their capacity.
             let share = u128::from(disk.capacity) * u128::from(replicas);
             let bytes = u64::try_from(u128::from(missing) * total / share.max(1)).unwrap_or(u64::MAX).max(missing);
-            if disk.free < disk.critical() {
-                // Clones free nothing, so a round must also grow with the trash.
-                bytes.max(held / 4).saturating_sub(released).min(held)
-            } else {
-                bytes.saturating_sub(released).min(held.saturating_sub(disk.percent(SMALL_PERCENT)))
-            }
+            // Clones free nothing, so once repairs have stopped, a round also grows with the trash.
+            let least = if disk.free < floor(disk.capacity) { held / 4 } else { 0 };
+            let spared = if disk.free < disk.critical() { 0 } else { disk.percent(SMALL_PERCENT) };
+            bytes.max(least).saturating_sub(released).min(held.saturating_sub(spared))
         });
         wanted.max().unwrap_or(0)
     }
@@ -146,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_fullest_disk_decides_how_much_expires() {
-        assert_eq!([15, 14, 7, 6].map(|free| with_free(free).wanted_bytes(400 * GB, 3) / GB), [0, 6, 20, 100]);
+        assert_eq!([15, 14, 5, 4].map(|free| with_free(free).wanted_bytes(400 * GB, 3) / GB), [0, 6, 24, 100]);
         assert_eq!(Pressure::default().wanted_bytes(400 * GB, 3), 0, "no disk has reported");
     }
 
@@ -158,10 +162,10 @@ mod tests {
 
     #[test]
     fn a_round_waits_for_the_last_one() {
-        for (free, backlog_s, next_s) in [(14, 0, 4), (14, 100, 104), (6, 100, 4)] {
+        for (free, backlog_s, next_s) in [(14, 0, 4), (14, 100, 104), (14, 400, 300), (6, 100, 4)] {
             let mut pressure = with_free(free);
             pressure.note_released(pressure.wanted_bytes(50 * GB, 3), Duration::ZERO);
-            let next = (1..200).find(|second| {
+            let next = (1..500).find(|second| {
                 pressure.settle(*second <= backlog_s, DELAY, Duration::from_secs(*second));
                 pressure.wanted_bytes(40 * GB, 3) > 0
             });

@@ -77,8 +77,16 @@ pub(crate) async fn diff_since(old: Option<&Tree>, new: &Tree) -> Result<Vec<Dif
         let path = new_places.get(&inode).map_or_else(|| b".".to_vec(), |place| path(place, &new_places));
         differences.push(Difference { old: None, new: Some(path), kind, is_modified: true, inode, links: Some(links) });
     }
-    differences.sort_by_cached_key(|one| (one.new.clone().or(one.old.clone()), one.new.is_some(), one.is_modified));
+    sort(&mut differences);
     Ok(differences)
+}
+
+/// Orders differences by path. At one path, a removal comes first and a modification last.
+pub(crate) fn sort(differences: &mut [Difference]) {
+    fn key(one: &Difference) -> (Option<&Vec<u8>>, bool, bool) {
+        (one.new.as_ref().or(one.old.as_ref()), one.new.is_some(), one.is_modified)
+    }
+    differences.sort_unstable_by(|one, other| key(one).cmp(&key(other)));
 }
 
 pub(crate) fn path(place: &Place, places: &HashMap<InodeId, Place>) -> Vec<u8> {

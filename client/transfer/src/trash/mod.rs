@@ -16,3 +16,4 @@ pub use listing::{Purge, Removal, list, select_for_purge};
 pub use plan::Restored;
 pub use removals::Selection;
 pub use restoring::{Options, restore};
+pub(crate) use staging::STAGING;

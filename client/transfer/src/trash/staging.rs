@@ -19,7 +19,7 @@ use crate::target::PRIVATE_DIRECTORY;
 use crate::window::for_all;
 
 /// The name of the directory. Removals below it bypass the trash.
-pub(super) const STAGING: &str = ".cairn-restoring";
+pub(crate) const STAGING: &str = ".cairn-restoring";
 
 /// One run's use of the staging directories.
 #[derive(Clone)]

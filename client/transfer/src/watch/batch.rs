@@ -3,11 +3,10 @@
 use std::collections::HashMap;
 
 use cairn_client::api::Client;
-use cairn_proto::protocol::metadata::NodeKind;
-use cairn_proto::protocol::publication::UPLOADS_DIRECTORY;
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 
 use super::position::{Point, Position};
+use super::unfinished;
 use crate::diff::{Difference, diff_since, path};
 use crate::error::Result;
 use crate::tree::Tree;
@@ -26,8 +25,9 @@ pub struct Batch {
 impl Batch {
     pub(super) async fn up_to(client: &Client, position: &Position, end: &Point) -> Result<Self> {
         let old = position.done.as_ref().map(|done| Tree::new(client, done.id, position.top)).transpose()?;
-        let mut differences = diff_since(old.as_ref(), &Tree::new(client, end.id, position.top)?).await?;
-        differences.retain_mut(remains_without_uploads);
+        let new = Tree::new(client, end.id, position.top)?;
+        let mut differences = diff_since(old.as_ref(), &new).await?;
+        unfinished::omit(&mut differences, old.as_ref().unwrap_or(&new), &new).await?;
 
         let mut places = HashMap::new();
         Tree::new(client, end.id, position.owner)?.find_ancestors([position.top].into(), &mut places).await?;
@@ -39,18 +39,4 @@ impl Batch {
         let id = format!("{}-{}", old.map_or(0, |old| old.snapshot.0), end.uuid);
         Ok(Self { id, snapshot, differences })
     }
-}
-
-/// Removes the paths of unfinished S3 uploads from a difference, and returns whether it still has a path.
-fn remains_without_uploads(difference: &mut Difference) -> bool {
-    let is_hidden = |path: &Vec<u8>| path.split(|byte| *byte == b'/').any(|name| name == UPLOADS_DIRECTORY.as_bytes());
-    // A renamed directory stands for its entries, and a modified file for its other names, so these stay as they are.
-    if difference.kind != NodeKind::Directory {
-        if difference.links > Some(1) {
-            return true;
-        }
-        difference.old.take_if(|path| is_hidden(path));
-        difference.new.take_if(|path| is_hidden(path));
-    }
-    !difference.old.iter().chain(&difference.new).all(is_hidden)
 }

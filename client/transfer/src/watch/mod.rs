@@ -5,6 +5,7 @@ mod error;
 mod feed;
 mod position;
 mod source;
+mod unfinished;
 
 pub use batch::Batch;
 pub use error::WatchError;

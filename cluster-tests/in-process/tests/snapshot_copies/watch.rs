@@ -218,6 +218,22 @@ async fn uploads_and_the_snapshots_of_transfers_are_skipped_and_a_rollback_is_a_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_tree_is_added_only_when_it_is_complete() {
+    let site = Site::start().await;
+    let top = add(&site, ROOT, "top").await;
+    add(&site, add(&site, top, "other").await, "b").await;
+    let mut feed = begin(&site.copier, "/top", administered(&site)).await;
+    let staging = add(&site, top, ".cairn-restoring").await;
+    let tree = add(&site, staging, "tree").await;
+    assert_eq!(next(&mut feed).await, [""; 0]);
+    for (from, to, text) in [(staging, top, "tree"), (top, tree, "other")] {
+        site.user.rename(caller(), (from, name(text)), (to, name(text)), RenameMode::Replace).await.expect("rename");
+    }
+    add(&site, tree, "a").await;
+    assert_eq!(next(&mut feed).await, ["other>", "other/b>", ">tree", ">tree/a", ">tree/other", ">tree/other/b"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_certificate_serves_eight_watchers_that_all_lag_differently() {
     let site = Site::start().await;
     let top = add(&site, ROOT, "top").await;

@@ -59,7 +59,8 @@ impl Mirror {
 async fn a_mirror_equals_the_directory_after_random_changes_and_crashes() {
     let (site, cursor, mut mirror) = (Site::start().await, Cursor::default(), Mirror::default());
     let (top, outside) = (site.directory("/top").await, site.directory("/outside").await);
-    let directories = vec![top.inode(), top.inode(), outside.inode()];
+    let hidden = site.mkdir(top.inode(), ".cairn-restoring", 0o700).await;
+    let directories = vec![top.inode(), top.inode(), outside.inode(), hidden];
     let mut changes = RandomChanges { rng: Seed::new("watch_mirror").rng(0), directories };
     let options = Options { store: Some(&cursor), initial: true, ..administered(&site) };
     let (rounds, operations) = (size(15, 100, 100), size(50, 100, 1000));
@@ -92,7 +93,7 @@ async fn a_mirror_equals_the_directory_after_random_changes_and_crashes() {
     }
     let mut expected = site.walk_live(&top).await.0;
     run(None, None).await;
-    expected.remove(&b"."[..]);
+    expected.retain(|path, _| path != b"." && !path.starts_with(b".cairn-restoring"));
     for (path, found) in &expected {
         let mirrored = mirror.paths.get(path).map(|inode| &mirror.inodes[inode]);
         assert_eq!(mirrored, Some(&describe(found.attributes)), "{}", path.escape_ascii());

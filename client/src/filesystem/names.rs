@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, Mutation, NewNode, NodeKind, RenameMode, TakenFor};
+use cairn_proto::protocol::metadata::{Attributes, Mutation, NewNode, NodeKind, OpenMode, RenameMode, TakenFor};
 use cairn_proto::typed;
 
 use super::Caller;
@@ -16,6 +16,7 @@ use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
+use crate::open_files::FileInner;
 
 component! {
     /// Changes directory entries.
@@ -78,23 +79,54 @@ impl Names {
     /// Removes a directory entry that does not refer to a directory.
     pub async fn unlink(&self, caller: Caller, parent: InodeId, name: Name) -> Result<(), ClientError> {
         let last = self.cache.try_lookup(parent, &name).and_then(Result::ok).filter(|attributes| attributes.links == 1);
-        self.policy.submit_expecting(caller.request, Mutation::Unlink { parent, name }, Vec::new()).await?;
+        let mut stored = self.stored_file(caller, parent, &name);
+        loop {
+            let (mutation, expected) =
+                (Mutation::Unlink { parent, name: name.clone() }, Vec::from_iter(stored.clone()));
+            match self.policy.submit_expecting(caller.request, mutation, expected).await {
+                Ok(_) => break,
+                // A directory has taken the name, and the caller must get the usual error.
+                Err(ClientError::Fs(FsError::Stale)) if stored.is_some() => stored = None,
+                Err(error) => return Err(error),
+            }
+        }
         if let Some(gone) = last {
-            self.discard_if_unused(gone.inode);
+            self.discard_if_unused(gone.inode, stored.is_some());
             self.cache.unlinked().add(gone);
         }
         Ok(())
     }
 
+    /// Returns the file with this name if its writes are all stored and only an idle registration for writing remains.
+    /// The trash would otherwise take the registration as a sign that the file may be incomplete.
+    fn stored_file(&self, caller: Caller, parent: InodeId, name: &Name) -> Option<TakenFor> {
+        let inode = self.shared.leases.lock().guess(parent, name)?;
+        let file = self.shared.files.get(inode)?;
+        let is_idle = {
+            let mut inner = file.lock();
+            let writing = inner.registration(OpenMode::Write);
+            writing.registered && writing.references == 0 && is_stored(&inner)
+        };
+        (is_idle && !self.shared.files.losses.concerns(inode, caller.user())).then(|| TakenFor {
+            parent,
+            name: name.clone(),
+            inode,
+        })
+    }
+
     /// Discards the dirty data of a file whose last name has been removed. The data is discarded only if no application
     /// on any client has the file open. This condition ensures that the data can never be read.
-    fn discard_if_unused(&self, inode: InodeId) {
+    fn discard_if_unused(&self, inode: InodeId, was_stored: bool) {
         let Some(file) = self.shared.files.get(inode) else { return };
         {
             let mut inner = file.lock();
             // An open that starts after this check cannot read the incomplete data, because it finds that the file is
             // gone ([`OpenReference::came_too_late`]).
             if inner.is_open() || !inner.exclusive_lease.is_unseen(&self.shared.leases.time()) {
+                return;
+            }
+            // The removal has declared the file complete, so a write that raced with it must reach the trash.
+            if was_stored && !is_stored(&inner) {
                 return;
             }
             // The client keeps the attributes that applications last saw. Otherwise applications could get the
@@ -181,4 +213,9 @@ impl Names {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Unlike `is_clean`, this ignores synced writes that wait to be combined into a block.
+fn is_stored(file: &FileInner) -> bool {
+    file.dirty.owed_bytes() == 0 && file.pending.is_none()
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::ids::{CommitSequence, InodeId, SessionId};
 use cairn_proto::name_rules;
 use cairn_proto::tunables::tunables;
 
@@ -40,6 +40,8 @@ pub(crate) struct State<'t, 'base> {
     pub(crate) charges: Charges,
     /// Whether the current operation is part of a batch, which means that a client has already acknowledged it.
     pub(crate) is_in_batch: bool,
+    /// The sender of the current unlink, if it has stored all its writes to the file.
+    pub(crate) idle_writer: Option<SessionId>,
     /// The extents that the leader has found for the command's copy out of a snapshot.
     pub(crate) source_extents: Option<Rc<SourceExtents>>,
     /// The cached result of [`Self::usage_stage`].
@@ -72,6 +74,7 @@ impl<'t, 'base> State<'t, 'base> {
             affected: AffectedInodes::default(),
             charges: Charges::default(),
             is_in_batch: false,
+            idle_writer: None,
             source_extents: None,
             usage_stage: None,
             cluster: None,
@@ -113,6 +116,7 @@ impl<'t, 'base> State<'t, 'base> {
             affected: AffectedInodes::default(),
             charges: Charges::default(),
             is_in_batch: self.is_in_batch,
+            idle_writer: None,
             source_extents: self.source_extents.clone(),
             usage_stage: self.usage_stage,
             cluster: self.cluster,

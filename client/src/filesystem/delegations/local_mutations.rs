@@ -74,7 +74,7 @@ impl Delegations {
             // The release of an open file can always be logged, because it cannot fail and other clients cannot observe
             // when it happens.
             Mutation::Release { opens } => {
-                let touches = opens.iter().map(|(inode, _)| *inode).collect();
+                let touches: Vec<_> = opens.iter().map(|(inode, _)| *inode).collect();
                 (touches, MutationResult::Done, ChangeEffects::default(), None)
             }
             _ => {
@@ -90,7 +90,10 @@ impl Delegations {
         }
         // If the operation is lost, its user must learn of that.
         let user = if let Mutation::Create { uid, .. } = mutation { Some(*uid) } else { user() };
-        let operation = LoggedOperation { time: now, inode: made, user, mutation: mutation.clone() };
+        let is_stored =
+            matches!(mutation, Mutation::Unlink { .. }) && expected.iter().any(|file| touches.contains(&file.inode));
+        let inode = made.or(is_stored.then_some(LoggedOperation::ALL_STORED));
+        let operation = LoggedOperation { time: now, inode, user, mutation: mutation.clone() };
         let (number, first) = log.append(Waiting { operation, touches, answer_to: None });
         if matches!(mutation, Mutation::Create { open: Some(OpenMode::Write), .. }) {
             log.new_files.extend(made.map(|file| (file, number)));

@@ -424,3 +424,24 @@ async fn a_restore_needs_no_more_requests_than_a_clone() {
     eprintln!("{count} files: {of_restore} requests for the restore, {of_clone} for a clone");
     assert!(of_restore <= of_clone);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_is_removed_right_after_its_close_is_complete_if_it_was_synced() {
+    // The client removes a file from a new directory locally. The smaller file is synced inline.
+    for (is_new, bytes, is_synced) in
+        [(true, BYTES, true), (false, BYTES, true), (true, 8 << 10, true), (true, BYTES, false), (false, BYTES, false)]
+    {
+        let scene = Scene::new().await;
+        scene.walk(TREE).await;
+        scene.settle().await;
+        let parent = if is_new { scene.site.mkdir(scene.tree, "new", 0o755).await } else { scene.tree };
+        scene.site.write(parent, "a", 0, data(1, bytes)).await;
+        if is_synced {
+            scene.user.sync().await.expect("sync");
+        }
+        scene.unlink(parent, "a").await;
+        let restored = scene.attempt(TREE, Options::default()).await.expect("restore");
+        let is_whole = restored.bytes == bytes as u64;
+        assert!(restored.is_complete() == is_synced && (is_whole || !is_synced), "{is_new}, {bytes}: {restored:?}");
+    }
+}

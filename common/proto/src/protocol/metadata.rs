@@ -84,7 +84,7 @@ pub enum MetadataRequest {
         /// For each name in the mutation that the client's kernel has cached as a directory, the directory that the
         /// kernel expects. If one of these names now refers to another directory, the mutation fails with `Stale` and
         /// changes nothing. It also fails with `Stale` if one of these names is the target of a rename and no longer
-        /// exists.
+        /// exists. For an `Unlink`, an item names a file for which `LoggedOperation::ALL_STORED` holds.
         taken_for: Vec<TakenFor>,
     },
     /// Performs a linearizable read.

@@ -437,7 +437,7 @@ pub struct LoggedOperation {
     /// The time of the mutation as applications saw it, capped at the leader's clock.
     pub time: Timestamp,
     /// The number of the inode that the mutation creates or [fills](Self::is_contents), from a range that the session
-    /// has reserved.
+    /// has reserved. An `Unlink` may have [`Self::ALL_STORED`].
     pub inode: Option<InodeId>,
     /// The user who performed the mutation, if that is known.
     pub user: Option<u32>,
@@ -447,6 +447,10 @@ pub struct LoggedOperation {
 }
 
 impl LoggedOperation {
+    /// States that the sender of an `Unlink` has closed the file and stored all its writes, although it is still
+    /// registered as a writer. No inode has this number, so older servers and clients ignore it.
+    pub const ALL_STORED: InodeId = InodeId(u64::MAX);
+
     /// Returns whether the operation stores the first data or attributes of a file that the same batch creates. It is
     /// then the client's only copy of them, and succeeds exactly if the create does.
     pub fn is_contents(&self) -> bool {

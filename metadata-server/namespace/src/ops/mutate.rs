@@ -84,6 +84,11 @@ pub(crate) fn mutate(
         }
         for taken in conditions.taken_for {
             check_expected_dentry(own, mutation, taken)?;
+            if let Mutation::Unlink { parent, name } = mutation
+                && read::entry(own.view(), *parent, name.as_bytes())?.is_some_and(|entry| entry.inode == taken.inode)
+            {
+                own.idle_writer = Some(stamp.session);
+            }
         }
         let result = match claimed::has_any(own.view(), stamp.session)? {
             false => perform(own, stamp.session, mutation, None, conditions.keep_open)?,
@@ -333,6 +338,7 @@ fn perform_logged(
     keep_open: Option<&[SessionId]>,
 ) -> Result<MutationResult, Fault> {
     let LoggedOperation { mutation, inode, .. } = operation;
+    state.idle_writer = (*inode == Some(LoggedOperation::ALL_STORED)).then_some(session);
     let is_created = mutation.inode().is_some_and(|file| state.affected.created.contains(&file));
     if operation.is_contents() && !is_created && state.features()?.has(Feature::CheckedContents) {
         return Err(FsError::Stale.into());

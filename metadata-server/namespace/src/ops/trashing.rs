@@ -12,7 +12,7 @@ use crate::read::{self, Direction};
 use crate::records::{self, DirectorySettings, Inode, Opaque, Open, TrashedInode, TrashedName};
 use crate::restores::settings_of;
 use crate::state::State;
-use crate::storage::{ReadView, StorageError};
+use crate::storage::StorageError;
 use crate::trash::{exclusion, index};
 
 /// Records that an inode loses a name. `inode` still counts that link, and a directory still has its settings.
@@ -41,7 +41,7 @@ pub(super) fn name_removed(
     if entries == 0 {
         return Ok(());
     }
-    let is_complete = !inode.is_file() || !may_have_buffered_writes(state.view(), id)?;
+    let is_complete = !inode.is_file() || !may_have_buffered_writes(state, id)?;
     let complete = is_complete.then_some(inode.data_version);
     let trashed = TrashedInode { entries, last_parent: parent, complete, was_excluded, settings, saved: None };
     state.put(keys::trash_inode(id), &trashed);
@@ -65,10 +65,11 @@ pub(super) fn name_removed(
 
 /// A client of any release buffers writes only while it is registered as a writer. A delegated create registers it in
 /// the same log, ahead of the removal. If its session expires, a claim takes the place of the registration.
-fn may_have_buffered_writes(view: &dyn ReadView, id: InodeId) -> Result<bool, StorageError> {
-    let mut has_writer = false;
-    read::scan(view, keys::opens(id), Direction::Forward, &mut |_, value| {
-        has_writer = records::decode::<Open>(value)?.writers > 0;
+fn may_have_buffered_writes(state: &State<'_, '_>, id: InodeId) -> Result<bool, StorageError> {
+    let (view, mut has_writer) = (state.view(), false);
+    let idle = state.idle_writer.map(|session| keys::open(id, session));
+    read::scan(view, keys::opens(id), Direction::Forward, &mut |key, value| {
+        has_writer = records::decode::<Open>(value)?.writers > 0 && idle.as_deref() != Some(key);
         Ok(if has_writer { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok(has_writer || !read::claimants(view, id)?.is_empty())

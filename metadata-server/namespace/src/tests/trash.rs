@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, MutationResult, NewNode, OpenMode};
+use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, TakenFor};
 use cairn_proto::protocol::publication::{Condition, Content, Publication};
 use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::protocol::trash::{TrashEntry, TrashPressure, TrashReply, TrashRequest};
@@ -232,6 +232,35 @@ fn a_file_is_marked_if_writes_may_be_missing_or_follow_its_removal() {
         }
         files.check();
         files.machine.act(Action::EndSession { session: files.session });
+    }
+}
+
+#[test]
+fn an_unlink_can_declare_only_its_own_writes_to_that_file_stored() {
+    for case in ["logged", "sent", "+another file", "+another writer", "+expired"] {
+        let mut files = with_trash(DAY);
+        let (file, session, other) = (files.file(ROOT, "a").0, files.session, files.machine.open_session());
+        if case == "+another writer" {
+            files
+                .machine
+                .mutate(other, Mutation::Open { inode: file, mode: OpenMode::Write, exclusive_lease: false })
+                .unwrap();
+        }
+        files.mutate(open(file, OpenMode::Write));
+        let (time, mutation) = (files.machine.now(), unlink(ROOT, "a"));
+        if case == "logged" {
+            let inode = Some(LoggedOperation::ALL_STORED);
+            files.mutate(Mutation::Batch { operations: vec![LoggedOperation { time, inode, user: None, mutation }] });
+        } else {
+            let inode = if case == "+another file" { InodeId(99) } else { file };
+            let (pinned, taken_for) = (vec![ROOT, file], vec![TakenFor { parent: ROOT, name: named("a"), inode }]);
+            let (stamp, keep_open) = (stamp(session, 2, 1), Some(Vec::new()));
+            files.machine.act(Action::Mutate { stamp, mutation, pinned, keep_open, taken_for });
+        }
+        if case == "+expired" {
+            files.machine.act(Action::ExpireSession { session });
+        }
+        assert_eq!(list(&files, ROOT)[0].may_be_incomplete, case.starts_with('+'), "{case}");
     }
 }
 

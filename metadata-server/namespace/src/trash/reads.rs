@@ -175,7 +175,9 @@ impl<'v> Subtree<'v> {
         if !survives && !inode.is_directory() {
             attributes.links = u32::try_from(trashed.entries).unwrap_or(u32::MAX);
         }
-        let is_complete = has_name(&trashed, &inode) || trashed.complete == Some(inode.data_version);
+        let is_complete = has_name(&trashed, &inode)
+            || (trashed.complete == Some(inode.data_version)
+                && (!survives || read::claimants(self.view, id)?.is_empty()));
         let DirectorySettings { quota, schedule, class, .. } = trashed.settings;
         // A client may have buffered newer data for a file that survives.
         let may_be_buffered = survives && inode.is_file();

@@ -11,7 +11,7 @@ use cairn_proto::protocol::metadata::{NewNode, NodeKind, RenameMode};
 use cairn_proto::protocol::trash::TrashRequest;
 use cairn_proto::typed;
 
-use super::contents::{explain, versions};
+use super::contents::{explain, recall, versions};
 use super::plan::{Item, Plan, live_tree};
 use super::staging::{STAGING, Staging};
 use crate::applier::Applier;
@@ -29,10 +29,11 @@ pub(super) async fn fill(staging: &Staging, plan: &mut Plan, progress: &Progress
     let mut builder = Builder { staging, plan, directories: HashMap::new() };
     builder.open_directories(&applier).await?;
     let linked = builder.link_survivors(&applier).await?;
-    let work = builder.work(linked);
+    let work = builder.work(linked.clone());
     progress.begin(Stage::Copying, Some(builder.total(&work)));
     let pushed = builder.push(work, &mut progress.counting(&mut applier)).await;
     applier.finish(pushed).await?;
+    builder.mark_changed(&linked).await?;
     builder.copy_settings().await?;
     builder.publish().await
 }
@@ -145,6 +146,19 @@ impl Builder<'_> {
         Ok(())
     }
 
+    /// Marks the copies of surviving files that were written in the meantime.
+    async fn mark_changed(&mut self, linked: &HashSet<InodeId>) -> Result<()> {
+        for item in &mut self.plan.items {
+            if item.entry.as_ref().is_some_and(|entry| entry.survives) && !linked.contains(&item.original.inode) {
+                let now = read_again(self.staging.client.clone(), item.clone()).await?.original;
+                if let Some(entry) = &mut item.entry {
+                    entry.may_be_incomplete |= now.data_version != item.original.data_version;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The settings come after the contents, so that a returning quota never refuses them.
     async fn copy_settings(&self) -> Result<()> {
         let client = &self.staging.client;
@@ -190,15 +204,16 @@ async fn try_link(staging: Staging, live: InodeId, place: Place, item: Item) -> 
         Err(ClientError::Fs(_)) => {}
         Err(error) => return Err(error.into()),
     }
-    // This makes a client that still has the original open store its writes.
-    match staging.bounded(client.attributes(item.original.inode)).await {
-        Ok(_) | Err(ClientError::Fs(_)) => {}
-        Err(error) => return Err(error.into()),
-    }
+    read_again(client.clone(), item).await.map(Some)
+}
+
+/// Returns an item with the present state of its original.
+async fn read_again(client: Client, item: Item) -> Result<Item> {
+    recall(client.clone(), item.original.inode).await?;
     let key = item.entry.as_ref().ok_or(Error::TrashChanged)?.key.clone();
     let current = versions(client.clone(), key.parent, key.name.clone()).await?;
     let entry = current.into_iter().find(|entry| entry.key == key).ok_or(Error::TrashChanged)?;
-    Ok(Some(Item { original: entry.attributes.ok_or(Error::TrashChanged)?, entry: Some(entry), ..item }))
+    Ok(Item { original: entry.attributes.ok_or(Error::TrashChanged)?, entry: Some(entry), ..item })
 }
 
 /// Writing a small file needs no request of its own.

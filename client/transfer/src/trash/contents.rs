@@ -33,7 +33,7 @@ pub(super) struct Contents {
     pub(super) path: PathBuf,
     /// The entries at and below the path, newest first. A directory thus comes before its contents.
     pub(super) entries: Vec<Found>,
-    /// The entries of the path's ancestors.
+    /// The entries of the path's ancestors, from the root downwards.
     pub(super) above: Vec<Found>,
     /// It was read last, so it shows whether anything has expired during the search.
     pub(super) period: TrashPeriod,
@@ -59,9 +59,12 @@ impl Contents {
             entries.extend(named.into_iter().flatten().map(|entry| Found { path: path.clone(), entry }));
         }
         let mut directories = Vec::from_iter(entries.iter().filter_map(directory_of));
+        recall(client.clone(), nearest).await?;
         let mut after = None;
         while let Some(top) = live {
             let (page, next) = client.trash(typed!(TrashRequest::Directories { top, after })).await.map_err(explain)?;
+            let inodes = Vec::from_iter(page.iter().map(|found| found.directory));
+            for_all(inodes, |inode| recall(client.clone(), inode)).await?;
             for found in page {
                 directories
                     .push((found.directory, found.path.iter().fold(path.clone(), |path, name| join(&path, name))));
@@ -72,6 +75,20 @@ impl Contents {
         entries.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
         let (period, is_excluded) = client.trash(typed!(TrashRequest::Period(nearest))).await.map_err(explain)?;
         Ok(Self { path, entries, above, period, is_excluded })
+    }
+
+    /// Returns these entries and those of the removed directories that contained them, newest first.
+    pub(super) fn with_ancestors<'a>(&'a self, selected: &[&'a Found]) -> Vec<&'a Found> {
+        let ids: HashSet<u64> = selected.iter().map(|found| found.entry.key.id).collect();
+        let (mut all, mut parents) = (Vec::new(), HashSet::new());
+        for found in self.entries.iter().rev().chain(self.above.iter().rev()) {
+            if ids.contains(&found.entry.key.id) || parents.contains(&found.entry.inode) {
+                parents.insert(found.entry.key.parent);
+                all.push(found);
+            }
+        }
+        all.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
+        all
     }
 }
 
@@ -127,6 +144,14 @@ async fn page(
         // The directory has just left the trash, with its contents.
         Err(ClientError::Fs(FsError::Stale)) => Ok((Vec::new(), None)),
         listed => listed.map_err(explain),
+    }
+}
+
+/// Makes the client that has buffered changes to an inode send them, if the inode still exists.
+pub(super) async fn recall(client: Client, inode: InodeId) -> Result<()> {
+    match client.query(None, typed!(Query::Attributes { inode })).await {
+        Ok(_) | Err(ClientError::Fs(FsError::Stale)) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

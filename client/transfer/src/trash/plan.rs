@@ -12,7 +12,7 @@ use cairn_proto::protocol::metadata::{Attributes, NewNode, NodeKind};
 use cairn_proto::protocol::trash::{TrashEntry, TrashRequest};
 use cairn_proto::typed;
 
-use super::contents::{Contents, Found, explain, join, look_up};
+use super::contents::{Found, explain, join, look_up};
 use crate::change::Place;
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
@@ -33,7 +33,7 @@ pub struct Restored {
     pub present: u64,
     /// What has not returned because another file has its name.
     pub taken: Vec<PathBuf>,
-    /// What has not returned because it was destroyed, or still exists only outside the client's grant.
+    /// What has not returned because it bypassed the trash, or still exists only outside the client's grant.
     pub unavailable: Vec<PathBuf>,
     /// The files that were open for writing when they were removed, whether this run or an earlier one restored them.
     pub possibly_incomplete: Vec<PathBuf>,
@@ -73,10 +73,12 @@ pub(super) struct Plan {
     pub(super) names: BTreeMap<InodeId, Vec<Name>>,
     /// The files that have been restored already, by their originals.
     pub(super) copies: HashMap<InodeId, InodeId>,
+    /// The live directories whose modes allow more than those of their removed predecessors.
+    pub(super) wider: Vec<PathBuf>,
     pub(super) report: Restored,
 }
 
-/// The newest entry of each path. A directory that only leads to entries has none.
+/// The newest entry of each path. A live directory that leads to entries has none.
 type Wanted<'a> = BTreeMap<&'a Path, Option<&'a TrashEntry>>;
 
 /// A directory of the destination, with the top of its gap unless it exists.
@@ -118,13 +120,7 @@ fn levels<'a>(wanted: &Wanted<'a>, base: &Path) -> Vec<Vec<&'a Path>> {
 
 impl Plan {
     /// Plans the return of entries at and below `top`, to their places or to the directory `to`.
-    pub(super) async fn make(
-        client: &Client,
-        contents: &Contents,
-        selected: &[&Found],
-        top: &Path,
-        to: Option<&Path>,
-    ) -> Result<Self> {
+    pub(super) async fn make(client: &Client, selected: &[&Found], top: &Path, to: Option<&Path>) -> Result<Self> {
         let (wanted, mut plan, root) = (merge(selected), Self::default(), Path::new("/"));
         let (base, to) = match to {
             None => (root, root.to_owned()),
@@ -141,7 +137,7 @@ impl Plan {
             }
             Resolved::LastMissing(parent, name) => {
                 plan.names.insert(parent, vec![name.clone()]);
-                plan.add(to, Place { parent, name }, None, original(client, contents, base, wanted[base]).await?)
+                plan.add(to, Place { parent, name }, None, original(client, base, wanted[base]).await?)
             }
             _ => return Err(no_directory(&to)),
         };
@@ -161,8 +157,8 @@ impl Plan {
             for (source, path, place, gap) in steps {
                 let occupant = if gap.is_none() { found.next().flatten() } else { None };
                 let parent = match occupant {
-                    None => plan.add(path, place, gap, original(client, contents, source, wanted[source]).await?),
-                    Some((inode, true)) => plan.keep(path, inode, wanted[source]),
+                    None => plan.add(path, place, gap, original(client, source, wanted[source]).await?),
+                    Some((live, true)) => plan.keep(path, &live, wanted[source]),
                     Some((_, false)) => {
                         plan.report.taken.push(path);
                         None
@@ -186,15 +182,20 @@ impl Plan {
         (original.kind == NodeKind::Directory).then_some((path, original.inode, Some(top)))
     }
 
-    fn keep(&mut self, path: PathBuf, inode: InodeId, entry: Option<&TrashEntry>) -> Option<Parent> {
+    fn keep(&mut self, path: PathBuf, live: &Attributes, entry: Option<&TrashEntry>) -> Option<Parent> {
         if let Some(entry) = entry {
             self.report.present += 1;
-            self.copies.insert(entry.inode, inode);
+            self.copies.insert(entry.inode, live.inode);
+            if entry.kind == NodeKind::Directory
+                && entry.attributes.is_some_and(|old| live.mode & !old.mode & 0o077 != 0)
+            {
+                self.wider.push(path.clone());
+            }
             if entry.may_be_incomplete {
                 self.report.possibly_incomplete.push(path.clone());
             }
         }
-        is_directory(entry).then_some((path, inode, None))
+        is_directory(entry).then_some((path, live.inode, None))
     }
 
     /// Returns the indexes of the tops of the gaps.
@@ -226,26 +227,26 @@ impl Plan {
 /// The attributes of what is copied, unless they cannot be read, and its entry.
 type Original = (Option<Attributes>, Option<TrashEntry>);
 
-/// A directory without a selected entry is copied from the live one, or else from the one that was removed last.
-async fn original(client: &Client, contents: &Contents, path: &Path, entry: Option<&TrashEntry>) -> Result<Original> {
+/// A directory without a selected entry is copied from the live one.
+async fn original(client: &Client, path: &Path, entry: Option<&TrashEntry>) -> Result<Original> {
     if let Some(entry) = entry {
         return Ok((entry.attributes, Some(entry.clone())));
     }
-    if let Resolved::Directory(inode) = client.resolve(View::Uncached, InodeId::ROOT, path).await? {
-        return Ok((Some(live_tree(client).attributes(inode).await?), None));
-    }
-    let named = contents.above.iter().chain(&contents.entries).filter(|found| found.path == path);
-    let last = named.filter(|found| found.entry.kind == NodeKind::Directory).max_by_key(|found| found.entry.key.id);
-    last.map(|found| (found.entry.attributes, Some(found.entry.clone()))).ok_or(Error::TrashChanged)
+    let Resolved::Directory(inode) = client.resolve(View::Uncached, InodeId::ROOT, path).await? else {
+        return Err(Error::TrashChanged);
+    };
+    Ok((Some(live_tree(client).attributes(inode).await?), None))
 }
 
 /// Returns the inode that has a name, and whether it counts as the wanted one. A file does if it has the same owner,
 /// modification time and contents.
-async fn examine(client: Client, place: Place, entry: Option<TrashEntry>) -> Result<Option<(InodeId, bool)>> {
+async fn examine(client: Client, place: Place, entry: Option<TrashEntry>) -> Result<Option<(Attributes, bool)>> {
     let Some(found) = look_up(client.clone(), place.parent, place.name).await? else { return Ok(None) };
-    let Some(entry) = entry.filter(|entry| entry.kind != NodeKind::Directory) else {
-        return Ok(Some((found.inode, found.kind == NodeKind::Directory)));
-    };
+    let Some(entry) = entry else { return Ok(Some((found, found.kind == NodeKind::Directory))) };
+    if entry.kind == NodeKind::Directory {
+        // Another user could otherwise get the files by creating a directory of that name.
+        return Ok(Some((found, entry.attributes.is_some_and(|old| (old.kind, old.uid) == (found.kind, found.uid)))));
+    }
     let (tree, looks) = (live_tree(&client), |of: Attributes| (of.kind, of.uid, of.size, of.mtime, of.device));
     let is_same = match entry.contents.clone() {
         _ if found.inode == entry.inode => true,
@@ -253,7 +254,7 @@ async fn examine(client: Client, place: Place, entry: Option<TrashEntry>) -> Res
         Some(target) if found.kind == NodeKind::Symlink => tree.node(&found).await? == NewNode::Symlink(target),
         _ => found.kind != NodeKind::File || has_same_bytes(&tree, &entry, &found).await?,
     };
-    Ok(Some((found.inode, is_same)))
+    Ok(Some((found, is_same)))
 }
 
 /// Compares a removed file with a live one of the same size. Only the data that they store differently is read.

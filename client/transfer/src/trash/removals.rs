@@ -14,7 +14,6 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::contents::{Contents, Found};
-use super::staging::STAGING;
 
 /// The longest pause within a removal. It outlasts a change of the leader, or a prompt of `rm`.
 pub(super) const PAUSE: Duration = Duration::from_secs(60);
@@ -46,20 +45,15 @@ pub(super) struct Group<'a> {
     continues_until: Option<Timestamp>,
 }
 
-/// Returns the entries without the incomplete copies that interrupted restores have left.
-fn visible(contents: &Contents) -> impl Iterator<Item = &Found> {
-    contents.entries.iter().filter(|found| found.path.iter().all(|part| part != STAGING))
-}
-
 /// Divides the entries into groups, newest first. The entry with the ID `top` starts its own group.
 pub(super) fn groups(contents: &Contents, top: Option<u64>) -> Vec<Group<'_>> {
     let mut removals = HashMap::<(InodeId, &Name), usize>::new();
-    for Found { entry, .. } in visible(contents).filter(|found| !found.entry.replaced) {
+    for Found { entry, .. } in contents.entries.iter().filter(|found| !found.entry.replaced) {
         *removals.entry((entry.key.parent, &entry.key.name)).or_default() += 1;
     }
     let (mut all, mut group_of) = (Vec::<Group<'_>>::new(), HashMap::<InodeId, usize>::new());
     let mut last_additions = HashMap::new();
-    for found in visible(contents) {
+    for found in &contents.entries {
         let (entry, parent) = (&found.entry, found.entry.key.parent);
         // Only the last removal of a name finds the count.
         let count = if entry.replaced { None } else { removals.remove(&(parent, &entry.key.name)) };
@@ -91,7 +85,7 @@ pub(super) fn select(contents: &Contents, selection: Selection) -> Vec<&Found> {
     match selection {
         Selection::Latest => latest(contents),
         Selection::Since(age) => {
-            visible(contents).filter(|found| found.entry.removed.plus(age) >= contents.period.now).collect()
+            contents.entries.iter().filter(|found| found.entry.removed.plus(age) >= contents.period.now).collect()
         }
         Selection::Id(id) => {
             let group = groups(contents, Some(id)).into_iter().find(|group| group.members[0].entry.key.id == id);
@@ -121,6 +115,6 @@ fn latest(contents: &Contents) -> Vec<&Found> {
 /// Counts the removed names at and below `top` that are not among the selected ones.
 pub(super) fn count_others(contents: &Contents, top: &Path, selected: &[&Found]) -> u64 {
     let mut paths: HashSet<&Path> = selected.iter().map(|found| found.path.as_path()).collect();
-    let removed = visible(contents).filter(|found| !found.entry.replaced && found.path.starts_with(top));
+    let removed = contents.entries.iter().filter(|found| !found.entry.replaced && found.path.starts_with(top));
     removed.filter(|found| paths.insert(&found.path)).count() as u64
 }

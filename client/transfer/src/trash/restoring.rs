@@ -45,8 +45,15 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     let selected = select(&contents, options.selection);
     let since = selected.iter().map(|found| found.entry.removed).min().ok_or_else(|| nothing_found(&contents))?;
     let top = if matches!(options.selection, Selection::Id(_)) { &selected[0].path } else { &contents.path };
-    let mut plan =
-        Plan::make(&client, &contents, &selected, top, options.to.as_deref()).await.map_err(explain_change)?;
+    let mut plan = Plan::make(&client, &contents.with_ancestors(&selected), top, options.to.as_deref())
+        .await
+        .map_err(explain_change)?;
+    if let Some(path) = plan.wider.first() {
+        progress.warn(format!("existing directories keep their modes, and {path:?} is more open than the removed one"));
+    }
+    if selected[0].entry.was_excluded {
+        plan.report.unavailable.push(selected[0].path.clone());
+    }
     let expired = check_period(&contents, &selected, (top, since), options.selection, progress);
     let taken = if options.dry_run {
         check(&client, &plan).await.map(|()| HashSet::new())?

@@ -445,3 +445,28 @@ async fn a_file_that_is_removed_right_after_its_close_is_complete_if_it_was_sync
         assert!(restored.is_complete() == is_synced && (is_whole || !is_synced), "{is_new}, {bytes}: {restored:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn files_do_not_return_into_a_directory_of_another_user() {
+    let scene = Scene::new().await;
+    scene.file(scene.tree, "a", 1).await;
+    scene.remove(usize::MAX).await;
+    let successor = scene.site.mkdir(scene.top, "tree", 0o777).await;
+    for (uid, path, counts) in [(7, TREE, (1, 0, 0)), (7, "/top/tree/a", (1, 0, 0)), (0, TREE, (0, 1, 1))] {
+        let (changes, progress) =
+            (AttributeChanges { uid: Some(uid), ..AttributeChanges::default() }, Progress::default());
+        scene.user.set_attributes(successor, changes).await.expect("chown");
+        let restored = trash::restore(&scene.site.copier, Path::new(path), &Options::default(), &progress).await;
+        let (restored, warnings) = (restored.expect("restore"), progress.warnings());
+        assert_eq!((restored.taken.len(), restored.entries, warnings.len()), counts, "{restored:?} {warnings:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_excluded_directory_does_not_return_as_complete() {
+    let scene = Scene::new().await;
+    scene.file(scene.tree, "a", 1).await;
+    scene.administer(TrashAdminRequest::Exclude { path: TREE.into(), excluded: true }).await;
+    scene.remove(usize::MAX).await;
+    assert_eq!(scene.attempt(TREE, Options::default()).await.expect("restore").unavailable, [Path::new(TREE)]);
+}

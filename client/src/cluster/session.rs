@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use cairn_net::membership::table_cache::TableCache;
 use cairn_proto::clock::Clock;
-use cairn_proto::ids::{CommitSequence, LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
+use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::metadata::{
-    ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, MutationAttempt, MutationResult, Query,
-    QueryResult, SessionEvent, Stamp,
+    ChangeEffects, LeaseGrant, LeaseRecall, MetadataReply, MetadataRequest, Mutation, MutationAttempt, MutationResult,
+    Query, QueryResult, Stamp,
 };
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::table_changes::TableUpdate;
@@ -36,8 +36,10 @@ const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// An event from the cluster that the client must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientEvent {
-    /// A request from the leader. The leader repeats it until the client responds.
-    FromLeader(SessionEvent),
+    /// A recall. The leader repeats it until the client responds.
+    Recall(LeaseRecall),
+    /// A release check of an inode, with its ticket. The leader repeats it, too.
+    ReleaseCheck(InodeId, u64),
     /// The leader has no record of this session's shared leases, and now issues leases in the given lease epoch. All
     /// existing shared leases are invalid. The client must drop what it cached under those leases,
     /// [adopt](LeaseClock::adopt) the new epoch, and reclaim the leases on its open files. The client then [confirms

@@ -17,8 +17,7 @@ use super::introduction;
 use super::load_reports;
 use super::session::{ClientEvent, Session};
 use cairn_proto::ids::{LeaseGeneration, RequestId};
-use cairn_proto::protocol::load::MEASURE_LOAD;
-use cairn_proto::protocol::metadata::{MetadataRequest, SessionEvent, is_wake_ticket};
+use cairn_proto::protocol::metadata::{MetadataRequest, SessionEvent};
 use cairn_proto::typed;
 use cairn_runtime::persistent;
 use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
@@ -139,12 +138,16 @@ async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<Client
         match session.ask_until("wait for events", RequestId::random(), &message, deadline).await {
             Ok(received) => {
                 for event in received {
-                    let SessionEvent::Recall { ticket, .. } = event;
-                    if is_wake_ticket(ticket) {
-                        session.wakes.wake(ticket);
-                    } else if ticket == MEASURE_LOAD {
-                        session.load.requested.notify_one();
-                    } else if events.send(ClientEvent::FromLeader(event)).is_err() {
+                    let mut sent = Ok(());
+                    match event {
+                        SessionEvent::Recall(recall) => sent = events.send(ClientEvent::Recall(recall)),
+                        SessionEvent::ReleaseCheck(inode, id) => {
+                            sent = events.send(ClientEvent::ReleaseCheck(inode, id))
+                        }
+                        SessionEvent::Wake(ticket) => session.wakes.wake(ticket),
+                        SessionEvent::MeasureLoad => session.load.requested.notify_one(),
+                    }
+                    if sent.is_err() {
                         return;
                     }
                 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::limits::{LONG_TURN, TURN};
-use cairn_proto::protocol::metadata::{AFTER_TURN, SOLE_WAITER};
+use cairn_proto::protocol::metadata::RecallOptions;
 
 use super::shared::Shared;
 use crate::lease::{FileLocking, Turn};
@@ -55,12 +55,12 @@ impl Drop for Ending {
 /// Waits until the turn is over, if the recall's ticket allows that. The client has not acted on the recall yet, so
 /// this delay has the same effect as a recall that arrives late. The caller keeps the result until it has responded.
 pub(super) async fn finish(shared: &Shared, inode: InodeId, ticket: u64) -> Option<Ending> {
-    let (file, in_turn) = (shared.files.get(inode)?, ticket & AFTER_TURN != 0);
+    let (file, in_turn) = (shared.files.get(inode)?, RecallOptions::of(ticket).after_turn);
     file.lock().turn.recalled(in_turn);
     if !in_turn {
         return None;
     }
-    let end = shared.leases.time().now + if ticket & SOLE_WAITER != 0 { LONG_TURN } else { TURN };
+    let end = shared.leases.time().now + if RecallOptions::of(ticket).sole_waiter { LONG_TURN } else { TURN };
     wait_while(shared, &file, end, Turn::continues).await;
     // An owner enters the lock table before it looks at this mark, so the next step sees every owner that missed it.
     file.lock().turn.begin_ending();

@@ -318,7 +318,7 @@ async fn a_query_that_waits_for_another_client_is_woken_or_times_out() {
         tokio::time::sleep(Duration::from_millis(10)).await;
         let (mut state, ticket) = (group.state.lock(), wake_ticket(RequestId(2)));
         state.is_busy = false;
-        state.events.push(SessionEvent::Recall { inode: InodeId::ROOT, ticket, exclusive: false, last_name: false });
+        state.events.push(SessionEvent::Wake(ticket));
     });
     assert!(read.is_ok() && begun.elapsed() < Duration::from_millis(100), "{read:?} after {:?}", begun.elapsed());
 }

@@ -10,7 +10,7 @@ use cairn_net::transport::{Call, Transport};
 use cairn_proto::clock::Clock;
 use cairn_proto::codec;
 use cairn_proto::protocol::Service;
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, SessionEvent, is_wake_ticket};
+use cairn_proto::protocol::metadata::{LeaseRecall, MetadataReply, MetadataRequest, Mutation, Query, SessionEvent};
 
 use crate::clock::MachineClock;
 use crate::workload::Workload;
@@ -51,8 +51,10 @@ async fn count(
         Some(Ok(MetadataRequest::PollEvents { .. })) => {
             let answer = inner.call(address, call).await?;
             if let Ok(MetadataReply::Events(events)) = codec::decode(&answer.header) {
-                for SessionEvent::Recall { inode, ticket, .. } in events {
-                    if !is_wake_ticket(ticket) {
+                for event in events {
+                    if let SessionEvent::Recall(LeaseRecall { inode, ticket, .. })
+                    | SessionEvent::ReleaseCheck(inode, ticket) = event
+                    {
                         workload.recalls.received(client, ticket, inode, MachineClock.monotonic());
                     }
                 }

@@ -19,7 +19,7 @@ use cairn_client::snapshots::SnapshotTree;
 use cairn_cluster_tests::checker::Life;
 use cairn_net::transport::Transport;
 use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::metadata::{Mutation, SessionEvent, is_wake_ticket};
+use cairn_proto::protocol::metadata::{LeaseRecall, Mutation};
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::sync::mpsc;
 
@@ -149,10 +149,10 @@ fn answer_early(
     let (events, forwarded) = mpsc::unbounded_channel();
     cairn_runtime::task::spawn(async move {
         while let Some(event) = received.recv().await {
-            if let ClientEvent::FromLeader(SessionEvent::Recall { inode, ticket, exclusive, .. }) = &event
-                && !is_wake_ticket(*ticket)
+            if let ClientEvent::Recall(LeaseRecall { inode, ticket, .. }) | ClientEvent::ReleaseCheck(inode, ticket) =
+                &event
             {
-                if *exclusive {
+                if matches!(event, ClientEvent::Recall(LeaseRecall { exclusive: true, .. })) {
                     let give_up = Mutation::GiveUpExclusive { inodes: vec![*inode] };
                     drop(backend.submit(RequestId::random(), give_up, Arc::new(NoCache)).await);
                 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionEpoch, SessionId, TableEpoch};
 use cairn_proto::limits::KEEP_ALIVE_INTERVAL;
-use cairn_proto::protocol::metadata::{MetadataRequest, Query, SessionEvent};
+use cairn_proto::protocol::metadata::{LeaseRecall, MetadataRequest, Query, SessionEvent};
 use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::typed;
@@ -113,7 +113,11 @@ impl Client {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             };
-            for SessionEvent::Recall { ticket, .. } in events {
+            for event in events {
+                let (SessionEvent::Recall(LeaseRecall { ticket, .. }) | SessionEvent::ReleaseCheck(_, ticket)) = event
+                else {
+                    continue;
+                };
                 // The leader repeats a recall whose acknowledgment is lost.
                 let _ = self
                     .member

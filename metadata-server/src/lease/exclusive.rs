@@ -18,7 +18,7 @@ impl LeaseTable {
     }
 
     fn has_recall(&self, session: SessionId, inode: InodeId, kind: Kind) -> bool {
-        self.sessions.get(&session).is_some_and(|known| known.recalls.covering(inode, kind, false, u64::MAX).is_some())
+        self.sessions.get(&session).is_some_and(|known| known.recalls.of_inode(inode).any(|(_, it)| it.kind() == kind))
     }
 
     /// Records that the replicated state no longer shows the session's exclusive lease on the inode.

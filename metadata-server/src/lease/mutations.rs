@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::metadata::{AFTER_TURN, SAME_DATA, SOLE_WAITER};
+use cairn_proto::protocol::metadata::RecallOptions;
 
 use super::pending_mutation::{Kind, MutationId, Need, PendingMutation, Readiness};
 use super::recall::Recall;
@@ -170,18 +170,17 @@ impl LeaseTable {
                 self.lose(session, need.inode);
                 continue;
             }
-            let allowed = match kind {
-                Kind::Exclusive if change.waits_alone => AFTER_TURN | SOLE_WAITER,
-                Kind::Exclusive if change.in_turn => AFTER_TURN,
-                Kind::Shared if change.keeps_data => SAME_DATA,
-                _ => 0,
+            let allowed = RecallOptions {
+                after_turn: kind == Kind::Exclusive && (change.in_turn || change.waits_alone),
+                sole_waiter: kind == Kind::Exclusive && change.waits_alone,
+                same_data: kind == Kind::Shared && change.keeps_data,
             };
             let ticket = known.recalls.covering(need.inode, kind, need.last_name, allowed).unwrap_or_else(|| {
                 // A shared recall that accompanies or follows an exclusive one belongs to the same conflict.
                 let mut earlier = known.recalls.of_inode(need.inode).map(|(_, recall)| recall.kind());
                 conflict |= !own && (kind == Kind::Exclusive || earlier.all(|earlier| earlier == Kind::Shared));
                 drop(earlier);
-                let ticket = self.next_ticket | allowed;
+                let ticket = allowed.ticket(self.next_ticket);
                 self.next_ticket += 1;
                 known.recalls.insert(need.inode, ticket, Recall::new(kind, need.last_name, now, self.outages.storing));
                 self.holders.change(session, need.inode, |holding| {

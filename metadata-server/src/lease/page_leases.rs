@@ -1,8 +1,8 @@
-//! The rules for mutations that cannot change the data of a file. Their shared recalls have the bit [`SAME_DATA`]. A
+//! The rules for mutations that cannot change the data of a file. Their shared recalls have the option `same_data`. A
 //! client that has the file open then keeps the kernel's pages, and the table keeps that client as a holder.
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::metadata::SAME_DATA;
+use cairn_proto::protocol::metadata::RecallOptions;
 
 use super::pending_mutation::{Kind, MutationId};
 use super::table::LeaseTable;
@@ -28,7 +28,7 @@ impl LeaseTable {
 
     /// Records the page lease that a client keeps when it acknowledges a recall of an open file.
     pub(super) fn keep_page_lease(&mut self, session: SessionId, inode: InodeId, ticket: u64) {
-        if ticket & SAME_DATA != 0 {
+        if RecallOptions::of(ticket).same_data {
             self.holders.change(session, inode, |holding| holding.leased = true);
         }
     }

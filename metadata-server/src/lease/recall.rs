@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{AFTER_TURN, SAME_DATA, SessionEvent};
+use cairn_proto::protocol::metadata::{LeaseRecall, RecallOptions};
 
 use super::pending_mutation::{Kind, MutationId};
 
@@ -66,10 +66,12 @@ impl Recalls {
     }
 
     /// Looks for an outstanding recall of the inode that has this kind and asks for at least as much as a new one would.
-    /// `allowed` has the bits that the new ticket would have, each of which asks for less. Returns the recall's ticket.
-    pub(super) fn covering(&self, inode: InodeId, kind: Kind, last_name: bool, allowed: u64) -> Option<u64> {
+    /// `allowed` has the options of the new recall, each of which asks for less. Returns the recall's ticket.
+    pub(super) fn covering(&self, inode: InodeId, kind: Kind, last_name: bool, allowed: RecallOptions) -> Option<u64> {
         let suffices = |ticket: u64, recall: &Recall| {
-            recall.kind == kind && recall.last_name >= last_name && ticket & (AFTER_TURN | SAME_DATA) & !allowed == 0
+            let has = RecallOptions::of(ticket);
+            let is_as_strict = has.after_turn <= allowed.after_turn && has.same_data <= allowed.same_data;
+            recall.kind == kind && recall.last_name >= last_name && is_as_strict
         };
         self.of_inode(inode).find(|(ticket, recall)| suffices(*ticket, recall)).map(|(ticket, _)| ticket)
     }
@@ -123,14 +125,14 @@ impl Recalls {
 
     /// Returns at most `limit` recalls to send now: those that were never sent, and those that were last sent at least
     /// `redeliver` ago.
-    pub(super) fn take(&mut self, now: Duration, redeliver: Duration, limit: usize) -> Vec<SessionEvent> {
+    pub(super) fn take(&mut self, now: Duration, redeliver: Duration, limit: usize) -> Vec<LeaseRecall> {
         let due = (Order::HandedOut(None), 0)..=(Order::HandedOut(now.checked_sub(redeliver)), u64::MAX);
         let tickets: Vec<u64> = self.ordered.range(due).map(|(_, ticket)| *ticket).take(limit).collect();
         let mut events = Vec::with_capacity(tickets.len());
         for ticket in tickets {
             let Some((inode, recall)) = self.remove(ticket) else { continue };
             let exclusive = matches!(recall.kind, Kind::Exclusive | Kind::Revoked);
-            events.push(SessionEvent::Recall { inode, ticket, exclusive, last_name: recall.last_name });
+            events.push(LeaseRecall { inode, ticket, exclusive, last_name: recall.last_name });
             self.insert(inode, ticket, Recall { handed_out: Some(now), ..recall });
         }
         events

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
-use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::protocol::metadata::LeaseRecall;
 use cairn_proto::tunables::tunables;
 
 use super::contention::Contention;
@@ -301,7 +301,7 @@ impl LeaseTable {
     }
 
     /// Returns the recalls to send to the session now.
-    pub fn take_recalls(&mut self, session: SessionId, now: Duration) -> Vec<SessionEvent> {
+    pub fn take_recalls(&mut self, session: SessionId, now: Duration) -> Vec<LeaseRecall> {
         let Some(known) = self.sessions.get_mut(&session) else { return Vec::new() };
         known.recalls.take(now, self.rules.redeliver, tunables().recalls_per_poll)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::TURN;
-use cairn_proto::protocol::metadata::{AFTER_TURN, SOLE_WAITER};
+use cairn_proto::protocol::metadata::RecallOptions;
 
 use super::pending_mutation::{Kind, MutationId, PendingMutation};
 use super::table::LeaseTable;
@@ -61,7 +61,10 @@ impl LeaseTable {
     /// wasted only if several clients wait, which could otherwise lock different ranges at the same time.
     pub(super) fn count_wasted_turn(&mut self, session: SessionId, inode: InodeId, now: Duration) {
         let has_locked = self.contention.take_locker(inode) == Some(session);
-        let may_be_wasted = |ticket: u64| ticket & AFTER_TURN != 0 && !(has_locked && ticket & SOLE_WAITER != 0);
+        let may_be_wasted = |ticket: u64| {
+            let options = RecallOptions::of(ticket);
+            options.after_turn && !(has_locked && options.sole_waiter)
+        };
         let recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(inode));
         let exclusive = recalls.filter(|(_, recall)| recall.kind() == Kind::Exclusive);
         // Any other recall has been counted already.

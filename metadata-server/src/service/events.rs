@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::load::MEASURE_LOAD;
+use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::metadata::SessionEvent;
 use cairn_proto::protocol::{ServiceError, WireVersion};
 
@@ -23,26 +22,20 @@ pub(super) async fn poll(
     // Such a client is asked at once, because its work may be over before the poll would end.
     let is_new = leader.load.covers(certificate, now()) && leader.load.is_first_poll(session, now());
     let wait = if is_new { Duration::ZERO } else { wait };
-    let (mut events, are_recalls) = tokio::select! {
+    let (recalls, mut events) = tokio::select! {
         biased;
-        recalls = sessions::poll(context, leader, session, wait) => (recalls?, true),
-        checks = leader.release_checks.next(&leader.leases, session) => (checks, false),
-        wakes = leader.parked.next(&leader.leases, session) => (wakes, false),
-        () = leader.load.begins(certificate, now) => (Vec::new(), false),
+        recalls = sessions::poll(context, leader, session, wait) => (recalls?, Vec::new()),
+        checks = leader.release_checks.next(&leader.leases, session) => (Vec::new(), checks),
+        wakes = leader.parked.next(&leader.leases, session) => (Vec::new(), wakes),
+        () = leader.load.begins(certificate, now) => (Vec::new(), Vec::new()),
     };
+    events.extend(recalls.iter().copied().map(SessionEvent::Recall));
     if !leader.load.covers(certificate, now()) {
         return Ok(events);
     }
-    if are_recalls {
-        leader.load.recalled(session, events.iter().map(|SessionEvent::Recall { inode, .. }| *inode), now());
-    }
+    leader.load.recalled(session, recalls.iter().map(|recall| recall.inode), now());
     if version >= WireVersion::V4 {
-        events.push(SessionEvent::Recall {
-            inode: InodeId::ROOT,
-            ticket: MEASURE_LOAD,
-            exclusive: false,
-            last_name: false,
-        });
+        events.push(SessionEvent::MeasureLoad);
     } else {
         leader.load.report(session, None, now());
     }

@@ -8,8 +8,7 @@ use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, Sessio
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::idleness::Woken;
-use cairn_proto::protocol::locks::RELEASE_CHECK;
-use cairn_proto::protocol::metadata::{MetadataReply, SessionEvent};
+use cairn_proto::protocol::metadata::{LeaseRecall, MetadataReply, is_release_check};
 use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
@@ -285,7 +284,7 @@ pub(super) async fn poll(
     leader: &Leader,
     session: SessionId,
     wait: Duration,
-) -> Result<Vec<SessionEvent>, ServiceError> {
+) -> Result<Vec<LeaseRecall>, ServiceError> {
     leader.sessions.renew_if_known(session, context.clock.monotonic());
     let redeliver = context.options.timings.leases.redeliver;
     let deadline = Instant::now() + wait;
@@ -311,7 +310,7 @@ pub(super) async fn poll(
 
 /// Records that the client has acknowledged a recall.
 pub(super) fn recall_done(context: &Context, leader: &Leader, session: SessionId, ticket: u64, open: bool) {
-    if ticket & RELEASE_CHECK != 0 {
+    if is_release_check(ticket) {
         leader.release_checks.done(session, ticket);
         return;
     }

@@ -550,7 +550,7 @@ impl Locks {
     }
 
     /// Completes the pending releases of a file's locks, and passes them on. When another client's lock request
-    /// conflicts with a lock of this client, the leader asks for this step (`RELEASE_CHECK`) before refusing the request.
+    /// conflicts with a lock of this client, the leader asks for this release check before refusing the request.
     pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
         let request = RequestId::random();
         self.shared.unlocks.want(inode);

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::{OpenMode, SAME_DATA, SessionEvent};
+use cairn_proto::protocol::metadata::{LeaseRecall, OpenMode, RecallOptions};
 use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -91,8 +91,8 @@ component! {
 
 impl Recalls {
     /// Handles a recall and ignores duplicates. The leader resends a recall until it is acknowledged.
-    async fn handle_recall(self: Arc<Self>, event: SessionEvent) {
-        let SessionEvent::Recall { inode, ticket, exclusive, last_name } = event;
+    async fn handle_recall(self: Arc<Self>, recall: LeaseRecall) {
+        let LeaseRecall { inode, ticket, exclusive, last_name } = recall;
         let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
         let ending = if exclusive { turns::finish(&self.shared, inode, ticket).await } else { None };
         let begun = Instant::now();
@@ -103,7 +103,7 @@ impl Recalls {
         let release = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
         let (cached, keeps_pages) = {
             let mut cache = self.shared.leases.lock();
-            match (ticket & SAME_DATA != 0).then(|| cache.recall_metadata(inode, now)).flatten() {
+            match RecallOptions::of(ticket).same_data.then(|| cache.recall_metadata(inode, now)).flatten() {
                 Some(cached) => (cached, true),
                 None => (cache.recall(inode, exclusive, now), false),
             }

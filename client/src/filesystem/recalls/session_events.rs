@@ -6,8 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::locks::RELEASE_CHECK;
-use cairn_proto::protocol::metadata::{Query, SessionEvent};
+use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::persistent;
@@ -36,14 +35,13 @@ pub(crate) async fn run(
         }
         let Some(recalls) = recalls.upgrade() else { return };
         match event {
-            ClientEvent::FromLeader(SessionEvent::Recall { inode, ticket, .. }) if ticket & RELEASE_CHECK != 0 => {
+            ClientEvent::ReleaseCheck(inode, ticket) => {
                 cairn_runtime::task::spawn(recalls.locks.clone().handle_release_check(inode, ticket));
             }
-            ClientEvent::FromLeader(event) => drop(cairn_runtime::task::spawn(async move {
-                let SessionEvent::Recall { inode, exclusive, .. } = event;
-                as_release(recalls.clone().handle_recall(event)).await;
-                if !exclusive {
-                    recalls.refresh_held_attributes(inode).await;
+            ClientEvent::Recall(recall) => drop(cairn_runtime::task::spawn(async move {
+                as_release(recalls.clone().handle_recall(recall)).await;
+                if !recall.exclusive {
+                    recalls.refresh_held_attributes(recall.inode).await;
                 }
             })),
             ClientEvent::NewGeneration(generation) => {

@@ -217,9 +217,10 @@ impl MemoryCluster {
             (MetadataRequest::PollEvents { session, .. }, MetadataReply::Events(events)) => {
                 self.traffic.empty_polls.fetch_sub(u64::from(!events.is_empty()), Ordering::SeqCst);
                 for event in events {
-                    let SessionEvent::Recall { inode, ticket, exclusive, .. } = event;
-                    if *exclusive {
-                        self.traffic.exclusive_recalls.lock().insert((*session, *ticket), *inode);
+                    if let SessionEvent::Recall(recall) = event
+                        && recall.exclusive
+                    {
+                        self.traffic.exclusive_recalls.lock().insert((*session, recall.ticket), recall.inode);
                     }
                 }
             }

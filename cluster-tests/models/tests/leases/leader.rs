@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_meta::lease::{LeaseExpiry, LeaseTable, MutationId, Need, Output, Readiness, Renewal};
 use cairn_proto::ids::{CommitSequence, InodeId};
-use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::protocol::metadata::LeaseRecall;
 
 use super::state::{Cluster, Command, Eviction, KeepAlive, Lane, QueryStage, Stage, Work, inode, rules, session};
 use super::{Leases, Without};
@@ -103,7 +103,7 @@ pub(super) fn take_declaration(model: &Leases, cluster: &mut Cluster, mount: usi
 /// been sent yet.
 pub(super) fn hand_out(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let now = cluster.now();
-    for SessionEvent::Recall { inode, ticket, exclusive, .. } in cluster.table.take_recalls(session(mount), now) {
+    for LeaseRecall { inode, ticket, exclusive, .. } in cluster.table.take_recalls(session(mount), now) {
         if super::mount::is_recalled(cluster, mount, inode, ticket, exclusive) {
             let open = model.pages && model.without != Without::OpenInAnswer;
             cluster.table.recall_done(session(mount), ticket, open, now);

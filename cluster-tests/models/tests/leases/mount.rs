@@ -6,7 +6,7 @@ use cairn_client::lease::{Fact, LeaseOutcome, MutationScope};
 use cairn_meta::lease::Renewal;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
-use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, SAME_DATA, XattrPresence};
+use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, RecallOptions, XattrPresence};
 
 use super::state::{Cluster, Command, KeepAlive, Lane, Mount, Query, QueryStage, Stage, Work, inode, rules};
 use super::{Leases, Without, leader};
@@ -203,7 +203,7 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
 pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, inode: InodeId, ticket: u64, exclusive: bool) -> bool {
     let now = cluster.now();
     let mount = &mut cluster.mounts[mount];
-    if ticket & SAME_DATA == 0 || mount.cache.recall_metadata(inode, now).is_none() {
+    if !RecallOptions::of(ticket).same_data || mount.cache.recall_metadata(inode, now).is_none() {
         let _ = mount.cache.recall(inode, exclusive, now);
     }
     if exclusive {

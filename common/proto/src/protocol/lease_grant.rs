@@ -2,36 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId};
+use crate::ids::{CommitSequence, InodeId, LeaseGeneration};
 use crate::protocol::attributes::Attributes;
-
-/// A bit in the ticket of a `SessionEvent::Recall` for an exclusive lease. If the bit is set, the waiting
-/// client wants to write or lock the file. The holder may then finish its turn before it handles the recall. A client
-/// of release 0.2.0 or older ignores the bit and releases the lease immediately.
-pub const AFTER_TURN: u64 = 1 << 62;
-
-/// A bit that may accompany [`AFTER_TURN`]. If the bit is set, only one client is waiting, so the turn may be longer.
-pub const SOLE_WAITER: u64 = 1 << 59;
-
-/// A bit in the ticket of a `SessionEvent::Recall` for a shared lease. If the bit is set, the waiting mutations cannot
-/// change the file's data. If the client then reports the file as open, it may keep the file's pages, and the leader
-/// recalls them before the data changes. An older client ignores the bit and drops the pages.
-pub const SAME_DATA: u64 = 1 << 60;
-
-/// The highest bit that is set in a [`wake_ticket`]. The tickets of recalls do not have this bit, and those of release
-/// checks have a higher one.
-const WAKE: u64 = 1 << 61;
-
-/// Returns the ticket of the `SessionEvent::Recall` that tells a client to repeat a request after the response `Busy`.
-/// Such an event recalls nothing, and is not acknowledged.
-pub fn wake_ticket(request: RequestId) -> u64 {
-    WAKE | (request.0 % WAKE)
-}
-
-/// Returns whether a ticket is the [`wake_ticket`] of a request.
-pub fn is_wake_ticket(ticket: u64) -> bool {
-    ticket / WAKE == 1
-}
 
 /// The shared leases that are granted with a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,20 +41,41 @@ pub struct Covered {
     pub open: bool,
 }
 
-/// An event that a client must handle.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// An event that a client must handle. The module `compat` encodes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionEvent {
-    /// The client must release its leases on an inode and then send `RecallDone`, because another client is waiting for
-    /// the inode.
-    Recall {
-        /// The inode.
-        inode: InodeId,
-        /// The ID of the recall, which the client returns in `RecallDone`.
-        ticket: u64,
-        /// The recall includes the exclusive lease. The client flushes its changes, sends `GiveUpExclusive`, and then
-        /// sends `RecallDone`.
-        exclusive: bool,
-        /// The inode's last link is being removed. The client must report whether an application has the file open.
-        last_name: bool,
-    },
+    /// Another client is waiting for an inode.
+    Recall(LeaseRecall),
+    /// The client must release its retained lock on this inode, and every lock whose open file description has been
+    /// closed. It then sends `RecallDone` with this ticket, and keeps its leases.
+    ReleaseCheck(InodeId, u64),
+    /// The client must repeat the request that has this `wake_ticket`, whose response was `Busy`.
+    Wake(u64),
+    /// The client must measure its load.
+    MeasureLoad,
+}
+
+/// Tells a client to release its leases on an inode, and then to send `RecallDone`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseRecall {
+    /// The inode.
+    pub inode: InodeId,
+    /// The ID of the recall, which the client returns in `RecallDone`. It includes the [`RecallOptions`].
+    pub ticket: u64,
+    /// The recall includes the exclusive lease. The client first flushes its changes and sends `GiveUpExclusive`.
+    pub exclusive: bool,
+    /// The inode's last link is being removed. The client must report whether an application has the file open.
+    pub last_name: bool,
+}
+
+/// What a recall allows the holder to do. An older client ignores these options, and releases everything at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecallOptions {
+    /// The waiting client wants to write or lock the file, so the holder of the exclusive lease may finish its turn.
+    pub after_turn: bool,
+    /// Only one client is waiting, so the turn may be longer.
+    pub sole_waiter: bool,
+    /// The waiting mutations cannot change the file's data. If the holder of a shared lease reports the file as open,
+    /// it may keep the file's pages, and the leader recalls them before the data changes.
+    pub same_data: bool,
 }

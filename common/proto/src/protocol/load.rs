@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{InodeId, SessionId};
 
-/// The ticket of a `SessionEvent::Recall` that recalls nothing, and asks a client to measure its load.
-pub const MEASURE_LOAD: u64 = 1 << 58;
 /// The interval between the reports of a client.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most entries in a report.

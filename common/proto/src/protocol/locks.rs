@@ -130,13 +130,6 @@ pub enum LockWait {
     TooMany,
 }
 
-/// A bit in the ticket of a `SessionEvent::Recall`. If the bit is set, the event is not a real recall, and the client
-/// keeps its leases. The event only asks the client to complete pending lock releases. Before it responds, the client
-/// releases every lock on the inode whose open file description has been closed, and its retained lock. The tickets of
-/// real recalls never have this bit set. An older client handles the check as a recall of a shared lease, which is
-/// harmless.
-pub const RELEASE_CHECK: u64 = 1 << 63;
-
 /// A report of file locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockReport {

@@ -6,9 +6,8 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 pub use super::attributes::{AccessRule, Attributes, DirectoryEntry, NodeKind};
-pub use super::lease_grant::{
-    AFTER_TURN, ChangeEffects, Covered, LeaseGrant, SAME_DATA, SOLE_WAITER, SessionEvent, is_wake_ticket, wake_ticket,
-};
+pub use super::compat::{is_release_check, release_check_ticket, wake_ticket};
+pub use super::lease_grant::{ChangeEffects, Covered, LeaseGrant, LeaseRecall, RecallOptions, SessionEvent};
 pub use super::mutation::{
     AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,
     TimeChange, XattrMode,
@@ -245,7 +244,7 @@ pub enum MetadataRequest {
         /// The session.
         session: SessionId,
     },
-    /// A `Mutate` with which a client of release 0.3.0 asks for a turn ([`AFTER_TURN`]). It is served like a `Mutate`,
+    /// A `Mutate` with which a client of release 0.3.0 asks for a turn. It is served like a `Mutate`,
     /// because every writer takes turns.
     MutateInTurn {
         /// As in `Mutate`.

@@ -16,6 +16,7 @@ pub mod certificates;
 pub mod chunk;
 pub mod chunk_control;
 pub mod classes;
+mod compat;
 pub mod defrag;
 pub mod errors;
 pub mod folder_replicas;

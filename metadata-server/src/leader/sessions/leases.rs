@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::protocol::metadata::{LeaseRecall, SessionEvent};
 use cairn_runtime::telemetry::metric_names as names;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -161,7 +161,7 @@ impl Leases {
     }
 
     /// Returns the recalls to send to a session now.
-    pub(crate) fn take_recalls(&self, session: SessionId, now: Duration) -> Vec<SessionEvent> {
+    pub(crate) fn take_recalls(&self, session: SessionId, now: Duration) -> Vec<LeaseRecall> {
         let recalls = self.with(|table| table.take_recalls(session, now));
         if !recalls.is_empty() {
             metrics::counter!(names::LEASE_RECALLS).increment(recalls.len() as u64);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::metadata::SessionEvent;
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
@@ -80,8 +80,6 @@ impl ParkedRequests {
     fn take(&self, session: SessionId) -> Vec<SessionEvent> {
         let mut state = self.0.lock();
         let due = state.due.extract_if((session, 0)..=(session, u64::MAX), |_| true);
-        let event =
-            |(_, ticket)| SessionEvent::Recall { inode: InodeId::ROOT, ticket, exclusive: false, last_name: false };
-        due.take(tunables().recalls_per_poll).map(event).collect()
+        due.take(tunables().recalls_per_poll).map(|(_, ticket)| SessionEvent::Wake(ticket)).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The release checks ([`RELEASE_CHECK`]) that clients have not responded to yet. A release check asks a client whether
+//! The release checks that clients have not responded to yet. A release check asks a client whether
 //! it still holds a lock. The checks are delivered like recalls, but are not in the lease table. A slow response
 //! therefore delays only the request that waits for the response, and the client does not lose its leases.
 
@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
-use cairn_proto::protocol::locks::RELEASE_CHECK;
-use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::protocol::metadata::{SessionEvent, release_check_ticket};
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -41,7 +40,7 @@ impl ReleaseChecks {
     pub(crate) async fn ask(&self, leases: &Leases, session: SessionId, inode: InodeId, redeliver: Duration) {
         // The ID of the check is random, so that a late response to a previous leader's check does not match any check
         // of this leader.
-        let key = (session, RELEASE_CHECK | RequestId::random().0);
+        let key = (session, release_check_ticket(RequestId::random()));
         let (waiter, mut done) = oneshot::channel();
         self.0.lock().insert(key, Check { inode, is_due: true, _waiter: waiter });
         let _pending = Pending(self, key);
@@ -64,7 +63,7 @@ impl ReleaseChecks {
         let due = checks.range_mut((session, 0)..=(session, u64::MAX)).filter(|(_, check)| check.is_due);
         let deliver = |(&(_, ticket), check): (&(SessionId, u64), &mut Check)| {
             check.is_due = false;
-            SessionEvent::Recall { inode: check.inode, ticket, exclusive: false, last_name: false }
+            SessionEvent::ReleaseCheck(check.inode, ticket)
         };
         due.take(tunables().recalls_per_poll).map(deliver).collect()
     }

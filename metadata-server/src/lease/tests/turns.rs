@@ -1,7 +1,7 @@
 //! Writers that take turns with the exclusive lease.
 
 use cairn_proto::limits::TURN;
-use cairn_proto::protocol::metadata::{AFTER_TURN, SOLE_WAITER};
+use cairn_proto::protocol::metadata::RecallOptions;
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn begin_in_turn(table: &mut LeaseTable, sender: SessionId, holder: Option<Sessi
 
 /// Returns for each new recall of a session whether the session may finish its turn first.
 fn may_finish_turn(table: &mut LeaseTable, session: SessionId) -> Vec<bool> {
-    recalls(table, session, 0).into_iter().map(|(_, ticket, ..)| ticket & AFTER_TURN != 0).collect()
+    recalls(table, session, 0).into_iter().map(|(_, ticket, ..)| RecallOptions::of(ticket).after_turn).collect()
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn only_a_sole_waiter_allows_a_long_turn() {
         }
         table.need(change, &[shows(X, A)], ms(0));
         let (_, ticket, ..) = recalls(&mut table, A, 0)[0];
-        assert_eq!((ticket & AFTER_TURN != 0, ticket & SOLE_WAITER != 0), (true, is_alone));
+        assert_eq!((RecallOptions::of(ticket).after_turn, RecallOptions::of(ticket).sole_waiter), (true, is_alone));
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::{
-    MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, wake_ticket,
+    MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, SessionEvent, wake_ticket,
 };
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ async fn a_query_keeps_its_place_and_is_woken_by_the_release() {
     let ticket = holder.recalls().await[0].1;
     holder.mutate(Mutation::GiveUpExclusive { inodes: vec![inode] }).await.unwrap();
     holder.recall_done(ticket, false).await;
-    assert_eq!(Vec::from_iter(reader.events().await.iter().map(|event| event.1)), [wake_ticket(request)]);
+    assert_eq!(reader.events().await, [SessionEvent::Wake(wake_ticket(request))]);
     assert!(!holder.acquires(inode).await);
     let answer = reader.client.attempt(request, &query).await;
     assert!(matches!(answer, Ok(MetadataReply::Answered { grant: Some(_), .. })), "{answer:?}");

@@ -29,7 +29,7 @@ use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlReques
 use cairn_proto::protocol::joining::JoiningRequest;
 use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, ChangeEffects, Covered, LeaseGrant, MetadataReply, MetadataRequest, Mutation,
-    MutationResult, NewNode, OpenMode, Query, QueryResult, SessionEvent, Stamp, is_wake_ticket,
+    MutationResult, NewNode, OpenMode, Query, QueryResult, SessionEvent, Stamp,
 };
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::protocol::{FsError, Role, Service, ServiceError, Versioned, WireVersion};
@@ -528,18 +528,20 @@ impl Mount {
     pub(crate) async fn recalls(&self) -> Vec<(InodeId, u64, bool, bool)> {
         loop {
             let events = self.events().await;
-            if events.is_empty() || events.iter().any(|(_, ticket, ..)| !is_wake_ticket(*ticket)) {
-                return events.into_iter().filter(|(_, ticket, ..)| !is_wake_ticket(*ticket)).collect();
+            let recalls = Vec::from_iter(events.iter().filter_map(|event| match *event {
+                SessionEvent::Recall(recall) => Some((recall.inode, recall.ticket, recall.exclusive, recall.last_name)),
+                SessionEvent::ReleaseCheck(inode, ticket) => Some((inode, ticket, false, false)),
+                SessionEvent::Wake(_) | SessionEvent::MeasureLoad => None,
+            }));
+            if events.is_empty() || !recalls.is_empty() {
+                return recalls;
             }
         }
     }
 
-    /// Like `recalls`, but includes the wakes.
-    pub(crate) async fn events(&self) -> Vec<(InodeId, u64, bool, bool)> {
-        let message = typed!(MetadataRequest::PollEvents { session: self.session, wait_ms: 5000 });
-        let parts =
-            |SessionEvent::Recall { inode, ticket, exclusive, last_name }| (inode, ticket, exclusive, last_name);
-        self.client.get(message).await.into_iter().map(parts).collect()
+    /// Polls once for events of any kind.
+    pub(crate) async fn events(&self) -> Vec<SessionEvent> {
+        self.client.get(typed!(MetadataRequest::PollEvents { session: self.session, wait_ms: 5000 })).await
     }
 
     pub(crate) async fn recall_done(&self, ticket: u64, open: bool) {

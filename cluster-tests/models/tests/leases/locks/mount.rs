@@ -1,7 +1,7 @@
 //! The steps of a client in the lock model.
 
 use cairn_client::lease::LeaseOutcome;
-use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::protocol::metadata::LeaseRecall;
 
 use super::state::{Cluster, Command, Grant, Keeper, LockCheck, Mount, Stage};
 use super::{Locks, Without};
@@ -67,7 +67,7 @@ pub(super) fn give_up(mount: &mut Mount) {
 /// Delivers recalls. Those of shared leases are acknowledged immediately.
 pub(super) fn take_recalls(cluster: &mut Cluster, number: usize) {
     let mount = &mut cluster.mounts[number];
-    for SessionEvent::Recall { ticket, exclusive, .. } in cluster.table.take_recalls(session(number), cluster.now) {
+    for LeaseRecall { ticket, exclusive, .. } in cluster.table.take_recalls(session(number), cluster.now) {
         if exclusive {
             mount.exclusive.recalled();
             mount.is_overtaken = mount.has_sent(Command::Acquire);

@@ -12,11 +12,9 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use super::class_list::ClassesView;
 use super::plan::Preview;
-use super::replicas::{ONE_REPLICA, send_change, wait_for_conversion};
-use crate::admin::path_bytes;
+use super::replicas::DirectoryArguments;
 use crate::error::ControlError;
 use crate::output;
-use crate::paths::{ClusterPath, Reading, Scope};
 use crate::snapshots::interval;
 use crate::target::{Listing, Target};
 
@@ -52,21 +50,6 @@ pub(crate) enum ClassCommand {
     /// List the directories that have their own storage class, the failures that they tolerate, and the disk labels.
     #[command(after_help = examples(&[("Show all classes", "cairnctl class list")]))]
     List(Listing),
-}
-
-/// The directory whose class is changed.
-#[derive(Args)]
-pub(crate) struct DirectoryArguments {
-    #[command(flatten)]
-    target: Target,
-    /// The directory, given as a path on a mount or from the cluster's root.
-    path: ClusterPath,
-    /// Wait until all existing data that is due has been converted. If you press Ctrl-C, the command exits but the
-    /// cluster continues to convert the data.
-    #[arg(long)]
-    wait: bool,
-    #[command(flatten)]
-    preview: Preview,
 }
 
 /// `cairnctl disk label`
@@ -124,18 +107,8 @@ pub(crate) async fn run(command: &ClassCommand) -> Result<(), ControlError> {
 }
 
 async fn change(directory: &DirectoryArguments, class: Option<StorageClass>) -> Result<(), ControlError> {
-    let (client, changes) = (directory.target.client()?, !directory.preview.dry_run);
-    let path = path_bytes(&directory.path.read(Scope::Administrator(&client), Reading::Directory, changes).await?);
-    if !directory.preview.show(&client, Change::Class(path.clone(), class)).await? {
-        return Ok(());
-    }
-    send_change(&client, "change the storage class", &typed!(AdminRequest::SetClass { path, class })).await?;
-    if class.is_some_and(|class| class.pool.replicas() == Some(1)) {
-        output::line(ONE_REPLICA);
-    }
-    if directory.wait {
-        wait_for_conversion(&client).await?;
-    }
+    let request = |path| typed!(AdminRequest::SetClass { path, class });
+    let Some(client) = directory.change("change the storage class", class, request).await? else { return Ok(()) };
     let view = ClassesView::fetch(&client).await?;
     output::show(&view, false);
     if view.has_backups {

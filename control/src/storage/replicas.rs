@@ -26,7 +26,7 @@ use crate::{output, snapshots};
 
 const LIST: &str = "list the replication factors";
 /// The warning about a directory with one replica.
-pub(super) const ONE_REPLICA: &str =
+const ONE_REPLICA: &str =
     "with one replica, files are unreadable while their chunk server is down, and are lost if their disk fails";
 
 /// `cairnctl replicas …`
@@ -56,14 +56,14 @@ pub(crate) enum ReplicasCommand {
     List(Listing),
 }
 
-/// The directory whose replication factor is changed.
+/// The directory whose replication factor or class is changed.
 #[derive(Args)]
 pub(crate) struct DirectoryArguments {
     #[command(flatten)]
     target: Target,
     /// The directory, given as a path on a mount or from the cluster's root.
     path: ClusterPath,
-    /// Wait until all existing data has the new replication factor. If you press Ctrl-C, the command exits but the
+    /// Wait until all existing data that is due has been converted. If you press Ctrl-C, the command exits but the
     /// cluster continues to convert the data.
     #[arg(long)]
     wait: bool,
@@ -130,36 +130,44 @@ pub(crate) async fn run(command: &ReplicasCommand) -> Result<(), ControlError> {
 }
 
 async fn change(folder: &DirectoryArguments, replicas: Option<u8>) -> Result<(), ControlError> {
-    let (client, changes) = (folder.target.client()?, !folder.preview.dry_run);
-    let path = path_bytes(&folder.path.read(Scope::Administrator(&client), Reading::Directory, changes).await?);
-    if !folder.preview.show(&client, Change::Class(path.clone(), replicas.map(StorageClass::with_replicas))).await? {
-        return Ok(());
-    }
-    let request = typed!(AdminRequest::SetReplicas { folder: path, replicas });
-    send_change(&client, "change the replication factor", &request).await?;
-    if replicas == Some(1) {
-        output::line(ONE_REPLICA);
-    }
-    if folder.wait {
-        wait_for_conversion(&client).await?;
-    }
+    let class = replicas.map(StorageClass::with_replicas);
+    let request = |path| typed!(AdminRequest::SetReplicas { folder: path, replicas });
+    let Some(client) = folder.change("change the replication factor", class, request).await? else { return Ok(()) };
     show(&client, fetch_view(&client).await?, false).await
 }
 
-/// Sends a request that may create a pool.
-pub(super) async fn send_change(
-    client: &AdminClient,
-    what: &'static str,
-    request: &Typed<AdminRequest, ()>,
-) -> Result<(), ControlError> {
-    // The leader needs to know the versions of the clients, and a client that has just connected takes a second to
-    // report its version. Retry until it has done so.
-    let attempt = || client.request(what, request);
-    repeat(STATUS_TIMEOUT, POLL_INTERVAL, attempt, |done| done.as_ref().is_err_and(ControlError::is_unavailable)).await
+impl DirectoryArguments {
+    /// Gives the directory a class, with the request that `request` builds from its path. Returns the client, or `None`
+    /// if the change was only previewed.
+    pub(super) async fn change(
+        &self,
+        what: &'static str,
+        class: Option<StorageClass>,
+        request: impl FnOnce(Vec<u8>) -> Typed<AdminRequest, ()>,
+    ) -> Result<Option<AdminClient>, ControlError> {
+        let (client, changes) = (self.target.client()?, !self.preview.dry_run);
+        let path = path_bytes(&self.path.read(Scope::Administrator(&client), Reading::Directory, changes).await?);
+        if !self.preview.show(&client, Change::Class(path.clone(), class)).await? {
+            return Ok(None);
+        }
+        // To create a pool, the leader needs to know the versions of the clients, and a client that has just connected
+        // takes a second to report its version. Retry until it has done so.
+        let request = request(path);
+        let attempt = || client.request(what, &request);
+        repeat(STATUS_TIMEOUT, POLL_INTERVAL, attempt, |done| done.as_ref().is_err_and(ControlError::is_unavailable))
+            .await?;
+        if class.is_some_and(|class| class.pool.replicas() == Some(1)) {
+            output::line(ONE_REPLICA);
+        }
+        if self.wait {
+            wait_for_conversion(&client).await?;
+        }
+        Ok(Some(client))
+    }
 }
 
 /// Waits until everything that is due has been converted, and shows the progress.
-pub(super) async fn wait_for_conversion(client: &AdminClient) -> Result<(), ControlError> {
+async fn wait_for_conversion(client: &AdminClient) -> Result<(), ControlError> {
     let mut view = fetch_view(client).await?;
     let (mut progress, mut converted, mut reported) = (Progress::new(), 0, None);
     progress.step("copying");

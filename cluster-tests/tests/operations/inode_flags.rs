@@ -130,9 +130,7 @@ fn only_root_changes_flags_and_the_audit_log_records_it() {
     assert_eq!(run(&mut shell(&mount, "echo $(lsattr fixed free | tr -d -); chattr -i fixed")).trim(), "i fixed free");
     wait_until("the audit log", Duration::from_secs(30), || {
         let log = read_log(&audit_log);
-        ["the flags i", "no flags"]
-            .iter()
-            .all(|flags| log.lines().any(|line| line.contains("/fixed") && line.contains(flags)))
+        [r#"gave "/fixed" to "the flags i""#, r#"gave "/fixed" to "no flags""#].iter().all(|line| log.contains(line))
     });
 }
 

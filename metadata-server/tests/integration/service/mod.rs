@@ -19,3 +19,4 @@ mod snapshot_health;
 mod status;
 mod support;
 mod trash;
+mod whiteouts;

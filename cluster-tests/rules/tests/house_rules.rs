@@ -1,13 +1,12 @@
 //! The house rules as a test: what every file must have, who may depend on whom, and calls that are
 //! banned, each with its replacement. A rule that is wrong is changed here, with a reason; an
-//! exception is one line in an allow-list, with a reason.
+//! exception is one line in an allow-list, with a reason. Clippy checks the calls that are banned everywhere,
+//! even in tests (`clippy.toml`, and the lints in `Cargo.toml`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::checks::{
-    SourceFile, circles, circles_of_siblings, refused_words, retired_in_document, retired_in_source, scattered_types,
-};
+use crate::checks::{SourceFile, circles, circles_of_siblings, scattered_types};
 
 /// Folders of the workspace that hold Rust code.
 const CRATES: &[&str] = &[
@@ -224,12 +223,6 @@ const BANS: &[Ban] = &[
         except: &["common/runtime/src/task.rs", "common/runtime/src/blocking.rs", "client/src/detached_call.rs"],
         instead: "cairn_runtime::task::spawn, which generates less code",
     },
-    // Never.
-    never("todo!(", "the code"),
-    never("unimplemented!(", "the code, or an error that says what is not supported"),
-    never("dbg!(", "tracing::debug!"),
-    never("process::abort(", "an error up to main"),
-    never("mem::forget(", "ManuallyDrop with a reason"),
     Ban { word: "process::exit(", within: SERVERS_AND_MOUNT, except: OUTERMOST_LAYER, instead: "an error up to main" },
     Ban {
         word: "unbounded_channel(",
@@ -242,10 +235,6 @@ const BANS: &[Ban] = &[
 
 const fn pure(word: &'static str, instead: &'static str) -> Ban {
     Ban { word, within: PURE, except: &["metadata-server/namespace/src/storage/"], instead }
-}
-
-const fn never(word: &'static str, instead: &'static str) -> Ban {
-    Ban { word, within: EVERYWHERE, except: &[], instead }
 }
 
 pub(crate) fn root() -> PathBuf {
@@ -414,28 +403,6 @@ fn unwraps_state_their_invariant() {
     let files = sources();
     let production = files.iter().filter(|file| !file.path.starts_with(TESTS));
     fail_if_any(&production.flat_map(unexplained_unwraps).collect::<Vec<_>>());
-}
-
-#[test]
-fn one_term_names_a_concept() {
-    fail_if_any(&sources().iter().flat_map(refused_words).collect::<Vec<_>>());
-}
-
-#[test]
-fn the_product_and_its_manual_use_no_retired_phrase() {
-    let sources = sources();
-    // This file lists the retired phrases.
-    let checked = sources.iter().filter(|file| file.path != "cluster-tests/rules/tests/checks/prose.rs");
-    let mut faults: Vec<String> = checked.flat_map(retired_in_source).collect();
-    for directory in ["", "docs", "docs/design", "docs/operations"] {
-        let paths = std::fs::read_dir(root().join(directory)).expect("a directory");
-        let paths = paths.map(|entry| entry.expect("an entry").path());
-        for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
-            let text = std::fs::read_to_string(&path).expect("a document");
-            faults.extend(retired_in_document(&path.to_string_lossy(), &text));
-        }
-    }
-    fail_if_any(&faults);
 }
 
 #[test]

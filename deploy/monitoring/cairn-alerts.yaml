@@ -48,6 +48,15 @@ groups:
           summary: Syncing the log of {{ $labels.name }} takes {{ $value | humanizeDuration }}, which delays every commit.
           action: Check the disk, and the other processes on that machine.
 
+      - alert: CairnMetadataNearlySaturated
+        # Every metadata server applies the same changes, and any of them may become the leader.
+        expr: max by (cluster) (rate(cairn_namespace_apply_seconds_sum[5m])) > 0.7
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: The thread that applies all metadata changes is busy {{ $value | humanizePercentage }} of the time.
+          action: Find the load with `cairnctl top`. Raise `cache_mib`, use faster cores and disks, or move a directory to another cluster (docs/several-clusters.md).
+
       - alert: CairnChunkServerDown
         expr: max by (cluster) (cairn_chunk_servers_down) > 0
         for: 2m

@@ -30,6 +30,8 @@ const HEALTHY: &[Series] = &[
     ("cairn_raft_log_fsync_seconds_bucket{le='0.01'}", "0+60x120"),
     ("cairn_raft_log_fsync_seconds_bucket{le='0.1'}", "0+60x120"),
     ("cairn_raft_log_fsync_seconds_bucket{le='+Inf'}", "0+60x120"),
+    ("cairn_namespace_apply_seconds_sum{name='meta1'}", "0+41x120"),
+    ("cairn_namespace_apply_seconds_sum{name='meta2'}", "0+41x120"),
     ("cairn_chunk_servers_down", "0+0x120"),
     ("cairn_unwritable_partitions", "0+0x120"),
     ("cairn_chunk_disk_failed", "0+0x120"),
@@ -80,6 +82,9 @@ const CASES: &[(&[&str], &[Series])] = &[
     (&["CairnMetadataDiskFull"], &[("cairn_metadata_disk_free_bytes", "90+0x120")]),
     (&["CairnMetadataDiskFilling"], &[("cairn_metadata_disk_free_bytes", "900-2x120")]),
     (&["CairnSlowLog"], &[("cairn_raft_log_fsync_seconds_bucket{le='0.01'}", "0+0x120")]),
+    (&["CairnMetadataNearlySaturated"], &[("cairn_namespace_apply_seconds_sum{name='meta1'}", "0+43x120")]),
+    (&[], &[("cairn_namespace_apply_seconds_sum{name='meta1'}", "0+0x70 60+60x50")]),
+    (&["CairnMetadataNearlySaturated"], &[("cairn_namespace_apply_seconds_sum{name='meta2'}", "0+0x60 60+60x60")]),
     (&["CairnChunkServerDown"], &[("cairn_chunk_servers_down", "2+0x120")]),
     (&["CairnWritesWait"], &[("cairn_unwritable_partitions", "7+0x120")]),
     (&["CairnDiskFailed"], &[("cairn_chunk_disk_failed", "1+0x120"), ("cairn_chunk_disk_free_bytes", "0+0x120")]),
@@ -125,7 +130,7 @@ const CASES: &[(&[&str], &[Series])] = &[
 fn metrics_in(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let metrics = words.filter(|word| word.starts_with("cairn_"));
-    metrics.map(|word| word.trim_end_matches("_bucket").to_owned()).collect()
+    metrics.map(|word| word.trim_end_matches("_bucket").trim_end_matches("_sum").to_owned()).collect()
 }
 
 fn alerts() -> BTreeSet<String> {

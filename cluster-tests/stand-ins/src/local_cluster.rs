@@ -1,7 +1,7 @@
 //! The cluster of `cairnctl dev` that the stand-ins join: its certificates, its processes and their metrics.
 
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -103,8 +103,27 @@ impl LocalCluster {
         Ok((TICK * (number(11)? + number(12)?), u64::from(number(21)?) * PAGE_BYTES))
     }
 
+    /// Returns the size of a metadata server's state on disk.
+    pub fn state_bytes(&self, server: &str) -> Result<u64> {
+        Ok(tree_bytes(&self.data.join(server).join("state"))?)
+    }
+
     /// Ends a server with SIGKILL.
     pub fn kill(&self, server: &str) -> Result<()> {
         Ok(kill_process(Pid::from_raw(self.pid(server)?).context("an invalid pid")?, Signal::KILL)?)
     }
+}
+
+fn tree_bytes(directory: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        bytes += match fs::metadata(&path) {
+            Ok(metadata) if metadata.is_dir() => tree_bytes(&path)?,
+            // A compaction has just removed the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+            metadata => metadata?.len(),
+        };
+    }
+    Ok(bytes)
 }

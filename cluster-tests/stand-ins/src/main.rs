@@ -4,7 +4,9 @@
 
 mod experiments;
 mod probe;
+mod small_files;
 
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -54,6 +56,9 @@ struct Arguments {
     /// Measures only `mkdir` beside this many clients that send full batches, without growing the cluster
     #[arg(long, value_name = "CLIENTS", conflicts_with_all = ["clients", "first", "then"])]
     busy: Option<usize>,
+    /// Measures only the time to apply this many files of 4 KiB with random names, without growing the cluster
+    #[arg(long, value_name = "FILES", conflicts_with_all = ["clients", "first", "then", "busy"])]
+    small_files: Option<NonZeroU64>,
     /// The time after which the program gives up
     #[arg(long, default_value_t = 30)]
     limit_minutes: u64,
@@ -79,6 +84,9 @@ async fn main() -> Result<()> {
 
 async fn run(arguments: Arguments) -> Result<()> {
     let fleet = Fleet::new(LocalCluster::open(&arguments.data, &arguments.cairnctl)?)?;
+    if let Some(files) = arguments.small_files {
+        return small_files::measure(&fleet, &arguments.mount, files.get()).await;
+    }
     let mut experiments = Experiments::new(fleet, arguments.mount, Duration::from_secs(arguments.seconds));
     if let Some(clients) = arguments.busy {
         return experiments.send_full_batches(clients).await;

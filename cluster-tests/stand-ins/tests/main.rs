@@ -3,6 +3,7 @@
 #![allow(clippy::expect_used, reason = "a test")]
 
 mod listings;
+mod small_files;
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use cairn_runtime::rate_options::Rates;
 
 use crate::disk_cache::DiskCache;
 use crate::lease::CacheLimits;
-use crate::origin::Origin;
+use crate::xattrs::origin::Origin;
 
 /// Whether reads update access times. A remount may change the setting, and all clones share it.
 #[derive(Clone, Debug)]

@@ -459,7 +459,7 @@ pub(crate) enum ControlError {
     Transport(#[from] QuicError),
     /// A client's session could not be opened.
     #[error(transparent)]
-    Client(#[from] cairn_client::startup::StartError),
+    Client(#[from] cairn_client::lifecycle::startup::StartError),
     /// A snapshot could not be compared or copied.
     #[error(transparent)]
     Transfer(#[from] cairn_transfer::Error),

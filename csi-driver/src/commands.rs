@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use cairn_client::api::{Client, parts_of};
 use cairn_client::cluster::ClientError;
+use cairn_client::lifecycle::startup::Connector;
 use cairn_client::settings::MountSettings;
-use cairn_client::startup::Connector;
 use cairn_net::exit_status::Misconfigured;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;

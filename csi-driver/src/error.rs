@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cairn_client::startup::StartError;
+use cairn_client::lifecycle::startup::StartError;
 use cairn_net::exit_status::{Misconfigured, is_configuration_error};
 use cairn_net::identity::IdentityError;
 use cairn_runtime::config::ConfigError;

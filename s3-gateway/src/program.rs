@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use cairn_client::api::Client;
-use cairn_client::cache_choice;
+use cairn_client::lifecycle::cache_choice;
+use cairn_client::lifecycle::startup::{Connector, StartError};
 use cairn_client::settings::MountSettings;
-use cairn_client::startup::{Connector, StartError};
 use cairn_net::exit_status;
 use cairn_proto::tunables::Tunables;
 use cairn_runtime::idle_memory::{self, HugePages};

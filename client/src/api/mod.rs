@@ -24,13 +24,13 @@ use tokio::task::AbortHandle;
 pub use self::file::OpenFile;
 pub use self::path::{Resolved, View, parts_of};
 pub use self::snapshot_file::OpenSnapshotFile;
+use crate::calls::detached_call::{keep, run_detached};
+use crate::calls::on_behalf_of::on_behalf_of;
 use crate::cluster::{ClientError, Measured};
-use crate::detached_call::{keep, run_detached};
 use crate::filesystem::shutdown::Unstored;
 use crate::filesystem::{Caller, Filesystem};
-use crate::on_behalf_of::on_behalf_of;
-use crate::serving::Serving;
-use crate::startup::{Connector, StartError};
+use crate::lifecycle::serving::Serving;
+use crate::lifecycle::startup::{Connector, StartError};
 
 /// A call in progress. It fails after the client's call timeout. It still runs to completion after a timeout, and also
 /// if it is dropped, so it may take effect. A [pinned](Client::pinned) client differs in both respects.

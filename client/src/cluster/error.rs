@@ -1,4 +1,4 @@
-//! The errors of client calls. Each variant maps to one errno (`client/src/errno.rs`).
+//! The errors of client calls. Each variant maps to one errno (`client/src/calls/errno.rs`).
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -10,6 +10,7 @@ mod compat;
 mod distances;
 mod duplicates;
 pub mod error;
+pub mod extent_page;
 mod first_owners;
 mod forwarding;
 mod get_queue;

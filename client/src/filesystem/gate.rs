@@ -15,9 +15,9 @@ use super::handles::Handles;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
+use crate::calls::on_behalf_of::UNKNOWN_ID;
 use crate::cluster::ClientError;
 use crate::handover::Subject;
-use crate::on_behalf_of::UNKNOWN_ID;
 use crate::open_files::{FileHandle, is_loss};
 
 tokio::task_local! {
@@ -58,8 +58,9 @@ impl Access {
         CURRENT.sync_scope(Some(self), handler)
     }
 
-    /// Makes work that the current handler starts belong to its request. [`Serving::ready`](crate::serving::Serving::ready)
-    /// then checks the request against the `Filesystem` that it returns, whose recovery may have found a loss.
+    /// Makes work that the current handler starts belong to its request.
+    /// [`Serving::ready`](crate::lifecycle::serving::Serving::ready) then checks the request against the `Filesystem`
+    /// that it returns, whose recovery may have found a loss.
     pub fn during<F: Future>(work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(Self::current(), work)
     }

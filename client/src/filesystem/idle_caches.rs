@@ -11,8 +11,8 @@ use super::delegations::Delegations;
 use super::recalls::Recalls;
 use super::router::Router;
 use super::shared::Shared;
+use crate::calls::release_task::as_release;
 use crate::cluster::IdleCaches;
-use crate::release_task::as_release;
 
 component! {
     /// Connects the idle periods of the session with the caches of the file system.

@@ -17,10 +17,10 @@ use super::mapped_pages::MappedPages;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use super::writes::{Place, Requires, Writer};
+use crate::calls::on_behalf_of::UNKNOWN_ID;
 use crate::cluster::ClientError;
 use crate::handover::WatchedWrite;
 use crate::loss_reports::Loss;
-use crate::on_behalf_of::UNKNOWN_ID;
 use crate::open_files::page_origins::WHOLE_FILE;
 use crate::open_files::{FileHandle, FileState, is_loss};
 

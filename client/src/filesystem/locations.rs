@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
-use crate::extent_page::ExtentPage;
+use crate::cluster::extent_page::ExtentPage;
 
 /// The number of extents that one query requests. With full blocks, they cover 1 GiB.
 const PAGE_EXTENTS: u32 = 256;

@@ -8,10 +8,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::backend::Backend;
+use crate::calls::detached_call::{Bound, check_deadline};
 use crate::cluster::ClientError;
-use crate::detached_call::{Bound, check_deadline};
 use crate::handover::JournalLink;
-use crate::kernel_caches::{KernelCaches, NoKernel};
+use crate::kernel::kernel_caches::{KernelCaches, NoKernel};
 use crate::lease_manager::LeaseManager;
 use crate::lock_table::{LockTable, RecentUnlocks};
 use crate::loss_reports::{self, Loss, SAVE_TIMEOUT, Unsaved};

@@ -13,8 +13,8 @@ use super::Filesystem;
 use super::delegations::replay;
 use super::registrations::release_idle::release_idle;
 use super::writeback::loss_of;
+use crate::calls::detached_call::{Bound, keep, run_detached};
 use crate::cluster::ClientError;
-use crate::detached_call::{Bound, keep, run_detached};
 use crate::loss_reports::{self, LAST_SAVE_TIMEOUT, Loss, refused_losses};
 use crate::open_files::WHOLE_MOUNT;
 

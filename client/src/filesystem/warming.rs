@@ -17,8 +17,8 @@ use super::writeback::Writeback;
 use crate::backend::unexpected;
 use crate::blocks::block_reader::{Needed, needed_ranges};
 use crate::cluster::ClientError;
+use crate::cluster::extent_page::ExtentPage;
 use crate::disk_cache::{BlockRange, CacheError, CachedShare, DiskCache, Origin, SHARE_BYTES, WARM_BYTES, Warmed};
-use crate::extent_page::ExtentPage;
 
 /// The number of ranges that one call fetches at once.
 const RANGES_AT_ONCE: usize = 8;

@@ -15,7 +15,7 @@ use cairn_proto::tunables::tunables;
 
 use super::listing::{Listing, ListingEntries, ListingEntry, WholeListing, by_name_hash};
 use super::name_ranges::NameRanges;
-use crate::extent_page::AllExtents;
+use crate::cluster::extent_page::AllExtents;
 
 /// The longest value of an extended attribute that is cached, in bytes. Every access control list fits.
 const XATTR_VALUE_MAX_BYTES: usize = POSIX_ACL_MAX_BYTES;

@@ -7,7 +7,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind, Query, QueryResult};
 
-use crate::extent_page::{AllExtents, ExtentPage};
+use crate::cluster::extent_page::{AllExtents, ExtentPage};
 
 /// One piece of information about one inode, taken from a response.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -31,7 +31,7 @@ use super::kernel_records::{KernelCached, KernelRecords};
 use super::last_attributes::LastAttributes;
 use super::listing::{ListingEntries, WholeListing};
 use super::unsent_accesses::UnsentAccesses;
-use crate::extent_page::AllExtents;
+use crate::cluster::extent_page::AllExtents;
 use crate::handover::SavedCache;
 
 /// The margin by which the kernel's cache entries expire before the leases that cover them.

@@ -15,7 +15,7 @@ use cairn_proto::protocol::metadata::{
 use cairn_proto::tunables::Tunables;
 
 use super::*;
-use crate::extent_page::AllExtents;
+use crate::cluster::extent_page::AllExtents;
 use crate::samples::{attributes_at, name};
 
 const EPOCH: LeaseGeneration = LeaseGeneration(3);

@@ -19,7 +19,7 @@ use super::extent_map::{ExtentMap, seek_among};
 use super::read_ahead::{Held, ReadAhead, Streams};
 use crate::blocks::block_reader::BlockReader;
 use crate::cluster::ClientError;
-use crate::extent_page::ExtentPage;
+use crate::cluster::extent_page::ExtentPage;
 
 type Result<T> = std::result::Result<T, ClientError>;
 

@@ -9,7 +9,7 @@ use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::DataVersion;
 use cairn_proto::tunables::{EXTENT_OVERHEAD_BYTES, tunables};
 
-use crate::extent_page::{AllExtents, ExtentPage};
+use crate::cluster::extent_page::{AllExtents, ExtentPage};
 
 /// The known extents of a file.
 #[derive(Debug, Default)]

@@ -12,9 +12,9 @@ use super::file_state::FileState;
 use super::open_options::OpenOptions;
 use super::references::{OpenFiles, OpenReference};
 use super::unreported_losses::is_loss;
+use crate::calls::on_behalf_of::{self, UNKNOWN_ID};
 use crate::cluster::ClientError;
 use crate::handover::{Entry, KernelPages, SavedHandle};
-use crate::on_behalf_of::{self, UNKNOWN_ID};
 use crate::open_files::read_ahead::Streams;
 
 /// A file that an application has open.

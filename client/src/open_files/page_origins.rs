@@ -433,7 +433,7 @@ mod tests {
     use cairn_proto::extent::ExtentContent;
 
     use super::*;
-    use crate::extent_page::AllExtents;
+    use crate::cluster::extent_page::AllExtents;
 
     const PAGE: u64 = 4096;
 

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::reader::SnapshotReader;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
-use crate::extent_page::ExtentPage;
+use crate::cluster::extent_page::ExtentPage;
 use crate::handover::SavedSnapshotFile;
 use crate::open_files::data_reader::{self, ExtentSource, Read};
 use crate::open_files::extent_map::ExtentMap;

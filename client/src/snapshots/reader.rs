@@ -19,7 +19,7 @@ use super::xattr_kinds::XattrKinds;
 use crate::backend::Backend;
 use crate::cluster::ClientError;
 use crate::open_files::data_reader::DataReader;
-use crate::xattr_names::{check_name, flags_in, join_names};
+use crate::xattrs::xattr_names::{check_name, flags_in, join_names};
 
 type Result<T> = std::result::Result<T, ClientError>;
 

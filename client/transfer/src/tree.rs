@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use cairn_client::api::{Client, Resolved, View};
 use cairn_client::cluster::ClientError;
-use cairn_client::extent_page::ExtentPage;
+use cairn_client::cluster::extent_page::ExtentPage;
 use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::inode_flags::InodeFlags;

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use cairn_client::api::{Call, Client, Resolved, View};
+use cairn_client::calls::errno::errno;
 use cairn_client::cluster::ClientError;
-use cairn_client::errno::errno;
+use cairn_client::lifecycle::startup::Connector;
 use cairn_client::settings::MountSettings;
-use cairn_client::startup::Connector;
 use cairn_cluster_tests::harness::{DevCluster, Seed};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;

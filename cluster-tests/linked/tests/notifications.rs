@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use crate::support_kernel::{Mounted, SOON};
-use cairn_mount::fuse_adapter::notifier::{InvalidateResult, MAX_PAGE_THREADS};
+use cairn_mount::fuse_adapter::caches::notifier::{InvalidateResult, MAX_PAGE_THREADS};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use futures::future::join_all;

@@ -135,7 +135,7 @@ const BANS: &[Ban] = &[
             "common/net/src/compat.rs",
             "client/src/cluster/compat.rs",
             "client/src/cluster/error.rs",
-            "client/src/errno.rs",
+            "client/src/calls/errno.rs",
             "chunk-server/src/compat.rs",
             "metadata-server/raft/src/compat.rs",
             "control/src/compat.rs",
@@ -178,7 +178,12 @@ const BANS: &[Ban] = &[
     Ban {
         word: "crate::filesystem",
         within: &["client/src/"],
-        except: &["client/src/api", "client/src/filesystem", "client/src/serving.rs", "client/src/startup.rs"],
+        except: &[
+            "client/src/api",
+            "client/src/filesystem",
+            "client/src/lifecycle/serving.rs",
+            "client/src/lifecycle/startup.rs",
+        ],
         instead: MOUNT_LAYERS,
     },
     Ban { word: "crate::backend", within: &["client/src/cluster/"], except: &[], instead: MOUNT_LAYERS },
@@ -195,7 +200,7 @@ const BANS: &[Ban] = &[
         word: "fs::write(",
         within: SERVERS_AND_MOUNT,
         // The mount sets its read-ahead in /sys, which is no file to be kept.
-        except: &["common/runtime/src/durable_file", "fuse-client/src/fuse_adapter/mount.rs"],
+        except: &["common/runtime/src/durable_file", "fuse-client/src/fuse_adapter/mounting/mount.rs"],
         instead: "cairn_runtime::durable_file (write, fsync, rename, fsync of the folder)",
     },
     Ban {
@@ -220,7 +225,7 @@ const BANS: &[Ban] = &[
         word: "tokio::spawn(",
         within: SERVERS_AND_MOUNT,
         // These box the future themselves.
-        except: &["common/runtime/src/task.rs", "common/runtime/src/blocking.rs", "client/src/detached_call.rs"],
+        except: &["common/runtime/src/task.rs", "common/runtime/src/blocking.rs", "client/src/calls/detached_call.rs"],
         instead: "cairn_runtime::task::spawn, which generates less code",
     },
     Ban { word: "process::exit(", within: SERVERS_AND_MOUNT, except: OUTERMOST_LAYER, instead: "an error up to main" },
@@ -228,7 +233,7 @@ const BANS: &[Ban] = &[
         word: "unbounded_channel(",
         within: SERVERS_AND_MOUNT,
         // Flush requests of the leader: one a file that is open for writing, handed out again every 2 s.
-        except: &["client/src/startup.rs"],
+        except: &["client/src/lifecycle/startup.rs"],
         instead: "tokio::sync::mpsc::channel with a named limit: a queue without a bound hides overload",
     },
 ];

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_client::cluster::MetadataClientSettings;
 use cairn_client::filesystem::Filesystem;
-use cairn_client::serving::Serving;
+use cairn_client::lifecycle::serving::Serving;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::checker::Life;
 use cairn_net::transport::Transport;

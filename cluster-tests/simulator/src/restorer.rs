@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_client::api::{Client, Resolved, View};
 use cairn_client::cluster::ClientError;
-use cairn_client::serving::Serving;
+use cairn_client::lifecycle::serving::Serving;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;

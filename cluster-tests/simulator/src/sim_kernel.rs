@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_client::kernel_caches::KernelCaches;
+use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_proto::clock::Clock;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;

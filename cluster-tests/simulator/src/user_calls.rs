@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::calls::on_behalf_of::on_behalf_of;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::gate::{Access, Need};
 use cairn_client::filesystem::locks::Locked;
 use cairn_client::filesystem::writeback::SyncScope;
 use cairn_client::filesystem::{Caller, Filesystem};
-use cairn_client::on_behalf_of::on_behalf_of;
+use cairn_client::lifecycle::serving::Serving;
 use cairn_client::open_files::OpenOptions;
-use cairn_client::serving::Serving;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;

@@ -7,8 +7,8 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use cairn_admin::cluster_report::{bytes, counted};
-use cairn_client::cache_attributes::{DISK_FAILING, DOES_NOT_FIT, NO_CACHE, PART_BYTES, Part, SHARE, WARM};
 use cairn_client::disk_cache::CacheStatus;
+use cairn_client::xattrs::cache_attributes::{DISK_FAILING, DOES_NOT_FIT, NO_CACHE, PART_BYTES, Part, SHARE, WARM};
 use cairn_proto::printable::ShellPath;
 use rustix::io::Errno;
 

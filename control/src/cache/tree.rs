@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::cache_attributes::{NO_CACHE, PREFIX, STATE, STATE_BYTES};
 use cairn_client::disk_cache::CacheStatus;
+use cairn_client::xattrs::cache_attributes::{NO_CACHE, PREFIX, STATE, STATE_BYTES};
 use cairn_runtime::mount_table;
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use cairn_client::api::Client;
+use cairn_client::lifecycle::startup::Connector;
 use cairn_client::settings::MountSettings;
-use cairn_client::startup::Connector;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::AttributeChanges;
 use cairn_runtime::{boxed, config};

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::origin::{self, Origin};
+use cairn_client::xattrs::origin::{self, Origin};
 use cairn_proto::ids::{ClusterId, InodeId};
 use cairn_runtime::blocking;
 use rustix::io::Errno;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
-use cairn_client::origin::{self, Origin};
+use cairn_client::xattrs::origin::{self, Origin};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::admin::{AdminRequest, LeasesOf};

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use cairn_client::api::{Client, Resolved, View};
 use cairn_client::cluster::ClientError;
+use cairn_client::lifecycle::startup::Connector;
 use cairn_client::settings::{MountSettings, Relatime};
-use cairn_client::startup::Connector;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::holds::HoldRequest;
 use cairn_proto::protocol::management::ManageRequest;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_client::api::Client;
+use cairn_client::lifecycle::startup::Connector;
 use cairn_client::settings::{MountSettings, Relatime};
-use cairn_client::startup::Connector;
 use cairn_net::identity::read_certificate;
 use cairn_proto::ids::ClusterId;
 use cairn_runtime::config::NodeConfig;

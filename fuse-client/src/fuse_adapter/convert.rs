@@ -11,14 +11,14 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{AllocateMode, Attributes, NewNode, NodeKind, TimeChange, XattrMode};
 use fuser::{Errno, FileAttr, FileType, INodeNo, OpenAccMode, OpenFlags, TimeOrNow};
 
-use cairn_client::errno::fs_errno;
+use cairn_client::calls::errno::fs_errno;
 use cairn_client::open_files::OpenOptions;
 
 /// The preferred I/O size that stat(2) reports, in bytes. stdio writes in pieces of this size.
 const PREFERRED_IO_BYTES: u32 = 128 << 10;
 
 /// Converts attributes to the kernel's format.
-pub(super) fn file_attr(attributes: &Attributes) -> FileAttr {
+pub(crate) fn file_attr(attributes: &Attributes) -> FileAttr {
     FileAttr {
         ino: INodeNo(attributes.inode.0),
         size: attributes.size,
@@ -39,7 +39,7 @@ pub(super) fn file_attr(attributes: &Attributes) -> FileAttr {
 }
 
 /// Returns placeholder attributes for a response in which the kernel reads only the inode number and the file type.
-pub(super) fn no_attr(ino: INodeNo, kind: NodeKind) -> FileAttr {
+pub(crate) fn no_attr(ino: INodeNo, kind: NodeKind) -> FileAttr {
     FileAttr {
         ino,
         size: 0,
@@ -59,7 +59,7 @@ pub(super) fn no_attr(ino: INodeNo, kind: NodeKind) -> FileAttr {
     }
 }
 
-pub(super) fn file_type(kind: NodeKind) -> FileType {
+pub(crate) fn file_type(kind: NodeKind) -> FileType {
     match kind {
         NodeKind::File => FileType::RegularFile,
         NodeKind::Directory => FileType::Directory,
@@ -71,20 +71,20 @@ pub(super) fn file_type(kind: NodeKind) -> FileType {
     }
 }
 
-pub(super) fn inode(number: INodeNo) -> InodeId {
+pub(crate) fn inode(number: INodeNo) -> InodeId {
     InodeId(number.0)
 }
 
-pub(super) fn name(name: &OsStr) -> Result<Name, Errno> {
+pub(crate) fn name(name: &OsStr) -> Result<Name, Errno> {
     Name::new(bytes(name)).map_err(|error| Errno::from_i32(fs_errno(error)))
 }
 
-pub(super) fn bytes(text: &OsStr) -> Bytes {
+pub(crate) fn bytes(text: &OsStr) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
 /// Returns the kind of node that mknod(2) should create.
-pub(super) fn new_node(mode: u32, device: u32) -> Result<NewNode, Errno> {
+pub(crate) fn new_node(mode: u32, device: u32) -> Result<NewNode, Errno> {
     match mode & libc::S_IFMT {
         libc::S_IFREG | 0 => Ok(NewNode::File),
         libc::S_IFIFO => Ok(NewNode::Fifo),
@@ -95,7 +95,7 @@ pub(super) fn new_node(mode: u32, device: u32) -> Result<NewNode, Errno> {
     }
 }
 
-pub(super) fn open_options(flags: i32) -> OpenOptions {
+pub(crate) fn open_options(flags: i32) -> OpenOptions {
     let write = OpenFlags(flags).acc_mode() != OpenAccMode::O_RDONLY;
     OpenOptions {
         write,
@@ -108,7 +108,7 @@ pub(super) fn open_options(flags: i32) -> OpenOptions {
     }
 }
 
-pub(super) fn time_change(time: TimeOrNow) -> TimeChange {
+pub(crate) fn time_change(time: TimeOrNow) -> TimeChange {
     match time {
         TimeOrNow::Now => TimeChange::Now,
         TimeOrNow::SpecificTime(time) => TimeChange::At(Timestamp::from_system(time)),
@@ -117,7 +117,7 @@ pub(super) fn time_change(time: TimeOrNow) -> TimeChange {
 
 /// Converts the flags of fallocate to an allocation mode, and to a flag that says whether the file keeps its size.
 /// Returns None for unsupported flags.
-pub(super) fn allocate_mode(flags: i32) -> Option<(AllocateMode, bool)> {
+pub(crate) fn allocate_mode(flags: i32) -> Option<(AllocateMode, bool)> {
     let keep_size = flags & libc::FALLOC_FL_KEEP_SIZE != 0;
     let mode = match flags & !libc::FALLOC_FL_KEEP_SIZE {
         0 => AllocateMode::Fill,
@@ -129,7 +129,7 @@ pub(super) fn allocate_mode(flags: i32) -> Option<(AllocateMode, bool)> {
     Some((mode, keep_size))
 }
 
-pub(super) fn xattr_mode(flags: i32) -> Result<XattrMode, Errno> {
+pub(crate) fn xattr_mode(flags: i32) -> Result<XattrMode, Errno> {
     const BOTH: i32 = libc::XATTR_CREATE | libc::XATTR_REPLACE;
     match flags {
         0 => Ok(XattrMode::Any),
@@ -142,6 +142,6 @@ pub(super) fn xattr_mode(flags: i32) -> Result<XattrMode, Errno> {
 
 /// Returns whether a read or write bypasses the page cache. Only such a request has a lock owner (`fuse_direct_io`). A
 /// request that fills pages or writes pages back never has a lock owner.
-pub(super) fn goes_past_pages(lock_owner: Option<fuser::LockOwner>) -> bool {
+pub(crate) fn goes_past_pages(lock_owner: Option<fuser::LockOwner>) -> bool {
     lock_owner.is_some()
 }

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use cairn_client::calls::detached_call::{answer_within, keep, spawn_eagerly};
+use cairn_client::calls::errno::errno;
 use cairn_client::cluster::ClientError;
-use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
-use cairn_client::errno::errno;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::gate::Access;
 use cairn_proto::ids::RequestId;
@@ -14,12 +14,13 @@ use cairn_proto::protocol::FsError;
 use fuser::Errno;
 use futures::FutureExt;
 
-use super::{FuseAdapter, load, meters};
+use super::FuseAdapter;
+use super::traffic::{load, meters};
 
 impl FuseAdapter {
     /// Returns the work of a call that changes nothing. If the session ends during the call, the call is repeated on
     /// the next `Filesystem`.
-    pub(super) fn query<T, F, C>(&self, call: C) -> impl Future<Output = Result<T, ClientError>> + Send + use<T, F, C>
+    pub(crate) fn query<T, F, C>(&self, call: C) -> impl Future<Output = Result<T, ClientError>> + Send + use<T, F, C>
     where
         T: Send,
         F: Future<Output = Result<T, ClientError>> + Send,
@@ -41,7 +42,7 @@ impl FuseAdapter {
     /// Runs `work` to completion. `reply` receives the result, or ETIMEDOUT if the timeout expires first. `work` starts
     /// on this thread and continues on the runtime if it has to wait. `work` must not compute for long before its first
     /// wait, because that would delay other requests (see [`Self::run_on_runtime`]).
-    pub(super) fn run<T: Send + 'static>(
+    pub(crate) fn run<T: Send + 'static>(
         &self,
         operation: &'static str,
         request: RequestId,
@@ -53,7 +54,7 @@ impl FuseAdapter {
 
     /// Works like `run`, for work that must be undone if the kernel does not receive the result. If the work finishes
     /// after the kernel has already received ETIMEDOUT, the result is passed to `undo`.
-    pub(super) fn run_or_undo<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
+    pub(crate) fn run_or_undo<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
         &self,
         operation: &'static str,
         request: RequestId,
@@ -78,7 +79,7 @@ impl FuseAdapter {
 
     /// Like `run`, for work that enforces its own timeout and sends its own reply. The caller wraps the part that needs
     /// the `Filesystem` in [`Access::during`].
-    pub(super) fn begin(&self, operation: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn begin(&self, operation: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         // Timers and tasks that the work starts must belong to the runtime.
         let _runtime = self.runtime.enter();
         if spawn_eagerly(operation, self.in_flight.during(work)) {
@@ -87,7 +88,7 @@ impl FuseAdapter {
     }
 
     /// Works like `run`, for work that computes for a long time before it waits. All of the work runs on the runtime.
-    pub(super) fn run_on_runtime<T: Send + 'static>(
+    pub(crate) fn run_on_runtime<T: Send + 'static>(
         &self,
         operation: &'static str,
         request: RequestId,
@@ -117,7 +118,7 @@ fn answer<T>(
 }
 
 /// Records a result in the metrics and the log, and converts an error to an errno for the kernel.
-pub(super) fn finish<T>(
+pub(crate) fn finish<T>(
     operation: &'static str,
     request: RequestId,
     begun: Instant,

@@ -27,21 +27,21 @@ use fuser::{
 };
 
 use super::FuseAdapter;
-use super::adoption::may_be_done_already;
+use super::caches::late_lookups::request_arrived;
 use super::convert::{self, bytes, inode, new_node, time_change};
-use super::flags::sets_flags;
-use super::late_lookups::request_arrived;
-use super::lock_request::KernelLockRequest;
-use super::readers::Readers;
+use super::handlers::flags::sets_flags;
+use super::handover::adoption::may_be_done_already;
+use super::locking::lock_request::KernelLockRequest;
+use super::mounting::readers::Readers;
 use super::replies::checked;
-use super::snapshot_reads::lock_in_snapshot;
-use super::virtual_xattrs::{LOSSES, is_virtual};
+use super::snapshots::snapshot_reads::lock_in_snapshot;
+use super::xattrs::virtual_xattrs::{LOSSES, is_virtual};
 
 /// The adapter with protection against panics.
 pub struct Guarded {
     adapter: FuseAdapter,
     /// The threads that read the kernel's queue.
-    pub(super) readers: Arc<Readers>,
+    pub(crate) readers: Arc<Readers>,
 }
 
 impl Guarded {

@@ -8,10 +8,10 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use fuser::{Errno, Generation, INodeNo, ReplyData, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyWrite, ReplyXattr};
 
-use super::cache_ttls::CacheTtls;
+use super::caches::cache_ttls::CacheTtls;
+use super::caches::kernel::Kernel;
+use super::caches::name_ttls::Moment;
 use super::convert::{file_attr, no_attr};
-use super::kernel::Kernel;
-use super::name_ttls::Moment;
 use cairn_client::filesystem::cache::CachedName;
 
 /// Unwraps a validated argument, or replies with the error and returns from the handler.
@@ -23,10 +23,10 @@ macro_rules! checked {
         }
     };
 }
-pub(super) use checked;
+pub(crate) use checked;
 
 /// Replies to a LOOKUP. The kernel may also cache that the name does not exist.
-pub(super) fn reply_lookup(
+pub(crate) fn reply_lookup(
     reply: ReplyEntry,
     ttls: &CacheTtls,
     (parent, name): (InodeId, &Name),
@@ -52,7 +52,7 @@ pub(super) fn reply_lookup(
 
 /// Replies to a LOOKUP from the client's cache. The caller must have obtained `since` and `moment` before reading the
 /// cache.
-pub(super) fn reply_cached(
+pub(crate) fn reply_cached(
     reply: ReplyEntry,
     kernel: &Kernel,
     (parent, name): (InodeId, &Name),
@@ -85,7 +85,7 @@ fn reply_absent(reply: ReplyEntry, ttl: Duration) {
 }
 
 /// Replies to a request that creates a directory entry. The attributes get a TTL of zero.
-pub(super) fn reply_made(
+pub(crate) fn reply_made(
     reply: ReplyEntry,
     ttls: &CacheTtls,
     parent: InodeId,
@@ -102,35 +102,35 @@ pub(super) fn reply_made(
     }
 }
 
-pub(super) fn reply_empty(reply: ReplyEmpty, result: Result<(), Errno>) {
+pub(crate) fn reply_empty(reply: ReplyEmpty, result: Result<(), Errno>) {
     match result {
         Ok(()) => reply.ok(),
         Err(errno) => reply.error(errno),
     }
 }
 
-pub(super) fn reply_data(reply: ReplyData, result: Result<impl AsRef<[u8]>, Errno>) {
+pub(crate) fn reply_data(reply: ReplyData, result: Result<impl AsRef<[u8]>, Errno>) {
     match result {
         Ok(data) => reply.data(data.as_ref()),
         Err(errno) => reply.error(errno),
     }
 }
 
-pub(super) fn reply_offset(reply: ReplyLseek, result: Result<u64, Errno>) {
+pub(crate) fn reply_offset(reply: ReplyLseek, result: Result<u64, Errno>) {
     match result {
         Ok(offset) => reply.offset(offset as i64),
         Err(errno) => reply.error(errno),
     }
 }
 
-pub(super) fn reply_written(reply: ReplyWrite, result: Result<u32, Errno>) {
+pub(crate) fn reply_written(reply: ReplyWrite, result: Result<u32, Errno>) {
     match result {
         Ok(written) => reply.written(written),
         Err(errno) => reply.error(errno),
     }
 }
 
-pub(super) fn reply_xattr(reply: ReplyXattr, size: u32, result: Result<Bytes, Errno>) {
+pub(crate) fn reply_xattr(reply: ReplyXattr, size: u32, result: Result<Bytes, Errno>) {
     match result {
         Ok(value) if size == 0 => reply.size(value.len() as u32),
         Ok(value) if value.len() > size as usize => reply.error(Errno::ERANGE),

@@ -29,8 +29,8 @@ use super::shared::Shared;
 use crate::cluster::ClientError;
 use crate::lease::{KernelCached, KnownName, ListingEntries};
 use crate::open_files::{FileInner, FileState, OpenReference};
-use crate::origin;
-use crate::xattr_names::check_name;
+use crate::xattrs::origin;
+use crate::xattrs::xattr_names::check_name;
 
 /// The cached result of a lookup, with the TTLs for the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::filesystem::shared::Shared;
-use crate::kernel_timeouts::KernelWait;
+use crate::kernel::kernel_timeouts::KernelWait;
 use crate::open_files::page_origins::{Former, PageMark, WHOLE_FILE};
 use crate::open_files::{FileInner, FileState};
 

@@ -6,9 +6,9 @@ use cairn_runtime::boxed;
 
 use super::Delegations;
 use super::operation_log::Waiting;
+use crate::calls::on_behalf_of::user;
 use crate::cluster::ClientError;
 use crate::lease::{Circumstances, InUse, MutationScope};
-use crate::on_behalf_of::user;
 
 /// Indicates that the client is still applying the response to a flush of a file that the mutation affects. The caller
 /// can retry shortly.

@@ -15,9 +15,9 @@ use tokio::sync::oneshot;
 use super::Delegations;
 use super::operation_log::{Next, Sending, Waiting};
 use super::replay::{BatchOutcome, is_only_copy, send_batch, subjects};
+use crate::calls::on_behalf_of::user;
 use crate::cluster::{Changed, ClientError};
 use crate::loss_reports::Loss;
-use crate::on_behalf_of::user;
 
 tokio::task_local! {
     /// Notified when the current flush has put a file's data into the operation log.

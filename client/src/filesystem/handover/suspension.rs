@@ -12,8 +12,8 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::inventory;
+use crate::calls::detached_call::{keep, run_detached};
 use crate::cluster::ClientError;
-use crate::detached_call::{keep, run_detached};
 use crate::filesystem::Filesystem;
 use crate::handover::{HandoverError, Journal, Record, SavedFile, SavedSession};
 use crate::snapshots::SnapshotTree;

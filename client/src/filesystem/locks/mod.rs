@@ -29,11 +29,11 @@ use super::shared::Shared;
 use super::turns::Call;
 use super::writeback::Writeback;
 use crate::backend::unexpected;
+use crate::calls::detached_call::run_detached;
+use crate::calls::release_task::as_release;
 use crate::cluster::ClientError;
-use crate::detached_call::run_detached;
 use crate::lock_table::{OWN_SESSION, Using};
 use crate::open_files::{FileHandle, FileState};
-use crate::release_task::as_release;
 
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
 /// detects a failed leader.

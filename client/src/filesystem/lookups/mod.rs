@@ -23,7 +23,7 @@ use super::router::Router;
 use super::shared::Shared;
 use super::usage::{Space, UsageAttribute};
 use crate::cluster::ClientError;
-use crate::xattr_names::{flags_in, join_names};
+use crate::xattrs::xattr_names::{flags_in, join_names};
 
 component! {
     /// Reads metadata from the cache or from the cluster.

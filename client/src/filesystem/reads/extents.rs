@@ -8,7 +8,7 @@ use cairn_proto::protocol::metadata::Query;
 
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
-use crate::extent_page::ExtentPage;
+use crate::cluster::extent_page::ExtentPage;
 use crate::filesystem::router::Router;
 use crate::filesystem::shared::Shared;
 use crate::open_files::FileState;

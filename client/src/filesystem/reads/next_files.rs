@@ -9,7 +9,7 @@ use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
 
 use crate::blocks::block_reader::BlockReader;
-use crate::extent_page::AllExtents;
+use crate::cluster::extent_page::AllExtents;
 use crate::filesystem::cache::MetadataCache;
 use crate::filesystem::cache::listed_files::{FilePage, InRun};
 use crate::filesystem::router::Router;

@@ -13,8 +13,8 @@
 //!
 //! Each recall runs in its own task, and no recall waits for another recall. The recall of a shared lease depends on no
 //! other request. The recall of an exclusive lease depends only on commits, which do not wait for other clients
-//! ([`crate::release_task`]). Two recalls of one lease may overlap. Each then performs all steps, because the client
-//! cannot tell whether the second recall concerns a newer lease.
+//! ([`crate::calls::release_task`]). Two recalls of one lease may overlap. Each then performs all steps, because the
+//! client cannot tell whether the second recall concerns a newer lease.
 
 mod orphaned_registrations;
 pub(super) mod session_events;
@@ -39,10 +39,10 @@ use super::router::Router;
 use super::shared::Shared;
 use super::turns::{self, Ending};
 use super::writeback::Writeback;
+use crate::calls::release_task::as_release;
 use crate::cluster::ClientError;
 use crate::lease::KernelCached;
 use crate::open_files::FileState;
-use crate::release_task::as_release;
 
 /// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

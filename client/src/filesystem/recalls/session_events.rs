@@ -14,9 +14,9 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
 use super::Recalls;
+use crate::calls::release_task::as_release;
 use crate::cluster::{ClientError, ClientEvent};
 use crate::open_files::FileState;
-use crate::release_task::as_release;
 
 /// The delay before a failed reclaim is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -16,11 +16,11 @@ use super::delegations::Delegations;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
+use crate::calls::release_task::forbid_in_release;
 use crate::cluster::ClientError;
-use crate::extent_page::AllExtents;
+use crate::cluster::extent_page::AllExtents;
 use crate::lease::{InFlightRequest, LeaseOutcome};
 use crate::open_files::{FileState, OpenReference};
-use crate::release_task::forbid_in_release;
 
 component! {
     /// Maintains the cluster's record of the files that this client has open.

@@ -27,13 +27,13 @@ use self::suspended_entries::{Before, SuspendedEntries};
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::shared::Shared;
+use crate::calls::detached_call::check_deadline;
+use crate::calls::release_task::{forbid_in_release, is_release};
 use crate::cluster::slot_pool::SlotClass;
 use crate::cluster::{Changed, ClientError};
-use crate::detached_call::check_deadline;
 use crate::handover::WatchedWrite;
 use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
 use crate::lease_manager::{LeaseManager, LeaseRelease};
-use crate::release_task::{forbid_in_release, is_release};
 
 tokio::task_local! {
     /// The write that the current mutation commits.
@@ -155,8 +155,8 @@ impl Router {
     /// 4. The mutation is sent in a separate request, after the logged operations that must precede it.
     ///
     /// This function waits for a definite outcome, however long that takes, and must be polled to completion
-    /// ([`crate::detached_call`]). While the mutation is in flight, the client does not use the cache entries that the
-    /// mutation affects. `TimedOut` means that the mutation was not sent.
+    /// ([`crate::calls::detached_call`]). While the mutation is in flight, the client does not use the cache entries
+    /// that the mutation affects. `TimedOut` means that the mutation was not sent.
     ///
     /// `expected_dentries` are the directories that the mutation's file names refer to in the kernel's cache. If a name
     /// now refers to a different inode, the mutation changes nothing and fails with `Stale`. The kernel then looks up

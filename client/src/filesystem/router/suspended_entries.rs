@@ -11,13 +11,13 @@ use cairn_proto::protocol::metadata::{Covered, Mutation, OpenMode, Query, QueryR
 use parking_lot::Mutex;
 
 use crate::backend::Backend;
+use crate::calls::on_behalf_of::user;
 use crate::cluster::{Changed, ClientError, LeaseTime, SenderMemory};
 use crate::filesystem::shared::Shared;
 use crate::handover::{Outcome, WatchedWrite};
-use crate::kernel_caches::KernelCaches;
+use crate::kernel::kernel_caches::KernelCaches;
 use crate::lease::{KnownName, LeaseCache, LocalMutation, MutationScope};
 use crate::lease_manager::LeaseManager;
-use crate::on_behalf_of::user;
 use crate::open_files::{OpenFiles, OpenReference};
 
 /// The suspended cache entries of one mutation.

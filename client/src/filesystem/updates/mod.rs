@@ -30,7 +30,7 @@ use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::open_files::extent_map::ExtentChange;
 use crate::open_files::{FileState, PendingChanges};
-use crate::xattr_names::check_name;
+use crate::xattrs::xattr_names::check_name;
 
 /// Returns how a mutation has changed a file's extents. `done` is the completed length of its range, and `old_size` is
 /// the file's former size, if that is known.

@@ -99,7 +99,7 @@ impl Writeback {
         if !file.is_dirty() {
             return Ok(());
         }
-        crate::release_task::forbid_in_release("the order of a file's changes");
+        crate::calls::release_task::forbid_in_release("the order of a file's changes");
         let _ordering = self.delegations.hurry(&file.ordering).await;
         self.flush_for_other(request, file).await
     }

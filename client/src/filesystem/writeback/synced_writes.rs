@@ -13,8 +13,8 @@ use cairn_proto::tunables::tunables;
 use tokio::sync::oneshot;
 
 use super::Writeback;
+use crate::calls::detached_call::check_deadline;
 use crate::cluster::ClientError;
-use crate::detached_call::check_deadline;
 use crate::filesystem::Caller;
 use crate::filesystem::delegations::signal_when_logged;
 use crate::open_files::{FileHandle, FileState, WHOLE_MOUNT};
@@ -141,7 +141,7 @@ impl Writeback {
                 return Ok(());
             }
         }
-        crate::release_task::forbid_in_release("the order of a file's changes");
+        crate::calls::release_task::forbid_in_release("the order of a file's changes");
         let _ordering = self.delegations.hurry(&file.ordering).await;
         let _changing = file.changing.lock().await;
         match self.sync_inline(request, file, wanted).await {

@@ -11,7 +11,7 @@ use crate::memory_cluster::{
 use cairn_client::cluster::ClientError;
 use cairn_client::disk_cache::{CacheError, CachedShare, DiskState, MemoryDisk, WARM_BYTES, Warmed};
 use cairn_client::filesystem::Filesystem;
-use cairn_client::kernel_caches::NoKernel;
+use cairn_client::kernel::kernel_caches::NoKernel;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::{SnapshotFile, SnapshotTree};
 use cairn_proto::ids::{InodeId, RequestId};

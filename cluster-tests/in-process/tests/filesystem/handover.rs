@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::HandoverError;
-use cairn_client::kernel_caches::NoKernel;
+use cairn_client::kernel::kernel_caches::NoKernel;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::AclKind;

@@ -13,7 +13,7 @@ use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::session_recovery::KernelLeftovers;
 use cairn_client::filesystem::writeback::SyncScope;
 use cairn_client::handover::HandoverError;
-use cairn_client::kernel_caches::NoKernel;
+use cairn_client::kernel::kernel_caches::NoKernel;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::Tunables;

@@ -11,7 +11,7 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::directories::ListedEntry;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::handover::Journal;
-use cairn_client::kernel_caches::KernelCaches;
+use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::{Access, SnapshotTree};
 use cairn_proto::ids::{InodeId, RequestId};

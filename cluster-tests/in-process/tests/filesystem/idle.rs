@@ -9,8 +9,8 @@ use crate::memory_cluster::{
     read_only, read_write, store_file, sync, until, write,
 };
 use cairn_client::filesystem::Filesystem;
+use cairn_client::lifecycle::serving::Serving;
 use cairn_client::open_files::KernelPages;
-use cairn_client::serving::Serving;
 use cairn_client::settings::MountSettings;
 use cairn_proto::ids::InodeId;
 use cairn_proto::limits::{IDLE_AFTER, SESSION_TIMEOUT};

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
-use cairn_client::kernel_caches::KernelCaches;
+use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::open_files::{KernelPages, OpenOptions};
 use cairn_client::settings::MountSettings;
 use cairn_proto::clock::Timestamp;

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
-use cairn_client::kernel_caches::KernelCaches;
+use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;

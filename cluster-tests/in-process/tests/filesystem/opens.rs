@@ -10,8 +10,8 @@ use crate::memory_cluster::{
     until, write,
 };
 use bytes::Bytes;
+use cairn_client::calls::detached_call::run_detached;
 use cairn_client::cluster::ClientError;
-use cairn_client::detached_call::run_detached;
 use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
 use cairn_proto::ids::{InodeId, RequestId};

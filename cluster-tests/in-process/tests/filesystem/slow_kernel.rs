@@ -11,10 +11,10 @@ use crate::memory_cluster::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use cairn_client::calls::release_task::as_release;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
-use cairn_client::kernel_caches::KernelCaches;
-use cairn_client::release_task::as_release;
+use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use futures::future::join_all;

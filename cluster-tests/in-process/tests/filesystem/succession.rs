@@ -12,7 +12,7 @@ use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::directories::ListedEntry;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
-use cairn_client::serving::Serving;
+use cairn_client::lifecycle::serving::Serving;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};

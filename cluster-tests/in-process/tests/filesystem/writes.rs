@@ -10,8 +10,8 @@ use crate::memory_cluster::{
     sync_too_slow, until, write,
 };
 use bytes::Bytes;
+use cairn_client::calls::detached_call::{keep, run_detached};
 use cairn_client::cluster::ClientError;
-use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::size;

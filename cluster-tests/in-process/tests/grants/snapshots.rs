@@ -66,7 +66,7 @@ async fn a_grant_without_root_cannot_open_a_private_file_in_a_snapshot() {
     let guest = mount_under(&cluster, "guest", impatient(true)).await.filesystem;
     for (inode, errno) in [(private, Some(libc::EACCES)), (public, None)] {
         let opened = SnapshotFile::open(guest.snapshots(), REQUEST, snapshot, inode).await;
-        assert_eq!(opened.err().as_ref().map(cairn_client::errno::errno), errno);
+        assert_eq!(opened.err().as_ref().map(cairn_client::calls::errno::errno), errno);
     }
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::calls::detached_call::{keep, run_detached};
 use cairn_client::cluster::ClientError;
-use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::directories::ListedEntry;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::open_files::OpenOptions;

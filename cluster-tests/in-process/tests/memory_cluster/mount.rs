@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_client::cluster::{ClientError, LeaseClock, MetadataClient, MetadataClientSettings};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::{Record, Remains};
-use cairn_client::kernel_caches::KernelCaches;
+use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_proto::ids::SessionId;

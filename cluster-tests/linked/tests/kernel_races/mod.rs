@@ -160,7 +160,8 @@ fn direct_read_during_a_truncate_is_correct() {
     assert!([200, 300].contains(&seen), "{seen}");
 }
 
-/// This is no exception to P1, because a server can prevent it. Cairn does so in `fuse_adapter/attribute_changes.rs`.
+/// This is no exception to P1, because a server can prevent it. Cairn does so in
+/// `fuse_adapter/caches/attribute_changes.rs`.
 #[test]
 fn size_goes_back_during_a_write_unless_the_server_invalidates_it() {
     let two_stats = |invalidates: bool| {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cairn_mount::fuse_adapter::notifier::Notifier;
+use cairn_mount::fuse_adapter::caches::notifier::Notifier;
 use fuser::{
     BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
     InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData,

@@ -9,7 +9,7 @@ use crate::ids::{Generation, SessionId, TableEpoch};
 use crate::printable::Printable;
 
 /// The error of a file operation that was executed and failed. Each variant maps to one errno
-/// (`client/src/errno.rs`).
+/// (`client/src/calls/errno.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum FsError {
     /// ENOENT

@@ -73,6 +73,21 @@ const MOVED_MODULES: [(&str, &str); 4] = [
     ("cairn_meta::storage", "cairn_meta_raft::rocksdb_engine"),
 ];
 
+/// Modules that log and have moved one level down: their former parent, their directory in it, and their names.
+const GROUPED_MODULES: &[(&str, &str, &[&str])] = &[
+    ("cairn_client", "calls", &["detached_call", "release_task"]),
+    ("cairn_client", "kernel", &["kernel_timeouts"]),
+    ("cairn_client", "lifecycle", &["cache_choice", "startup"]),
+    ("cairn_mount::fuse_adapter", "caches", &["kernel", "lock_waiters", "notifier"]),
+    ("cairn_mount::fuse_adapter", "callers", &["procfs"]),
+    ("cairn_mount::fuse_adapter", "handlers", &["listing_reply", "renames", "requests"]),
+    ("cairn_mount::fuse_adapter", "handover", &["pause"]),
+    ("cairn_mount::fuse_adapter", "locking", &["lock_queue"]),
+    ("cairn_mount::fuse_adapter", "mounting", &["abilities", "mount", "remounts", "unmounting"]),
+    ("cairn_mount::fuse_adapter", "overlayfs", &["overlays"]),
+    ("cairn_mount::fuse_adapter", "snapshots", &["snapshot_entries"]),
+];
+
 /// Extends a log filter. If a directive names a crate in [`SPLIT_CRATES`], the function repeats the directive for each
 /// crate that was split off from the named crate. The added directives come first, so the original directives override
 /// them.
@@ -83,6 +98,10 @@ fn with_split_crates(filter: &str) -> String {
         for (_, successors) in SPLIT_CRATES.iter().filter(|(former, _)| *former == target) {
             extended.extend(successors.iter().map(|successor| format!("{successor}{level},")));
         }
+        let (parent, module) = target.rsplit_once("::").unwrap_or_default();
+        let moves =
+            GROUPED_MODULES.iter().filter(|(former, _, modules)| *former == parent && modules.contains(&module));
+        extended.extend(moves.map(|(_, group, _)| format!("{parent}::{group}::{module}{level},")));
     }
     MOVED_MODULES.iter().fold(extended + filter, |filter, (former, current)| filter.replace(former, current))
 }
@@ -139,6 +158,8 @@ mod tests {
         assert_eq!(debugs("cairn_mount=debug,info"), (true, false));
         assert_eq!(debugs("info,cairn_common"), (false, true));
         assert_eq!(debugs("cairn_client=info,cairn_mount=debug"), (false, false));
+        let grouped = with_split_crates("cairn_client::startup=off");
+        assert_eq!(grouped, "cairn_client::lifecycle::startup=off,cairn_client::startup=off");
         for (filter, expected) in [("cairn_meta", true), ("cairn_meta::raft::log", true), ("cairn_meta::stalls", false)]
         {
             let subscriber = tracing_subscriber::registry().with(EnvFilter::new(with_split_crates(filter)));

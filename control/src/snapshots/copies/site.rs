@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use cairn_client::api::Client;
+use cairn_client::lifecycle::startup::Connector;
 use cairn_client::settings::{MountSettings, Relatime};
-use cairn_client::startup::Connector;
 use cairn_proto::ids::{ClusterId, SnapshotId};
 use cairn_proto::printable::PrintableLines;
 use cairn_runtime::boxed;

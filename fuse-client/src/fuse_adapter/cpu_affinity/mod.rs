@@ -26,7 +26,7 @@ pub use self::placement::Placement;
 pub(super) use self::placement::thread_waits;
 use self::placement::{Stuck, ThreadState};
 use self::yielding::Yielding;
-use super::procfs::sees_callers;
+use super::callers::procfs::sees_callers;
 
 /// The interval at which the client checks whether the followed application thread still sends requests, and on which
 /// CPU that thread runs.

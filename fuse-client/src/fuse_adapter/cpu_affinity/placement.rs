@@ -4,7 +4,7 @@ use std::io;
 
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
-use crate::fuse_adapter::procfs;
+use crate::fuse_adapter::callers::procfs;
 
 /// The CPUs that threads may run on, and whether the threads may yield (use `SCHED_IDLE`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use super::predecessor::Stopped;
 use super::socket::{SocketFile, listen};
 use super::steps::{confirm, confirmed, refuse};
 use super::transferable::Transferable;
-use crate::fuse_adapter::mount::Mounted;
+use crate::fuse_adapter::mounting::mount::Mounted;
 use crate::own_command::OwnCommand;
 
 /// The name of the other client in errors.

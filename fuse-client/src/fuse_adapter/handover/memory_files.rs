@@ -12,10 +12,10 @@ use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use serde::{Deserialize, Serialize};
 
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::abilities::Agreement;
-use crate::fuse_adapter::lock_queue::WaitingLock;
-use crate::fuse_adapter::no_replace::NoReplaceThreads;
-use crate::fuse_adapter::overlays::UpperLayers;
+use crate::fuse_adapter::locking::lock_queue::WaitingLock;
+use crate::fuse_adapter::mounting::abilities::Agreement;
+use crate::fuse_adapter::overlayfs::overlays::UpperLayers;
+use crate::fuse_adapter::xattrs::no_replace::NoReplaceThreads;
 
 /// The first bytes of the description. The number is the version of the formats of all files except the journal and the
 /// session's record, which have their own versions.

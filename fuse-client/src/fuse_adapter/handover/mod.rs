@@ -1,8 +1,11 @@
 //! Passes a mount from one client process to the next, either as planned or after a crash. The kernel's connection
 //! stays open throughout, so applications keep their open files. See `docs/design/handover.md`.
 
+pub(super) mod adoption;
 mod control;
+pub(super) mod in_flight;
 mod memory_files;
+pub(super) mod pause;
 mod predecessor;
 mod socket;
 mod steps;

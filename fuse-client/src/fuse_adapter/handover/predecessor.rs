@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use cairn_client::filesystem::Filesystem;
 
 use super::memory_files::{MemoryFiles, Suspension};
-use crate::fuse_adapter::kernel::{CACHES_EXPIRE_WITHIN, Kernel};
-use crate::fuse_adapter::mount::Mounted;
-use crate::fuse_adapter::pause::Pause;
+use super::pause::Pause;
+use crate::fuse_adapter::caches::kernel::{CACHES_EXPIRE_WITHIN, Kernel};
+use crate::fuse_adapter::mounting::mount::Mounted;
 
 /// How long a paused client tries to store its buffered changes.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::session_recovery::{KernelLeftovers, has_abandoned_changes, save_abandoned_changes};
 use cairn_client::handover::{Journal, Record};
+use cairn_client::lifecycle::startup::{Connector, StartError};
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
-use cairn_client::startup::{Connector, StartError};
 use cairn_runtime::held_mount::{HeldMount, SUCCESSOR_TIMEOUT};
 use cairn_runtime::mount_control::{self, Channel, Request};
 
+use super::adoption::resend_requests;
 use super::memory_files::{Description, MemoryFiles};
 use super::steps::{confirm, confirmed, refuse};
 use super::transferable::Transferable;
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::adoption::resend_requests;
-use crate::fuse_adapter::kernel::{CACHES_EXPIRE_WITHIN, Kernel};
-use crate::fuse_adapter::lock_queue::WaitingLock;
-use crate::fuse_adapter::mount::{Mounted, adopt};
+use crate::fuse_adapter::caches::kernel::{CACHES_EXPIRE_WITHIN, Kernel};
+use crate::fuse_adapter::locking::lock_queue::WaitingLock;
+use crate::fuse_adapter::mounting::mount::{Mounted, adopt};
 
 /// The name of the other client in errors.
 const PREDECESSOR: &str = "the running client";

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::Journal;
-use cairn_client::startup::Connector;
+use cairn_client::lifecycle::startup::Connector;
 use cairn_runtime::blocking;
 use cairn_runtime::mount_control::Channel;
 
 use super::memory_files::{Description, MemoryFiles};
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::mount::{Mounted, mount};
+use crate::fuse_adapter::mounting::mount::{Mounted, mount};
 
 /// What a client needs in order to pass its mount on.
 #[derive(Debug)]

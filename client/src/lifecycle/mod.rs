@@ -1,0 +1,6 @@
+//! Starts a client, replaces its file system when the session ends, and stops it.
+
+pub mod cache_choice;
+pub mod chosen_root;
+pub mod serving;
+pub mod startup;

@@ -1,0 +1,5 @@
+//! The names of extended attributes, and the virtual attributes that `cairnctl` uses.
+
+pub mod cache_attributes;
+pub mod origin;
+pub(crate) mod xattr_names;

@@ -1,0 +1,495 @@
+//! Gives the `Filesystem` control over the kernel's caches for this mount. Each invalidation has taken effect by the
+//! time the call returns. A single notification to the kernel cannot guarantee that, so this module adds the necessary
+//! retries and waits.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime};
+
+use async_trait::async_trait;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_runtime::rate_options::Rates;
+use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
+use futures::FutureExt;
+use parking_lot::RwLockReadGuard;
+
+use super::attribute_changes::{ChangeInProgress, ChangeTracker};
+use super::directory_dentries::DirectoryDentries;
+use super::late_lookups::{PageLocks, Step};
+use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
+use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
+use super::notifier::{InvalidateResult, Notifier};
+use super::overdue_pages::OverduePages;
+use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
+use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
+use crate::fuse_adapter::locking::release_barrier::ReleaseBarrier;
+use crate::fuse_adapter::mounting::abilities::Agreement;
+use crate::fuse_adapter::traffic::rate_limits::{Exemption, RateLimits, Resource};
+use cairn_client::kernel::kernel_caches::KernelCaches;
+use cairn_client::kernel::kernel_timeouts::KernelWait;
+
+/// The maximum TTL of any response. After this time, the kernel's cached entry expires even without a notification.
+pub(crate) const LONGEST_TTL: Duration = Duration::from_secs(1);
+/// If a notification finds that the inode is not in the kernel's cache, the client repeats the notification after each
+/// of these delays. The repetition is needed because a response that is still in flight may add the inode to the cache.
+/// The kernel has normally processed such a response after these delays. If the client sent a response about the inode
+/// very recently, it keeps repeating the notification after the last delay. It stops once that response is assumed to
+/// have taken effect ([`RecentReplies`]).
+const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
+/// The maximum time between reading the state of the leases and recording a response in `recent_replies`. This time
+/// must be less than the sum of `RETRY_DELAYS`.
+const NOTED_WITHIN: Duration = Duration::from_millis(15);
+/// This long after the last response with a TTL, the kernel has no valid directory entries or attributes.
+pub(crate) const CACHES_EXPIRE_WITHIN: Duration = LONGEST_TTL.saturating_add(TAKES_EFFECT_WITHIN);
+/// The assumed maximum difference between this machine's clock and the clocks that set the timestamps of inodes.
+const CLOCK_ERROR_SECONDS: i64 = 3600;
+
+/// The client's record of what the kernel caches for a mount.
+#[derive(Debug, Default)]
+pub(crate) struct Kernel {
+    /// The notifier, which is unset until the file system is mounted.
+    notifier: OnceLock<Arc<Notifier>>,
+    /// The directory entries that the kernel may have cached. This field is unset if the kernel must not cache entries.
+    names: OnceLock<Arc<NameTtls>>,
+    /// The mount point, which is unset until the file system is mounted.
+    mount_point: OnceLock<PathBuf>,
+    pub(crate) directories: DirectoryDentries,
+    pub(crate) moved: MovedDirectories,
+    pub(crate) page_locks: PageLocks,
+    pub(crate) overdue_pages: OverduePages,
+    pub(crate) recent_replies: RecentReplies,
+    pub(crate) releases: Arc<ReleaseBarrier>,
+    /// The rate limits, if the mount has any.
+    pub(crate) limits: Option<Arc<RateLimits>>,
+    changes: ChangeTracker,
+    /// The result of FUSE_INIT.
+    pub(crate) agreement: OnceLock<Agreement>,
+    /// Whether responses get no TTL because a handover is being prepared.
+    withholds_ttls: AtomicBool,
+    /// The time at which this client took the mount over from another process, if it has done so.
+    adopted: OnceLock<Timestamp>,
+}
+
+impl Kernel {
+    pub(crate) fn new(rates: Rates) -> Self {
+        Self { limits: RateLimits::new(rates), ..Self::default() }
+    }
+
+    /// Keeps the rate limits from blocking a resource, until the result is dropped.
+    pub(crate) fn exempt(&self, resource: Resource) -> Option<Exemption> {
+        self.limits.as_ref().map(|limits| limits.exempt(resource))
+    }
+
+    /// Sets the notifier. Once the notifier is set, the kernel may cache responses.
+    pub(crate) fn mounted(&self, notifier: Notifier, mount_point: PathBuf) {
+        self.mount_point.get_or_init(|| mount_point);
+        let first = self.notifier.set(Arc::new(notifier));
+        debug_assert!(first.is_ok(), "mounted once");
+    }
+
+    /// Records that the kernel may have inodes that another process has told it about.
+    pub(crate) fn adopted(&self) {
+        self.adopted.get_or_init(|| Timestamp::from_system(SystemTime::now()));
+    }
+
+    /// Returns the TTL for the attributes in the response to a LOOKUP. Other responses would have `ttl`.
+    ///
+    /// The kernel may have an outdated ACL of an inode from a previous client. No recall invalidates such an ACL. The
+    /// kernel drops it whenever it renews expired attributes, except if a lookup finds the inode under a new name. The
+    /// attributes in the response to a lookup of such an inode must therefore have no TTL.
+    pub(crate) fn lookup_ttl(&self, attributes: &Attributes, ttl: Duration) -> Duration {
+        if self.may_be_outdated(attributes) { Duration::ZERO } else { ttl }
+    }
+
+    /// Returns whether an inode may have changed since a previous client told the kernel about it.
+    fn may_be_outdated(&self, attributes: &Attributes) -> bool {
+        self.adopted.get().is_some_and(|adopted| spans(attributes.btime, attributes.ctime, *adopted))
+    }
+
+    /// Sets whether all responses about live files get a TTL of zero.
+    pub(crate) fn withhold_ttls(&self, withholds: bool) {
+        self.withholds_ttls.store(withholds, Ordering::SeqCst);
+    }
+
+    /// Allows the kernel to cache directory entries. Call this only if the kernel supports expiring them.
+    pub(crate) fn can_forget_names(&self) {
+        self.names.get_or_init(Arc::default);
+    }
+
+    /// Returns whether attributes may have a TTL.
+    pub(crate) fn may_cache_attributes(&self) -> bool {
+        self.notifier.get().is_some() && !self.withholds_ttls.load(Ordering::SeqCst)
+    }
+
+    /// Returns the TTL for attributes. `ttl` is the longest TTL that the leases allow, and the caller must have
+    /// computed it no earlier than `since`. READ requests that arrive after that computation are covered by the lease.
+    pub(crate) fn attribute_ttl(&self, inode: InodeId, ttl: Duration, since: Instant) -> Duration {
+        let may_cache = !ttl.is_zero() && self.may_cache_attributes() && !self.must_see_requests(inode);
+        if !may_cache {
+            return Duration::ZERO;
+        }
+        self.recent_replies.note(inode);
+        // A recall may have arrived since the leases were checked. The task that handles the recall retries its
+        // invalidation a few times, and then checks `recent_replies` for responses that may still be in flight. It must
+        // find this response there. If more than `NOTED_WITHIN` has passed, the response may have been recorded too
+        // late, so it gets no TTL.
+        if since.elapsed() > NOTED_WITHIN {
+            return Duration::ZERO;
+        }
+        self.changes.grant(inode, ttl.min(LONGEST_TTL), since)
+    }
+
+    /// Begins a change of an inode's attributes. Call this before a request changes the attributes, and drop the result
+    /// when the change has been made. In between, the kernel's cache has no valid attributes of the inode.
+    pub(crate) fn begin_change(&self, inode: InodeId) -> ChangeInProgress {
+        self.changes.begin(inode, || {
+            if let Some(Err(error)) = self.notifier.get().map(|notifier| notifier.invalidate_attributes(inode)) {
+                tracing::error!(%inode, %error, "cannot notify the kernel of an attribute change");
+            }
+        })
+    }
+
+    /// Returns the guard of [`NameTtls::answering`] for a LOOKUP.
+    pub(crate) fn answering(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        self.names.get().map(|names| names.answering())
+    }
+
+    /// Returns the result of [`NameTtls::moment`].
+    pub(crate) fn moment(&self) -> Moment {
+        self.names.get().map(|names| names.moment()).unwrap_or_default()
+    }
+
+    /// Returns the TTL for a directory entry. `ttl` is the longest TTL that the leases allow, and the caller must have
+    /// computed it after obtaining `moment`.
+    pub(crate) fn name_ttl(
+        &self,
+        moment: Moment,
+        place: (InodeId, &Name),
+        stands_for: Option<InodeId>,
+        reader: Reader,
+        ttl: Duration,
+    ) -> Duration {
+        match self.names.get() {
+            Some(names) if self.may_cache_attributes() => {
+                names.grant(moment, place, stands_for, reader, ttl.min(LONGEST_TTL))
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Works like `name_ttl` for the response to a thread's LOOKUP. `found` is None if the name does not exist.
+    pub(crate) fn lookup_name_ttl(
+        &self,
+        moment: Moment,
+        place: (InodeId, &Name),
+        found: Option<&Attributes>,
+        thread: u32,
+        ttl: Duration,
+    ) -> Duration {
+        let file = found.filter(|found| found.kind == NodeKind::File);
+        if file.is_some() { Step::FoundFile } else { Step::FoundOther }.record(thread);
+        if file.is_some_and(|file| self.page_locks.may_be_held(file.inode)) {
+            return Duration::ZERO;
+        }
+        self.name_ttl(moment, place, found.map(|found| found.inode), Reader::Thread(thread), ttl)
+    }
+
+    /// Returns whether the client may have to delay a request for the attributes of a directory, because entries in it
+    /// are being invalidated or moved.
+    pub(crate) fn must_see_requests(&self, directory: InodeId) -> bool {
+        self.names.get().is_some_and(|names| names.is_forgetting(directory)) || self.moved.awaits_request(directory)
+    }
+
+    /// Makes the kernel move the entries of the directories that a thread has found under a new parent. Call this
+    /// before sending the parent's attributes to that thread.
+    pub(crate) async fn follow_moves(&self, thread: u32, parent: InodeId) {
+        let mut limit = std::pin::pin!(self.moved.time_limit());
+        let due = self.moved.take_due(thread, parent, Instant::now());
+        for directory in due.into_iter().filter(|_| !is_own_thread(thread)) {
+            tokio::select! {
+                () = self.follow(directory) => {}
+                () = &mut limit => return KernelWait::OwnCall.timed_out(Some(directory)),
+            }
+        }
+    }
+
+    async fn follow(&self, directory: InodeId) {
+        let (Some(notifier), Some(mount_point)) = (self.notifier(), self.mount_point.get()) else { return };
+        while let Some(target) = self.moved.target(directory) {
+            let (parent, mount_point) = (target.parent, mount_point.clone());
+            match notifier.look_up(move || look_up(&mount_point, &target)).await {
+                Err(error) if error.raw_os_error() == Some(libc::ESTALE) => tokio::time::sleep(RETRY_DELAYS[0]).await,
+                Err(error) => return tracing::debug!(%directory, %error, "cannot look up a moved directory"),
+                Ok(()) => self.moved.followed(directory, parent),
+            }
+        }
+    }
+
+    /// Makes the kernel fetch the attributes of an inode now, and returns whether it has done so.
+    pub(crate) async fn renew_attributes(&self, inode: InodeId) -> bool {
+        let (Some(notifier), Some(mount_point)) = (self.notifier(), self.mount_point.get().cloned()) else {
+            return false;
+        };
+        let fetching = notifier.look_up(move || fetch_attributes(&mount_point, inode));
+        let fetched = tokio::time::timeout(FOLLOW_WITHIN, fetching).await;
+        matches!(fetched.inspect_err(|_| KernelWait::OwnCall.timed_out(Some(inode))), Ok(Ok(())))
+    }
+
+    /// Makes the kernel look up every cached directory entry again before it uses the entry.
+    pub(crate) async fn invalidate_all_names(&self) {
+        for directory in self.names.get().map(|names| names.directories()).unwrap_or_default() {
+            self.invalidate_names(directory).await;
+        }
+    }
+
+    /// Waits until the cached entries of a directory are invalidated or have expired. Call this before sending the
+    /// directory's attributes to the kernel.
+    pub(crate) async fn names_forgotten(&self, directory: InodeId) {
+        if let Some(names) = self.names.get()
+            && !names.until_forgotten(directory).await
+        {
+            tracing::debug!(
+                %directory,
+                "waited for directory entries that an operation in progress kept locked; the directory's entries \
+                 temporarily get no TTL"
+            );
+            metrics::counter!(MOUNT_NAME_WAITS).increment(1);
+        }
+    }
+
+    /// Removes and returns the record of a cached entry that a rename is about to move, or that the response to a
+    /// create replaces with an entry that has no TTL. The record of the replaced entry would otherwise make a rename
+    /// of the new entry wait until that record expires.
+    pub(crate) fn take_name(&self, place: (InodeId, &Name)) -> Option<NameTtl> {
+        self.names.get()?.take(place)
+    }
+
+    /// Records that a rename is about to move a cached entry to a new name that is covered by a lease. The caller must
+    /// have checked the lease after obtaining `moment`. Returns whether the entry may stay cached under the new name.
+    pub(crate) fn keeps_moved_name(&self, moment: Moment, to: (InodeId, &Name), cached: NameTtl) -> bool {
+        self.names.get().is_some_and(|names| names.put(moment, to, cached))
+    }
+
+    /// Invalidates a cached entry before a rename moves it out of the directory `from`. The entry must not stay cached
+    /// under its new name.
+    pub(crate) fn forget_moved_name(&self, cached: NameTtl, from: InodeId, to: (InodeId, &Name)) {
+        let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
+        let readers = names.forget_moved(from, to.0, cached);
+        // Invalidating the attributes of the target directory makes the kernel discard in-flight responses. The kernel
+        // must then request the directory's attributes again before using the moved entry.
+        if let Err(error) = notifier.invalidate_attributes(to.0) {
+            tracing::error!(%error, "cannot notify the kernel of a rename");
+        }
+        expire(notifier, names.clone(), to.0, vec![to.1.clone()], readers);
+    }
+
+    /// Records that the kernel is about to be told that the name refers to an inode with these attributes.
+    pub(crate) fn name_sent(&self, parent: InodeId, name: &Name, attributes: &Attributes) {
+        if attributes.kind == NodeKind::Directory {
+            self.directories.insert(parent, name, attributes.inode);
+            self.moved.sent(attributes.inode, (parent, name), self.may_be_outdated(attributes));
+        }
+    }
+
+    /// Does the same as `name_sent` for the response to a thread's LOOKUP.
+    pub(crate) fn lookup_sent(&self, (parent, name): (InodeId, &Name), attributes: &Attributes, thread: u32) {
+        self.name_sent(parent, name, attributes);
+        if attributes.kind == NodeKind::Directory
+            && self.moved.expect_retry(thread, attributes.inode, Instant::now())
+            && let Some(Err(error)) = self.notifier.get().map(|notifier| notifier.invalidate_attributes(parent))
+        {
+            tracing::error!(%error, "cannot notify the kernel of a moved directory");
+        }
+    }
+
+    pub(crate) fn notifier(&self) -> Option<Arc<Notifier>> {
+        self.notifier.get().cloned()
+    }
+
+    /// Completes an invalidation of pages that began at `begun`, after the kernel has processed the notification.
+    async fn pages_invalidated(
+        &self,
+        notifier: &Notifier,
+        inode: InodeId,
+        begun: Instant,
+        result: io::Result<InvalidateResult>,
+    ) -> io::Result<()> {
+        match result? {
+            // The kernel has no pages of the inode. The attributes must still be invalidated, because a response that
+            // adds the inode to the kernel's cache may be in flight.
+            InvalidateResult::Unknown => self.try_invalidate_attributes(notifier, inode).await,
+            InvalidateResult::Known => {
+                self.changes.invalidated(inode, begun);
+                self.writebacks(Some(inode)).await;
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns a wait for the writebacks that the kernel has begun and does not wait for itself.
+    fn writebacks(&self, of: Option<InodeId>) -> impl Future<Output = ()> + use<> {
+        let barrier = self.agreement.get().is_some_and(|agreed| agreed.copies_pages()).then(|| self.releases.clone());
+        async move {
+            if let Some(barrier) = barrier {
+                barrier.pass_writebacks(of).await;
+            }
+        }
+    }
+
+    async fn try_invalidate_attributes(&self, notifier: &Notifier, inode: InodeId) -> io::Result<()> {
+        let mut pauses = RETRY_DELAYS.into_iter();
+        let mut until = None;
+        loop {
+            let begun = Instant::now();
+            if notifier.invalidate_attributes(inode)? == InvalidateResult::Known {
+                self.changes.invalidated(inode, begun);
+                return Ok(());
+            }
+            let pause = pauses.next().or_else(|| {
+                let until = *until.get_or_insert_with(|| Instant::now() + self.recent_replies.left(inode));
+                (Instant::now() < until).then_some(RETRY_DELAYS[RETRY_DELAYS.len() - 1])
+            });
+            let Some(pause) = pause else { return Ok(()) };
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+/// Invalidates directory entries. This runs in a background task, because the invalidation waits for any call that is
+/// changing the directory.
+fn expire(notifier: Arc<Notifier>, names: Arc<NameTtls>, directory: InodeId, which: Vec<Name>, readers: Vec<u32>) {
+    cairn_runtime::task::spawn(async move {
+        names.until_written();
+        or_wait("names", directory, notifier.expire_names(directory, which, readers).await).await;
+        names.forgotten(directory);
+    });
+}
+
+/// Returns whether an inode may have been created before a moment, and changed after it.
+fn spans(created: Timestamp, changed: Timestamp, moment: Timestamp) -> bool {
+    created.seconds <= moment.seconds + CLOCK_ERROR_SECONDS && changed.seconds >= moment.seconds - CLOCK_ERROR_SECONDS
+}
+
+/// If a notification has failed, waits until the TTLs of all earlier responses have expired.
+async fn or_wait(what: &'static str, inode: InodeId, notified: io::Result<()>) {
+    if let Err(error) = notified {
+        tracing::error!(what, %inode, %error, "cannot send a notification to the kernel");
+        tokio::time::sleep(LONGEST_TTL).await;
+    }
+}
+
+#[async_trait]
+impl KernelCaches for Kernel {
+    async fn invalidate_attributes(&self, inode: InodeId) {
+        let Some(notifier) = self.notifier() else { return };
+        let notified = self.try_invalidate_attributes(&notifier, inode).await;
+        or_wait("attributes", inode, notified).await;
+    }
+
+    fn invalidate_acls(&self, inode: InodeId) {
+        if let Some(notifier) = self.notifier()
+            && let Err(error) = notifier.invalidate_attributes(inode)
+        {
+            tracing::error!(%inode, %error, "cannot notify the kernel of an ACL change");
+        }
+    }
+
+    async fn invalidate_names(&self, directory: InodeId) {
+        let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
+        let forget = names.forget(directory);
+        if forget == Forget::Nothing {
+            return;
+        }
+        // From now on, the kernel requests the directory's attributes before resolving a path through the directory.
+        // The client delays the response to that request until the entries are invalidated. If the directory is not in
+        // the kernel's cache, none of the directory's entries are cached.
+        or_wait("a directory", directory, notifier.invalidate_attributes(directory).map(drop)).await;
+        if let Forget::Names(which, readers) = forget {
+            expire(notifier, names.clone(), directory, which, readers);
+        }
+    }
+
+    async fn invalidate_pages(&self, inode: InodeId) {
+        let _exemption = self.exempt(Resource::Pages(inode));
+        let Some(notifier) = self.notifier() else { return };
+        let (begun, result) = (Instant::now(), notifier.invalidate_pages(inode).await);
+        or_wait("pages", inode, self.pages_invalidated(&notifier, inode, begun, result).await).await;
+    }
+
+    async fn invalidate_pages_unless_late(&self, inode: InodeId, latest_start: tokio::time::Instant) -> bool {
+        let _exemption = self.exempt(Resource::Pages(inode));
+        let Some(notifier) = self.notifier() else { return true };
+        let begun = Instant::now();
+        let result = notifier.invalidate_pages_unless_late(inode, latest_start.into_std()).await;
+        let Some(result) = result.transpose() else { return false };
+        let notified = self.pages_invalidated(&notifier, inode, begun, result).await;
+        notified.inspect_err(|error| tracing::error!(%inode, %error, "cannot invalidate the kernel's pages")).is_ok()
+    }
+
+    async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool {
+        let _exemption = self.exempt(Resource::Pages(inode));
+        let Some(notifier) = self.notifier() else { return true };
+        let notified = notifier.invalidate_pages_of(inode, offset.cast_signed(), length.cast_signed()).await;
+        self.writebacks(Some(inode)).await;
+        notified.is_ok()
+    }
+
+    async fn raise_size(&self, inode: InodeId, size: u64) {
+        let _exemption = self.exempt(Resource::Pages(inode));
+        if let Some(notifier) = self.notifier()
+            && let Err(error) = notifier.raise_size(inode, size).await
+        {
+            tracing::debug!(%inode, %error, "cannot tell the kernel the size of a file");
+        }
+    }
+
+    async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>) {
+        let Some(notifier) = self.notifier() else { return gone() };
+        let exemption = self.exempt(Resource::Pages(inode));
+        let gone = move || {
+            drop(exemption);
+            gone();
+        };
+        if !self.agreement.get().is_some_and(|agreed| agreed.copies_pages()) {
+            return notifier.begin_to_invalidate_pages(inode, gone).await;
+        }
+        let (runtime, stored) = (tokio::runtime::Handle::current(), self.writebacks(Some(inode)).map(|()| gone()));
+        notifier.begin_to_invalidate_pages(inode, move || drop(cairn_runtime::task::spawn_on(&runtime, stored))).await;
+    }
+
+    async fn knows(&self, inode: InodeId) -> bool {
+        let Some(notifier) = self.notifier() else { return false };
+        !matches!(notifier.look_for(inode).await, Ok(InvalidateResult::Unknown))
+    }
+
+    async fn await_releases(&self, handles: &[u64]) {
+        let _exemptions = Vec::from_iter(handles.iter().filter_map(|handle| self.exempt(Resource::Handle(*handle))));
+        self.releases.pass(handles).await;
+    }
+
+    async fn await_writebacks(&self) {
+        self.writebacks(None).await;
+    }
+
+    fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
+        self.directories.get(parent, name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_older_inode_with_a_later_change_can_have_an_old_acl() {
+        let at = |seconds: i64| Timestamp { seconds: 1_000_000 + seconds, nanos: 0 };
+        let error = CLOCK_ERROR_SECONDS;
+        assert!(spans(at(error), at(2 * error), at(0)) && !spans(at(error + 1), at(2 * error), at(0)));
+        assert!(spans(at(-2 * error), at(-error), at(0)) && !spans(at(-2 * error), at(-error - 1), at(0)));
+    }
+}

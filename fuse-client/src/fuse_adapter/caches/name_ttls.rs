@@ -1,0 +1,382 @@
+//! Tracks the directory entries that the kernel may have cached. When the lease on a directory ends, the kernel must
+//! look up exactly these entries again. The entries are expired instead of removed, so that nested mounts, running
+//! executables and overlays that use the entries continue to work.
+//!
+//! The notification that expires an entry waits for the directory's lock in the kernel. A create or rename in that
+//! directory holds the lock until the client responds. That response may in turn have to wait until another client
+//! releases a recalled lease. To avoid a deadlock, a recall never waits for this notification.
+//!
+//! Instead, the client invalidates the directory's attributes, which needs no lock. The kernel then sends a GETATTR
+//! before resolving the next path through the directory. The client delays that GETATTR until the entries have been
+//! invalidated. The process that sent the GETATTR may itself hold the directory's lock, and thereby block the
+//! invalidation. The client therefore delays the GETATTR at most until the TTL of the entries has expired.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use tokio::sync::Notify;
+
+use super::recent_replies::TAKES_EFFECT_WITHIN;
+use crate::fuse_adapter::callers::procfs::sees_callers;
+
+/// A GETATTR can time out while it waits for a directory's entries to be invalidated. For this long afterwards, the
+/// client does not let the kernel cache entries of that directory.
+const DISTRUST: Duration = Duration::from_secs(60);
+/// The minimum size at which a map of entries or directories is swept for expired items.
+const PRUNE_AT: usize = 1024;
+
+/// The context in which the kernel processes a response that contains a directory entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// The kernel holds the directory's lock until it has processed the response.
+    HoldsDirectory,
+    /// The thread with this ID processes the response, possibly without the directory's lock. 0 means that the client
+    /// cannot see the thread.
+    Thread(u32),
+}
+
+/// The number of recalls so far. The caller obtains this number before checking whether the leases allow an entry to be
+/// cached, so that a recall during the check is detected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Moment(u64);
+
+/// A directory entry that the kernel may have cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct NameTtl {
+    /// The inode that the entry refers to, or None for a negative entry.
+    pub(crate) stands_for: Option<InodeId>,
+    /// The time by which the entry expires even without a notification.
+    pub(crate) until: Instant,
+}
+
+/// The action that is required when the lease on a directory's entries ends.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Forget {
+    /// The kernel has no cached entries in the directory.
+    Nothing,
+    /// An earlier invalidation of the entries is still in progress.
+    Begun,
+    /// The caller must wait until the listed threads have processed their responses, invalidate the listed entries, and
+    /// then call [`NameTtls::forgotten`].
+    Names(Vec<Name>, Vec<u32>),
+}
+
+/// The cached entries of each directory.
+#[derive(Debug, Default)]
+pub(crate) struct NameTtls {
+    directories: Mutex<HashMap<InodeId, Directory>>,
+    /// The number of recalls. The counter is incremented under the lock of `directories`, after the recalled lease has
+    /// ended.
+    recalls: AtomicU64,
+    /// The number of invalidations in progress.
+    at_work: AtomicUsize,
+    ended: Notify,
+    /// A thread holds this lock from the time it decides what to respond until it has written the response to the
+    /// kernel.
+    answering: RwLock<()>,
+}
+
+#[derive(Debug, Default)]
+struct Directory {
+    names: HashMap<Name, NameTtl>,
+    /// The entries that are being invalidated.
+    forgetting: HashMap<Name, NameTtl>,
+    /// The threads that received a response with one of the directory's entries, each with the time of that response.
+    readers: HashMap<u32, Instant>,
+    /// The number of invalidations in progress in this directory.
+    at_work: u32,
+    /// The latest expiry time of the entries that are being invalidated.
+    until: Option<Instant>,
+    distrusted_until: Option<Instant>,
+}
+
+impl NameTtls {
+    /// Returns the number of lease recalls so far (a `Moment`). Call this before checking the leases, so that a recall
+    /// during the check can be detected.
+    pub(crate) fn moment(&self) -> Moment {
+        Moment(self.recalls.load(Ordering::SeqCst))
+    }
+
+    /// Returns a guard. The caller must acquire the guard before deciding on a response, and must hold the guard until
+    /// the response has been written. The guard is required if the kernel may process the response without holding the
+    /// directory's lock.
+    pub(crate) fn answering(&self) -> RwLockReadGuard<'_, ()> {
+        self.answering.read()
+    }
+
+    /// Waits until every holder of an `answering` guard has written its response to the kernel.
+    pub(crate) fn until_written(&self) {
+        drop(self.answering.write());
+    }
+
+    /// Records an entry that is about to be sent to the kernel, and returns the entry's TTL. `ttl` is the longest TTL
+    /// that the leases allow, and the caller must have computed it after obtaining `moment`.
+    pub(crate) fn grant(
+        &self,
+        moment: Moment,
+        (directory, name): (InodeId, &Name),
+        stands_for: Option<InodeId>,
+        reader: Reader,
+        ttl: Duration,
+    ) -> Duration {
+        if ttl.is_zero() || matches!(reader, Reader::Thread(thread) if thread == 0 || !sees_callers()) {
+            return Duration::ZERO;
+        }
+        let now = Instant::now();
+        let mut directories = self.directories.lock();
+        prune(&mut directories, |_, directory| directory.is_needed(now));
+        let directory = directories.entry(directory).or_default();
+        if !directory.may_be_cached(now) || self.moment() != moment {
+            return Duration::ZERO;
+        }
+        if let Reader::Thread(thread) = reader {
+            prune(&mut directory.readers, |_, answered| now < *answered + TAKES_EFFECT_WITHIN);
+            directory.readers.insert(thread, now);
+        }
+        prune(&mut directory.names, |_, cached| now < cached.until);
+        directory.names.insert(name.clone(), NameTtl { stands_for, until: now + ttl + TAKES_EFFECT_WITHIN });
+        ttl
+    }
+
+    /// Returns the directories of which the kernel may have cached entries.
+    pub(crate) fn directories(&self) -> Vec<InodeId> {
+        self.directories.lock().keys().copied().collect()
+    }
+
+    /// Starts the invalidation of a directory's entries after the lease on the directory has ended. Until the
+    /// invalidation is complete, no response about the directory may have a TTL.
+    pub(crate) fn forget(&self, directory: InodeId) -> Forget {
+        let now = Instant::now();
+        let mut directories = self.directories.lock();
+        self.recalls.fetch_add(1, Ordering::SeqCst);
+        let Some(directory) = directories.get_mut(&directory) else { return Forget::Nothing };
+        let names = std::mem::take(&mut directory.names);
+        let until = names.values().map(|cached| cached.until).max().filter(|until| *until > now);
+        let Some(until) = until else {
+            return if directory.at_work == 0 { Forget::Nothing } else { Forget::Begun };
+        };
+        let readers = directory.fresh_readers(now);
+        self.begin(directory, until);
+        let which = names.keys().cloned().collect();
+        directory.forgetting.extend(names);
+        Forget::Names(which, readers)
+    }
+
+    /// Starts the invalidation of a cached entry that a rename has moved to the directory `to`, where the entry is not
+    /// covered by a lease. Returns the threads that may still be processing a response about the entry.
+    pub(crate) fn forget_moved(&self, from: InodeId, to: InodeId, cached: NameTtl) -> Vec<u32> {
+        let now = Instant::now();
+        let mut directories = self.directories.lock();
+        let readers = directories.entry(from).or_default();
+        // Further renames may also move entries from this directory to names that no lease covers. The directory's
+        // entries therefore get no TTL for a while.
+        readers.distrusted_until = Some(now + DISTRUST);
+        let readers = readers.fresh_readers(now);
+        self.begin(directories.entry(to).or_default(), cached.until);
+        readers
+    }
+
+    fn begin(&self, directory: &mut Directory, until: Instant) {
+        directory.at_work += 1;
+        directory.until = directory.until.max(Some(until));
+        self.at_work.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Records that an invalidation in the directory is complete.
+    pub(crate) fn forgotten(&self, directory: InodeId) {
+        if let Some(directory) = self.directories.lock().get_mut(&directory) {
+            directory.at_work = directory.at_work.saturating_sub(1);
+            if directory.at_work == 0 {
+                (directory.until, directory.forgetting) = (None, HashMap::new());
+            }
+        }
+        self.at_work.fetch_sub(1, Ordering::SeqCst);
+        self.ended.notify_waiters();
+    }
+
+    /// Returns whether an invalidation of entries in the directory is in progress.
+    pub(crate) fn is_forgetting(&self, directory: InodeId) -> bool {
+        self.at_work.load(Ordering::SeqCst) > 0
+            && self.directories.lock().get(&directory).is_some_and(|directory| directory.at_work > 0)
+    }
+
+    /// Waits until the directory's entries are invalidated. Returns false if the entries expire before the invalidation
+    /// completes.
+    pub(crate) async fn until_forgotten(&self, inode: InodeId) -> bool {
+        while self.is_forgetting(inode) {
+            // From this point on, this task is woken by every invalidation that completes.
+            let ended = self.ended.notified();
+            let until = self.directories.lock().get(&inode).and_then(|directory| directory.until);
+            // If the entries have already expired, there is no need to wait.
+            let Some(until) = until.filter(|until| *until > Instant::now()) else { return true };
+            if tokio::time::timeout_at(until.into(), ended).await.is_err() {
+                if let Some(directory) = self.directories.lock().get_mut(&inode) {
+                    directory.distrusted_until = Some(Instant::now() + DISTRUST);
+                }
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Removes and returns the record of a cached entry that is about to be moved or replaced.
+    pub(crate) fn take(&self, (directory, name): (InodeId, &Name)) -> Option<NameTtl> {
+        let mut directories = self.directories.lock();
+        let directory = directories.get_mut(&directory)?;
+        // The entries that are being invalidated (`forgetting`) are searched too. The invalidation of such an entry may
+        // be blocked until this rename ends. By then the entry has a new name, so the invalidation of the old name
+        // would miss it.
+        let cached = directory.names.remove(name).or_else(|| directory.forgetting.remove(name))?;
+        (cached.until > Instant::now()).then_some(cached)
+    }
+
+    /// Records that an entry stays cached under a new name that is covered by a lease. The caller must have checked the
+    /// lease after obtaining `moment`. Returns false if the entry must not stay cached.
+    pub(crate) fn put(&self, moment: Moment, (directory, name): (InodeId, &Name), cached: NameTtl) -> bool {
+        let mut directories = self.directories.lock();
+        let directory = directories.entry(directory).or_default();
+        let may = directory.may_be_cached(Instant::now()) && self.moment() == moment;
+        if may {
+            directory.names.insert(name.clone(), cached);
+        }
+        may
+    }
+}
+
+impl Directory {
+    fn may_be_cached(&mut self, now: Instant) -> bool {
+        self.distrusted_until = self.distrusted_until.filter(|until| *until > now);
+        self.at_work == 0 && self.distrusted_until.is_none()
+    }
+
+    fn is_needed(&self, now: Instant) -> bool {
+        self.at_work > 0
+            || self.distrusted_until.is_some_and(|until| until > now)
+            || self.names.values().any(|cached| cached.until > now)
+    }
+
+    fn fresh_readers(&self, now: Instant) -> Vec<u32> {
+        let fresh = self.readers.iter().filter(|(_, answered)| now < **answered + TAKES_EFFECT_WITHIN);
+        fresh.map(|(thread, _)| *thread).collect()
+    }
+}
+
+/// If the map is full, removes the items that are no longer needed.
+fn prune<K: Eq + Hash, V>(map: &mut HashMap<K, V>, is_needed: impl Fn(&K, &mut V) -> bool) {
+    if map.len() >= PRUNE_AT && map.len() == map.capacity() {
+        map.retain(is_needed);
+        // Reserve enough capacity to amortize the cost of the next sweep.
+        map.reserve(map.len().max(PRUNE_AT));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    const ONE: InodeId = InodeId(7);
+    const OTHER: InodeId = InodeId(8);
+    const TTL: Duration = Duration::from_secs(60);
+
+    fn name(text: &str) -> Name {
+        Name::new(text.as_bytes().to_vec()).unwrap()
+    }
+
+    fn grant(names: &NameTtls, directory: InodeId, text: &str) -> Duration {
+        let (moment, name) = (names.moment(), name(text));
+        names.grant(moment, (directory, &name), Some(InodeId(9)), Reader::HoldsDirectory, TTL)
+    }
+
+    fn which(forget: Forget) -> Vec<Name> {
+        let Forget::Names(mut which, _) = forget else { panic!("{forget:?}") };
+        which.sort();
+        which
+    }
+
+    #[test]
+    fn names_of_the_directory_are_forgotten_and_no_others() {
+        let names = NameTtls::default();
+        assert_eq!(names.forget(ONE), Forget::Nothing);
+        for (directory, text) in [(ONE, "a"), (ONE, "b"), (ONE, "a"), (OTHER, "c")] {
+            assert_eq!(grant(&names, directory, text), TTL);
+        }
+        assert_eq!(which(names.forget(ONE)), [name("a"), name("b")]);
+        assert!(names.is_forgetting(ONE) && !names.is_forgetting(OTHER));
+        assert_eq!(grant(&names, ONE, "a"), Duration::ZERO, "it is not forgotten yet");
+        assert_eq!(grant(&names, OTHER, "d"), TTL);
+        assert_eq!(names.forget(ONE), Forget::Begun);
+        names.forgotten(ONE);
+        assert_eq!(names.forget(ONE), Forget::Nothing);
+        assert_eq!(grant(&names, ONE, "a"), TTL);
+        assert_eq!(which(names.forget(OTHER)), [name("c"), name("d")]);
+    }
+
+    #[test]
+    fn what_leases_allowed_before_a_recall_is_not_cached_after_it() {
+        let names = NameTtls::default();
+        let moment = names.moment();
+        assert_eq!(names.forget(ONE), Forget::Nothing);
+        let late = names.grant(moment, (ONE, &name("a")), None, Reader::HoldsDirectory, TTL);
+        assert_eq!((late, names.forget(ONE)), (Duration::ZERO, Forget::Nothing));
+    }
+
+    #[test]
+    fn who_may_read_an_answer_late_is_known_or_it_may_not_be_cached() {
+        let names = NameTtls::default();
+        let grant = |thread| names.grant(names.moment(), (ONE, &name("a")), None, Reader::Thread(thread), TTL);
+        assert_eq!(grant(0), Duration::ZERO);
+        assert_eq!(grant(77), TTL);
+        assert_eq!(names.forget(ONE), Forget::Names(vec![name("a")], vec![77]));
+    }
+
+    #[test]
+    fn a_name_is_followed_to_its_new_place_also_while_it_is_being_forgotten() {
+        let names = NameTtls::default();
+        grant(&names, ONE, "covered");
+        let cached = names.take((ONE, &name("covered"))).unwrap();
+        assert_eq!(names.take((ONE, &name("covered"))), None);
+        assert!(names.put(names.moment(), (OTHER, &name("new")), cached));
+        assert_eq!(which(names.forget(OTHER)), [name("new")]);
+
+        grant(&names, ONE, "recalled");
+        assert_eq!(which(names.forget(ONE)), [name("recalled")]);
+        let cached = names.take((ONE, &name("recalled"))).expect("the call will look for it in vain");
+        assert!(!names.put(names.moment(), (OTHER, &name("newer")), cached), "others are being forgotten there");
+        names.forget_moved(ONE, OTHER, cached);
+        names.forgotten(OTHER);
+        assert!(names.is_forgetting(OTHER), "one of two");
+        names.forgotten(OTHER);
+        assert!(!names.is_forgetting(OTHER) && names.is_forgetting(ONE));
+    }
+
+    #[tokio::test]
+    async fn a_getattr_waits_until_names_are_forgotten_or_have_ended() {
+        let names = Arc::new(NameTtls::default());
+        assert!(names.until_forgotten(ONE).await);
+        let getattr = || {
+            let names = names.clone();
+            cairn_runtime::task::spawn(async move { names.until_forgotten(ONE).await })
+        };
+        grant(&names, ONE, "a");
+        names.forget(ONE);
+        let waits = getattr();
+        tokio::task::yield_now().await;
+        assert!(!waits.is_finished());
+        names.forgotten(ONE);
+        assert!(waits.await.unwrap());
+
+        names.grant(names.moment(), (ONE, &name("a")), None, Reader::HoldsDirectory, Duration::from_millis(1));
+        names.forget(ONE);
+        // The invalidation never completes, as if it were blocked by the sender of the GETATTR.
+        assert!(!getattr().await.unwrap());
+        names.forgotten(ONE);
+        assert_eq!(grant(&names, ONE, "a"), Duration::ZERO, "the same would come again");
+    }
+}

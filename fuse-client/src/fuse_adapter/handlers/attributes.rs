@@ -1,0 +1,152 @@
+//! Handles the requests for attributes, which are GETATTR and STATX. STATX also returns the birth time. This module
+//! also supports `open_by_handle_at` and NFS servers. Both can present a file handle after the kernel has dropped the
+//! inode from its cache.
+
+use std::ffi::OsStr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use cairn_client::kernel::kernel_caches::KernelCaches;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::Attributes;
+use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, Request, StatxAttr};
+
+use crate::fuse_adapter::convert::{file_attr, inode};
+use crate::fuse_adapter::mounting::unmounting::bounded_for_unmount;
+use crate::fuse_adapter::traffic::meters;
+use crate::fuse_adapter::{FuseAdapter, caller};
+
+/// A reply that contains only attributes.
+pub(crate) trait AttributesReply: Send + 'static {
+    /// The name of the request in metrics.
+    const OPERATION: &'static str;
+    /// Sends the attributes, which the kernel may cache for `ttl`.
+    fn send(self, ttl: Duration, attributes: &Attributes);
+    /// Sends an error.
+    fn refuse(self, errno: Errno);
+}
+
+impl AttributesReply for ReplyAttr {
+    const OPERATION: &'static str = "getattr";
+
+    fn send(self, ttl: Duration, attributes: &Attributes) {
+        self.attr(&ttl, &file_attr(attributes));
+    }
+
+    fn refuse(self, errno: Errno) {
+        self.error(errno);
+    }
+}
+
+impl AttributesReply for ReplyStatx {
+    const OPERATION: &'static str = "statx";
+
+    fn send(self, ttl: Duration, attributes: &Attributes) {
+        let btime = Some(attributes.btime.to_system());
+        self.statx(&ttl, &StatxAttr { btime, ..file_attr(attributes).into() });
+    }
+
+    fn refuse(self, errno: Errno) {
+        self.error(errno);
+    }
+}
+
+/// The maximum amount by which `as_if_modified` shifts a modification time, in nanoseconds.
+const MOVED_AT_MOST: u32 = 1_000_000;
+
+/// Returns the attributes with a slightly shifted modification time, so that the kernel considers the file modified.
+/// The kernel drops the file's cached pages when it applies such attributes (FUSE_AUTO_INVAL_DATA). Applications see
+/// the shifted time only with AT_STATX_DONT_SYNC, because the kernel otherwise requests the attributes again.
+pub(crate) fn as_if_modified(attributes: Attributes) -> Attributes {
+    static MOVED: AtomicU32 = AtomicU32::new(0);
+    let moved = MOVED.fetch_add(1, Ordering::Relaxed) % MOVED_AT_MOST + 1;
+    let nanos = (attributes.mtime.nanos + moved) % 1_000_000_000;
+    Attributes { mtime: Timestamp { nanos, ..attributes.mtime }, ..attributes }
+}
+
+impl FuseAdapter {
+    /// Handles GETATTR and STATX. `reads` is true if the kernel needs the attributes to serve a read from its page
+    /// cache.
+    pub(crate) fn reply_attributes<R: AttributesReply>(&self, request: &Request, ino: INodeNo, reads: bool, reply: R) {
+        let begun = self.begun(request);
+        let (for_read, invalidation) = reads.then(|| self.kernel.overdue_pages.begin_request(inode(ino))).unzip();
+        let invalidation = invalidation.flatten();
+        let must_notify = reads && self.kernel.limits.is_some() && self.core().delay_keeps_stale_pages(inode(ino));
+        if invalidation.is_none()
+            && !must_notify
+            && let Some((attributes, ttl)) = self.core().cached_attributes(inode(ino))
+            && !self.kernel.must_see_requests(inode(ino))
+            && !self.core().is_growing(inode(ino))
+        {
+            meters::count(R::OPERATION, true, begun.elapsed());
+            if reads && self.core().answer_drops_pages(inode(ino)) {
+                return reply.send(Duration::ZERO, &as_if_modified(attributes));
+            }
+            return reply.send(self.kernel.attribute_ttl(attributes.inode, ttl, begun), &attributes);
+        }
+        let in_progress = for_read.unwrap_or_else(|| self.kernel.overdue_pages.begin_request(inode(ino)).0);
+        let (serving, caller) = (self.serving.clone(), caller(request));
+        let (pid, is_root, ttls) = (request.pid(), ino == INodeNo::ROOT, self.cache_ttls());
+        let (kernel, guard) = (self.kernel.clone(), is_root.then(|| self.unmount_guard.clone()));
+        let attributes = self.query(move |core| async move {
+            let attributes = core.attributes(caller.request, inode(ino)).await;
+            core.until_grown(inode(ino)).await;
+            attributes
+        });
+        let work = async move {
+            if let Some(mut invalidation) = invalidation {
+                let _ = invalidation.changed().await;
+            }
+            if must_notify {
+                kernel.invalidate_pages(inode(ino)).await;
+            }
+            kernel.names_forgotten(inode(ino)).await;
+            kernel.follow_moves(pid, inode(ino)).await;
+            let Some(guard) = guard else { return attributes.await };
+            let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
+            // `umount` normally sends a STATFS after this request, and the client stores its pending changes when that
+            // STATFS arrives. If this request fails, `umount` sends no STATFS, so the client must store the changes
+            // now.
+            if answer.is_err() && guard.applies(&serving.core(), pid) {
+                Box::pin(guard.store(&serving.core(), pid)).await?;
+            }
+            answer
+        };
+        self.run(R::OPERATION, caller.request, work, move |result| {
+            match result {
+                Ok(attributes) if reads && ttls.core().answer_drops_pages(attributes.inode) => {
+                    reply.send(Duration::ZERO, &as_if_modified(attributes));
+                }
+                Ok(attributes) => reply.send(ttls.attributes(&attributes), &attributes),
+                Err(errno) => reply.refuse(errno),
+            }
+            drop(in_progress);
+        });
+    }
+
+    /// Handles a lookup of `.` or `..`. If the inode of a file handle is no longer cached, the kernel resolves the
+    /// handle by looking up `.`. It does so even if the inode is not a directory. The kernel looks up `..` to find the
+    /// parent directory.
+    pub(crate) fn look_up_handle(&self, request: &Request, ino: INodeNo, dots: &OsStr, reply: ReplyEntry) {
+        let (serving, caller, ttls) = (self.serving.clone(), caller(request), self.cache_ttls());
+        let goes_up = dots == "..";
+        let work = async move {
+            let filesystem = serving.ready().await?;
+            let found = if goes_up { filesystem.parent(caller.request, inode(ino)).await? } else { inode(ino) };
+            filesystem.check_in_root(caller.request, found).await?;
+            let attributes = filesystem.attributes(caller.request, found).await?;
+            // An unlinked file is reported as stale. No application on this client can have the file open. The kernel
+            // sends this lookup only for an inode that it has dropped from its cache, and it never drops the inode of
+            // an open file.
+            if attributes.links == 0 { Err(FsError::Stale.into()) } else { Ok(attributes) }
+        };
+        self.run("lookup", caller.request, work, move |result| match result {
+            Ok(attributes) => {
+                let ttl = ttls.kernel.lookup_ttl(&attributes, ttls.attributes(&attributes));
+                reply.entry_with_ttls(&ttl, &Duration::ZERO, &file_attr(&attributes), Generation(0));
+            }
+            Err(errno) => reply.error(errno),
+        });
+    }
+}

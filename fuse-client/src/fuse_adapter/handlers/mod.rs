@@ -1,0 +1,10 @@
+//! Handles the requests about live files and directories.
+
+pub(super) mod attributes;
+pub(super) mod flags;
+pub(super) mod listing;
+pub(super) mod listing_reply;
+pub(super) mod making;
+pub(super) mod renames;
+pub(super) mod requests;
+pub(super) mod space;

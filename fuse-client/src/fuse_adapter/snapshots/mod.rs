@@ -1,0 +1,5 @@
+//! Serves the `.snapshots` directories and their contents.
+
+pub(super) mod snapshot_entries;
+pub(super) mod snapshot_names;
+pub(super) mod snapshot_reads;

@@ -62,6 +62,8 @@ may_be_root() {
     [ "$(id -u)" = 0 ] || command -v sudo >/dev/null
 }
 
+workspace_version() { sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -1; }
+
 check_rust() {
     command -v cargo >/dev/null || refuse "cargo is not installed (or not in PATH)" \
         "Install Rust $MIN_RUST or newer from https://rustup.rs, then run this again."
@@ -162,9 +164,18 @@ build_programs() {
 
 # Builds the programs for distribution. They contain RocksDB from source, and line tables for backtraces.
 build_for_packages() {
+    build_packages
+    check_rust
+    check_space
     use_shared_rocksdb source
     export CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
     build_programs "${ALL_PROGRAMS[@]}"
+}
+
+# Builds the program that writes the manual pages and shell completions.
+build_manual_writer() {
+    in_copy cargo build --release --locked -p cairn --example manual
+    install -D -t "$BIN/examples" "$BUILD/release/examples/manual"
 }
 
 check_machine() {

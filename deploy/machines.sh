@@ -1,4 +1,4 @@
-# Test machines for deploy/test-packages and deploy/test-administration. Each machine is a systemd instance in its own
+# Test machines for the scripts that test installations. Each machine is a systemd instance in its own
 # namespaces, and is removed when the script exits. Source this file after common.sh.
 # Text in single quotes is expanded by a shell on a test machine.
 # shellcheck shell=bash disable=SC2016

@@ -86,7 +86,8 @@ LARGE_WORKLOADS='test(=soak::nothing_grows_but_the_data)
 CI_TESTS="all() - ($UPGRADES) - ($TIMING) - ($KUBERNETES) - ($LARGE_TOOLS) - ($LARGE_WORKLOADS)
     - ($OLD_KERNELS) - test(/^(planted_bugs|kernel_races)::/)"
 
-# The parts of the release tier, after `lints`, `cargo-test` and `packages`. A test belongs to the first part that matches it.
+# The parts of the release tier, after `lints`, `cargo-test`, `packages` and `artifacts`. A test belongs to the first
+# part that matches it.
 RELEASE_PARTS=(
     "crates $PLAIN_TESTS"
     'models binary(models)'

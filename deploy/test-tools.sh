@@ -120,6 +120,12 @@ install_spark() {
         --target "$TOOLS/spark" "pyspark==$PYSPARK_VERSION"
 }
 
+install_helm() {
+    local directory=$TOOLS/helm-$HELM_VERSION
+    [ -x "$directory/bin/helm" ] || conda_packages "$directory" "kubernetes-helm=$HELM_VERSION"
+    ln -sf "$directory/bin/helm" "$TOOLS/bin/helm"
+}
+
 # Installs the programs of deploy/kubernetes-node. Debian's packages would start servers, so they are only extracted.
 install_kubernetes() {
     local directory=$TOOLS/kubernetes package

@@ -1,11 +1,12 @@
 //! `cairnctl trash restore`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_admin::cluster_report::{quantity, some_of};
 use cairn_proto::printable::Printable;
 use cairn_runtime::boxed;
+use cairn_transfer::Error;
 use cairn_transfer::trash::{self, Options, Restored, Selection};
 use clap::Args;
 use serde::Serialize;
@@ -141,12 +142,27 @@ pub(super) async fn run(arguments: &RestoreArguments) -> Result<bool, ControlErr
             (trash::restore(&site.client, &path, &options, progress).await, progress.warnings())
         })
         .await;
-        Ok(RestoredView::of(&restored?, dry_run, warnings))
+        let restored = restored.map_err(|error| explain(error, &options))?;
+        Ok(RestoredView::of(&restored, dry_run, warnings))
     })
     .await
     .map_err(|error| ControlError::failed("cannot restore from the trash", error))?;
     output::show_as(&view, arguments.options.json, view.text());
     Ok(view.complete)
+}
+
+/// Relates an error to the argument that has caused it.
+fn explain(error: Error, options: &Options) -> ControlError {
+    match (&error, options.selection) {
+        (Error::NoDirectory { path }, _) if options.to.as_deref() == Some(Path::new(path)) => {
+            ControlError::unusable(path, "--to needs a directory in Cairn, which may be new if its parent exists")
+        }
+        (Error::NotInTrash { .. }, Selection::Id(id)) => ControlError::failed(format!("--id {id}"), &error),
+        (Error::NotInTrash { path, .. }, _) if path.contains('\\') => {
+            ControlError::failed("select a name that the list shows with escapes by its --id", &error)
+        }
+        _ => error.into(),
+    }
 }
 
 #[cfg(test)]

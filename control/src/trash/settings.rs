@@ -51,7 +51,7 @@ struct ExclusionView {
 fn parse_retention(text: &str) -> Result<u64, String> {
     let is_off = ["0", "off", "none"].iter().any(|word| text.eq_ignore_ascii_case(word));
     let seconds = if is_off { Some(0) } else { quantity::seconds(text) };
-    let expected = || format!("expected `off`, or a time such as 24h or 7d of at most {}", retention(MAX_KEEP_S));
+    let expected = || format!("expected `off`, or up to {} in s, m, h, d or w, such as 30d", retention(MAX_KEEP_S));
     seconds.filter(|seconds| *seconds <= MAX_KEEP_S).ok_or_else(expected)
 }
 

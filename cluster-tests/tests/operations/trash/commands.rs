@@ -30,6 +30,12 @@ fn a_removed_tree_is_listed_restored_and_purged() {
     assert_eq!(summary(&cluster)["entries"], entries);
     cluster
         .assert_prints(&["trash", "restore", "/tree", "--dry-run"], &format!("would restore /tree: {entries} entries"));
+    cluster.assert_refused(
+        &["trash", "restore", "/tree", "--to", cluster.outside().to_str().expect("UTF-8")],
+        "--to needs a directory in Cairn",
+    );
+    cluster.assert_refused(&["trash", "restore", "--id", "9999"], "--id 9999");
+    cluster.assert_refused(&["trash", "restore", "/tree/odd\\xff"], "by its --id");
     assert!(names(&mount).is_empty(), "a dry run has created {:?}", names(&mount));
 
     let printed = run(cluster.command(&["trash", "restore", "tree"]).current_dir(&mount));

@@ -17,12 +17,8 @@ use super::contents::{Contents, Found};
 
 /// The longest pause within a removal. It outlasts a change of the leader, or a prompt of `rm`.
 pub(super) const PAUSE: Duration = Duration::from_secs(60);
-/// An entry is short-lived if it was younger than this.
-const SHORT_LIFE: Duration = Duration::from_secs(60);
-/// The longest pause after a short-lived entry.
-const SHORT_PAUSE: Duration = Duration::from_secs(10);
-/// The same if its name has been removed before.
-const REPEATED_PAUSE: Duration = Duration::from_secs(1);
+/// An entry does not belong to a removal that later paused for longer than the entry had lived, and longer than this.
+const SHORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a restore takes of the entries at and below its path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,39 +36,50 @@ pub enum Selection {
 pub(super) struct Group<'a> {
     /// The entries, newest first. The first one is the top.
     pub(super) members: Vec<&'a Found>,
+    span: Span,
+    /// The longest pause after which the removal of the top may have continued with other entries, if it may have.
+    allowed: Option<Duration>,
+}
+
+/// The part of a removal that has been traced.
+#[derive(Clone, Copy)]
+struct Span {
     start: Timestamp,
-    /// The time until which the removal of the top may have continued with other entries, if it may have.
-    continues_until: Option<Timestamp>,
+    longest_pause: Duration,
+}
+
+impl Span {
+    /// Returns the span with an earlier call, unless it would have a longer pause than that call allows.
+    fn back_to(self, time: Timestamp, allowed: Option<Duration>) -> Option<Self> {
+        let longest_pause = self.longest_pause.max(between(time, self.start));
+        (longest_pause <= allowed?).then_some(Self { start: self.start.min(time), longest_pause })
+    }
+}
+
+fn between(earlier: Timestamp, later: Timestamp) -> Duration {
+    later.to_system().duration_since(earlier.to_system()).unwrap_or_default()
 }
 
 /// Divides the entries into groups, newest first. The entry with the ID `top` starts its own group.
 pub(super) fn groups(contents: &Contents, top: Option<u64>) -> Vec<Group<'_>> {
-    let mut removals = HashMap::<(InodeId, &Name), usize>::new();
-    for Found { entry, .. } in contents.entries.iter().filter(|found| !found.entry.replaced) {
-        *removals.entry((entry.key.parent, &entry.key.name)).or_default() += 1;
-    }
     let (mut all, mut group_of) = (Vec::<Group<'_>>::new(), HashMap::<InodeId, usize>::new());
-    let mut last_additions = HashMap::new();
+    let (mut names, mut last_additions) = (HashSet::<(InodeId, &Name)>::new(), HashMap::new());
     for found in &contents.entries {
-        let (entry, parent) = (&found.entry, found.entry.key.parent);
-        // Only the last removal of a name finds the count.
-        let count = if entry.replaced { None } else { removals.remove(&(parent, &entry.key.name)) };
-        let pause = count.and_then(|count| {
+        let (entry, parent, mut allowed) = (&found.entry, found.entry.key.parent, None);
+        if !entry.replaced && names.insert((parent, &entry.key.name)) {
             let precedes_addition = *last_additions.entry(parent).or_insert(entry.additions) != entry.additions;
-            if entry.attributes.is_none_or(|known| known.btime.plus(SHORT_LIFE) <= entry.removed) {
-                return Some(PAUSE);
-            }
-            (!precedes_addition).then_some(if count > 1 { REPEATED_PAUSE } else { SHORT_PAUSE })
-        });
-        let (until, around) = (pause.map(|pause| entry.removed.plus(pause)), group_of.get(&parent).copied());
-        let joined = around.filter(|index| top != Some(entry.key.id) && until >= Some(all[*index].start));
-        let index = joined.unwrap_or(all.len());
+            let life = entry.attributes.map_or(PAUSE, |known| between(known.btime, entry.removed));
+            allowed = (life >= PAUSE || !precedes_addition).then_some(life.clamp(SHORT_PAUSE, PAUSE));
+        }
+        let around = group_of.get(&parent).copied();
+        let candidate = around.filter(|_| top != Some(entry.key.id));
+        let joined = candidate.and_then(|index| Some((index, all[index].span.back_to(entry.removed, allowed)?)));
+        let (index, span) = joined.unwrap_or((all.len(), Span { start: entry.removed, longest_pause: Duration::ZERO }));
         if joined.is_none() {
-            let continues_until = until.filter(|_| around.is_none());
-            all.push(Group { members: Vec::new(), start: entry.removed, continues_until });
+            all.push(Group { members: Vec::new(), span, allowed: allowed.filter(|_| around.is_none()) });
         }
         all[index].members.push(found);
-        all[index].start = all[index].start.min(entry.removed);
+        all[index].span = span;
         if entry.kind == NodeKind::Directory {
             group_of.insert(entry.inode, index);
         }
@@ -96,12 +103,14 @@ pub(super) fn select(contents: &Contents, selection: Selection) -> Vec<&Found> {
 
 /// Returns the last removal. It has many groups if the directory still exists, as after `rm -r *` or an interruption.
 fn latest(contents: &Contents) -> Vec<&Found> {
-    let (mut selected, mut start, mut paths) = (Vec::<&Found>::new(), None::<Timestamp>, HashSet::<&Path>::new());
+    let (mut selected, mut span, mut paths) = (Vec::<&Found>::new(), None::<Span>, HashSet::<&Path>::new());
     for group in groups(contents, None) {
         let top = group.members[0];
         let is_whole = top.path == contents.path;
-        if (is_whole || !top.entry.replaced) && group.continues_until >= start && paths.insert(&top.path) {
-            start = Some(start.map_or(group.start, |start| start.min(group.start)));
+        let joined = span.map_or(Some(group.span), |span| span.back_to(top.entry.removed, group.allowed));
+        let Some(joined) = joined else { continue };
+        if (is_whole || !top.entry.replaced) && paths.insert(&top.path) {
+            span = Some(Span { start: joined.start.min(group.span.start), ..joined });
             selected.extend(group.members);
             if is_whole {
                 break;

@@ -199,24 +199,27 @@ async fn an_earlier_removal_is_listed_separately_and_returns_only_on_request() {
 
 #[tokio::test(start_paused = true)]
 async fn temporary_files_do_not_return_with_their_tree() {
-    // How often the name is removed, the pause before the tree follows, and whether a rename lies between them.
-    for case @ (removals, pause, renames, returns) in
-        [(1, 7, false, true), (1, 11, false, false), (2, 0, false, true), (2, 2, false, false), (1, 0, true, false)]
+    // How long the file lives, the pause before the tree follows, and whether a rename lies between them.
+    for case @ (life, pause, renames, returns) in
+        [(9, 7, false, true), (9, 11, false, false), (0, 0, false, true), (0, 2, false, false), (9, 0, true, false)]
     {
         let scene = Scene::new().await;
         scene.file(scene.tree, "a", 1).await;
-        for seed in 0..removals {
-            scene.file(scene.tree, "journal", seed).await;
-            scene.unlink(scene.tree, "journal").await;
-        }
+        scene.file(scene.tree, "older", 2).await;
+        pass(15).await;
+        scene.site.mkdir(scene.tree, "lock", 0o755).await;
+        pass(life).await;
+        scene.user.remove_directory(scene.tree, name("lock")).await.expect("rmdir");
         if renames {
             let (old, new) = ((scene.tree, name("a")), (scene.tree, name("b")));
             scene.user.rename(old, new, RenameMode::NoReplace).await.expect("rename");
         }
+        // This file returns in spite of the pause, and must not bring the lock with it.
+        scene.unlink(scene.tree, "older").await;
         pass(pause).await;
         scene.remove(usize::MAX).await;
         let restored = scene.restore(TREE, Options::default()).await;
-        assert_eq!((restored.entries, restored.older), if returns { (3, 0) } else { (2, 1) }, "{case:?}: {restored:?}");
+        assert_eq!((restored.entries, restored.older), if returns { (4, 0) } else { (3, 1) }, "{case:?}: {restored:?}");
     }
 }
 

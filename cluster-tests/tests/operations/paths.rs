@@ -46,6 +46,8 @@ fn commands_read_paths_on_a_mount_and_report_ambiguous_ones() {
         ("p info .", "</>\ncairnctl: reading . as / in the cluster, not as /a; write //a for that"),
         ("p quota set n --bytes '10 GB'", "</n>\ncairnctl: reading n as /n in the cluster, not as /a/n"),
         ("typing n snapshot create n s && exit 1; typing y snapshot create n s; ls $M/n/.snapshots/s", "reading n"),
+        ("c snapshot create n second", "of /n\ncairnctl: reading n"),
+        ("! c du $OUT", "not on a Cairn mount"),
         ("typing n du n; typing n replicas set n 1 --dry-run", "reading n"),
         ("typing n snapshot rollback . s | tee $OUT/said; grep 'nothing was changed' $OUT/said", "reading . as /"),
         ("typing n snapshot create b s; touch b/x; c snapshot rollback b s; test ! -e b/x", "of /a/b"),

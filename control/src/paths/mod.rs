@@ -95,7 +95,7 @@ impl ClusterPath {
                 return Err(ControlError::failed("nothing was changed", "the path was not confirmed"));
             }
         }
-        Ok(path)
+        Ok(taken)
     }
 
     /// Returns the path, and the end of a sentence about its other meaning if it may have one.

@@ -124,7 +124,8 @@ fn inode(
 /// that directory is delegated to the client. The function first recalls these delegations, which makes the clients
 /// send their changes.
 pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
-    let unknown = || invalid(format!("there is no file or directory {:?}", String::from_utf8_lossy(path)));
+    let rule = "a path that is not on a Cairn mount starts at the cluster's root";
+    let unknown = || invalid(format!("there is no file or directory {:?}; {rule}", String::from_utf8_lossy(path)));
     let (mut parent, mut view) = (InodeId::ROOT, context.fresh_view().await?);
     for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         let name = Name::new(name.to_vec()).map_err(|_| unknown())?;

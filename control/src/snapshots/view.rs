@@ -5,7 +5,7 @@ use cairn_admin::cluster_report::{bytes, counted};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::snapshots::{Schedule, SnapshotDirectory, SnapshotStatus, VisibleSnapshot};
+use cairn_proto::protocol::snapshots::{Schedule, SnapshotDirectory, SnapshotStatus, VisibleSnapshot, is_for_watch};
 use serde::Serialize;
 
 use super::interval;
@@ -85,9 +85,10 @@ impl DirectoryView {
         let mut lines = vec![format!("{title}: {}{retained}", counted(self.snapshots.len() as u64, "snapshot"))];
         lines.extend(self.schedule.iter().map(|schedule| format!("  schedule: {}", schedule_text(schedule))));
         let width = self.snapshots.iter().map(|snapshot| snapshot.id.to_string().len()).max().unwrap_or(0);
-        for SnapshotView { id, name, created_s, scheduled, holds, .. } in &self.snapshots {
+        for SnapshotView { id, uuid, name, created_s, scheduled, holds } in &self.snapshots {
             let created = Timestamp { seconds: *created_s, nanos: 0 };
             let origin = scheduled.map_or("other", |scheduled| if scheduled { "scheduled" } else { "manual" });
+            let origin = if uuid.parse().is_ok_and(is_for_watch) { "temporary" } else { origin };
             let held = if *holds > 0 { "  (held)" } else { "" };
             lines.push(format!("  ID {id:<width$}  {created}  {origin:9}  {}{held}", Printable(name)));
         }

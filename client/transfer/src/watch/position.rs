@@ -57,6 +57,11 @@ impl Position {
         self.pending.as_ref().or(self.done.as_ref())
     }
 
+    /// Returns the watched directory, once the feed has begun.
+    pub fn directory(&self) -> Option<InodeId> {
+        self.newest().map(|_| self.top)
+    }
+
     /// Releases the holds of a stored position. Its directory and its snapshots need not exist.
     pub async fn forget(self, client: &Client) -> Result<()> {
         Self { done: None, pending: None, ..self }.hold(client, HoldMode::Replace, "").await

@@ -86,6 +86,10 @@ fn a_consumer_gets_the_same_batch_after_a_failure_and_a_kill() {
         json!(["added", "$(id)\n\\\\xff\\xff", true])
     );
     write_synced(top.join("later"), "new contents");
+    let mut mistaken = cluster.command(&["watch", "/", "--cursor", "cursor", "--exec", "cat"]);
+    Watcher::start(&cluster, mistaken.current_dir(cluster.outside())).ends(1, "the cursor belongs to /top;");
+    cluster.assert_refused(&["watch", "/top/later"], "watch its directory");
+    cluster.assert_prints(&["snapshot", "list"], "temporary  watch-");
 
     let gate = cluster.outside().join("gate");
     fs::write(&gate, "").expect("write");

@@ -16,7 +16,8 @@ use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::snapshots::is_for_watch;
 use cairn_runtime::boxed;
-use cairn_transfer::watch::{Feed, Options, Store, TemporarySnapshots, WatchError};
+use cairn_transfer::Error;
+use cairn_transfer::watch::{Feed, Options, Position, Store, TemporarySnapshots, WatchError};
 use clap::{ArgGroup, Args};
 use tokio::process::Command;
 
@@ -102,7 +103,7 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<ExitCode, ControlE
                 if let Some(cursor) = cursor {
                     check_outside(&site.client, cursor, &path).await?;
                 }
-                Feed::open(&site.client, &path, cursor.map_or(Ok(None), Cursor::load)?, options).await
+                open(&site.client, &path, cursor, options).await?
             };
             match opened {
                 Ok(feed) => follow(earlier.insert(feed), &path, arguments, cursor).await,
@@ -116,6 +117,31 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<ExitCode, ControlE
             Some(error) => return Ok(report(&error, &path, cursor)),
         }
     }
+}
+
+/// Opens the feed. The outer error explains a mistaken path, which is no reason to give up the cursor.
+async fn open<'a>(
+    client: &Client,
+    path: &Path,
+    cursor: Option<&Cursor>,
+    options: Options<'a>,
+) -> Result<Result<Feed<'a>, WatchError>, ControlError> {
+    let saved = cursor.map_or(Ok(None), Cursor::load)?;
+    let watched = saved.as_ref().and_then(Position::directory);
+    let error = match Feed::open(client, path, saved, options).await {
+        Err(error @ (WatchError::OtherDirectory | WatchError::Other(Error::NoDirectory { .. }))) => error,
+        opened => return Ok(opened),
+    };
+    let reason = if let Some(watched) = watched
+        && let Some(own) = Scope::Client(client).path_of(watched).await?
+    {
+        format!("the cursor belongs to {}; name that directory, or another cursor", ShellPath(&own))
+    } else if matches!(error, WatchError::OtherDirectory) {
+        return Ok(Err(error));
+    } else {
+        "it does not exist or is not a directory; to follow a file, watch its directory".to_owned()
+    };
+    Err(ControlError::failed(format!("cannot watch {}", ShellPath(path)), reason))
 }
 
 /// Delivers batches. Returns the error that has ended the feed, or `None` if the output has been closed.

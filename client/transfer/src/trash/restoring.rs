@@ -51,6 +51,10 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     if let Some(path) = plan.wider.first() {
         progress.warn(format!("existing directories keep their modes, and {path:?} is more open than the removed one"));
     }
+    if contents.is_excluded {
+        let last = selected[0].entry.removed;
+        progress.warn(format!("the path is now excluded from the trash, so this is the earlier removal of {last}"));
+    }
     if selected[0].entry.was_excluded {
         plan.report.unavailable.push(selected[0].path.clone());
     }
@@ -84,17 +88,26 @@ async fn carry_out(client: &Client, plan: &mut Plan, progress: &Progress) -> Res
 /// and without extended attributes, so the cluster can still refuse a step.
 async fn check(client: &Client, plan: &Plan) -> Result<()> {
     let (grant, mut seen, mut needs) = (client.grant(), HashSet::new(), BTreeMap::new());
+    let mut has_orphans = false;
     for Item { top, original, entry, .. } in &plan.items {
         // The staging directory needs one inode.
         let need = needs.entry(plan.items[*top].place.parent).or_insert(Usage { bytes: 0, inodes: 1 });
-        let exists = entry.as_ref().is_some_and(|entry| entry.survives) || plan.copies.contains_key(&original.inode);
+        let survives = entry.as_ref().is_some_and(|entry| entry.survives);
+        // A file that is only kept open cannot be linked.
+        has_orphans |= survives && original.links == 0;
+        let exists = (survives && original.links > 0) || plan.copies.contains_key(&original.inode);
         if !exists && seen.insert(original.inode) {
             require_ids(&grant, [original.uid, original.gid])?;
             let bytes = charge::of_data(original.allocated) + charge::of_target(original.kind, original.size);
             *need = Usage { bytes: need.bytes.saturating_add(bytes), inodes: need.inodes + 1 };
         }
     }
-    for_all(Vec::from_iter(needs), |(parent, need)| check_addition(Directory::of(client, parent), need)).await.map(drop)
+    match for_all(Vec::from_iter(needs), |(parent, need)| check_addition(Directory::of(client, parent), need)).await {
+        Err(Error::NoRoom { reason }) if has_orphans => Err(Error::NoRoom {
+            reason: format!("{reason}; or wait, because removed files count while a client may have them open"),
+        }),
+        checked => checked.map(drop),
+    }
 }
 
 /// Returns whether a part of the selection may have expired, and warns of what the trash does not promise to keep.

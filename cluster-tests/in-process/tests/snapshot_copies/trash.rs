@@ -473,3 +473,22 @@ async fn an_excluded_directory_does_not_return_as_complete() {
     scene.remove(usize::MAX).await;
     assert_eq!(scene.attempt(TREE, Options::default()).await.expect("restore").unavailable, [Path::new(TREE)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_copy_of_a_file_that_is_still_open_must_fit_beside_it() {
+    let scene = Scene::new().await;
+    let _open = scene.user.open(scene.file(scene.tree, "a", 1).await, true).await.expect("open");
+    scene.unlink(scene.tree, "a").await;
+    scene.set_quota(TREE, Quota { bytes: Some(2 * BYTES as u64 - 1), inodes: None }).await;
+    let refused = scene.attempt(TREE, Options { dry_run: true, ..Options::default() }).await;
+    assert!(matches!(&refused, Err(Error::NoRoom { reason }) if reason.contains("have them open")), "{refused:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_from_before_an_exclusion_returns_with_a_warning() {
+    let (scene, progress) = (Scene::new().await, Progress::default());
+    scene.remove(usize::MAX).await;
+    scene.administer(TrashAdminRequest::Exclude { path: "/top".into(), excluded: true }).await;
+    trash::restore(&scene.site.copier, Path::new(TREE), &Options::default(), &progress).await.expect("restore");
+    assert!(progress.warnings().concat().contains("earlier removal"), "{progress:?}");
+}

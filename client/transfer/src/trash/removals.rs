@@ -60,13 +60,21 @@ fn between(earlier: Timestamp, later: Timestamp) -> Duration {
     later.to_system().duration_since(earlier.to_system()).unwrap_or_default()
 }
 
+/// Returns whether an entry looks like the journal that SQLite removes in order to commit. Its return would undo the
+/// transaction. The journal of a crash is needed, but has usually not been written for a while.
+pub(super) fn is_spent_journal(Found { entry, .. }: &Found) -> bool {
+    entry.kind == NodeKind::File
+        && entry.key.name.as_bytes().ends_with(b"-journal")
+        && entry.attributes.is_some_and(|known| between(known.mtime, entry.removed) < PAUSE)
+}
+
 /// Divides the entries into groups, newest first. The entry with the ID `top` starts its own group.
 pub(super) fn groups(contents: &Contents, top: Option<u64>) -> Vec<Group<'_>> {
     let (mut all, mut group_of) = (Vec::<Group<'_>>::new(), HashMap::<InodeId, usize>::new());
     let (mut names, mut last_additions) = (HashSet::<(InodeId, &Name)>::new(), HashMap::new());
     for found in &contents.entries {
         let (entry, parent, mut allowed) = (&found.entry, found.entry.key.parent, None);
-        if !entry.replaced && names.insert((parent, &entry.key.name)) {
+        if !entry.replaced && names.insert((parent, &entry.key.name)) && !is_spent_journal(found) {
             let precedes_addition = *last_additions.entry(parent).or_insert(entry.additions) != entry.additions;
             let life = entry.attributes.map_or(PAUSE, |known| between(known.btime, entry.removed));
             allowed = (life >= PAUSE || !precedes_addition).then_some(life.clamp(SHORT_PAUSE, PAUSE));
@@ -92,7 +100,8 @@ pub(super) fn select(contents: &Contents, selection: Selection) -> Vec<&Found> {
     match selection {
         Selection::Latest => latest(contents),
         Selection::Since(age) => {
-            contents.entries.iter().filter(|found| found.entry.removed.plus(age) >= contents.period.now).collect()
+            let recent = contents.entries.iter().filter(|found| found.entry.removed.plus(age) >= contents.period.now);
+            recent.filter(|found| found.path == contents.path || !is_spent_journal(found)).collect()
         }
         Selection::Id(id) => {
             let group = groups(contents, Some(id)).into_iter().find(|group| group.members[0].entry.key.id == id);
@@ -109,7 +118,7 @@ fn latest(contents: &Contents) -> Vec<&Found> {
         let is_whole = top.path == contents.path;
         let joined = span.map_or(Some(group.span), |span| span.back_to(top.entry.removed, group.allowed));
         let Some(joined) = joined else { continue };
-        if (is_whole || !top.entry.replaced) && paths.insert(&top.path) {
+        if (is_whole || !(top.entry.replaced || is_spent_journal(top))) && paths.insert(&top.path) {
             span = Some(Span { start: joined.start.min(group.span.start), ..joined });
             selected.extend(group.members);
             if is_whole {

@@ -16,7 +16,7 @@ use cairn_runtime::boxed;
 use super::builder::fill;
 use super::contents::{Contents, Found};
 use super::plan::{Item, Plan, Restored};
-use super::removals::{PAUSE, Selection, count_others, select};
+use super::removals::{PAUSE, Selection, count_others, is_spent_journal, select};
 use super::staging::{STAGING, Staging};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
@@ -50,6 +50,13 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
         .map_err(explain_change)?;
     if let Some(path) = plan.wider.first() {
         progress.warn(format!("existing directories keep their modes, and {path:?} is more open than the removed one"));
+    }
+    for found in contents.entries.iter().filter(|found| is_spent_journal(found)) {
+        if found.path != *top && found.path.starts_with(top) && found.entry.removed.plus(PAUSE) >= since {
+            let path = &found.path;
+            progress
+                .warn(format!("{path:?} could undo a commit of a database, so it returns only if you give its path"));
+        }
     }
     if contents.is_excluded {
         let last = selected[0].entry.removed;

@@ -492,3 +492,20 @@ async fn a_removal_from_before_an_exclusion_returns_with_a_warning() {
     trash::restore(&scene.site.copier, Path::new(TREE), &Options::default(), &progress).await.expect("restore");
     assert!(progress.warnings().concat().contains("earlier removal"), "{progress:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_journal_of_a_commit_returns_only_by_its_path() {
+    let scene = Scene::new().await;
+    scene.file(scene.tree, "crashed-journal", 1).await;
+    pass(60).await;
+    scene.file(scene.tree, "db-journal", 2).await;
+    scene.remove(usize::MAX).await;
+    for options in [Options::default(), since(30)] {
+        let progress = Progress::default();
+        trash::restore(&scene.site.copier, Path::new(TREE), &options, &progress).await.expect("restore");
+        assert_eq!(scene.names(TREE).await, ["crashed-journal"], "{options:?}");
+        assert!(progress.warnings().concat().contains("db-journal"), "{progress:?}");
+    }
+    scene.restore("/top/tree/db-journal", Options::default()).await;
+    assert!(scene.has_data(TREE, "db-journal", 2).await);
+}

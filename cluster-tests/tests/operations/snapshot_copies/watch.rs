@@ -105,6 +105,9 @@ fn a_consumer_gets_the_same_batch_after_a_failure_and_a_kill() {
     fs::remove_dir_all(&top).expect("rm -r");
     last.ends(3, "has been removed");
     run(cluster.command(&["watch", "/top", "--cursor", "cursor", "--forget"]).current_dir(cluster.outside()));
+    wait_until("the end of the killed watcher's session", BOUND, || {
+        !cluster.administer(&["session", "list"]).contains("cairnctl-")
+    });
     wait_for_cleanup(&cluster);
 }
 

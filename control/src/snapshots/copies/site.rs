@@ -32,14 +32,14 @@ pub(crate) struct Site {
 impl Site {
     /// Opens a session, runs `work`, and closes the session.
     ///
-    /// `receives_into` is the destination of a transfer. The session then ends any earlier session of this machine that
-    /// had the same destination, so the leases of an interrupted transfer do not delay the next one.
+    /// `job` is a command with its object, such as the destination of a transfer. The session supersedes an earlier one
+    /// of this machine with the same job, so the leases and open files of a killed process do not stay until it expires.
     pub(crate) async fn with<T>(
         configs: Configs,
-        receives_into: Option<String>,
+        job: Option<(&'static str, String)>,
         work: impl AsyncFnOnce(&Self) -> Result<T, ControlError>,
     ) -> Result<T, ControlError> {
-        let site = Self::open(configs, receives_into).await?;
+        let site = Self::open(configs, job).await?;
         let outcome = interruption::guard(&site.client, Box::pin(work(&site))).await;
         // An operation that has succeeded has already made its changes durable.
         let _ = site.client.close().await;
@@ -47,11 +47,11 @@ impl Site {
     }
 
     #[boxed(?Send)]
-    async fn open(configs: Configs, receives_into: Option<String>) -> Result<Self, ControlError> {
-        let label = match receives_into {
-            Some(path) => {
+    async fn open(configs: Configs, job: Option<(&'static str, String)>) -> Result<Self, ControlError> {
+        let label = match job {
+            Some((command, path)) => {
                 let hash = cairn_proto::block::BlockHash::of(path.as_bytes());
-                format!("cairnctl-receive-{}", &format!("{hash:?}")[..16])
+                format!("cairnctl-{command}-{}", &format!("{hash:?}")[..16])
             }
             None => format!("cairnctl-{}", Uuid::new_v4().simple()),
         };

@@ -93,7 +93,7 @@ pub(super) async fn send(arguments: &SendArguments) -> Result<(), ControlError> 
 
 async fn send_to_cluster(source: Source, to: &Location<'_>, arguments: &SendArguments) -> Result<(), ControlError> {
     let Source { directory, snapshot, place, address } = source;
-    let view = Site::with(to.configs(&arguments.options)?, Some(to.key()), async |site| {
+    let view = Site::with(to.configs(&arguments.options)?, Some(("receive", to.key())), async |site| {
         if to.is_bare_name() && matches!(Directory::open(&site.client, to.typed).await, Err(Error::NoDirectory { .. }))
         {
             return Err(ControlError::unusable(to.typed, MAY_BE_CLUSTER));
@@ -162,7 +162,7 @@ async fn receive_file(arguments: &ReceiveArguments, to: &Location<'_>) -> Result
     let file = send_input::open(&arguments.file)?;
     let amount = cairn_transfer::check_file(&file)?;
     checking.finish();
-    Site::with(configs, Some(to.key()), async |site| {
+    Site::with(configs, Some(("receive", to.key())), async |site| {
         to.read(&site.client, Reading::Destination, true).await?;
         let route = Route { source: "a file".to_owned(), destination: site.address(to) };
         let options = Options { holds: (!arguments.no_hold).then_some(route), ..Options::default() };

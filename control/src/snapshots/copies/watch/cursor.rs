@@ -50,6 +50,11 @@ impl Cursor {
         Ok(cursor)
     }
 
+    /// Returns the job of the session. The lock proves that an earlier session with this job has lost its process.
+    pub(super) fn job(&self) -> (&'static str, String) {
+        ("watch", self.path.display().to_string())
+    }
+
     /// Returns the stored position, or `None` if the file does not exist.
     pub(super) fn load(&self) -> Result<Option<Position>, ControlError> {
         let bytes = match durable_file::read_settled(&self.path) {

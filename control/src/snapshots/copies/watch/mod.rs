@@ -95,7 +95,7 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<ExitCode, ControlE
     };
     let (mut path, mut earlier) = (PathBuf::new(), None::<Feed<'_>>);
     loop {
-        let end = Site::with(arguments.options.load()?, None, async |site| {
+        let end = Site::with(arguments.options.load()?, cursor.map(Cursor::job), async |site| {
             let opened = if let Some(feed) = earlier.take() {
                 feed.resume(&site.client)
             } else {
@@ -204,7 +204,7 @@ async fn forget(configs: Configs, cursor: &Cursor) -> Result<(), ControlError> {
         let reason = "it does not exist: `cairnctl snapshot holds` lists the holds that a lost cursor has left";
         return Err(ControlError::unusable(&cursor.path, reason));
     };
-    Site::with(configs, None, async |site| {
+    Site::with(configs, Some(cursor.job()), async |site| {
         position.forget(&site.client).await.map_err(|error| ControlError::failed("cannot release the holds", error))
     })
     .await?;

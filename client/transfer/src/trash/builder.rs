@@ -80,7 +80,11 @@ impl Builder<'_> {
     async fn link_survivors(&mut self, applier: &Applier) -> Result<HashSet<InodeId>> {
         let mut candidates = BTreeMap::new();
         for (index, Item { original, entry, .. }) in self.plan.items.iter().enumerate() {
-            let survivor = entry.as_ref().filter(|entry| entry.survives).map(|entry| entry.inode);
+            // While a client is silent, all removed files stay open. They have no link, and usually no writer.
+            let survivor = entry
+                .as_ref()
+                .filter(|entry| entry.survives && (original.links > 0 || entry.may_be_incomplete))
+                .map(|entry| entry.inode);
             if let Some(live) = self.plan.copies.get(&original.inode).copied().or(survivor) {
                 candidates.entry(original.inode).or_insert((index, live));
             }
@@ -148,12 +152,15 @@ impl Builder<'_> {
 
     /// Marks the copies of surviving files that were written in the meantime.
     async fn mark_changed(&mut self, linked: &HashSet<InodeId>) -> Result<()> {
-        for item in &mut self.plan.items {
-            if item.entry.as_ref().is_some_and(|entry| entry.survives) && !linked.contains(&item.original.inode) {
-                let now = read_again(self.staging.client.clone(), item.clone()).await?.original;
-                if let Some(entry) = &mut item.entry {
-                    entry.may_be_incomplete |= now.data_version != item.original.data_version;
-                }
+        let copied = Vec::from_iter((0..self.plan.items.len()).filter(|index| {
+            let Item { entry, original, .. } = &self.plan.items[*index];
+            entry.as_ref().is_some_and(|entry| entry.survives) && !linked.contains(&original.inode)
+        }));
+        let (client, items) = (&self.staging.client, &self.plan.items);
+        let current = for_all(copied.clone(), |index: usize| read_again(client.clone(), items[index].clone())).await?;
+        for (index, now) in copied.into_iter().zip(current) {
+            if let Item { entry: Some(entry), original, .. } = &mut self.plan.items[index] {
+                entry.may_be_incomplete |= now.original.data_version != original.data_version;
             }
         }
         Ok(())

@@ -509,3 +509,18 @@ async fn the_journal_of_a_commit_returns_only_by_its_path() {
     scene.restore("/top/tree/db-journal", Options::default()).await;
     assert!(scene.has_data(TREE, "db-journal", 2).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn small_files_that_are_kept_open_return_without_a_commit_each() {
+    let (scene, count, mut readers) = (Scene::new().await, 100, Vec::new());
+    for number in 0..count {
+        let file = scene.site.write(scene.tree, &format!("f{number}"), 0, data(number, 100)).await;
+        readers.push(scene.user.open(file, false).await.expect("open"));
+    }
+    scene.settle().await;
+    let (expected, before) = (scene.remove(usize::MAX).await, scene.site.cluster.raft_entries());
+    scene.restore(TREE, Options::default()).await;
+    let commits = scene.site.cluster.raft_entries() - before;
+    assert!(commits < count, "{commits} commits for {} files", readers.len());
+    scene.walk(TREE).await.assert_same(&expected, "restored");
+}

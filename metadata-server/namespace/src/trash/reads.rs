@@ -179,8 +179,8 @@ impl<'v> Subtree<'v> {
             || (trashed.complete == Some(inode.data_version)
                 && (!survives || read::claimants(self.view, id)?.is_empty()));
         let DirectorySettings { quota, schedule, class, .. } = trashed.settings;
-        // A client may have buffered newer data for a file that survives.
-        let may_be_buffered = survives && inode.is_file();
+        // A client may have buffered newer data for a file that still has a name, or had a writer.
+        let may_be_buffered = survives && inode.is_file() && (inode.links > 0 || !is_complete);
         Ok(TrashEntry {
             key,
             inode: id,

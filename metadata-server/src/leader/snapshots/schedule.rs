@@ -49,7 +49,8 @@ impl Worker for Scheduler {
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let schedules = BTreeMap::from_iter(catalog::schedules(&*context.group.view()).map_err(broken)?);
-        leader.schedules.follow(&schedules, context.group.clock().now().seconds);
+        let began = context.group.clock().now().seconds;
+        leader.schedules.follow(&schedules, began);
         self.searches.retain(|directory, _| schedules.contains_key(directory));
         let (mut next, mut failure) = (Next::Idle, None);
         for (directory, schedule) in schedules {
@@ -80,6 +81,10 @@ impl Worker for Scheduler {
                     }
                 }
             }
+        }
+        // The first directories may be due again, and a pause could make them miss that interval.
+        if matches!(next, Next::Idle) && context.group.clock().now().seconds != began {
+            next = Next::After(Duration::ZERO);
         }
         failure.map_or(Ok(next), Err)
     }

@@ -64,19 +64,30 @@ fn more_memory_delays_no_first_read_fsync_or_recall_on_a_slow_link_in_time() {
     let cluster = DevCluster::with_shape(Shape { meta: 1, address: Some(NEAR), ..Shape::STANDARD });
     let (near, mut dice) = (cluster.mount(1), seed.rng(0));
     write(&near.join("read"), &random_bytes(&mut dice, 64 << 20), true);
-    let [usual, larger] = [1, 4].map(|factor| {
+    let mount = |name: &str, factor: usize| {
         let flags = [format!("--dirty-limit-mib={}", 64 * factor), format!("--read-memory-mib={}", 96 * factor)];
+        OwnMount::of_cluster(&cluster, &machine, name, &flags.each_ref().map(String::as_str))
+    };
+    // A single first read varies by a third, so new mounts of both kinds take turns.
+    let reads = [0, 1, 2, 3, 4, 5, 6].map(|round| {
+        [1, 4].map(|factor| {
+            let far = mount(&format!("reader{factor}-{round}"), factor);
+            let (mut file, mut start) = (File::open(far.point().join("read")).expect("open"), vec![0; 8 << 20]);
+            seconds(|| file.read_exact(&mut start).expect("read"))
+        })
+    });
+    eprintln!("first reads with the usual and the larger memory: {reads:.2?}");
+    let [usual, larger] = [(0, 1), (1, 4)].map(|(kind, factor)| {
         let name = format!("far{factor}");
-        let far = OwnMount::of_cluster(&cluster, &machine, &name, &flags.each_ref().map(String::as_str));
-        let (mut file, mut start) = (File::open(far.point().join("read")).expect("open"), vec![0; 8 << 20]);
-        let read = seconds(|| file.read_exact(&mut start).expect("read"));
+        let far = mount(&name, factor);
+        let read = reads.iter().map(|round| round[kind]).sum::<f64>() / reads.len() as f64;
         let bytes = random_bytes(&mut dice, 128 << 20);
         let (synced, recalled) = bytes.split_at(48 << 20);
         let fsync = seconds(|| write(&far.point().join(format!("{name}-synced")), synced, true));
         let mut open = File::create(far.point().join(&name)).expect("create");
         open.write_all(recalled).expect("write");
         let recall = seconds(|| assert_eq!(fs::metadata(near.join(&name)).expect("stat").len(), 80 << 20));
-        eprintln!("{flags:?}: first 8 MiB {read:.2} s, 48 MiB with fsync {fsync:.2} s, recall {recall:.2} s");
+        eprintln!("{name}: first 8 MiB {read:.2} s, 48 MiB with fsync {fsync:.2} s, recall {recall:.2} s");
         assert!(recall < 10.0, "the buffers must drain within an exclusive lease");
         [read, fsync]
     });

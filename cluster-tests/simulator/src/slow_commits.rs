@@ -1,7 +1,6 @@
 //! A client that commits late. Its blocks stay unreferenced on the disks for seconds while the cluster keeps running.
 //! The client's other messages are not delayed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,40 +12,30 @@ use cairn_proto::protocol::metadata::MetadataRequest;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::time::Instant;
 
 use crate::commits::has_commits;
 
-/// The fraction of attempts that are delayed.
+/// The fraction of commits that are delayed.
 const LATE: f64 = 0.1;
-/// The maximum delay of one commit, over all of its attempts.
+/// The maximum delay.
 const MOST_MS: u64 = 6_000;
 
 /// Returns the transport of such a client.
 pub(crate) fn slow_commits(inner: Arc<dyn Transport>, seed: u64) -> Arc<dyn Transport> {
     let dice = Mutex::new(StdRng::seed_from_u64(seed));
-    let deadlines = Mutex::new(BTreeMap::new());
     FakeTransport::wrapping(inner, move |inner, address, call| {
         let mut dice = dice.lock();
-        let until = commit_of(&call).filter(|_| dice.random_bool(LATE)).map(|commit| {
-            let after = |ms| Instant::now() + Duration::from_millis(ms);
-            after(dice.random_range(0..MOST_MS)).min(*deadlines.lock().entry(commit).or_insert(after(MOST_MS)))
-        });
+        let delay = (is_commit(&call) && dice.random_bool(LATE)).then(|| dice.random_range(0..MOST_MS));
         async move {
-            if let Some(until) = until {
-                tokio::time::sleep_until(until).await;
+            if let Some(delay) = delay {
+                tokio::time::sleep(Duration::from_millis(delay)).await;
             }
             inner.call(address, call).await
         }
     })
 }
 
-/// Returns what all attempts of a commit have in common, or `None` for another call.
-fn commit_of(call: &Call) -> Option<impl Ord + use<>> {
-    match (call.service == Service::Metadata).then(|| codec::decode(&call.header))? {
-        Ok(MetadataRequest::Mutate { stamp, mutation, .. }) if has_commits(&mutation) => {
-            Some((stamp.session, stamp.slot, stamp.sequence))
-        }
-        _ => None,
-    }
+fn is_commit(call: &Call) -> bool {
+    call.service == Service::Metadata
+        && matches!(codec::decode(&call.header), Ok(MetadataRequest::Mutate { mutation, .. }) if has_commits(&mutation))
 }

@@ -109,7 +109,7 @@ impl RestoredView {
             lines.push(format!("{names} removed at another time; see `cairnctl trash list`, and use --since or --id"));
         }
         for (heading, paths) in [
-            ("NOT RESTORED, because other files have these names; use --to DIR:", &self.taken),
+            ("NOT RESTORED, because other files have these names; use --to DIR, if needed with --id:", &self.taken),
             ("NOT RESTORED, because they were destroyed, or lie outside the client's grant:", &self.unavailable),
             ("POSSIBLY INCOMPLETE, because they were removed during or just after a write:", &self.possibly_incomplete),
         ] {

@@ -88,16 +88,26 @@ fn is_directory(wanted: Option<&TrashEntry>) -> bool {
     wanted.is_none_or(|entry| entry.kind == NodeKind::Directory)
 }
 
-/// Merges directories with the same path. Between a file and a directory, the later removal decides.
-fn merge<'a>(selected: &[&'a Found]) -> Wanted<'a> {
-    let mut wanted = Wanted::new();
+/// Merges directories with the same path. Between a file and a directory, the later removal decides. A directory is
+/// left out and added to `taken` if a later one had another owner, who would otherwise get its files.
+fn merge<'a>(selected: &[&'a Found], taken: &mut Vec<PathBuf>) -> Wanted<'a> {
+    let (mut wanted, mut left_out) = (Wanted::new(), HashSet::new());
+    let owner = |entry: &TrashEntry| entry.attributes.map(|known| known.uid);
     for Found { path, entry } in selected.iter().copied() {
+        if left_out.contains(&entry.key.parent) {
+            left_out.insert(entry.inode);
+            continue;
+        }
         if path.ancestors().find_map(|at| wanted.get(at)).is_some_and(|nearest| !is_directory(*nearest)) {
             continue;
         }
         let newest = wanted.entry(path.as_path()).or_insert(Some(entry));
-        if newest.is_none() && entry.kind == NodeKind::Directory {
-            *newest = Some(entry);
+        if entry.kind == NodeKind::Directory {
+            let newest = *newest.get_or_insert(entry);
+            if owner(newest) != owner(entry) {
+                left_out.insert(entry.inode);
+                taken.push(path.clone());
+            }
         }
         let missing = Vec::from_iter(path.ancestors().skip(1).take_while(|at| !wanted.contains_key(at)));
         wanted.extend(missing.into_iter().map(|at| (at, None)));
@@ -121,7 +131,8 @@ fn levels<'a>(wanted: &Wanted<'a>, base: &Path) -> Vec<Vec<&'a Path>> {
 impl Plan {
     /// Plans the return of entries at and below `top`, to their places or to the directory `to`.
     pub(super) async fn make(client: &Client, selected: &[&Found], top: &Path, to: Option<&Path>) -> Result<Self> {
-        let (wanted, mut plan, root) = (merge(selected), Self::default(), Path::new("/"));
+        let (mut plan, root) = (Self::default(), Path::new("/"));
+        let wanted = merge(selected, &mut plan.report.taken);
         let (base, to) = match to {
             None => (root, root.to_owned()),
             Some(to) if is_directory(wanted[top]) => (top, root.join(to)),

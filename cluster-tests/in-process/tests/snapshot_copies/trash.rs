@@ -466,6 +466,22 @@ async fn files_do_not_return_into_a_directory_of_another_user() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removed_directories_are_merged_only_if_they_had_the_same_owner() {
+    for (uid, names, taken) in [(0, vec!["inner"], 0), (7, vec![], 1)] {
+        let scene = Scene::new().await;
+        scene.file(scene.site.mkdir(scene.tree, "inner", 0o755).await, "a", 1).await;
+        scene.remove(usize::MAX).await;
+        let successor = scene.site.mkdir(scene.top, "tree", 0o777).await;
+        let changes = AttributeChanges { uid: Some(uid), ..AttributeChanges::default() };
+        scene.user.set_attributes(successor, changes).await.expect("chown");
+        scene.remove(usize::MAX).await;
+        let restored = scene.attempt(TREE, since(100)).await.expect("restore");
+        assert_eq!(restored.taken.len(), taken, "{restored:?}");
+        assert_eq!(scene.names(TREE).await, names, "{restored:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_excluded_directory_does_not_return_as_complete() {
     let scene = Scene::new().await;
     scene.file(scene.tree, "a", 1).await;

@@ -125,10 +125,14 @@ fn check_period(
     selection: Selection,
     progress: &Progress,
 ) -> bool {
+    let period = contents.period;
     if selected[0].path == *top && selected[0].entry.kind != NodeKind::Directory {
+        // Only a short-lived file expires before its predecessors.
+        if !matches!(selection, Selection::Id(_)) && period.short_lived_expired >= Some(selected[0].entry.removed) {
+            progress.warn("if a later version existed for less than a minute, it may have expired already".to_owned());
+        }
         return false;
     }
-    let period = contents.period;
     let (length, end) = if let Selection::Since(age) = selection { (age, period.now) } else { (PAUSE, since) };
     let is_within = |time: &Timestamp| time.plus(length) >= end;
     if period.short_lived_expired.as_ref().is_some_and(is_within) {
@@ -162,5 +166,43 @@ fn explain_change(error: Error) -> Error {
         | Error::Destination { cause: ClientError::Fs(FsError::Stale | FsError::NotFound), .. }
         | Error::SnapshotGone => Error::TrashChanged,
         error => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::name::Name;
+    use cairn_proto::protocol::trash::{TrashEntry, TrashKey, TrashPeriod};
+
+    use super::*;
+
+    #[test]
+    fn a_file_returns_with_a_warning_if_a_later_version_may_have_expired() {
+        let (at, path) = (|seconds| Timestamp { seconds, nanos: 0 }, PathBuf::from("/a"));
+        let entry = TrashEntry {
+            key: TrashKey { parent: InodeId::ROOT, name: Name::new("a").unwrap(), id: 1 },
+            inode: InodeId(2),
+            kind: NodeKind::File,
+            removed: at(100),
+            additions: 2,
+            replaced: true,
+            attributes: None,
+            survives: false,
+            may_be_incomplete: false,
+            has_settings: false,
+            was_excluded: false,
+            contents: None,
+        };
+        let found = Found { path: path.clone(), entry };
+        for (seconds, selection, warnings) in
+            [(99, Selection::Latest, 0), (100, Selection::Latest, 1), (100, Selection::Id(1), 0)]
+        {
+            let (short_lived_expired, progress) = (Some(at(seconds)), Progress::default());
+            let period =
+                TrashPeriod { now: at(4000), keep_s: 86_400, enabled: None, expired: None, short_lived_expired };
+            let contents = Contents { path: path.clone(), entries: vec![], above: vec![], period, is_excluded: false };
+            assert!(!check_period(&contents, &[&found], (&path, at(100)), selection, &progress));
+            assert_eq!(progress.warnings().len(), warnings, "{seconds} s, {selection:?}");
+        }
     }
 }

@@ -150,11 +150,13 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Marks the copies of surviving files that were written in the meantime.
+    /// Marks the copies of surviving files that were written in the meantime. Contents that came with their entry were
+    /// read in one step.
     async fn mark_changed(&mut self, linked: &HashSet<InodeId>) -> Result<()> {
         let copied = Vec::from_iter((0..self.plan.items.len()).filter(|index| {
             let Item { entry, original, .. } = &self.plan.items[*index];
-            entry.as_ref().is_some_and(|entry| entry.survives) && !linked.contains(&original.inode)
+            entry.as_ref().is_some_and(|entry| entry.survives && entry.contents.is_none())
+                && !linked.contains(&original.inode)
         }));
         let (client, items) = (&self.staging.client, &self.plan.items);
         let current = for_all(copied.clone(), |index: usize| read_again(client.clone(), items[index].clone())).await?;

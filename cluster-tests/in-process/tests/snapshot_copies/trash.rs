@@ -528,15 +528,23 @@ async fn the_journal_of_a_commit_returns_only_by_its_path() {
 
 #[tokio::test(start_paused = true)]
 async fn small_files_that_are_kept_open_return_without_a_commit_each() {
-    let (scene, count, mut readers) = (Scene::new().await, 100, Vec::new());
-    for number in 0..count {
-        let file = scene.site.write(scene.tree, &format!("f{number}"), 0, data(number, 100)).await;
-        readers.push(scene.user.open(file, false).await.expect("open"));
+    let (count, mut requests) = (100, Vec::new());
+    for is_open in [false, true] {
+        let (scene, mut readers) = (Scene::new().await, Vec::new());
+        for number in 0..count {
+            let file = scene.site.write(scene.tree, &format!("f{number}"), 0, data(number, 100)).await;
+            if is_open {
+                readers.push(scene.user.open(file, false).await.expect("open"));
+            }
+        }
+        scene.settle().await;
+        let (expected, before) = (scene.remove(usize::MAX).await, scene.site.cluster.raft_entries());
+        let earlier = scene.site.cluster.requests();
+        scene.restore(TREE, Options::default()).await;
+        requests.push(scene.site.cluster.requests() - earlier);
+        let commits = scene.site.cluster.raft_entries() - before;
+        assert!(commits < count, "{commits} commits with {} open files", readers.len());
+        scene.walk(TREE).await.assert_same(&expected, "restored");
     }
-    scene.settle().await;
-    let (expected, before) = (scene.remove(usize::MAX).await, scene.site.cluster.raft_entries());
-    scene.restore(TREE, Options::default()).await;
-    let commits = scene.site.cluster.raft_entries() - before;
-    assert!(commits < count, "{commits} commits for {} files", readers.len());
-    scene.walk(TREE).await.assert_same(&expected, "restored");
+    assert!(requests[1] < requests[0] + count / 2, "requests for closed and for open files: {requests:?}");
 }

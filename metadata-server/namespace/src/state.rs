@@ -2,7 +2,6 @@
 //! All changes pass through this type, so that versioned records always carry the commit sequence, and so that their
 //! old versions are preserved for snapshots.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use cairn_proto::clock::Timestamp;
@@ -19,6 +18,7 @@ use super::read;
 use super::records::{self, Cluster, Inode, Number, Record, UsageRow, Versioned};
 use super::snapshots::coverage::{Coverage, Searches};
 use super::snapshots::history;
+use super::trash::exclusion::ExclusionSearches;
 use super::usage::charges::Charges;
 use super::usage::rows::{self, Stage};
 use crate::storage::{ReadView, StorageError, Transaction};
@@ -55,7 +55,7 @@ pub(crate) struct State<'t, 'base> {
     /// The searches for the snapshots that contain an inode.
     searches: Searches,
     /// For some directories, whether they lie in a subtree that bypasses the trash.
-    exclusions: BTreeMap<InodeId, bool>,
+    exclusions: ExclusionSearches,
 }
 
 impl<'t, 'base> State<'t, 'base> {
@@ -81,7 +81,7 @@ impl<'t, 'base> State<'t, 'base> {
             newest_backup: None,
             is_numbered: false,
             searches: Searches::new(CommitSequence(last + 1)),
-            exclusions: BTreeMap::new(),
+            exclusions: ExclusionSearches::default(),
         })
     }
 
@@ -137,7 +137,7 @@ impl<'t, 'base> State<'t, 'base> {
             (self.cluster, self.newest_backup, self.is_numbered) = (cluster, newest_backup, is_numbered);
         } else {
             self.tx.roll_back(savepoint);
-            self.exclusions.clear();
+            self.exclusions.forget();
             self.searches.forget();
         }
         result
@@ -168,13 +168,13 @@ impl<'t, 'base> State<'t, 'base> {
     }
 
     /// Returns the cached exclusions from the trash together with the view.
-    pub(crate) fn exclusions_and_view(&mut self) -> (&mut BTreeMap<InodeId, bool>, &dyn ReadView) {
+    pub(crate) fn exclusions_and_view(&mut self) -> (&mut ExclusionSearches, &dyn ReadView) {
         (&mut self.exclusions, &*self.tx)
     }
 
     /// Must be called when a directory gets another name or another parent.
     pub(crate) fn forget_exclusions(&mut self) {
-        self.exclusions.clear();
+        self.exclusions.forget();
     }
 
     /// Returns the commit sequence of the last command whose writes may be in a backup, or 0 if there are no backups.

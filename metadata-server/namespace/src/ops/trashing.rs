@@ -23,8 +23,8 @@ pub(super) fn name_removed(
     inode: &Inode,
 ) -> Result<(), StorageError> {
     let Some(keep_s) = state.trash_keep_s()? else { return Ok(()) };
-    let (known, view) = state.exclusions_and_view();
-    let mut is_kept = keep_s > 0 && !exclusion::covers(view, parent, known)?;
+    let (searches, view) = state.exclusions_and_view();
+    let mut is_kept = keep_s > 0 && !exclusion::covers(view, parent, searches)?;
     let (mut settings, mut was_excluded) = (DirectorySettings::default(), false);
     if inode.is_directory() {
         let has_exclusion = exclusion::is_set(view, id)?;

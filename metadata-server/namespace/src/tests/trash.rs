@@ -14,6 +14,7 @@ use cairn_proto::tunables::Tunables;
 
 use super::model_trash::{bytes, change, empty, expire, restore, set_xattr, summary, with_trash};
 use super::tree::Files;
+use crate::ancestry::MAX_DEPTH;
 use crate::command::{Action, Command, Outcome, TrashChange};
 use crate::keys::{self, Table, VOLUME};
 use crate::storage::{ReadView, StorageError, Transaction, Visit};
@@ -21,6 +22,7 @@ use crate::test_kit::builders::{
     ROOT, allocation, batch, creation, inline_extent, link, move_to, named, remove_directory, rename_in, stamp,
     truncate, unlink, with_fences,
 };
+use crate::trash::exclusion::{ExclusionSearches, covers};
 use crate::trash::{self, SHORT_KEEP_S, SHORT_LIFE_S};
 use crate::{apply, cluster, invariants, read, restored};
 
@@ -364,6 +366,17 @@ fn exclusions_cover_subtrees_and_follow_renames() {
     make_and_remove(&mut files, top, "c");
     assert_eq!([names(&files, inner), names(&files, top)], ["b", "c"]);
     files.check();
+}
+
+#[test]
+fn the_searches_for_exclusions_share_one_limit() {
+    let mut files = with_trash(DAY);
+    exclude(&mut files, ROOT, true);
+    let mut searches = ExclusionSearches::default();
+    for visited in 0..=MAX_DEPTH {
+        assert_eq!(covers(&files.machine.base, ROOT, &mut searches).unwrap(), visited < MAX_DEPTH, "{visited}");
+        searches.forget();
+    }
 }
 
 #[test]

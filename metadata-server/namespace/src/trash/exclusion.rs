@@ -7,7 +7,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::publication::UPLOADS_DIRECTORY;
 use cairn_proto::tunables::tunables;
 
-use crate::ancestry::{self, Step};
+use crate::ancestry::{self, MAX_DEPTH, Step};
 use crate::keys::{self, KeyFields, Table, VOLUME};
 use crate::read::{self, Direction};
 use crate::storage::{ReadView, StorageError};
@@ -26,13 +26,32 @@ pub(crate) fn is_set(view: &dyn ReadView, directory: InodeId) -> Result<bool, St
     Ok(read::raw(view, &keys::trash_exclusion(directory))?.is_some())
 }
 
-/// Returns whether the removals from an existing directory bypass the trash. `known` caches the answers.
+/// The searches for exclusions that one command has made.
+#[derive(Default)]
+pub(crate) struct ExclusionSearches {
+    known: BTreeMap<InodeId, bool>,
+    visited: usize,
+}
+
+impl ExclusionSearches {
+    /// Forgets the answers, but not what they have cost.
+    pub(crate) fn forget(&mut self) {
+        self.known.clear();
+    }
+}
+
+/// Returns whether the removals from an existing directory bypass the trash. After the searches have visited
+/// `MAX_DEPTH` directories, they find no further exclusion, so the trash keeps the files.
 pub(crate) fn covers(
     view: &dyn ReadView,
     directory: InodeId,
-    known: &mut BTreeMap<InodeId, bool>,
+    ExclusionSearches { known, visited }: &mut ExclusionSearches,
 ) -> Result<bool, StorageError> {
     ancestry::walk_once(directory, known, |at| {
+        if *visited == MAX_DEPTH {
+            return Ok(Step::End);
+        }
+        *visited += 1;
         if is_set(view, at)? {
             return Ok(Step::Found(()));
         }

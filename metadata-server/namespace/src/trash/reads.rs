@@ -14,7 +14,7 @@ use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::trash::{TrashDirectory, TrashEntry, TrashKey, TrashReply, TrashRequest};
 use cairn_proto::tunables::tunables;
 
-use super::exclusion::{self, is_full};
+use super::exclusion::{self, ExclusionSearches, is_full};
 use super::index;
 use crate::ancestry::{self, Step};
 use crate::fault::{Fault, corrupt};
@@ -110,7 +110,7 @@ impl<'v> Subtree<'v> {
     fn period(&mut self, directory: InodeId, now: Timestamp) -> Result<TrashReply, Fault> {
         self.require(directory)?;
         read::requested_inode(self.view, directory)?;
-        let is_excluded = exclusion::covers(self.view, directory, &mut BTreeMap::new())?;
+        let is_excluded = exclusion::covers(self.view, directory, &mut ExclusionSearches::default())?;
         Ok(TrashReply::Period(index::summary(self.view, now)?.period, is_excluded))
     }
 

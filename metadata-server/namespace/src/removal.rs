@@ -37,7 +37,7 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, inode: Inode)
     let mut totals = index::totals(state.view())?;
     totals.bytes += u128::from(inode.allocated);
     state.put(keys::trash_totals(), &totals);
-    // A session that has expired since the removal may have buffered writes.
+    // A session that has expired may have buffered writes.
     let complete = if read::claimants(state.view(), id)?.is_empty() { trashed.complete } else { None };
     state.put(keys::trash_inode(id), &TrashedInode { saved: Some(inode), complete, ..trashed });
     Ok(true)

@@ -15,12 +15,14 @@ use crate::state::State;
 use crate::storage::StorageError;
 use crate::trash::{exclusion, index};
 
-/// Records that an inode loses a name. `inode` still counts that link, and a directory still has its settings.
+/// Records that an inode loses a name. A directory still has its settings. An inode that does not survive is not open,
+/// and `remove_inode` checks its claims.
 pub(super) fn name_removed(
     state: &mut State<'_, '_>,
     (parent, name): (InodeId, &Name),
     id: InodeId,
     inode: &Inode,
+    survives: bool,
 ) -> Result<(), StorageError> {
     let Some(keep_s) = state.trash_keep_s()? else { return Ok(()) };
     let (searches, view) = state.exclusions_and_view();
@@ -41,7 +43,7 @@ pub(super) fn name_removed(
     if entries == 0 {
         return Ok(());
     }
-    let is_complete = !inode.is_file() || !may_have_buffered_writes(state, id)?;
+    let is_complete = !(survives && inode.is_file() && may_have_buffered_writes(state, id)?);
     let complete = is_complete.then_some(inode.data_version);
     let trashed = TrashedInode { entries, last_parent: parent, complete, was_excluded, settings, saved: None };
     state.put(keys::trash_inode(id), &trashed);

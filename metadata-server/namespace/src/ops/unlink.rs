@@ -67,12 +67,11 @@ pub(super) fn drop_name(
 ) -> Result<(), StorageError> {
     let id = entry.inode;
     let mut inode = read::named_inode(state.view(), id)?;
-    trashing::name_removed(state, (parent, name), id, &inode)?;
     if inode.is_directory() {
         if inode.size != 0 || inode.links != 2 {
             return Err(corrupt(format!("directory {id} is being removed but is not empty")));
         }
-
+        trashing::name_removed(state, (parent, name), id, &inode, false)?;
         restores::remember(state, id)?;
         folder_replicas::forget(state, id)?;
         catalog::forget_bucket(state, id)?;
@@ -88,15 +87,17 @@ pub(super) fn drop_name(
         .checked_sub(1)
         .ok_or_else(|| corrupt(format!("inode {id} has a directory entry, but its link count is zero")))?;
     inode.ctime = state.changed_at(inode.ctime);
+    if inode.links == 0 && inode.is_file() {
+        state.affected.last_names.insert(id);
+        opens::keep(state, id, openers)?;
+    }
+    let survives = inode.links > 0 || opens::is_open(state.view(), id)?;
+    trashing::name_removed(state, (parent, name), id, &inode, survives)?;
+    if !survives {
+        // The usage must lose what the stored record has added, and that record still has its link.
+        return delete(state, id, Inode { links: 1, ..inode }, parent);
+    }
     if inode.links == 0 {
-        if inode.is_file() {
-            state.affected.last_names.insert(id);
-            opens::keep(state, id, openers)?;
-        }
-        if !opens::is_open(state.view(), id)? {
-            // The usage must lose what the stored record has added, and that record still has its link.
-            return delete(state, id, Inode { links: 1, ..inode }, parent);
-        }
         state.put(keys::orphan(id), &Orphan { may_be_named: false });
     }
     state.record_departure(id, parent, None)?;

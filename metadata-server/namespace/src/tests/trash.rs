@@ -120,10 +120,10 @@ impl ReadView for Recording<'_> {
 }
 
 #[test]
-fn a_trash_that_is_off_costs_no_key() {
+fn the_trash_costs_few_keys_and_none_while_it_is_off() {
     let mut files = with_trash(DAY);
     let pinned = [ROOT, files.file(ROOT, "a").0, files.directory(ROOT, "b")];
-    let keys_of_the_trash = |files: &Files| {
+    let count = |files: &Files, first: Table, last: Table| {
         let (view, time) = (Recording(&files.machine.base, RefCell::default()), files.machine.now());
         let removals = batch(time, vec![unlink(ROOT, "a"), remove_directory(ROOT, "b")]);
         let action = with_fences(stamp(files.session, 2, 1), removals, &pinned, Some(&[]));
@@ -131,12 +131,16 @@ fn a_trash_that_is_off_costs_no_key() {
         apply(&mut tx, &Command { time, request: RequestId(1), action }).unwrap();
         let written = tx.into_changes().into_keys().map(|key| key[0]);
         let tables = written.chain(view.1.take().into_iter().map(|key| key[0]));
-        tables.filter(|table| (Table::TrashEntry as u8..=Table::TrashExclusion as u8).contains(table)).count()
+        tables.filter(|table| (first as u8..=last as u8).contains(table)).count()
     };
-    assert!((7..=14).contains(&keys_of_the_trash(&files)), "{}", keys_of_the_trash(&files));
+    let costs = |files: &Files| {
+        (count(files, Table::TrashEntry, Table::TrashExclusion), count(files, Table::Open, Table::Open))
+    };
+    let (own_keys, scans_of_opens) = costs(&files);
+    assert!((7..=14).contains(&own_keys), "{own_keys}");
     make_and_remove(&mut files, ROOT, "c");
     empty(&mut files);
-    assert_eq!(keys_of_the_trash(&files), 0);
+    assert_eq!(costs(&files), (0, scans_of_opens));
 }
 
 #[test]

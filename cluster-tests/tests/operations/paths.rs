@@ -5,13 +5,14 @@ use std::path::Path;
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, program, run, said, shell};
 
 /// `c` runs a command, `p` prints the path that it reports, and `typing ANSWER` runs it at a terminal. `guest` describes
-/// a path with the certificate of a confined client.
+/// a path with the certificate of a confined client. `without_proc` runs a command as in a chroot.
 const FUNCTIONS: &str = r#"
     c() { "$CTL" "$@" --data "$DATA"; }
     path() { sed -n 's/^  "path": "\(.*\)",$/<\1>/p'; }
     p() { c "$@" --json | path; }
     guest() { "$CTL" info "$1" --json --client-config "$OUT/guest.toml" | path; }
     typing() { answer=$1; shift; echo $answer | script -qec "$CTL $* --data $DATA" /dev/null; }
+    without_proc() { unshare --mount sh -ec 'mount -t tmpfs none /proc; exec "$CTL" "$@" --data "$DATA"' sh "$@"; }
 "#;
 
 fn cluster() -> DevCluster {
@@ -57,6 +58,11 @@ fn commands_read_paths_on_a_mount_and_report_ambiguous_ones() {
         ("mkdir -p gone/too; cd gone/too; rm -r $M/a/gone; p du ../../b", "</a/b>"),
         ("mkdir gone; cd gone; rmdir $M/a/gone; c info .", "reading . as / in the cluster, not as /a/gone"),
         ("cd /; ! c trash list a", "not on a Cairn mount"),
+        ("without_proc du /n --json | path", "</n>\ncairnctl: reading /n as /n in the cluster, although it may be on"),
+        ("without_proc quota set n --bytes 1G", "reading n as /n in the cluster, although it may be on"),
+        ("without_proc du //n --json | path", "</n>"),
+        ("! without_proc quota set . --bytes 1G", "/proc does not list the mounts"),
+        ("! without_proc trash list $M/a", "/proc does not list the mounts"),
     ];
     check(&cluster, &cluster.mount(1).join("a"), &cases);
 }

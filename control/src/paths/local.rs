@@ -27,16 +27,13 @@ pub(super) struct Place {
 }
 
 /// Returns the place to which a path leads, if that is on a Cairn mount.
-pub(super) fn find(mut path: &Path, follows_last: bool) -> io::Result<Option<Place>> {
-    let mounts = match mount_table::all() {
-        Ok(mounts) if mounts.iter().any(Mount::is_cairn) => mounts,
-        // A chroot may lack /proc.
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => return Ok(None),
-    };
+pub(super) fn find(mounts: &[Mount], mut path: &Path, follows_last: bool) -> io::Result<Option<Place>> {
+    if !mounts.iter().any(Mount::is_cairn) {
+        return Ok(None);
+    }
     let follows_last = follows_last || path.as_os_str().as_bytes().ends_with(b"/");
     let mut start = if path.is_relative() { working_directory()? } else { PathBuf::new() };
-    if cairn_mount(&mounts, &start).is_some() {
+    if cairn_mount(mounts, &start).is_some() {
         check_not_moved(&start)?;
     }
     // These steps also lead out of a removed directory.
@@ -44,7 +41,7 @@ pub(super) fn find(mut path: &Path, follows_last: bool) -> io::Result<Option<Pla
         start.pop();
         path = rest;
     }
-    walk(&mounts, &start.join(path), follows_last)
+    walk(mounts, &start.join(path), follows_last)
 }
 
 /// Follows an absolute path. Unless `follows_last` is set, a last name on a Cairn mount is not even looked up, because

@@ -114,6 +114,8 @@ impl ClusterPath {
         let works = match &mounted {
             Ok(Mounted::At(path)) if *path == rooted => return Ok((rooted, None)),
             Ok(Mounted::Outside) if may_be_rooted => return Ok((plain, None)),
+            // This affects every path, so the command itself must judge one that does not exist.
+            Ok(Mounted::Unknown(_)) if typed.is_absolute() => true,
             _ => may_be_rooted && compat::if_supported(accepts(scope, reading, &plain).await)?.unwrap_or(true),
         };
         let reason = match mounted {
@@ -127,6 +129,7 @@ impl ClusterPath {
             Ok(Mounted::Foreign(_)) if works && typed.is_absolute() => return Ok((plain, None)),
             Ok(Mounted::Foreign(cluster)) => format!("it is on a mount of another cluster, which has the ID {cluster}"),
             Ok(Mounted::Outside) => "it is not on a Cairn mount".to_owned(),
+            Ok(Mounted::Unknown(error)) => format!("it may be on a mount, and /proc does not list the mounts: {error}"),
             Err(error) => error.to_string(),
         };
         let remedy = "write //PATH for a path from the root of the selected cluster";

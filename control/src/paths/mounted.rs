@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_client::xattrs::origin::{self, Origin};
 use cairn_proto::ids::{ClusterId, InodeId};
-use cairn_runtime::blocking;
+use cairn_runtime::{blocking, mount_table};
 use rustix::io::Errno;
 
 use super::local::{self, Place};
@@ -23,6 +23,8 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) enum Mounted {
     /// It is not on a Cairn mount.
     Outside,
+    /// The mount table cannot be read, as in a chroot without /proc.
+    Unknown(io::Error),
     /// It is on a mount of another cluster.
     Foreign(ClusterId),
     /// It has this path from the root of the scope.
@@ -30,8 +32,12 @@ pub(super) enum Mounted {
 }
 
 pub(super) async fn find(scope: Scope<'_>, typed: &Path, follows_last: bool) -> Result<Mounted, ControlError> {
+    let mounts = match mount_table::all() {
+        Ok(mounts) => mounts,
+        Err(error) => return Ok(Mounted::Unknown(error)),
+    };
     let Some(Place { point, directory, inside, rest }) =
-        probe(typed, move |path| local::find(path, follows_last)).await?
+        probe(typed, move |path| local::find(&mounts, path, follows_last)).await?
     else {
         return Ok(Mounted::Outside);
     };

@@ -1,4 +1,4 @@
-//! The leader reports schedules and transfers that have stopped, and defers the ranges that snapshots share.
+//! The leader serves schedules, reports stopped schedules and transfers, and defers the ranges that snapshots share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use cairn_proto::protocol::snapshots::{Schedule, SnapshotRequest, SnapshotStatus
 use cairn_proto::typed;
 use tokio::time::sleep;
 
-use super::support::{Client, Cluster, Mount, commit_inline, name, quick};
+use super::support::{Client, Cluster, Mount, chmod, commit_inline, name, quick};
 
 async fn start() -> (Cluster, Client, Arc<Mount>) {
     let (cluster, [mount]) = Cluster::with_mounts(1, ServiceTimings::default(), ["m1"]).await;
@@ -70,6 +70,33 @@ async fn a_full_directory_is_overdue_until_it_has_room_and_an_idle_one_never_is(
     assert_eq!(health_after(&admin, 70).await, SnapshotHealth::default());
     assert_eq!(admin.report(typed!(SnapshotRequest::List(SnapshotsOf::Number(idle)))).await.1.len(), 1);
     assert_eq!(admin.report(typed!(AdminRequest::FailingWorkers)).await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_scheduled_snapshots_of_many_directories_share_log_entries() {
+    // The leader takes 64 directories at once.
+    for count in [64_u64, 65] {
+        let (cluster, admin, mount) = start().await;
+        let (_alive, mut directories) = (mount.beat(), Vec::new());
+        let schedule = Some(Schedule { every_s: 1, keep_last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0 });
+        for number in 0..count {
+            directories.push(make_directory(&mount, InodeId::ROOT, &number.to_string()).await);
+            let path = format!("/{number}").into_bytes();
+            admin.report(typed!(SnapshotRequest::SetSchedule { path, schedule })).await;
+        }
+        sleep(Duration::from_secs(3)).await;
+        let (mark, before) = (snapshot(&admin, "/", "mark").await.id, cluster.applied().await);
+        for directory in &directories {
+            mount.mutate(chmod(*directory, 0o700)).await.unwrap();
+        }
+        sleep(Duration::from_secs(3)).await;
+        let entries = cluster.applied().await - before - count;
+        assert!(entries <= 16, "{count} creations and deletions took {entries} log entries");
+        for directory in directories {
+            let kept = admin.report(typed!(SnapshotRequest::List(SnapshotsOf::Number(directory)))).await.1;
+            assert!(kept.len() == 1 && kept[0].id > mark, "directory {directory} after snapshot {mark}: {kept:?}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

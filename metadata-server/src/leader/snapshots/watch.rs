@@ -9,6 +9,7 @@ use cairn_proto::protocol::snapshots::{SnapshotStatus, is_for_watch, name_for_wa
 use futures::future::try_join_all;
 
 use super::creation;
+use super::schedule::READS_PER_STEP;
 use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Term;
@@ -20,8 +21,6 @@ use crate::namespace::snapshots::catalog;
 use crate::namespace::{access, holds};
 use crate::storage::{ReadView, StorageError};
 
-/// The number of records after which the search for a change ends. A new snapshot then shortens the next search.
-const SEARCH_READS: usize = 16_384;
 /// The number of runs for which the worker waits for the first hold on a snapshot.
 const GRACE_RUNS: u32 = 20;
 /// The number of snapshots that the worker learns of in one run.
@@ -53,7 +52,8 @@ pub(crate) async fn current(
 fn still_current(view: &dyn ReadView, directory: InodeId) -> Result<Option<SnapshotStatus>, StorageError> {
     let newest = catalog::snapshots_of(view, directory)?.into_iter().rfind(|one| is_for_watch(one.uuid));
     let Some(newest) = newest else { return Ok(None) };
-    let has_changed = ChangeSearch::since(newest.id).step(view, SEARCH_READS)?;
+    // The search ends after one step. A new snapshot then shortens the next search.
+    let has_changed = ChangeSearch::since(newest.id).step(view, READS_PER_STEP)?;
     Ok((has_changed == Some(false)).then_some(newest))
 }
 
@@ -96,5 +96,56 @@ impl WatchCleanup {
         }
         self.temporary = remaining;
         Ok(unused)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::protocol::metadata::NewNode;
+    use cairn_proto::tunables::Tunables;
+
+    use super::*;
+    use crate::namespace::command::Outcome;
+    use crate::namespace::test_kit::builders::{ROOT, chmod};
+    use crate::namespace::test_kit::machine::Machine;
+
+    fn make(machine: &mut Machine, parent: InodeId, node: &NewNode, count: usize) -> Vec<InodeId> {
+        let session = machine.open_session();
+        (0..count).map(|name| machine.create(session, parent, &name.to_string(), node.clone(), None).inode).collect()
+    }
+
+    fn take_snapshot(machine: &mut Machine, directory: InodeId) {
+        let (name, uuid) = name_for_watch();
+        let new = NewSnapshot { directory, name, uuid, is_scheduled: false, manager: None };
+        let outcome = machine.act(Action::CreateSnapshot(new));
+        assert!(matches!(outcome, Outcome::Snapshot(Ok(_))), "{outcome:?}");
+    }
+
+    #[test]
+    fn a_snapshot_is_current_only_if_one_step_of_the_search_proves_it() {
+        // The old versions of other files now go to the shared history, where each takes between 4 and 64 reads.
+        Tunables { coverage_records: 2, ..Tunables::PRODUCTION }.install();
+        for (count, is_current) in [(READS_PER_STEP / 64, true), (READS_PER_STEP / 4, false)] {
+            let mut machine = Machine::at_level(Feature::Holds.level());
+            let directories = make(&mut machine, ROOT, &NewNode::Directory, 2);
+            let (files, session) = (make(&mut machine, directories[1], &NewNode::File, count), machine.open_session());
+            take_snapshot(&mut machine, directories[0]);
+            for file in files {
+                machine.mutate(session, chmod(file, 0o600)).unwrap();
+            }
+            assert_eq!(still_current(&machine.base, directories[0]).unwrap().is_some(), is_current, "{count} files");
+            take_snapshot(&mut machine, directories[0]);
+            assert!(still_current(&machine.base, directories[0]).unwrap().is_some(), "{count} files");
+        }
+    }
+
+    #[test]
+    fn a_run_learns_of_a_limited_number_of_snapshots_and_each_gets_its_whole_grace() {
+        let (mut machine, mut cleanup) = (Machine::at_level(Feature::Holds.level()), WatchCleanup::default());
+        for directory in make(&mut machine, ROOT, &NewNode::Directory, SNAPSHOTS_PER_RUN + 1) {
+            take_snapshot(&mut machine, directory);
+        }
+        let unused = Vec::from_iter((0..GRACE_RUNS + 2).map(|_| cleanup.unused(&machine.base).unwrap().len()));
+        assert_eq!(unused, [vec![0; GRACE_RUNS as usize], vec![SNAPSHOTS_PER_RUN, SNAPSHOTS_PER_RUN + 1]].concat());
     }
 }

@@ -64,13 +64,13 @@ fn labels(leader: &Leader, disks: &[PlacementDisk]) -> Vec<LabelReport> {
     let of_label = |label| {
         let own = || disks.iter().filter(move |disk| disk.weight > 0 && disk.label == label);
         let ids: BTreeSet<DiskId> = own().map(|disk| disk.disk).collect();
-        let reports = || servers.iter().flat_map(|server| &server.reports).filter(|report| ids.contains(&report.disk));
+        let spaces = || servers.iter().flat_map(|server| &server.last_space).filter(|(disk, _)| ids.contains(*disk));
         LabelReport {
             label,
             disks: ids.iter().copied().collect(),
             servers: own().map(|disk| disk.node).collect::<BTreeSet<_>>().len() as u32,
-            capacity_bytes: reports().map(|report| report.capacity_bytes).sum(),
-            free_bytes: reports().map(|report| report.free_bytes).sum(),
+            capacity_bytes: spaces().map(|(_, (capacity, _))| capacity).sum(),
+            free_bytes: spaces().map(|(_, (_, free))| free).sum(),
         }
     };
     DiskLabel::CHOICES

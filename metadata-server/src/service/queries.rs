@@ -340,7 +340,8 @@ fn complete(context: &Context, leader: &Leader, answer: Answer) -> Answer {
     match answer {
         Ok(QueryResult::Statfs(mut statfs)) => {
             let replicas = u64::from(leader.cluster.replicas.max(1));
-            let (total, free) = leader.chunk_servers.recent_space(context.clock.monotonic());
+            let (total, free) =
+                leader.chunk_servers.recent_space(context.options.timings.chunk_timeout, context.clock.monotonic());
             statfs.total_bytes = total / replicas;
             // The trash yields only to writes, so a program that first checks the free space would never get any.
             let trash = leader.trash_bytes.load(Relaxed);

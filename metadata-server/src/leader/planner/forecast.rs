@@ -80,8 +80,8 @@ impl Forecast<'_> {
         let mut outcome = self.compare(&proposal);
         outcome.notes.extend(weakening);
         outcome.notes.push(format!(
-            "the sizes assume the return of {} whose server is down, and whose present free space is unknown",
-            counted(silent as u64, "disk")
+            "the sizes assume the return of {}, whose present free space is unknown",
+            counted(silent as u64, "unavailable disk")
         ));
         Outcome { refusal: at_first.refusal.or(outcome.refusal), tolerances: at_first.tolerances, ..outcome }
     }

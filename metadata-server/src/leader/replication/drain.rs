@@ -250,8 +250,8 @@ fn obstacles(servers: &[Server], placed: &[PlacementDisk], full: &BTreeSet<DiskI
         }
         for (disk, _, _) in record.disks.iter().filter(|(disk, _, _)| silent.contains(disk)) {
             let reason = format!(
-                "{}, which is to receive the data, is down; start it, or see `cairnctl status` for when other \
-                 servers will replace it",
+                "{}, which is to receive the data, is down or its disk does not respond; start it, or see \
+                 `cairnctl status` for when other servers will replace it",
                 record.name
             );
             found.insert(*disk, Obstacle::Down(reason));

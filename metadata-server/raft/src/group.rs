@@ -413,3 +413,64 @@ fn config(cluster: String, timings: &GroupTimings) -> Result<Config, GroupError>
     };
     config.validate().map_err(|e| GroupError::Raft(e.to_string()))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use cairn_net::transport::fake::FakeTransport;
+    use cairn_proto::clock::SystemClock;
+    use cairn_proto::ids::{ClusterId, Incarnation};
+    use futures::FutureExt;
+
+    use super::*;
+    use cairn_meta_namespace::command::Command;
+    use cairn_meta_namespace::storage::{StorageError, Transaction};
+
+    /// This timeout only turns a hang into a test failure.
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn a_proposal_of_an_earlier_term_is_never_applied() {
+        let (data, applied) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
+        let (address, recorded) = (SocketAddr::from(([127, 0, 0, 1], 1)), applied.clone());
+        let own =
+            MetadataMember { node: MetadataNodeId(1), incarnation: Incarnation(1), name: "meta1".into(), address };
+        let logic = move |_: &mut Transaction<'_>, command: &Command| {
+            recorded.lock().push(command.request);
+            Ok::<_, StorageError>(Outcome::Done)
+        };
+        let options = GroupOptions {
+            data: data.path().to_owned(),
+            cluster: ClusterId::random(),
+            member: own.clone(),
+            initial_members: vec![own],
+            servers: Vec::new(),
+            transport: FakeTransport::unreachable(),
+            clock: Arc::new(SystemClock),
+            logic: Arc::new(logic),
+            timings: GroupTimings::default(),
+        };
+        let group = MetadataGroup::start(options).await.unwrap();
+        let term = *tokio::time::timeout(LIMIT, group.leadership().wait_for(Option::is_some)).await.unwrap().unwrap();
+        let earlier = term.map(|term| term - 1);
+
+        // The test decides which term this proposer sees. In the second case, only Raft knows of the new term.
+        let (seen, leadership) = watch::channel(None);
+        let proposer =
+            Proposer::start(group.raft.clone(), group.clock.clone(), group.compared.clone(), leadership, LIMIT);
+        for (number, (made, submitted)) in
+            (1..).zip([(earlier, term), (earlier, earlier), (None, term), (term, None), (term, term)])
+        {
+            seen.send_replace(made);
+            let mut proposal = pin!(proposer.propose(RequestId(number), Action::barrier()));
+            assert!(proposal.as_mut().now_or_never().is_none());
+            seen.send_replace(submitted);
+            let result = proposal.await;
+            assert_eq!(result.is_ok(), number == 5, "made in {made:?}, submitted in {submitted:?}: {result:?}");
+        }
+        drop(proposer);
+        group.shutdown().await;
+        assert_eq!(*applied.lock(), [RequestId(5)]);
+    }
+}

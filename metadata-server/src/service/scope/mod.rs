@@ -8,6 +8,8 @@
 mod batch;
 mod check;
 mod rules;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 

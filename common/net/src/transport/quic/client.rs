@@ -231,3 +231,71 @@ async fn exchange(
     })?;
     received(address, status, header, payload)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use bytes::Bytes;
+    use futures::future::join_all;
+    use parking_lot::Mutex;
+    use tokio::sync::Barrier;
+
+    use super::*;
+    use crate::identity::ClusterAuthority;
+    use crate::transport::quic::QuicServer;
+    use crate::transport::{Incoming, PeerIdentity, RequestHandler};
+    use cairn_proto::ids::RequestId;
+    use cairn_proto::protocol::ServiceError;
+    use cairn_runtime::machine::Machine;
+
+    const CALLS: u8 = 17;
+    /// This timeout only turns a hang into a test failure.
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    /// Responds once all calls have arrived. Each connection comes from a port of its own.
+    struct Echo {
+        all_calls: Barrier,
+        senders: Mutex<BTreeSet<SocketAddr>>,
+    }
+
+    #[async_trait]
+    impl RequestHandler for Echo {
+        async fn handle(&self, _: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
+            self.senders.lock().extend(incoming.from);
+            self.all_calls.wait().await;
+            Ok(Answer { header: incoming.header, payload: vec![incoming.payload] })
+        }
+    }
+
+    #[tokio::test]
+    async fn heavy_traffic_uses_sixteen_connections_even_to_a_small_server() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
+        let identity = |role, name| Identity::load(&authority.issue_into(folder.path(), role, name).unwrap()).unwrap();
+        let (chunk, mount) = (identity(Role::Chunk, "chunk1"), identity(Role::Mount, "mount1"));
+        let tuning = |machine| Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, machine, ..Tuning::default() };
+        let large = Machine { cores: 64, memory_bytes: 256 << 30 };
+        // Each payload exceeds the window that a small server gives to a seventh connection.
+        let payloads = Vec::from_iter((0..CALLS).map(|number| Bytes::from(vec![number; 1100 << 10])));
+        for (machine, earlier_bytes, connections) in
+            [(large, 0, 4), (large, 1 << 40, 16), (Machine::SMALL, 1 << 40, 16)]
+        {
+            let echo = Arc::new(Echo { all_calls: Barrier::new(CALLS.into()), senders: Mutex::default() });
+            let server =
+                QuicServer::serve_with((Ipv4Addr::LOCALHOST, 0).into(), &chunk, echo.clone(), tuning(machine)).unwrap();
+            let (transport, address) =
+                (QuicTransport::with_tuning(&mount, tuning(large)).unwrap(), server.local_address());
+            transport.bulk_lanes.moved(address, earlier_bytes);
+            let calls = payloads.iter().map(|sent| {
+                let (service, request, version) = (Service::Chunk, RequestId::random(), Default::default());
+                let (header, payload) = (sent.slice(..1), vec![sent.clone()]);
+                transport.call(address, Call { service, request, timeout: LIMIT, header, payload, version })
+            });
+            for (answer, sent) in join_all(calls).await.into_iter().zip(&payloads) {
+                assert!(answer.unwrap().payload.first() == Some(sent), "call {} to {machine:?}", sent[0]);
+            }
+            assert_eq!(echo.senders.lock().len(), connections, "to {machine:?}");
+        }
+    }
+}

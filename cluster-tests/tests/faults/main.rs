@@ -12,6 +12,7 @@ mod links;
 mod losses;
 mod lost_quorum;
 mod lost_server;
+mod memory_options;
 mod power_loss;
 mod replaced_disks;
 mod slow_links;

@@ -24,11 +24,23 @@ fn await_installation(node: &Node) {
     node.run(&format!("kubectl wait --for condition=Complete job {job} --timeout {seconds}s"));
 }
 
+fn await_default_trash(node: &Node) {
+    node.eventually(&format!("{CAIRNCTL} status --json | grep '\"keep_s\": 86400,'"));
+}
+
+/// Runs `cairnctl trash` as the manual does.
+fn trash(node: &Node, arguments: &str) {
+    node.await_rollout(&["deploy/cairn-controller"]);
+    let line = format!("cairnctl trash {arguments} --client-config /var/lib/cairn-csi/identity/*/*-mount.toml");
+    node.exec("deploy/cairn-controller", &line);
+}
+
 #[test]
 fn the_cluster_is_created_once_and_never_again() {
     let node = labelled_node();
     node.helm("install", &format!("{ENABLED} --wait --wait-for-jobs"));
-    Claims::new(&node).create("data", 16 * MIB, None);
+    await_default_trash(&node);
+    let claim = Claims::new(&node).create("data", 16 * MIB, None);
     node.start_pod("writer", "data", |_| {});
     let digest = node.exec("writer", "seq 500000 >/data/file; sync /data/file; md5sum /data/file");
     node.run("kubectl delete pod/writer");
@@ -70,6 +82,10 @@ fn the_cluster_is_created_once_and_never_again() {
     assert_eq!(secrets(), original);
     node.start_pod("reader", "data", |_| {});
     assert_eq!(node.exec("reader", "md5sum /data/file"), digest);
+
+    node.exec("reader", "rm /data/file; sync /data");
+    trash(&node, &format!("restore /{}/file", claim.volume));
+    assert_eq!(node.exec("reader", "md5sum /data/file"), digest, "the restored file differs");
 }
 
 /// Appends numbered lines through one descriptor, and writes a result when it is told to stop. Any error ends the pod.
@@ -186,6 +202,7 @@ fn further_servers_join_and_stop_only_when_the_cluster_can_do_without_them() {
     }
     await_installation(&node);
     await_servers(&node, 6);
+    await_default_trash(&node);
     let running = format!("kubectl get pods {} --field-selector status.phase=Running -o name", selector("meta"));
     assert_eq!(node.run(&running).lines().count(), 1, "a node runs one server of a kind");
     let config = node.run("kubectl get secret/cairn-admin -o jsonpath='{.data.cairn-admin\\.toml}' | base64 -d");

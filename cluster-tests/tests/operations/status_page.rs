@@ -47,9 +47,10 @@ fn every_metadata_server_shows_the_cluster() {
         assert!(page.contains("<title>Cairn") || page.contains("<title>⚠ Cairn"), "{page}");
     }
     cluster.kill9("chunk2");
+    let finding = "chunk2 is down, so the replicas stored there are unavailable; for some of the data, other servers \
+                   cannot take over";
     wait_until("the page to say what is wrong", Duration::from_secs(60), || {
-        seen(&cluster, &follower)
-            .contains("chunk2 is down, so the replicas stored there are unavailable; other servers cannot take over")
+        seen(&cluster, &follower).contains(finding)
     });
     cluster.kill9_all(&cluster.metadata_servers_except(&follower));
     wait_until("the page to say that nobody leads", Duration::from_secs(60), || {

@@ -65,7 +65,7 @@ class Cairn:
 
         def is_coded() -> bool:
             listed = site.output(first, cairnctl, "class", "set", "/", str(self.code), "--config", pki / "admin.toml")
-            return "server" in listed and "being placed" not in listed
+            return "server" in listed and "being placed" not in listed and "(unknown)" not in listed
 
         def uses_all_servers() -> bool:
             owners = re.search(r'"owners": \[([^]]*)\]', read_status())

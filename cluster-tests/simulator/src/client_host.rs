@@ -64,7 +64,7 @@ pub(crate) async fn run(
     let commits_late = life.client < flaws.late_clients || (flaws.has_late_commits && chance.is_multiple_of(4));
     let mut transport = counted(transport, life, workload.clone());
     if commits_late {
-        transport = slow_commits(transport, chance);
+        transport = slow_commits(transport, workload.clone(), chance);
     }
     if let Some(planted) = planted.filter(|planted| planted.is_in_log()) {
         transport = planted_log(transport, planted);

@@ -21,7 +21,7 @@ pub(crate) struct Report {
     pub(crate) lost: u64,
     pub(crate) doubled: u64,
     pub(crate) overtaken: u64,
-    /// The longest call on a healthy mount, in runs whose only fault is a slow machine.
+    /// The longest call on a healthy mount, less the delays of commits, in runs whose only fault is a slow machine.
     pub(crate) longest_wait_ms: Option<u64>,
     /// The number of steps that the linearizability checker took.
     pub(crate) search_steps: u64,

@@ -97,7 +97,8 @@ pub(crate) fn run(options: Options) -> Report {
         run.snapshot_admin = Some(SnapshotAdmin::new(&run.world, options.seed));
     }
     run.work((story != Story::Plain).then_some(|run: &mut Run| story::play(story, run)));
-    let longest_wait = (is_alone && !story.has_long_waits()).then(|| bounded_waiting::longest(&run.world));
+    let fast = healthy_clients::fast_clients(&run.world);
+    let longest_wait = (is_alone && !story.has_long_waits()).then(|| run.world.workload.waits.longest(&fast));
     run.violations.extend(longest_wait.and_then(bounded_waiting::violation));
     run.heal();
     if is_alone {

@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::commits::has_commits;
+use crate::workload::Workload;
 
 /// The fraction of commits that are delayed.
 const LATE: f64 = 0.1;
@@ -21,13 +22,16 @@ const LATE: f64 = 0.1;
 const MOST_MS: u64 = 6_000;
 
 /// Returns the transport of such a client.
-pub(crate) fn slow_commits(inner: Arc<dyn Transport>, seed: u64) -> Arc<dyn Transport> {
+pub(crate) fn slow_commits(inner: Arc<dyn Transport>, workload: Arc<Workload>, seed: u64) -> Arc<dyn Transport> {
     let dice = Mutex::new(StdRng::seed_from_u64(seed));
     FakeTransport::wrapping(inner, move |inner, address, call| {
         let mut dice = dice.lock();
         let delay = (is_commit(&call) && dice.random_bool(LATE)).then(|| dice.random_range(0..MOST_MS));
+        let workload = workload.clone();
         async move {
             if let Some(delay) = delay {
+                // The hold also ends when the client abandons this attempt.
+                let _hold = workload.waits.hold();
                 tokio::time::sleep(Duration::from_millis(delay)).await;
             }
             inner.call(address, call).await

@@ -365,10 +365,14 @@ impl Worker {
         let made_before = self.workload.unsent.made(self.life);
         self.workload.asked(request, place);
         self.workload.revocations.note_call(self.life, &call, place);
-        let begun = process::true_time();
+        let begun = self.workload.waits.now();
         let done = tokio::time::timeout(CALL_TIMEOUT, self.perform(&mounted, request, &call)).await;
-        let took = Duration::from_nanos(u64::try_from(process::true_time() - begun).unwrap_or(0));
-        self.workload.waited(self.life, took);
+        let has_timed_out = match &done {
+            // A listing of a directory that has changed meanwhile reports a timeout of zero.
+            Ok(answer) => matches!(answer, Err(ClientError::TimedOut { waited, .. }) if !waited.is_zero()),
+            Err(_) => true,
+        };
+        self.workload.waits.ended(self.life.client, begun, has_timed_out);
         let known = match done {
             Ok(Ok(reply)) => Some(reply),
             Ok(Err(error)) => {

@@ -18,6 +18,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
 use crate::contest::Contest;
+use crate::invariants::bounded_waiting::Waits;
 use crate::invariants::exclusive_locks::Holders;
 use crate::invariants::prompt_recalls::Recalls;
 use crate::layout::WORKERS;
@@ -83,6 +84,7 @@ pub(crate) struct Workload {
     pub(crate) unsent: UnsentNames,
     pub(crate) revocations: Revocations,
     pub(crate) recalls: Recalls,
+    pub(crate) waits: Waits,
     pub(crate) snapshots: Mutex<SnapshotRecord>,
     /// Whether clients keep journals. It must be set before the first session is opened.
     pub(crate) is_supervised: AtomicBool,
@@ -121,8 +123,6 @@ struct State {
     fenced: BTreeSet<Life>,
     requests: BTreeMap<RequestId, usize>,
     renamed: BTreeMap<usize, Inode>,
-    /// The longest call of each client.
-    waits: BTreeMap<u32, Duration>,
     ended_sessions: u32,
     /// Whether each inode had an access ACL when a program first saw the inode.
     has_acl: BTreeMap<Inode, bool>,
@@ -146,7 +146,6 @@ impl Workload {
             fenced: BTreeSet::new(),
             requests: BTreeMap::new(),
             renamed: BTreeMap::new(),
-            waits: BTreeMap::new(),
             ended_sessions: 0,
             has_acl: BTreeMap::new(),
             paths: BTreeMap::new(),
@@ -157,6 +156,7 @@ impl Workload {
             unsent: UnsentNames::default(),
             revocations: Revocations::default(),
             recalls: Recalls::default(),
+            waits: Waits::default(),
             snapshots: Mutex::default(),
             is_supervised: AtomicBool::new(false),
             journals: Mutex::default(),
@@ -288,18 +288,6 @@ impl Workload {
     /// Returns the inode of each applied rename, by history index.
     pub(crate) fn renamed(&self) -> BTreeMap<usize, Inode> {
         self.state.lock().renamed.clone()
-    }
-
-    /// Records the duration of a call.
-    pub(crate) fn waited(&self, life: Life, took: Duration) {
-        let mut state = self.state.lock();
-        let longest = state.waits.entry(life.client).or_default();
-        *longest = took.max(*longest);
-    }
-
-    /// Returns the duration of a client's longest call.
-    pub(crate) fn longest_wait(&self, client: u32) -> Duration {
-        self.state.lock().waits.get(&client).copied().unwrap_or_default()
     }
 
     /// Returns the number of client sessions that the cluster has ended.

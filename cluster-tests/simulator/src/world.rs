@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_chunk::block_store::DiskStore;
 use cairn_chunk::block_store::in_memory::FaultyDisk;
@@ -363,6 +364,7 @@ impl World {
             machine.step(self.now + TICK);
         }
         self.now += TICK;
+        self.workload.waits.pass(Duration::from_nanos(TICK));
     }
 
     /// Ends all processes.

@@ -18,6 +18,16 @@ pub(crate) fn failed_clients(world: &World) -> BTreeSet<u32> {
     world.struck.iter().filter_map(failed).map(|client| client as u32).collect()
 }
 
+/// Returns the clients whose bandwidth was never limited.
+pub(crate) fn fast_clients(world: &World) -> Vec<u32> {
+    let first = world.layout.first_client();
+    let was_slow = |client: &usize| {
+        let of_client = |fault: &Fault| matches!(fault, Fault::ThinLink { node, .. } if *node == first + client);
+        world.struck.iter().any(of_client)
+    };
+    (0..world.layout.clients).filter(|client| !was_slow(client)).map(|client| client as u32).collect()
+}
+
 /// Returns a violation for each ended session, lost change, or revocation of a healthy client's leases.
 pub(crate) fn violations(world: &World) -> Vec<String> {
     let (workload, failed) = (&world.workload, failed_clients(world));

@@ -38,24 +38,28 @@ fn fill(tree: &Path, files: usize) {
     }
 }
 
-/// Prints the seconds that `measure` returns with and without the trash. The order of the runs cancels a steady drift.
-fn compare(what: &str, rounds: usize, measure: impl Fn(&DevCluster, &Path) -> f64) {
+/// Prints the median ratio of the seconds that `measure` returns with and without the trash, in an odd number of pairs.
+/// A burst of other load spoils only some pairs, and their alternating order cancels a steady drift.
+fn compare(what: &str, pairs: usize, measure: impl Fn(&DevCluster, &Path) -> f64) {
     let (cluster, mut times) = (DevCluster::start(), [Vec::new(), Vec::new()]);
-    for (number, is_on) in [false, true, true, false].repeat(rounds).into_iter().enumerate() {
+    for (number, is_on) in [false, true, true, false].into_iter().cycle().take(2 * pairs).enumerate() {
         cluster.administer(&["trash", "set", "--keep", if is_on { "24h" } else { "off" }]);
         wait_until("an empty trash", BOUND, || is_on || summary(&cluster)["entries"] == 0);
         times[usize::from(is_on)].push(measure(&cluster, &cluster.mount(1).join(number.to_string())));
         assert_eq!(summary(&cluster)["entries"] != 0, is_on);
     }
     let [without, with] = times;
-    let ratio = with.iter().sum::<f64>() / without.iter().sum::<f64>();
-    eprintln!("{what}: {with:.2?} s with the trash, {without:.2?} s without it, {ratio:.3} times as long");
+    let mut ratios = Vec::from_iter(with.iter().zip(&without).map(|(with, without)| with / without));
+    ratios.sort_by(f64::total_cmp);
+    let [low, median, high] = [1, 2, 3].map(|quarters| ratios[pairs * quarters / 4]);
+    eprintln!("{what}: {with:.3?} s with the trash, {without:.3?} s without it");
+    eprintln!("{what}: {median:.3} times as long, with quartiles of {low:.3} and {high:.3}");
 }
 
 #[test]
 fn files_are_removed_in_time() {
-    let files = size(10_000, 100_000, 100_000);
-    compare(&format!("removing {files} files"), 1, |cluster, tree| {
+    let files = size(2000, 10_000, 100_000);
+    compare(&format!("removing {files} files"), 11, |cluster, tree| {
         fill(tree, files);
         settle(cluster, tree);
         seconds(|| remove_synced(tree))
@@ -65,8 +69,8 @@ fn files_are_removed_in_time() {
 #[test]
 fn sqlite_commits_in_time() {
     require_sqlite();
-    let commits = size(100, 300, 3000).to_string();
-    compare(&format!("{commits} commits"), 3, |_, path| {
+    let commits = size(50, 100, 1000).to_string();
+    compare(&format!("{commits} commits"), 21, |_, path| {
         run(Command::new("python3").args(["-c", COMMITS]).arg(path).arg(&commits)).trim().parse().expect("seconds")
     });
 }

@@ -88,11 +88,32 @@ fn is_directory(wanted: Option<&TrashEntry>) -> bool {
     wanted.is_none_or(|entry| entry.kind == NodeKind::Directory)
 }
 
+/// The owner of the newest directory of each path.
+type Owners<'a> = HashMap<&'a Path, Option<u32>>;
+
+/// Returns the owners of the live directories that lead to entries, and whose paths removed directories had, too.
+async fn live_owners<'a>(client: &Client, selected: &[&'a Found]) -> Result<Owners<'a>> {
+    let removed: HashSet<InodeId> = selected.iter().map(|found| found.entry.inode).collect();
+    let (mut live, mut owners) = (HashSet::<&Path>::new(), Owners::new());
+    for Found { path, entry } in selected.iter().copied() {
+        if !removed.contains(&entry.key.parent) {
+            live.extend(path.ancestors().skip(1));
+        }
+    }
+    for &found in selected {
+        let Found { path, entry } = found;
+        if entry.kind == NodeKind::Directory && live.remove(path.as_path()) {
+            let (attributes, _) = original(client, path, None).await?;
+            owners.insert(path.as_path(), attributes.map(|known| known.uid));
+        }
+    }
+    Ok(owners)
+}
+
 /// Merges directories with the same path. Between a file and a directory, the later removal decides. A directory is
-/// left out and added to `taken` if a later one had another owner, who would otherwise get its files.
-fn merge<'a>(selected: &[&'a Found], taken: &mut Vec<PathBuf>) -> Wanted<'a> {
+/// left out and added to `taken` if a later one has another owner, because one would get the files of the other.
+fn merge<'a>(selected: &[&'a Found], mut owners: Owners<'a>, taken: &mut Vec<PathBuf>) -> Wanted<'a> {
     let (mut wanted, mut left_out) = (Wanted::new(), HashSet::new());
-    let owner = |entry: &TrashEntry| entry.attributes.map(|known| known.uid);
     for Found { path, entry } in selected.iter().copied() {
         if left_out.contains(&entry.key.parent) {
             left_out.insert(entry.inode);
@@ -101,13 +122,15 @@ fn merge<'a>(selected: &[&'a Found], taken: &mut Vec<PathBuf>) -> Wanted<'a> {
         if path.ancestors().find_map(|at| wanted.get(at)).is_some_and(|nearest| !is_directory(*nearest)) {
             continue;
         }
+        let owner = entry.attributes.map(|known| known.uid);
+        if entry.kind == NodeKind::Directory && *owners.entry(path.as_path()).or_insert(owner) != owner {
+            left_out.insert(entry.inode);
+            taken.push(path.clone());
+            continue;
+        }
         let newest = wanted.entry(path.as_path()).or_insert(Some(entry));
-        if entry.kind == NodeKind::Directory {
-            let newest = *newest.get_or_insert(entry);
-            if owner(newest) != owner(entry) {
-                left_out.insert(entry.inode);
-                taken.push(path.clone());
-            }
+        if newest.is_none() && entry.kind == NodeKind::Directory {
+            *newest = Some(entry);
         }
         let missing = Vec::from_iter(path.ancestors().skip(1).take_while(|at| !wanted.contains_key(at)));
         wanted.extend(missing.into_iter().map(|at| (at, None)));
@@ -132,7 +155,7 @@ impl Plan {
     /// Plans the return of entries at and below `top`, to their places or to the directory `to`.
     pub(super) async fn make(client: &Client, selected: &[&Found], top: &Path, to: Option<&Path>) -> Result<Self> {
         let (mut plan, root) = (Self::default(), Path::new("/"));
-        let wanted = merge(selected, &mut plan.report.taken);
+        let wanted = merge(selected, live_owners(client, selected).await?, &mut plan.report.taken);
         let (base, to) = match to {
             None => (root, root.to_owned()),
             Some(to) if is_directory(wanted[top]) => (top, root.join(to)),

@@ -482,6 +482,24 @@ async fn removed_directories_are_merged_only_if_they_had_the_same_owner() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_files_of_a_live_directory_do_not_go_to_the_owner_of_its_predecessor() {
+    for (uid, taken) in [(0, 0), (7, 1)] {
+        let scene = Scene::new().await;
+        let changes = AttributeChanges { uid: Some(uid), ..AttributeChanges::default() };
+        scene.user.set_attributes(scene.tree, changes).await.expect("chown");
+        scene.remove(usize::MAX).await;
+        let successor = scene.site.mkdir(scene.top, "tree", 0o700).await;
+        scene.file(successor, "a", 1).await;
+        scene.unlink(successor, "a").await;
+        let options = Options { to: Some("/top/copy".into()), ..since(100) };
+        let restored = scene.attempt(TREE, options).await.expect("restore");
+        let owner = scene.site.cluster.attributes(scene.inode("/top", "copy").await).uid;
+        assert_eq!((owner, restored.taken.len()), (0, taken), "{restored:?}");
+        assert!(scene.has_data("/top/copy", "a", 1).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_excluded_directory_does_not_return_as_complete() {
     let scene = Scene::new().await;
     scene.file(scene.tree, "a", 1).await;

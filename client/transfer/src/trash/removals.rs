@@ -18,7 +18,7 @@ use super::contents::{Contents, Found};
 /// The longest pause within a removal. It outlasts a change of the leader, or a prompt of `rm`.
 pub(super) const PAUSE: Duration = Duration::from_secs(60);
 /// An entry does not belong to a removal that later paused for longer than the entry had lived, and longer than this.
-const SHORT_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const SHORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a restore takes of the entries at and below its path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use cairn_runtime::boxed;
 use super::builder::fill;
 use super::contents::{Contents, Found};
 use super::plan::{Item, Plan, Restored};
-use super::removals::{PAUSE, Selection, count_others, is_spent_journal, select};
+use super::removals::{PAUSE, SHORT_PAUSE, Selection, count_others, is_spent_journal, select};
 use super::staging::{STAGING, Staging};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
@@ -138,8 +138,15 @@ fn check_period(
     if period.short_lived_expired.as_ref().is_some_and(is_within) {
         progress.warn("files that existed for less than a minute may have expired already".to_owned());
     }
-    if let (Selection::Since(_), Some(enabled)) = (selection, period.enabled.filter(is_within)) {
-        progress.warn(format!("the trash has only been on since {enabled}"));
+    // A removal may have been running when the trash was switched on, if it took older files right afterwards.
+    let has_older =
+        |time: Timestamp| selected.iter().filter_map(|found| found.entry.attributes).any(|it| it.btime < time);
+    let is_late = |enabled: &Timestamp| match selection {
+        Selection::Since(_) => is_within(enabled),
+        Selection::Latest | Selection::Id(_) => enabled.plus(SHORT_PAUSE) >= since && has_older(*enabled),
+    };
+    if let Some(enabled) = period.enabled.filter(is_late) {
+        progress.warn(format!("the trash has only been on since {enabled}, and lacks what was removed before"));
     }
     for Found { path, .. } in selected.iter().filter(|found| found.entry.was_excluded) {
         progress.warn(format!("{path:?} was excluded from the trash, so its contents and its exclusion do not return"));

@@ -500,6 +500,23 @@ async fn the_files_of_a_live_directory_do_not_go_to_the_owner_of_its_predecessor
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_removal_that_may_have_begun_without_the_trash_returns_with_a_warning() {
+    for case @ (removed, pause, warns) in [("old", 0, true), ("old", 2, false), ("new", 0, false)] {
+        let (scene, progress) = (Scene::new().await, Progress::default());
+        scene.administer(TrashAdminRequest::Set { keep_s: 0 }).await;
+        scene.site.mkdir(scene.tree, "old", 0o755).await;
+        scene.settle().await;
+        scene.administer(TrashAdminRequest::Set { keep_s: 86_400 }).await;
+        sleep(Duration::from_millis(100 + 1000 * pause)).await;
+        scene.site.mkdir(scene.tree, "new", 0o755).await;
+        scene.user.remove_directory(scene.tree, name(removed)).await.expect("rmdir");
+        scene.user.sync().await.expect("sync");
+        trash::restore(&scene.site.copier, Path::new(TREE), &Options::default(), &progress).await.expect("restore");
+        assert_eq!(progress.warnings().concat().contains("only been on"), warns, "{case:?}: {progress:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_excluded_directory_does_not_return_as_complete() {
     let scene = Scene::new().await;
     scene.file(scene.tree, "a", 1).await;

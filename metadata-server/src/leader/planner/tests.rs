@@ -191,7 +191,7 @@ fn a_class_that_waits_for_a_server_must_fit_after_its_return() {
     let mut cluster = Cluster::of("abcdef");
     cluster.disks[0].gains = false;
     let outcome = cluster.plan(class(PoolId::with_replicas(6)), 150);
-    assert!(outcome.refusal.is_some() && outcome.notes.concat().contains("is down"), "{outcome:?}");
+    assert!(outcome.refusal.is_some() && outcome.notes.concat().contains("1 unavailable disk"), "{outcome:?}");
     assert_eq!(cluster.plan(weight(100), 150).tolerances[0].after, Some((1, 1)));
 }
 

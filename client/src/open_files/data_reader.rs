@@ -16,6 +16,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 
 use super::extent_map::{ExtentMap, seek_among};
+use super::next_page::{NextPage, PageQuery};
 use super::read_ahead::{Held, ReadAhead, Streams};
 use crate::blocks::block_reader::BlockReader;
 use crate::cluster::ClientError;
@@ -43,6 +44,9 @@ pub(crate) trait ExtentSource: Sync {
     /// Queries one page of extents and caches it. The page begins with as many of the extents in `needed` as fit into
     /// one response. It may also include `spare` extents that are not needed yet, up to the offset `to`.
     async fn fetch(&self, needed: Range<u64>, to: u64, spare: u32) -> Result<ExtentPage>;
+
+    /// Returns the query of [`Self::fetch`] in a form that can run in the background. It does not cache the page.
+    fn detached_query(&self, needed: Range<u64>, to: u64, spare: u32) -> PageQuery;
 
     /// Queries the first page of a range's current extents. This call may be cancelled. `None` means that the leader
     /// cannot tell, and the error `Stale` means that the data can never be read again.
@@ -103,7 +107,24 @@ impl DataReader {
         let (version, size) = file.with_cache(|_, version, size| (version.unwrap_or_default(), size));
         let most = tunables().read_ahead_extents;
         let known = |range| file.with_cache(|map, _, _| map.first_known(version, range, most));
-        self.read_ahead.advance(streams, (read, size), known)
+        let at = read.start;
+        self.read_ahead.advance(streams, (read, size), known, |next, range| query_ahead(file, next, at, range))
+    }
+}
+
+/// Caches the page that has arrived for a stream at the offset `at`, and queries the next page if it begins in `range`.
+/// In a fragmented file, that page could evict extents that are needed earlier, so it is not queried ahead.
+fn query_ahead(file: &impl ExtentSource, next: &mut NextPage, at: u64, range: Range<u64>) {
+    let unknown = file.with_cache(|map, version, _| {
+        let version = version?;
+        if let Some(page) = next.take().filter(|page| page.version() == version) {
+            map.insert_page(&page);
+        }
+        let from = map.unknown_within(version, at, range, tunables().read_ahead_extents)?;
+        Some((from, map.spare_for(version, from)))
+    });
+    if let Some((from, spare)) = unknown {
+        next.start(from, || file.detached_query(from..from + 1, u64::MAX, spare as u32));
     }
 }
 

@@ -99,6 +99,19 @@ impl ExtentMap {
         (first, known.next().map_or(to, |next| next.offset))
     }
 
+    /// Returns the first offset at or after `from` that is not known for `version`, if it lies within `range` and at most
+    /// `most` extents lead up to it.
+    pub(super) fn unknown_within(
+        &self,
+        version: DataVersion,
+        from: u64,
+        range: Range<u64>,
+        most: usize,
+    ) -> Option<u64> {
+        let to = self.covered_to(from);
+        (version == self.version && range.contains(&to) && self.overlapping(from, to).nth(most).is_none()).then_some(to)
+    }
+
     /// Works like [`seek_among`] on the known range that begins at `from`. Returns `None` if that offset is not known
     /// for `version`.
     pub fn seek(&self, version: DataVersion, from: u64, data: bool) -> Option<ControlFlow<u64, u64>> {
@@ -440,6 +453,18 @@ mod tests {
         assert_eq!(known_of_300(|_| Vec::new()), 100, "a range without extents counts");
         assert_eq!(known_of_300(|from| vec![hole(from, 5000)]), 50);
         assert_eq!(known_of_300(|from| vec![inline(from, &[1; 8 * EXTENT_OVERHEAD_BYTES])]), 10, "inline data counts");
+    }
+
+    #[test]
+    fn the_end_of_a_known_range_is_found_only_within_both_limits() {
+        let mut map = ExtentMap::default();
+        map.insert(VERSION, 0, 10, &Vec::from_iter((0..10).map(|offset| hole(offset, 1))));
+        assert_eq!(
+            [9..10, 10..11, 11..12].map(|range| map.unknown_within(VERSION, 2, range, 8)),
+            [None, Some(10), None]
+        );
+        assert_eq!(map.unknown_within(VERSION, 2, 10..11, 7), None);
+        assert_eq!(map.unknown_within(DataVersion(2), 2, 10..11, 8), None);
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod file_state;
 pub mod handles;
 mod kept_changes;
 pub(crate) mod lone_writes;
+pub(crate) mod next_page;
 mod open_options;
 pub(crate) mod page_changes;
 pub(crate) mod page_origins;

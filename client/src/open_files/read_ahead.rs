@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
+use super::next_page::NextPage;
 use super::read_pattern::{ReadPattern, Stream, tolerance};
 use crate::blocks::block_reader::BlockReader;
 use crate::blocks::prefetch::Prefetch;
@@ -50,6 +51,7 @@ struct Window {
     speed: Throughput,
     /// The offset up to which the file has been prefetched.
     end: u64,
+    next_page: NextPage,
     is_used: bool,
     _share: Arc<()>,
 }
@@ -88,12 +90,14 @@ impl ReadAhead {
     }
 
     /// Records a read of a file with `size` stored bytes, and starts the fetches that are due. `known` returns the first
-    /// cached extents of a range, and the offset up to which they are complete. This function never waits.
+    /// cached extents of a range, and the offset up to which they are complete. `approach` is told the range that
+    /// the window will reach next. This function never waits.
     pub(crate) fn advance(
         &self,
         streams: &Streams,
         (read, size): (Range<u64>, u64),
         known: impl FnOnce(Range<u64>) -> (Vec<Extent>, u64),
+        approach: impl FnOnce(&mut NextPage, Range<u64>),
     ) -> Held {
         if size <= tunables().read_ahead_after_bytes {
             let mut prefetches = Vec::new();
@@ -110,7 +114,7 @@ impl ReadAhead {
             return Held { _window: open, _prefetches: Vec::new() };
         }
         let window = open.unwrap_or_else(|| self.open_window(stream));
-        self.move_window(&mut window.lock(), &stream.passed, (read, size), known);
+        self.move_window(&mut window.lock(), &stream.passed, (read, size), known, approach);
         Held { _window: Some(window), _prefetches: Vec::new() }
     }
 
@@ -121,6 +125,7 @@ impl ReadAhead {
             held_bytes: 0,
             speed: Throughput::default(),
             end: 0,
+            next_page: NextPage::new(self.runtime.clone()),
             is_used: true,
             _share: share,
         };
@@ -141,6 +146,7 @@ impl ReadAhead {
         passed: &Range<u64>,
         (read, size): (Range<u64>, u64),
         known: impl FnOnce(Range<u64>) -> (Vec<Extent>, u64),
+        approach: impl FnOnce(&mut NextPage, Range<u64>),
     ) {
         window.is_used = true;
         let behind = read.start.saturating_sub(tolerance(&read));
@@ -160,6 +166,8 @@ impl ReadAhead {
         if wanted.is_empty() || window.held_bytes >= share {
             return;
         }
+        // A stream that is limited by latency passes one window in the time of a query.
+        approach(&mut window.next_page, wanted.end..(wanted.end + 2 * length).min(size));
         let ((extents, end), mut started) = (known(wanted), Vec::new());
         // A long stream would replace everything in the cache, including its own beginning.
         if self.blocks.prefetch(&extents, run <= budget, &mut started) {

@@ -19,6 +19,7 @@ use crate::cluster::extent_page::ExtentPage;
 use crate::handover::SavedSnapshotFile;
 use crate::open_files::data_reader::{self, ExtentSource, Read};
 use crate::open_files::extent_map::ExtentMap;
+use crate::open_files::next_page::PageQuery;
 use crate::open_files::read_ahead::Streams;
 
 type Result<T> = std::result::Result<T, ClientError>;
@@ -162,6 +163,12 @@ impl ExtentSource for SnapshotExtents<'_> {
         }
         self.file.extents.lock().insert_page(&page);
         Ok(page)
+    }
+
+    fn detached_query(&self, needed: Range<u64>, to: u64, spare: u32) -> PageQuery {
+        let query = Query::SomeExtents { inode: self.file.inode, from: needed.start, to, needed_to: needed.end, spare };
+        let (backend, request, snapshot) = (self.reader.backend.clone(), self.request, self.file.snapshot);
+        Box::pin(async move { ExtentPage::of(&query, &backend.query_at(request, snapshot, query.clone()).await.ok()?) })
     }
 
     async fn recheck(&self, range: Range<u64>) -> Result<Option<ExtentPage>> {

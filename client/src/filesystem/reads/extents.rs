@@ -14,6 +14,7 @@ use crate::filesystem::shared::Shared;
 use crate::open_files::FileState;
 use crate::open_files::data_reader::ExtentSource;
 use crate::open_files::extent_map::ExtentMap;
+use crate::open_files::next_page::PageQuery;
 
 /// The extents of an open file.
 pub(in crate::filesystem) struct LiveExtents<'r> {
@@ -68,6 +69,15 @@ impl ExtentSource for LiveExtents<'_> {
         inner.saw_bytes(page.version(), page.file_size());
         inner.extents.insert_page(&page);
         Ok(page)
+    }
+
+    fn detached_query(&self, needed: Range<u64>, to: u64, spare: u32) -> PageQuery {
+        let query = Query::SomeExtents { inode: self.file.inode, from: needed.start, to, needed_to: needed.end, spare };
+        let backend = self.shared.backend.clone();
+        Box::pin(async move {
+            let response = backend.query(RequestId::random(), query.clone(), false).await.ok()?;
+            ExtentPage::of(&query, &response.result.ok()?)
+        })
     }
 
     /// Asks the backend directly. `Router::query` must not be cancelled, because it may be sending the operation log.

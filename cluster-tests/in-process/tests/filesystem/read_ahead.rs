@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::memory_cluster::{MemoryCluster, caller, create, impatient, mount_as, one_mount, read_only, sync, write};
+use crate::memory_cluster::{
+    MemoryCluster, caller, create, impatient, mount_as, one_mount, read_only, read_write, sync, write,
+};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_proto::ids::{InodeId, RequestId};
@@ -46,7 +48,7 @@ impl Library {
         Self { reader: mount_as(&cluster, settings).await.filesystem, cluster, files }
     }
 
-    /// Opens a file and queries its extents, because a stream waits once for each page of extents.
+    /// Opens a file and queries all its extents.
     async fn open(&self, file: usize) -> u64 {
         let number = self.reader.open(caller(), self.files[file], read_only()).await.expect("open");
         let handle = self.reader.handle(number).expect("a handle");
@@ -89,6 +91,55 @@ async fn a_stream_waits_only_at_its_beginning_and_its_window_is_limited() {
     assert_eq!(library.fetched(), 36 * MIB, "the window has 16 MiB");
     assert_eq!(library.read(handle, 44 * MIB..64 * MIB, 128 * KIB).await, 0);
     assert_eq!(library.fetched(), 4 * MIB);
+}
+
+/// Opens a file of 8 MiB without querying its extents, and reads its first 2 MiB. Its pages of extents end at 3 and
+/// after 6 MiB.
+async fn paged_stream() -> (Library, u64) {
+    Tunables {
+        block_bytes: 64 * KIB,
+        pack_below_bytes: 64 * KIB,
+        read_ahead_bytes: 256 * KIB,
+        extent_window_bytes: 3 * MIB,
+        extents_per_message: 64,
+        spare_extents: 48,
+        ..Tunables::PRODUCTION
+    }
+    .install();
+    let library = Library::of(&[8 * MIB], 96 * MIB).await;
+    library.cluster.extents_at_once.store(u32::MAX, Ordering::SeqCst);
+    let handle = library.reader.open(caller(), library.files[0], read_only()).await.expect("open");
+    library.read(handle, 0..2 * MIB, 64 * KIB).await;
+    (library, handle)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_queries_each_page_of_extents_once_and_does_not_wait_for_it() {
+    let (library, handle) = paged_stream().await;
+    let queries = library.cluster.queries();
+    assert_eq!(library.read(handle, 2 * MIB..8 * MIB, 64 * KIB).await, 0);
+    assert_eq!(library.cluster.queries() - queries, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_of_extents_that_was_queried_ahead_hides_no_later_write() {
+    for is_own in [false, true] {
+        let (library, handle) = paged_stream().await;
+        let (queries, mut at) = (library.cluster.queries(), 2 * MIB);
+        while library.cluster.queries() == queries {
+            library.read(handle, at..at + 64 * KIB, 64 * KIB).await;
+            at += 64 * KIB;
+        }
+        assert!(at < 3 * MIB, "the page was not queried ahead");
+        let other = mount_as(&library.cluster, impatient(false)).await.filesystem;
+        let writer = if is_own { &library.reader } else { &other };
+        let written = writer.open(caller(), library.files[0], read_write()).await.expect("open");
+        write(writer, written, 4 * MIB, b"new").await;
+        sync(writer, written).await.expect("fsync");
+        library.read(handle, at..4 * MIB, 64 * KIB).await;
+        let handle = library.reader.handle(handle).expect("a handle");
+        assert_eq!(library.reader.read(RequestId::random(), &handle, 4 * MIB, 3).await.expect("read"), b"new");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -59,7 +59,7 @@ fn compare(what: &str, pairs: usize, measure: impl Fn(&DevCluster, &Path) -> f64
 #[test]
 fn files_are_removed_in_time() {
     let files = size(2000, 10_000, 100_000);
-    compare(&format!("removing {files} files"), 11, |cluster, tree| {
+    compare(&format!("removing {files} files"), size(11, 11, 5), |cluster, tree| {
         fill(tree, files);
         settle(cluster, tree);
         seconds(|| remove_synced(tree))

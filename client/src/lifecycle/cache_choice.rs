@@ -40,7 +40,15 @@ pub fn start(
 
 /// Refuses a directory within a Cairn mount. A client that used its own mount would wait for itself.
 fn check_is_local(directory: &Path, own: Option<&Path>) -> Result<(), Misconfigured> {
-    let mounted = mount_table::all().unwrap_or_default().into_iter().filter(Mount::is_cairn).map(|mount| mount.path);
+    // statfs is no substitute for the table, because it would wait for a mount that has no client.
+    let table = mount_table::all().inspect_err(|error| {
+        tracing::warn!(
+            "make sure that the cache directory {} is not on a Cairn mount; this was not checked, because /proc does \
+             not list the mounts: {error}",
+            ShellPath(directory)
+        );
+    });
+    let mounted = table.unwrap_or_default().into_iter().filter(Mount::is_cairn).map(|mount| mount.path);
     let points: Vec<PathBuf> = mounted.chain(own.map(Path::to_owned)).collect();
     let (path, (sender, receiver)) = (directory.to_owned(), mpsc::channel());
     // If the thread cannot start or its disk hangs, there is no result, and `prepare` reports the same problem.

@@ -12,7 +12,8 @@ const FUNCTIONS: &str = r#"
     p() { c "$@" --json | path; }
     guest() { "$CTL" info "$1" --json --client-config "$OUT/guest.toml" | path; }
     typing() { answer=$1; shift; echo $answer | script -qec "$CTL $* --data $DATA" /dev/null; }
-    without_proc() { unshare --mount sh -ec 'mount -t tmpfs none /proc; exec "$CTL" "$@" --data "$DATA"' sh "$@"; }
+    hiding_proc() { unshare --mount sh -ec 'mount -t tmpfs none /proc; exec "$@"' sh "$@"; }
+    without_proc() { hiding_proc "$CTL" "$@" --data "$DATA"; }
 "#;
 
 fn cluster() -> DevCluster {
@@ -63,6 +64,28 @@ fn commands_read_paths_on_a_mount_and_report_ambiguous_ones() {
         ("without_proc du //n --json | path", "</n>"),
         ("! without_proc quota set . --bytes 1G", "/proc does not list the mounts"),
         ("! without_proc trash list $M/a", "/proc does not list the mounts"),
+    ];
+    check(&cluster, &cluster.mount(1).join("a"), &cases);
+}
+
+#[test]
+fn a_place_that_cannot_be_checked_without_proc_causes_a_warning() {
+    let cluster = cluster();
+    let disk = format!("! hiding_proc $CTL disk add $M/a --server {}", cluster.config("chunk1").display());
+    let cache = format!(
+        "mkdir $OUT/point; ! hiding_proc {} --config {} --metrics=127.0.0.1:0 --cache-size=1G \
+         --cache-dir $OUT/point/cache $OUT/point",
+        program("cairn-mount").display(),
+        cluster.config("mount1").display()
+    );
+    let cases = [
+        ("without_proc meta backup saved; test -s saved", "saved is not on a mount of this cluster; this was not"),
+        ("without_proc meta backup - >redirected", "is not on a mount of this cluster; this was not checked"),
+        ("without_proc meta backup $OUT/saved 2>$OUT/said; ! grep warning $OUT/said", "contains the metadata"),
+        ("! without_proc watch //missing --cursor cursor --exec true", "is not in the watched directory; this was not"),
+        ("! c watch //missing --cursor cursor --exec true 2>&1 | grep 'not checked'", ""),
+        (disk.as_str(), "a is not on a Cairn mount; this was not checked"),
+        (cache.as_str(), "cache is not on a Cairn mount; this was not checked"),
     ];
     check(&cluster, &cluster.mount(1).join("a"), &cases);
 }

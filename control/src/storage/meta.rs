@@ -142,6 +142,7 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
 
 async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
+    cairn_mounts::warn_if_unknown(&arguments.file, "on a mount of this cluster");
     if let Some(device) = BackupOutput::device(&arguments.file).filter(|device| cairn_mounts::is_cairn(*device))
         && cairn_mounts::has_session(device, &client.status(BUSY_TIMEOUT).await?.1.sessions)
     {

@@ -32,6 +32,7 @@ use crate::error::ControlError;
 use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::snapshots::interval;
+use crate::system::cairn_mounts;
 
 /// The exit code if the feed cannot continue without a gap, so that a restart does not help.
 const EXIT_ENDED: u8 = 3;
@@ -189,6 +190,7 @@ async fn follow(
 
 /// Refuses a cursor in the watched directory, where each batch would cause another one.
 async fn check_outside(client: &Client, cursor: &Cursor, directory: &Path) -> Result<(), ControlError> {
+    cairn_mounts::warn_if_unknown(&cursor.path, "in the watched directory");
     let file = ClusterPath::from(cursor.path.clone().into_os_string());
     let found = file.for_viewing(Scope::Client(client), Reading::LocalEntry).await;
     // A path that is on no mount of the cluster stays as it is.

@@ -10,6 +10,7 @@ use crate::memory_cluster::{
 };
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
+use cairn_client::snapshots::SnapshotFile;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::tunables::Tunables;
 use tokio::time::{Instant, sleep};
@@ -117,8 +118,36 @@ async fn paged_stream() -> (Library, u64) {
 async fn a_stream_queries_each_page_of_extents_once_and_does_not_wait_for_it() {
     let (library, handle) = paged_stream().await;
     let queries = library.cluster.queries();
+    library.cluster.latency_ms.store(2, Ordering::SeqCst);
     assert_eq!(library.read(handle, 2 * MIB..8 * MIB, 64 * KIB).await, 0);
     assert_eq!(library.cluster.queries() - queries, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_overtakes_its_query_waits_for_the_extents() {
+    let (library, handle) = paged_stream().await;
+    library.cluster.latency_ms.store(20, Ordering::SeqCst);
+    assert!(library.read(handle, 2 * MIB..8 * MIB, 64 * KIB).await > 0);
+    assert_eq!(library.fetched(), 8 * MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_in_a_snapshot_does_not_wait_for_its_extents() {
+    let (library, _) = paged_stream().await;
+    let (reader, inode) = (library.reader.snapshots(), library.files[0]);
+    let snapshot = library.cluster.create_snapshot("/", "s").await;
+    let written = library.reader.open(caller(), inode, read_write()).await.expect("open");
+    write(&library.reader, written, 4 * MIB, b"new").await;
+    sync(&library.reader, written).await.expect("fsync");
+    let file = SnapshotFile::open(reader, RequestId::random(), snapshot, inode).await.expect("open");
+    library.cluster.latency_ms.store(2, Ordering::SeqCst);
+    for at in (0..8 * MIB).step_by(64 << 10) {
+        let begun = Instant::now();
+        let data = file.read(reader, RequestId::random(), at, 64 << 10).await.expect("read");
+        assert!(data == contents(inode, at..at + 64 * KIB), "wrong data at {at}");
+        assert!(begun.elapsed() < Duration::from_millis(4), "the read at {at} has waited for a round trip");
+        sleep(Duration::from_millis(1)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,7 +159,7 @@ async fn a_page_of_extents_that_was_queried_ahead_hides_no_later_write() {
             library.read(handle, at..at + 64 * KIB, 64 * KIB).await;
             at += 64 * KIB;
         }
-        assert!(at < 3 * MIB, "the page was not queried ahead");
+        assert_eq!(at, 3 * MIB - 3 * 256 * KIB + 64 * KIB, "a page is queried less than three windows ahead");
         let other = mount_as(&library.cluster, impatient(false)).await.filesystem;
         let writer = if is_own { &library.reader } else { &other };
         let written = writer.open(caller(), library.files[0], read_write()).await.expect("open");

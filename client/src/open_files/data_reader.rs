@@ -230,3 +230,61 @@ fn blocks(extents: &[Extent]) -> impl Iterator<Item = BlockId> {
         ExtentContent::Inline(_) | ExtentContent::Unwritten => None,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::ids::InodeId;
+    use cairn_proto::protocol::metadata::{Query, QueryResult};
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    const VERSION: DataVersion = DataVersion(2);
+
+    fn page(from: u64, data_version: DataVersion) -> Option<ExtentPage> {
+        let result = QueryResult::Extents { extents: Vec::new(), complete_to: u64::MAX, size: 20, data_version };
+        ExtentPage::of(&Query::Extents { inode: InodeId(7), from, to: from + 10 }, &result)
+    }
+
+    /// A file whose queries in the background return this version, or fail.
+    struct Source(Mutex<ExtentMap>, Option<DataVersion>);
+
+    #[async_trait]
+    impl ExtentSource for Source {
+        fn with_cache<T>(&self, call: impl FnOnce(&mut ExtentMap, Option<DataVersion>, u64) -> T) -> T {
+            call(&mut self.0.lock(), Some(VERSION), 20)
+        }
+
+        fn search<T>(&self, _: DataVersion, search: impl Fn(&ExtentMap) -> Option<T>) -> Option<T> {
+            search(&self.0.lock())
+        }
+
+        async fn fetch(&self, _: Range<u64>, _: u64, _: u32) -> Result<ExtentPage> {
+            Err(FsError::Stale.into())
+        }
+
+        fn detached_query(&self, needed: Range<u64>, _: u64, _: u32) -> PageQuery {
+            Box::pin(std::future::ready(self.1.and_then(|version| page(needed.start, version))))
+        }
+
+        async fn recheck(&self, _: Range<u64>) -> Result<Option<ExtentPage>> {
+            Ok(None)
+        }
+
+        fn drop_cache(&self) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_page_of_the_known_version_is_cached_ahead() {
+        for (answer, expected) in [(None, 10), (Some(1), 10), (Some(2), 20), (Some(3), 10)] {
+            let file = Source(Mutex::default(), answer.map(DataVersion));
+            file.0.lock().insert_page(&page(0, VERSION).unwrap());
+            let mut next = NextPage::new(tokio::runtime::Handle::current());
+            for _ in 0..2 {
+                query_ahead(&file, &mut next, 0, 5..15);
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            assert_eq!(file.0.lock().first_known(VERSION, 0..20, 1).1, expected, "{answer:?}");
+        }
+    }
+}

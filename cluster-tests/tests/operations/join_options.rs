@@ -51,7 +51,7 @@ fn tokens_are_accepted_from_every_source_and_never_shown() {
         machines.command(5, &["join"]).env("CAIRN_TOKEN", &token),
         &mut machines.command(6, &["join", head, tail]),
     ] {
-        assert!(succeeded(&run(command)).contains("mount -t cairn -o nosuid,nodev /"));
+        assert!(succeeded(&run(command)).contains("mkdir -p /mnt/cairn && mount -t cairn -o nosuid,nodev /"));
     }
 
     let (cut, cut_tail, option) = (&token[..token.len() - 1], &tail[..tail.len() - 1], format!("--token={token}"));

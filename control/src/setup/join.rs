@@ -239,12 +239,14 @@ async fn join_group(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataM
     let what = "add the metadata server to the group";
     let mut progress = Progress::new();
     progress.step(format!("waiting for {} to catch up and become a voting member", new.name));
+    let joined = format!("{} is now a voting member of the metadata group", new.name);
     let message = typed!(AdminRequest::AddMetadata { new });
     // A rejection is permanent. Without a response, the new server has not started yet, or is still catching up.
     let attempt = || client.query(what, &message, TIMEOUT);
     repeat(MEMBERSHIP_TIMEOUT, RETRY_DELAY, attempt, |done| matches!(done, Err(ControlError::NoResponse { .. })))
         .await?;
     progress.finish();
+    output::line(joined);
     Ok(())
 }
 

@@ -174,7 +174,10 @@ pub(crate) fn print_advice(machine: &Machine, name: &str) {
     }
     let is_found_by_name = machine.config_directory() == Path::new(CONFIG_DIRECTORY);
     let source = if is_found_by_name { name.into() } else { machine.file(name, "toml") };
-    output::line(format!("Mount with:  mount -t cairn -o nosuid,nodev {}:/ /mnt/cairn", ShellPath(&source)));
+    output::line(format!(
+        "Mount with:  mkdir -p /mnt/cairn && mount -t cairn -o nosuid,nodev {}:/ /mnt/cairn",
+        ShellPath(&source)
+    ));
 }
 
 #[cfg(test)]

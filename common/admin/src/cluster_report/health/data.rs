@@ -114,9 +114,11 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
         return;
     }
     let Some(reserve) = report.write_reserve.filter(|reserve| reserve.full || reserve.full_mounts > 0) else { return };
-    if reserve.full_mounts == 0 && report.availability.as_ref().is_some_and(|known| known.unwritable_partitions > 0) {
-        // The leader treats unresponsive disks as full when it calculates the write reserve. Another finding already
-        // reports the unresponsive disks, so add no finding about full disks.
+    if reserve.full_mounts == 0
+        && report.availability.as_ref().is_some_and(|known| known.partitions == 0 || known.unwritable_partitions > 0)
+    {
+        // The leader treats missing and unresponsive disks as full when it calculates the write reserve. Another
+        // finding already reports them, so add no finding about full disks.
         return;
     }
     let text = format!(

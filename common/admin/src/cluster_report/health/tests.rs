@@ -132,6 +132,10 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
     case("degraded", "few-copies", &|r| (r.copies, r.under_replicated) = (None, Some(4)));
     case("degraded", "copies-unknown", &|r| r.copies = Some(CopiesView { counted: false, ..copies(&[0, 0, 0]) }));
     case("affected", "no-chunk-servers", &|r| r.availability = Some(AvailabilityView::default()));
+    case("affected", "no-chunk-servers", &|r| {
+        r.availability = Some(AvailabilityView::default());
+        r.write_reserve.as_mut().unwrap().full = true;
+    });
     case("affected", "writes-wait", &|r| r.availability.as_mut().unwrap().unwritable_partitions = 1);
     case("affected", "disks-full", &|r| r.write_reserve.as_mut().unwrap().full = true);
     case("degraded", "disks-nearly-full", &|r| r.nodes[3].disks[0].free_bytes = 9 * GIB);

@@ -5,13 +5,16 @@ use std::path::Path;
 
 use cairn_cluster_tests::harness::Seed;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
-use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind, RenameMode};
 use cairn_testing::size;
 use cairn_transfer::watch::{Batch, Feed, Options};
 
 use super::random_changes::RandomChanges;
 use super::site::Site;
+use super::walk::Walked;
 use super::watch::{CLEANUP, Cursor, administered};
+use crate::memory_cluster::caller;
 
 #[derive(Default)]
 struct Mirror {
@@ -25,6 +28,15 @@ fn describe(Attributes { inode, kind, mode, uid, gid, size, mtime, data_version,
 }
 
 impl Mirror {
+    fn assert_equals(&self, Walked(mut expected): Walked) {
+        expected.retain(|path, _| path != b"." && !path.starts_with(b".cairn-restoring"));
+        for (path, found) in &expected {
+            let mirrored = self.paths.get(path).map(|inode| &self.inodes[inode]);
+            assert_eq!(mirrored, Some(&describe(found.attributes)), "{}", path.escape_ascii());
+        }
+        assert_eq!(self.paths.len(), expected.len());
+    }
+
     async fn apply(&mut self, site: &Site, snapshot: SnapshotId, batch: Batch) {
         if let Some(last) = self.last.as_ref().filter(|last| last.id == batch.id) {
             assert_eq!(*last, batch, "a repeated batch");
@@ -58,13 +70,12 @@ impl Mirror {
 #[tokio::test(start_paused = true)]
 async fn a_mirror_equals_the_directory_after_random_changes_and_crashes() {
     let (site, cursor, mut mirror) = (Site::start().await, Cursor::default(), Mirror::default());
-    let (top, outside) = (site.directory("/top").await, site.directory("/outside").await);
-    let hidden = site.mkdir(top.inode(), ".cairn-restoring", 0o700).await;
-    let directories = vec![top.inode(), top.inode(), outside.inode(), hidden];
-    let mut changes = RandomChanges { rng: Seed::new("watch_mirror").rng(0), directories };
+    let top = site.directory("/top").await;
+    let mut changes = RandomChanges { rng: Seed::new("watch_mirror").rng(0), directories: vec![top.inode(); 2] };
+    let unwatched = [(InodeId::ROOT, "outside"), (top.inode(), ".cairn-restoring")];
     let options = Options { store: Some(&cursor), initial: true, ..administered(&site) };
-    let (rounds, operations) = (size(15, 100, 100), size(50, 100, 1000));
-    let mut run = async |crash_in_poll: Option<bool>, crash_at_end: Option<bool>| {
+    let (rounds, operations) = (size(3, 20, 20), size(50, 100, 1000));
+    let run = async |mirror: &mut Mirror, crash_in_poll: Option<bool>, crash_at_end: Option<bool>| {
         let mut feed = Feed::open(&site.copier, Path::new("/top"), cursor.load(), options).await.expect("open");
         cursor.crash.set(crash_in_poll);
         let mut outcome = Ok(());
@@ -81,25 +92,33 @@ async fn a_mirror_equals_the_directory_after_random_changes_and_crashes() {
         assert!(outcome.as_ref().err().is_none_or(|error| error.to_string().ends_with("a crash")), "{outcome:?}");
     };
     for round in 0..rounds {
+        for (parent, name) in unwatched {
+            changes.directories.push(site.mkdir(parent, name, 0o700).await);
+        }
+        for (in_poll, at_end) in [(Some(false), None), (Some(true), None), (None, Some(false)), (None, Some(true))] {
+            changes.make(&site.user, operations).await;
+            run(&mut mirror, in_poll, at_end).await;
+        }
         changes.make(&site.user, operations).await;
-        match round % 5 {
-            kind @ (0 | 1) => run(Some(kind == 1), None).await,
-            kind @ (2 | 3) => run(None, Some(kind == 3)).await,
-            _ => {
-                run(None, None).await;
-                site.cluster.change_leader().await;
-            }
+        run(&mut mirror, None, None).await;
+        site.cluster.change_leader().await;
+        // The walk recalls buffered writes, which the feed does not.
+        let expected = site.walk_live(&top).await;
+        run(&mut mirror, None, None).await;
+        mirror.assert_equals(expected);
+        // Random renames would otherwise move almost everything out of sight for good.
+        for (parent, name) in unwatched {
+            let [old, new] =
+                [name, &format!("{round}{name}")].map(|name| Name::new(name.as_bytes().to_vec()).expect("a name"));
+            site.user.rename(caller(), (parent, old), (top.inode(), new), RenameMode::Replace).await.expect("rename");
         }
     }
-    let mut expected = site.walk_live(&top).await.0;
-    run(None, None).await;
-    expected.retain(|path, _| path != b"." && !path.starts_with(b".cairn-restoring"));
-    for (path, found) in &expected {
-        let mirrored = mirror.paths.get(path).map(|inode| &mirror.inodes[inode]);
-        assert_eq!(mirrored, Some(&describe(found.attributes)), "{}", path.escape_ascii());
-    }
-    assert_eq!(mirror.paths.len(), expected.len());
+    let expected = site.walk_live(&top).await;
+    run(&mut mirror, None, None).await;
+    mirror.assert_equals(expected);
+    let (paths, crashes) = (mirror.paths.len(), 5 * rounds);
+    assert!(paths > crashes * operations / 20, "only {paths} paths were compared");
     tokio::time::sleep(CLEANUP).await;
     assert_eq!(site.names(&top).await.len(), 1, "the crashes have leaked no hold");
-    eprintln!("{} paths are equal after {} operations and {rounds} crashes", expected.len(), rounds * operations);
+    eprintln!("{paths} paths are equal after {} operations and {crashes} crashes", crashes * operations);
 }

@@ -179,18 +179,35 @@ class Consistency(Case):
         for name in names:
             (self.local / name).touch()
 
+        renaming = threading.Lock()
+
         def replace():
             put(self.local / "temporary", b"new")
-            (self.local / "temporary").rename(self.local_file)
+            with renaming:
+                (self.local / "temporary").rename(self.local_file)
 
         replace()
         with repeating(replace):
             for client in self.clients * 20:
-                self.assertEqual(client.load(self.file), b"new")
+                # Samba cannot open a file during its replacement on any file system. The next test shows why.
+                with renaming if client is self.smb else contextlib.nullcontext():
+                    self.assertEqual(client.load(self.file), b"new")
                 try:
                     self.assertLessEqual(names, set(client.names(self.directory)))
                 except FileNotFoundError as error:
                     self.assertRegex(str(error), "opendir.*NFS[34]ERR_NOENT")
+
+    def test_samba_takes_a_file_without_links_for_missing(self):
+        # Samba opens a name, and then reads the link count, which is 0 after a replacement between the two calls.
+        # A bind mount keeps a local file in that state.
+        path = f"/mnt/cairn/home{self.file}"
+        self.server.run("tee", "/run/bound", stdin="bound")
+        self.server.run("mount", "--bind", "/run/bound", path)
+        self.addCleanup(self.server.run, "umount", "--lazy", path)
+        self.assertEqual(self.smb.load(self.file), b"bound")
+        self.server.run("rm", "/run/bound")
+        self.assertEqual(self.server.run("cat", path), "bound")
+        self.refused("NAME_NOT_FOUND", self.smb.load, self.file)
 
     def test_everyday_smb_commands(self):
         commands = "mkdir new; rename new named; put /etc/passwd named/a; put /etc/group named/a; scopy named/a copy"

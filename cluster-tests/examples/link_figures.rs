@@ -1,5 +1,4 @@
-//! Compares Cairn with sshfs over the same link, for "Slow network links" in `docs/performance.md`. It needs root,
-//! sshfs, an SSH server, git and rsync.
+//! Compares Cairn with sshfs over the same link. It needs root, sshfs, an SSH server, git and rsync.
 #![allow(clippy::print_stdout, reason = "a program that prints a table")]
 
 use std::fs::{self, File};

@@ -1,6 +1,6 @@
 //! Requests a second and megabytes a second of the QUIC transport over a loopback, client and server
-//! in one process, for several packet sizes. The figures in `docs/performance.md`
-//! are its output: `cargo run --release -p cairn-net --example transport_bench -- SECONDS SOCKET_BUFFER_BYTES MTU`.
+//! in one process, for several packet sizes:
+//! `cargo run --release -p cairn-net --example transport_bench -- SECONDS SOCKET_BUFFER_BYTES MTU`.
 #![allow(clippy::print_stdout, reason = "a program that prints a table")]
 
 use std::net::SocketAddr;

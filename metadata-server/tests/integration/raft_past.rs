@@ -60,6 +60,13 @@ async fn an_older_copy_of_a_data_folder_is_found_out() {
     let older = cluster.crash(restored).await;
     cluster.restart(restored, cluster.data(restored)).await;
     propose_many(cluster.group(leader), "later", 20).await;
+    // A copy is outdated only if it lacks entries that the leader has seen acknowledged. Equal states do not show that,
+    // because a follower can apply entries before its response arrives.
+    let acknowledged = || {
+        let members = cluster.group(leader).status().members;
+        members.iter().all(|member| member.lag_entries == Some(0)).then_some(())
+    };
+    within("the leader to have all acknowledgements", acknowledged).await;
     cluster.assert_equal(leader).await;
     cluster.stop(restored).await;
     cluster.restart(restored, older).await;

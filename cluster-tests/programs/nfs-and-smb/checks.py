@@ -189,7 +189,7 @@ class Consistency(Case):
         replace()
         with repeating(replace):
             for client in self.clients * 20:
-                # Samba cannot open a file during its replacement on any file system. The next test shows why.
+                # On any file system, Samba can miss a file that is being replaced. The next test shows why.
                 with renaming if client is self.smb else contextlib.nullcontext():
                     self.assertEqual(client.load(self.file), b"new")
                 try:
@@ -197,7 +197,7 @@ class Consistency(Case):
                 except FileNotFoundError as error:
                     self.assertRegex(str(error), "opendir.*NFS[34]ERR_NOENT")
 
-    def test_samba_takes_a_file_without_links_for_missing(self):
+    def test_samba_treats_a_file_without_links_as_missing(self):
         # Samba opens a name, and then reads the link count, which is 0 after a replacement between the two calls.
         # A bind mount keeps a local file in that state.
         path = f"/mnt/cairn/home{self.file}"

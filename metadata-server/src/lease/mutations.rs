@@ -165,6 +165,7 @@ impl LeaseTable {
                 continue;
             }
             let kind = if need.exclusive == Some(session) { Kind::Exclusive } else { Kind::Shared };
+            let same_data = kind == Kind::Shared && change.keeps_data && self.may_keep_pages(session, need.inode);
             let Some(known) = self.sessions.get_mut(&session) else { continue };
             if known.is_idle && kind == Kind::Shared {
                 self.lose(session, need.inode);
@@ -173,7 +174,7 @@ impl LeaseTable {
             let allowed = RecallOptions {
                 after_turn: kind == Kind::Exclusive && (change.in_turn || change.waits_alone),
                 sole_waiter: kind == Kind::Exclusive && change.waits_alone,
-                same_data: kind == Kind::Shared && change.keeps_data,
+                same_data,
             };
             let ticket = known.recalls.covering(need.inode, kind, need.last_name, allowed).unwrap_or_else(|| {
                 // A shared recall that accompanies or follows an exclusive one belongs to the same conflict.

@@ -26,6 +26,13 @@ impl LeaseTable {
         self.holders.on(inode).any(|(holder, on)| holder != session && (on.leased || is_recalled(holder)))
     }
 
+    /// Returns whether the session has a lease that can become a page lease. A session that merely has the file open
+    /// must not get one, because the commits of an exclusive holder would wait for its recall.
+    pub(super) fn may_keep_pages(&self, session: SessionId, inode: InodeId) -> bool {
+        let mut recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(inode));
+        self.holders.of(session, inode).leased || recalls.any(|(ticket, _)| RecallOptions::of(ticket).same_data)
+    }
+
     /// Records the page lease that a client keeps when it acknowledges a recall of an open file.
     pub(super) fn keep_page_lease(&mut self, session: SessionId, inode: InodeId, ticket: u64) {
         if RecallOptions::of(ticket).same_data {

@@ -130,7 +130,9 @@ async fn attempt(
     // The wait comes first, so that a waiting query keeps no view, and its confirmation of leadership does not age.
     let permit = if is_long { Some(context.long_queries.enter(session, wait_limit.deadline).await?) } else { None };
     let mut grants = LeaseGrants { session, lease, granted: BTreeSet::new(), epoch: None };
-    grants.take(context, leader, &subject(query).into_iter().collect());
+    if lease && !leaves_other_holder(context, session, query).map_err(broken)? {
+        grants.take(context, leader, &subject(query).into_iter().collect());
+    }
     let view = context.fresh_view().await?;
     require_session(&*view, session)?;
     let Some(permit) = permit else {
@@ -260,12 +262,21 @@ fn exclusive_candidates(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
 }
 
 /// Returns the holder of a file's exclusive lease, if the holder is a session other than `session`.
-fn other_exclusive_holder(
+pub(super) fn other_exclusive_holder(
     view: &dyn ReadView,
     session: SessionId,
     file: InodeId,
 ) -> Result<Option<SessionId>, StorageError> {
     Ok(cluster::exclusive_holder(view, file)?.filter(|holder| *holder != session))
+}
+
+/// Returns whether another session has the exclusive lease on the query's subject, and keeps it. A shared lease would
+/// then be of no use, and that session's next commit would wait for its recall.
+fn leaves_other_holder(context: &Context, session: SessionId, query: &Query) -> Result<bool, StorageError> {
+    match subject(query).filter(|_| needs_of_holder(query).is_none()) {
+        Some(inode) => Ok(other_exclusive_holder(&*context.group.view(), session, inode)?.is_some()),
+        None => Ok(false),
+    }
 }
 
 /// Returns the inode whose exclusive lease must be recalled before anything is read.

@@ -14,6 +14,7 @@ use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
+use super::queries::other_exclusive_holder;
 use super::{claim_uses, mutations};
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken, require_session, unexpected};
@@ -251,23 +252,34 @@ pub(super) async fn reclaim(
     session: SessionId,
     inodes: Vec<InodeId>,
 ) -> Result<MetadataReply, ServiceError> {
-    let (refused, epoch) = leader.leases.with(|table| {
+    // The commits of another session with the exclusive lease would wait for the recall of a lease that the client
+    // cannot use. This state may be stale, so the holder is checked again below.
+    let (mut wanted, mut refused) = (Vec::new(), Vec::new());
+    {
+        let view = context.group.view();
+        for inode in inodes {
+            match other_exclusive_holder(&*view, session, inode).map_err(broken)? {
+                Some(_) => refused.push(inode),
+                None => wanted.push(inode),
+            }
+        }
+    }
+    let epoch = leader.leases.with(|table| {
         let now = context.clock.monotonic();
-        let refused = table.grant(session, &inodes, now);
+        refused.extend(table.grant(session, &wanted, now));
         // The files that got no lease are recorded as open. Once the session has confirmed the new lease epoch, this
         // record is the only way for the leader to know that the session has these files open.
         table.record_open(session, &refused, now);
-        (refused, table.epoch(session))
+        table.epoch(session)
     });
     let view = context.fresh_view().await?;
     let exists = cluster::session(&*view, session).map_err(broken)?.is_some();
     let Some(epoch) = epoch.filter(|_| exists) else {
         return Err(ServiceError::SessionFenced { session });
     };
-    let mut held = Vec::with_capacity(inodes.len());
-    for inode in inodes.into_iter().filter(|inode| !refused.contains(inode)) {
-        let holder = cluster::exclusive_holder(&*view, inode).map_err(broken)?;
-        if holder.is_none_or(|holder| holder == session) {
+    let mut held = Vec::with_capacity(wanted.len());
+    for inode in wanted.into_iter().filter(|inode| !refused.contains(inode)) {
+        if other_exclusive_holder(&*view, session, inode).map_err(broken)?.is_none() {
             held.extend(mutations::attributes(&*view, inode).map_err(broken)?);
         }
     }

@@ -43,3 +43,25 @@ fn only_an_open_file_keeps_a_page_lease() {
         assert!(!table.is_cached_elsewhere(B, X));
     }
 }
+
+#[test]
+fn a_second_change_of_the_metadata_shares_the_recall_that_leaves_the_pages() {
+    let mut table = table();
+    assert!(grant(&mut table, A, X, 0));
+    begin_same_data(&mut table, B);
+    begin_same_data(&mut table, C);
+    assert_eq!(may_keep_pages(&mut table, A), [true]);
+}
+
+#[test]
+fn the_question_whether_a_file_is_open_creates_no_page_lease() {
+    let mut table = table();
+    table.record_open(A, &[X], ms(0));
+    let unlink = table.begin(B);
+    table.keep_data(unlink);
+    table.need(unlink, &[Need { last_name: true, ..changes(X) }], ms(0));
+    assert_eq!(answer(&mut table, A, true, 0), 1);
+    assert_eq!(table.poll(unlink, ms(0)), Readiness::Ready { keep_open: vec![A] });
+    let commit = begin(&mut table, B, &[changes(X)], 0);
+    assert_eq!(table.poll(commit, ms(0)), ready());
+}

@@ -298,6 +298,32 @@ async fn a_new_leader_changes_nothing_before_all_mounts_have_come() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_holders_commit_waits_for_nobody_who_was_denied_a_lease() {
+    let (_cluster, [writer, reader]) = Cluster::with_mounts(1, quick(), ["writer", "reader"]).await;
+    let _run = (writer.beat(), writer.obey(true), reader.beat());
+    let reclaimed = writer.create("reclaimed", Some(OpenMode::Write)).await;
+    let queried = writer.create("queried", Some(OpenMode::Write)).await;
+    let reclaim = typed!(MetadataRequest::Reclaim { session: reader.session, inodes: vec![reclaimed] });
+    assert_eq!(reader.client.get(reclaim).await.0, []);
+    let (answer, grant) = reader.lease(Query::Xattrs { inode: queried }).await;
+    assert!(answer.is_ok() && grant.is_none(), "{answer:?}, {grant:?}");
+
+    for inode in [reclaimed, queried] {
+        tokio::select! {
+            biased;
+            asked = reader.recalls() => panic!("the commit to {inode} waits for {asked:?}"),
+            committed = writer.mutate(write(inode, b"text")) => drop(committed.unwrap()),
+        }
+    }
+
+    // The leader still knows that the reader has the reclaimed file open.
+    let _obeys = reader.obey(true);
+    writer.mutate(unlink("reclaimed")).await.unwrap();
+    writer.mutate(Mutation::Release { opens: vec![(reclaimed, OpenMode::Write)] }).await.unwrap();
+    assert_eq!(reader.size(reclaimed).await, 4);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_waits_a_shared_lease_for_mounts_that_do_not_come() {
     let (mut cluster, [one, absent]) = Cluster::with_mounts(3, quick(), ["one", "absent"]).await;
     let inode = absent.create("file", None).await;

@@ -1,5 +1,5 @@
-//! The rules for mutations that cannot change the data of a file. Their shared recalls have the option `same_data`. A
-//! client that has the file open then keeps the kernel's pages, and the table keeps that client as a holder.
+//! The rules for mutations that cannot change a file's data. They recall shared leases with the option `same_data`.
+//! A client that has the file open then keeps the kernel's pages, and the table keeps that client as a holder.
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::metadata::RecallOptions;
@@ -26,8 +26,8 @@ impl LeaseTable {
         self.holders.on(inode).any(|(holder, on)| holder != session && (on.leased || is_recalled(holder)))
     }
 
-    /// Returns whether the session has a lease that can become a page lease. A session that merely has the file open
-    /// must not get one, because the commits of an exclusive holder would wait for its recall.
+    /// Returns whether the session has a lease, or an outstanding recall that leaves it a page lease. A session that
+    /// merely has the file open must not get one, because the commits of an exclusive holder would wait for its recall.
     pub(super) fn may_keep_pages(&self, session: SessionId, inode: InodeId) -> bool {
         let mut recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(inode));
         self.holders.of(session, inode).leased || recalls.any(|(ticket, _)| RecallOptions::of(ticket).same_data)

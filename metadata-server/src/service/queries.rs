@@ -270,8 +270,8 @@ pub(super) fn other_exclusive_holder(
     Ok(cluster::exclusive_holder(view, file)?.filter(|holder| *holder != session))
 }
 
-/// Returns whether another session has the exclusive lease on the query's subject, and keeps it. A shared lease would
-/// then be of no use, and that session's next commit would wait for its recall.
+/// Returns whether another session has an exclusive lease on the query's subject that the query does not recall. A
+/// shared lease would then be of no use, and that session's next commit would wait for its recall.
 fn leaves_other_holder(context: &Context, session: SessionId, query: &Query) -> Result<bool, StorageError> {
     match subject(query).filter(|_| needs_of_holder(query).is_none()) {
         Some(inode) => Ok(other_exclusive_holder(&*context.group.view(), session, inode)?.is_some()),

@@ -252,8 +252,8 @@ pub(super) async fn reclaim(
     session: SessionId,
     inodes: Vec<InodeId>,
 ) -> Result<MetadataReply, ServiceError> {
-    // The commits of another session with the exclusive lease would wait for the recall of a lease that the client
-    // cannot use. This state may be stale, so the holder is checked again below.
+    // A file that another session has leased exclusively gets no lease, because that session's commits would wait for
+    // its recall. This view may be stale, so the holder is checked again for the response.
     let (mut wanted, mut refused) = (Vec::new(), Vec::new());
     {
         let view = context.group.view();

@@ -26,6 +26,8 @@ impl Holders {
         violated: impl Fn(String),
     ) -> Holding<'_> {
         let mut holders = self.0.lock();
+        // The record of a lock outlasts the crash of a supervised client. Its owner restarts, and may convert the lock.
+        holders.remove(&(life, lock.owner.id));
         for ((other, _), (other_session, held)) in &*holders {
             let conflicts = held.inode == lock.inode && held.range.overlaps(lock.range) && (held.write || lock.write);
             if conflicts && keeps_locks(life, session) && keeps_locks(*other, *other_session) {

@@ -286,6 +286,15 @@ pub fn exclusive_holder(view: &dyn ReadView, inode: InodeId) -> Result<Option<Se
     read::exclusive_holder(view, inode)
 }
 
+/// Returns the holder of a file's exclusive lease, if the holder is a session other than `session`.
+pub fn other_exclusive_holder(
+    view: &dyn ReadView,
+    session: SessionId,
+    file: InodeId,
+) -> Result<Option<SessionId>, StorageError> {
+    Ok(exclusive_holder(view, file)?.filter(|holder| *holder != session))
+}
+
 /// Returns the exclusive leases on a directory and on the inodes below it, each with its holder. This reads every
 /// exclusive lease of the cluster and each directory above one, so do not call it on a thread that handles requests.
 pub fn held_within(view: &dyn ReadView, directory: InodeId) -> Result<Vec<(InodeId, SessionId)>, StorageError> {

@@ -17,10 +17,6 @@ impl LeaseTable {
         self.has_recall(session, inode, Kind::Exclusive)
     }
 
-    fn has_recall(&self, session: SessionId, inode: InodeId, kind: Kind) -> bool {
-        self.sessions.get(&session).is_some_and(|known| known.recalls.of_inode(inode).any(|(_, it)| it.kind() == kind))
-    }
-
     /// Records that the replicated state no longer shows the session's exclusive lease on the inode.
     pub fn released(&mut self, session: SessionId, inode: InodeId, now: Duration) {
         self.count_wasted_turn(session, inode, now);

@@ -102,11 +102,8 @@ impl LeaseTable {
         let mut holders: BTreeSet<SessionId> =
             need.exclusive.into_iter().filter(|holder| *holder != change.sender).collect();
         if need.change {
-            let is_recalled = |session: SessionId| {
-                let mut recalls =
-                    self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(need.inode));
-                recalls.any(|(_, recall)| !recall.kind().has_ended())
-            };
+            let is_recalled =
+                |session| self.recalls_of(session, need.inode).any(|(_, recall)| !recall.kind().has_ended());
             let known = self.holders.on(need.inode);
             let matters =
                 known.filter(|(session, on)| on.leased || (on.open && need.last_name) || is_recalled(*session));

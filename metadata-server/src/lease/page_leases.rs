@@ -19,17 +19,14 @@ impl LeaseTable {
     /// Returns whether a session other than `session` may still use pages of the file. That includes a session whose
     /// page lease another mutation is recalling.
     pub fn is_cached_elsewhere(&self, session: SessionId, inode: InodeId) -> bool {
-        let is_recalled = |holder: SessionId| {
-            let mut recalls = self.sessions.get(&holder).into_iter().flat_map(|known| known.recalls.of_inode(inode));
-            recalls.any(|(_, recall)| recall.kind() == Kind::Shared)
-        };
+        let is_recalled = |holder| self.has_recall(holder, inode, Kind::Shared);
         self.holders.on(inode).any(|(holder, on)| holder != session && (on.leased || is_recalled(holder)))
     }
 
     /// Returns whether the session has a lease, or an outstanding recall that leaves it a page lease. A session that
     /// merely has the file open must not get one, because the commits of an exclusive holder would wait for its recall.
     pub(super) fn may_keep_pages(&self, session: SessionId, inode: InodeId) -> bool {
-        let mut recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(inode));
+        let mut recalls = self.recalls_of(session, inode);
         self.holders.of(session, inode).leased || recalls.any(|(ticket, _)| RecallOptions::of(ticket).same_data)
     }
 

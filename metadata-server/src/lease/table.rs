@@ -260,6 +260,15 @@ impl LeaseTable {
         self.sessions.get(&session).map(|known| known.epoch(self.term))
     }
 
+    /// Returns the session's outstanding recalls of the inode, with their tickets.
+    pub(super) fn recalls_of(&self, session: SessionId, inode: InodeId) -> impl Iterator<Item = (u64, &Recall)> {
+        self.sessions.get(&session).into_iter().flat_map(move |known| known.recalls.of_inode(inode))
+    }
+
+    pub(super) fn has_recall(&self, session: SessionId, inode: InodeId, kind: Kind) -> bool {
+        self.recalls_of(session, inode).any(|(_, recall)| recall.kind() == kind)
+    }
+
     /// Grants the session shared leases on the inodes. The caller must call this function before it reads the data for
     /// the response. Returns the inodes on which no lease was granted. No lease is granted while a pending mutation
     /// blocks leases on the inode, or while the session's lease on the inode is being recalled. A lease is also refused
@@ -318,7 +327,7 @@ impl LeaseTable {
             // therefore also serves the shared recalls that have taken the place of this one.
             self.holders.change(session, inode, |holding| holding.leased = false);
             let is_served = |other: &Recall| other.kind() == Kind::Shared && other.last_name <= recall.last_name;
-            let others = self.sessions.get(&session)?.recalls.of_inode(inode);
+            let others = self.recalls_of(session, inode);
             let served: Vec<u64> = others.filter(|(_, other)| is_served(other)).map(|(ticket, _)| ticket).collect();
             for ticket in served {
                 self.acknowledge(session, ticket, open);

@@ -65,8 +65,7 @@ impl LeaseTable {
             let options = RecallOptions::of(ticket);
             options.after_turn && !(has_locked && options.sole_waiter)
         };
-        let recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(inode));
-        let exclusive = recalls.filter(|(_, recall)| recall.kind() == Kind::Exclusive);
+        let exclusive = self.recalls_of(session, inode).filter(|(_, recall)| recall.kind() == Kind::Exclusive);
         // Any other recall has been counted already.
         let is_early = exclusive.map(|(ticket, recall)| may_be_wasted(ticket) && now < recall.issued + TURN);
         if is_early.min() == Some(true) {

@@ -339,7 +339,7 @@ fn answer(
         // help: it does not track exclusive leases, and the other client's mutation fence has already been removed. The
         // sender's shared lease still stays in the lease table, because the sender may receive the same lease in the
         // response to another request.
-        if cluster::exclusive_holder(&*view, inode)?.is_some_and(|holder| holder != session) {
+        if cluster::other_exclusive_holder(&*view, session, inode)?.is_some() {
             continue;
         }
         match attributes(&*view, inode)? {

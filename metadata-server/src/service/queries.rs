@@ -20,6 +20,7 @@ use crate::errors::unavailable;
 use crate::leader::context::{Context, broken, require_session};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::{MutationFence, WaitLimit, still_held};
+use crate::namespace::cluster::other_exclusive_holder;
 use crate::namespace::command::Use;
 use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError, in_background};
@@ -259,15 +260,6 @@ fn exclusive_candidates(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
         _ => {}
     }
     candidates
-}
-
-/// Returns the holder of a file's exclusive lease, if the holder is a session other than `session`.
-pub(super) fn other_exclusive_holder(
-    view: &dyn ReadView,
-    session: SessionId,
-    file: InodeId,
-) -> Result<Option<SessionId>, StorageError> {
-    Ok(cluster::exclusive_holder(view, file)?.filter(|holder| *holder != session))
 }
 
 /// Returns whether another session has an exclusive lease on the query's subject that the query does not recall. A

@@ -14,7 +14,6 @@ use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
-use super::queries::other_exclusive_holder;
 use super::{claim_uses, mutations};
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken, require_session, unexpected};
@@ -258,7 +257,7 @@ pub(super) async fn reclaim(
     {
         let view = context.group.view();
         for inode in inodes {
-            match other_exclusive_holder(&*view, session, inode).map_err(broken)? {
+            match cluster::other_exclusive_holder(&*view, session, inode).map_err(broken)? {
                 Some(_) => refused.push(inode),
                 None => wanted.push(inode),
             }
@@ -279,7 +278,7 @@ pub(super) async fn reclaim(
     };
     let mut held = Vec::with_capacity(wanted.len());
     for inode in wanted.into_iter().filter(|inode| !refused.contains(inode)) {
-        if other_exclusive_holder(&*view, session, inode).map_err(broken)?.is_none() {
+        if cluster::other_exclusive_holder(&*view, session, inode).map_err(broken)?.is_none() {
             held.extend(mutations::attributes(&*view, inode).map_err(broken)?);
         }
     }

@@ -42,8 +42,9 @@ use cairn_runtime::durable_file::DurableFileError;
 
 fn file_remedy(error: &DurableFileError) -> &'static str {
     match error.source.kind() {
+        // General advice to change the owner could give a user the key of the whole machine.
         std::io::ErrorKind::PermissionDenied => {
-            "run the program as the file's owner or with sudo, or correct the owner"
+            "use sudo, or a configuration of your own; a server's files must belong to the user that runs the server"
         }
         _ => {
             "`cairnctl cluster init` creates the identity files, and [identity] in the configuration gives their paths"

@@ -1,9 +1,8 @@
 //! Finds the configuration of a cluster's client, and that of its administrator if this machine has one.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use cairn_net::identity::{Identity, IdentityError};
+use cairn_net::identity::Identity;
 use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config::{self, NodeConfig};
@@ -104,14 +103,7 @@ pub(super) fn is_cluster(cluster: &Path) -> bool {
 }
 
 fn cluster_of(config: &NodeConfig, role: Role, file: &Path) -> Result<ClusterId, ControlError> {
-    let identity = match Identity::load(&config.identity) {
-        // The usual advice to change the owner would give a user the key of the whole machine.
-        Err(IdentityError::File(error)) if error.source.kind() == ErrorKind::PermissionDenied => {
-            let reason = format!("{error}; run the command with sudo, or specify a configuration of your own");
-            return Err(ControlError::unusable(file, reason));
-        }
-        loaded => loaded?,
-    };
+    let identity = Identity::load(&config.identity)?;
     if identity.peer().role != role {
         let reason = format!("its certificate has another role: specify a file such as NAME-{}.toml", role.as_str());
         return Err(ControlError::unusable(file, reason));

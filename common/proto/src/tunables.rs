@@ -184,7 +184,7 @@ tunables! {
     /// If an fsync has at most this many dirty bytes to write, the data is stored in the metadata instead of in a
     /// block.
     synced_inline_bytes: u64 = 16 << 10, small 16..=4096;
-    /// The client fetches a file's extents for aligned ranges of this many bytes.
+    /// The client fetches a file's extents for aligned ranges of this many bytes. A stream fetches the next range early.
     extent_window_bytes: u64 = 256 << 20, small 64..=8192;
     /// The number of extents that a random read or seek fetches in addition to those that it needs.
     spare_extents: usize = 32, small 0..=3;
@@ -195,7 +195,8 @@ tunables! {
     header_bytes: u64 = 32 << 10, small 1..=64;
     /// The most bytes that the client reads ahead of one stream, unless the stream is fast and has extra memory.
     read_ahead_bytes: u64 = 16 << 20, small 64..=16_384;
-    /// The most extents whose data one read adds to the read-ahead.
+    /// The most extents whose data one read adds to the read-ahead. A stream does not query further extents early
+    /// while more than this many lie ahead of it.
     read_ahead_extents: usize = 256, small 1..=4;
     /// The most files that the client reads ahead of an application that reads one file after another.
     read_ahead_files: usize = 64, small 1..=4;

@@ -49,13 +49,23 @@ async fn release_periodically(registrations: Weak<Registrations>) {
     }
 }
 
-/// Releases the registrations that have been idle for long enough, or all idle registrations if `all` is set.
+/// Releases a batch of the registrations that have been idle for long enough, or all idle ones if `all` is set.
 pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
-    let settings = &registrations.shared.settings;
-    let idle = registrations.shared.files.take_idle();
-    if idle.is_empty() {
-        return;
+    let mut idle = registrations.shared.files.take_idle();
+    // The count ends the loop even if applications keep closing files.
+    let mut left = idle.len();
+    while !idle.is_empty() {
+        let released = release_batch(registrations, idle, all).await;
+        if !all || released == 0 || released >= left {
+            return;
+        }
+        (idle, left) = (registrations.shared.files.take_idle(), left - released);
     }
+}
+
+/// Releases one batch, which has at most one registration of each file, and returns its size. Puts the others back.
+async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>, OpenMode)>, all: bool) -> usize {
+    let settings = &registrations.shared.settings;
     let crowded = idle.len() > settings.idle_registrations_max;
     let (mut batch, mut later): (Vec<Candidate>, Vec<_>) = (Vec::new(), Vec::new());
     for (file, mode) in idle {
@@ -133,9 +143,11 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
         released
     });
     registrations.shared.files.put_back_idle(locked);
-    if !batch.is_empty() {
+    let count = batch.len();
+    if count > 0 {
         release(registrations, batch, twice).await;
     }
+    count
 }
 
 /// Returns whether an application has the file open for reading, and only the registration for writing prevents the

@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::memory_cluster::{
-    MemoryCluster, caller, create_in, impatient, make_directory, mount_under, mount_with, name, own_directory, read,
-    read_write, sync, try_write, until, write,
+    MemoryCluster, caller, create_in, impatient, make_directory, mount_as, mount_under, mount_with, name,
+    own_directory, read, read_write, sync, try_write, until, write,
 };
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::Seed;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
@@ -183,6 +184,27 @@ async fn the_room_of_a_file_that_was_closed_and_removed_can_be_used_at_once() {
         drop(handle);
         client.release(number);
         remover.unlink(caller(), top, name("file")).await.expect("unlink");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_room_of_more_removed_files_than_one_release_takes_can_be_used_at_once() {
+    Tunables { release_batch: 4, ..Tunables::PRODUCTION }.install();
+    for count in [4, 5, 13] {
+        let cluster = MemoryCluster::start().await;
+        let settings = MountSettings { write_release_delay: Duration::from_secs(60), ..impatient(false) };
+        let client = mount_as(&cluster, settings).await.filesystem;
+        let top = make_directory(&client, ROOT, "q", 0o755).await;
+        set_quota(&cluster, "/q", Some(count * PIECE + 1), None).await;
+        for (index, pieces) in std::iter::repeat_n(1, count).chain([count]).enumerate() {
+            let (_, number) = create_in(&client, top, "file", 0o644).await;
+            let (handle, length) = (client.handle(number).expect("a handle"), (pieces * PIECE) as u64);
+            let allocated = client.allocate(caller(), &handle, (0, length), AllocateMode::Fill, false).await;
+            assert_eq!(allocated.err(), None, "after {index} files");
+            drop(handle);
+            client.release(number);
+            client.unlink(caller(), top, name("file")).await.expect("unlink");
+        }
     }
 }
 

@@ -188,7 +188,8 @@ impl Ledger {
             let account = &accounts[at];
             let whole = totals[at] + if account.is_removed { Charge::default() } else { Charge::INODE };
             let mut below = steps[at];
-            below.arrived += if account.has_moved { whole } else { Charge::default() };
+            // A directory may move before its files shrink.
+            below.arrived += if account.has_moved { whole + below.freed } else { Charge::default() };
             totals[account.parent] += whole;
             steps[account.parent] += below;
         }

@@ -67,7 +67,7 @@ impl Limits {
     /// Returns the limits that are too low. Without an exemption, every step has to fit, and not only the result.
     pub(super) fn shortages(&self, ledger: &Ledger, is_exempt: bool) -> Vec<Shortage> {
         let outer = self.0.iter().map(|bound| (*bound, &ledger.accounts[TOP]));
-        let nested = ledger.accounts[1..].iter().filter(|account| !account.is_removed).flat_map(|account| {
+        let nested = ledger.accounts[1..].iter().flat_map(|account| {
             let bounds = account.live.zip(account.before).map(|((at, _), (used, quota))| bounds_of(at, used, quota));
             bounds.into_iter().flatten().map(move |bound| (bound, account))
         });
@@ -85,7 +85,8 @@ fn bounds_of(directory: InodeId, used: Charge, quota: Quota) -> impl Iterator<It
 /// `account` is that of the quota's directory, or that of the destination for a quota above it.
 fn shortage(Bound { directory, unit, limit, used }: Bound, account: &Account, is_exempt: bool) -> Option<Shortage> {
     let elsewhere = used - account.used().0[unit];
-    let at_end = Some(elsewhere + account.total.0[unit]).filter(|total| *total > used);
+    // The quota of a directory that the second stage removes still applies to the steps of the first.
+    let at_end = Some(elsewhere + account.total.0[unit]).filter(|total| *total > used && !account.is_removed);
     let on_the_way = account.peak[unit].filter(|_| !is_exempt).map(|peak| elsewhere + peak);
     let needed = at_end.max(on_the_way).filter(|needed| *needed > limit.into())?;
     Some(Shortage { directory, is_of_inodes: unit == 1, limit, needed, is_temporary: Some(needed) != at_end })

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_meta::namespace;
+use cairn_meta::namespace::command::{Action, Command};
 use cairn_meta::raft::{GroupOptions, GroupTimings};
 use cairn_meta::service::in_memory::{Disks, Server, incoming, member};
 use cairn_meta::service::{ServiceOptions, ServiceTimings};
-use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine};
+use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine, Transaction};
 use cairn_net::transport::fake::FakeTransport;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::clock::Clock;
@@ -40,6 +41,8 @@ pub(super) struct MetadataServer {
     disks: Disks,
     state: Arc<MemoryEngine>,
     clock: Arc<dyn Clock>,
+    /// The feature level does not rise above this.
+    highest_level: u32,
     running: Mutex<Option<Running>>,
 }
 
@@ -56,13 +59,14 @@ struct Running {
 impl MetadataServer {
     /// Starts a server with an empty state, and waits until it is the leader.
     #[boxed]
-    pub(super) async fn start() -> Self {
+    pub(super) async fn start(highest_level: u32) -> Self {
         let state = Arc::new(MemoryEngine::new());
         let server = Self {
             data: tempfile::tempdir().expect("temporary folder"),
             disks: Disks::with_state(state.clone()),
             state,
             clock: time::clock(),
+            highest_level,
             running: Mutex::new(None),
         };
         server.run().await;
@@ -121,6 +125,13 @@ impl MetadataServer {
         // The timeouts are short because the group has no other members. The log is never compacted into a snapshot.
         let [heartbeat, election_min, election_max] = [20, 60, 100].map(Duration::from_millis);
         let (snapshot_entries, snapshot_bytes, usual) = (u64::MAX, u64::MAX, GroupTimings::default());
+        let highest = self.highest_level;
+        let logic = move |tx: &mut Transaction<'_>, command: &Command| match command.action {
+            Action::RaiseFeatureLevel { level } if level > highest => {
+                namespace::apply(tx, &Command { action: Action::RaiseFeatureLevel { level: highest }, ..*command })
+            }
+            _ => namespace::apply(tx, command),
+        };
         GroupOptions {
             data: self.data.path().to_owned(),
             cluster: CLUSTER,
@@ -129,7 +140,7 @@ impl MetadataServer {
             servers: vec![ADDRESS],
             transport: FakeTransport::unreachable(),
             clock: self.clock(),
-            logic: Arc::new(namespace::apply),
+            logic: Arc::new(logic),
             timings: GroupTimings { heartbeat, election_min, election_max, snapshot_entries, snapshot_bytes, ..usual },
         }
     }

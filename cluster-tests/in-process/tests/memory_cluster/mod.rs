@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_meta::namespace::feature_level::OFFERED_FEATURE_LEVEL;
 use cairn_meta::namespace::{self, access, cluster, locks};
 use cairn_meta::storage::ReadView;
 use cairn_proto::block::BlockId;
@@ -111,10 +112,15 @@ pub struct MemoryCluster {
 
 impl MemoryCluster {
     /// An empty cluster whose leader serves.
-    #[boxed]
     pub async fn start() -> Arc<Self> {
+        Self::at_level(OFFERED_FEATURE_LEVEL).await
+    }
+
+    /// An empty cluster that stays at this feature level.
+    #[boxed]
+    pub async fn at_level(level: u32) -> Arc<Self> {
         Arc::new(Self {
-            server: MetadataServer::start().await,
+            server: MetadataServer::start(level).await,
             traffic: Traffic::default(),
             blocks: Mutex::default(),
             failing_puts: AtomicU32::new(0),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::memory_cluster::name;
+use crate::memory_cluster::{MemoryCluster, name};
 use cairn_client::api::Client;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
@@ -45,7 +45,10 @@ struct Scene {
 
 impl Scene {
     async fn new(way: Way) -> Self {
-        let site = Site::start().await;
+        Self::on(Site::start().await, way).await
+    }
+
+    async fn on(site: Site, way: Way) -> Self {
         site.directory("/top").await;
         let tree = site.directory("/top/tree").await;
         let source = if way == Way::Rollback { tree.clone() } else { site.directory("/source").await };
@@ -160,6 +163,44 @@ async fn without_an_exemption_every_step_has_to_fit() {
         scene.limit("/top/tree", Some(28 * PAGE - 1), None).await;
         scene.assert_refused(&format!("/top/tree --bytes {}", 28 * PAGE)).await;
         scene.limit("/top/tree", Some(28 * PAGE), None).await;
+        assert_eq!(scene.attempt().await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_an_exemption_the_base_has_to_fit_into_a_directory_that_the_transfer_removes() {
+    for (way, level) in [(Way::Send, 6), (Way::File, 6), (Way::Send, 7)] {
+        let mut scene = Scene::on(Site::on(MemoryCluster::at_level(level).await).await, way).await;
+        scene.record().await;
+        scene.fill(scene.site.mkdir(scene.source.inode(), "ann", 0o755).await, "text", 1).await;
+        scene.record().await;
+        scene.start_from(1).await;
+        scene.user.unlink(scene.site.directory("/top/tree/ann").await.inode(), name("text")).await.expect("unlink");
+        scene.limit("/top/tree/ann", None, Some(0)).await;
+        if level == 6 {
+            scene.assert_refused("/top/tree/ann --inodes 1").await;
+            scene.limit("/top/tree/ann", None, Some(1)).await;
+        }
+        assert_eq!(scene.attempt().await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_an_exemption_a_moved_directory_has_to_fit_before_its_files_are_emptied() {
+    for way in WAYS {
+        let mut scene = Scene::on(Site::on(MemoryCluster::at_level(6).await).await, way).await;
+        let top = scene.source.inode();
+        let ann = scene.site.mkdir(top, "ann", 0o755).await;
+        let thesis = scene.site.mkdir(ann, "thesis", 0o755).await;
+        scene.fill(thesis, "text", 0).await;
+        scene.record().await;
+        scene.rename((ann, "thesis"), (top, "thesis")).await;
+        scene.fill(thesis, "text", 1).await;
+        scene.record().await;
+        scene.start_from(1).await;
+        scene.limit("/top/tree/ann", Some(PAGE - 1), None).await;
+        scene.assert_refused(&format!("/top/tree/ann --bytes {PAGE}")).await;
+        scene.limit("/top/tree/ann", Some(PAGE), None).await;
         assert_eq!(scene.attempt().await, None);
     }
 }
@@ -335,7 +376,7 @@ enum Variant {
     /// No file has several names, so the forecast is exact.
     Exact,
     HardLinks,
-    /// There is no exemption. Nothing is used that counts, or needs the exemption, only from feature level 7 on.
+    /// The cluster is at feature level 6, which has no exemption.
     Level6,
 }
 
@@ -344,21 +385,12 @@ async fn scramble(scene: &Scene, top: &Directory, rng: &mut StdRng, variant: Var
     let inodes = scene.site.walk_live(top).await.0.into_values().map(|found| found.attributes);
     let directories = inodes.filter(|found| found.kind == NodeKind::Directory).map(|found| found.inode).collect();
     RandomChanges { rng: StdRng::seed_from_u64(rng.random()), directories }.make(&scene.site.user, count).await;
-    if variant == Variant::Level6 && scene.site.walk_live(top).await.0.keys().any(|path| path[..] == *b".snapshots") {
-        scene.rename((top.inode(), ".snapshots"), (top.inode(), "snapshots")).await;
-    }
     let mut seen = HashSet::new();
     for (path, found) in scene.site.walk_live(top).await.0 {
         let (inode, last) = (found.attributes.inode, path.rsplit(|byte| *byte == b'/').next().expect("a name"));
-        let is_link = variant != Variant::HardLinks && !seen.insert(inode);
-        if is_link || variant == Variant::Level6 && found.attributes.kind == NodeKind::Symlink {
+        if variant != Variant::HardLinks && !seen.insert(inode) {
             let last = Name::new(last.to_vec()).expect("a name");
             scene.user.unlink(found.parent, last).await.expect("unlink");
-        } else if variant == Variant::Level6 {
-            let names = scene.user.xattr_names(inode).await.expect("listxattr");
-            for xattr in names.split(|byte| *byte == 0).filter(|xattr| !xattr.is_empty()) {
-                scene.user.set_xattr(inode, xattr, None).await.expect("removexattr");
-            }
         }
     }
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -375,7 +407,11 @@ async fn run(seed: u64) -> usize {
     }
     .install();
     let variant = [Variant::Exact, Variant::Level6, Variant::HardLinks, Variant::Exact][(seed / 3 % 4) as usize];
-    let (mut scene, rng) = (Scene::new(WAYS[(seed % 3) as usize]).await, &mut StdRng::seed_from_u64(seed));
+    let site = match variant {
+        Variant::Level6 => Site::on(MemoryCluster::at_level(6).await).await,
+        _ => Site::start().await,
+    };
+    let (mut scene, rng) = (Scene::on(site, WAYS[(seed % 3) as usize]).await, &mut StdRng::seed_from_u64(seed));
     for count in [50, 30] {
         scramble(&scene, &scene.source, rng, variant, count).await;
         scene.record().await;
@@ -392,20 +428,17 @@ async fn run(seed: u64) -> usize {
     let mut quotas = BTreeMap::new();
     for (path, directory) in directories {
         let used = scene.used(directory).await.map(|used| [used.bytes, used.inodes]).expect("usage");
-        let mut limits = used.map(|used| rng.random_bool(0.5).then(|| rng.random_range(used * 3 / 4..=used * 5 / 4)));
-        // At level 6, an empty file may enter a quota that is exactly full. This cluster would refuse it.
-        limits[0] = limits[0].map(|bytes| bytes | u64::from(variant == Variant::Level6));
+        let limits = used.map(|used| rng.random_bool(0.5).then(|| rng.random_range(used * 3 / 4..=used * 5 / 4)));
         scene.limit(&path, limits[0], limits[1]).await;
         quotas.insert(path, (directory, used, limits, [None; 2]));
     }
-    scene.site.cluster.lacks_restores.store(variant == Variant::Level6, Ordering::SeqCst);
     let mut refusals = 0;
     while let Some(reason) = scene.attempt().await {
         let command = Vec::from_iter(reason.split('`').nth(1).expect("a command").split(' '));
         let (unit, needed) = (usize::from(command[4] == "--inodes"), command[5].parse::<u64>().expect("a number"));
         let (_, _, limits, predicted) = quotas.get_mut(command[3]).unwrap_or_else(|| panic!("{reason}"));
         assert!(predicted[unit].replace(needed).is_none() && limits[unit] < Some(needed), "{reason}");
-        limits[unit] = Some(needed | u64::from(variant == Variant::Level6 && unit == 0));
+        limits[unit] = Some(needed);
         scene.limit(command[3], limits[0], limits[1]).await;
         refusals += 1;
     }

@@ -28,7 +28,10 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) async fn start() -> Self {
-        let cluster = MemoryCluster::start().await;
+        Self::on(MemoryCluster::start().await).await
+    }
+
+    pub(super) async fn on(cluster: Arc<MemoryCluster>) -> Self {
         Self { user: mount(&cluster).await.filesystem, copier: Client::of(mount(&cluster).await.filesystem), cluster }
     }
 

@@ -56,7 +56,7 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
     let mut left = idle.len();
     while !idle.is_empty() {
         let released = release_batch(registrations, idle, all).await;
-        if !all || released == 0 || released >= left {
+        if !all || released == 0 || released >= left || *registrations.shared.paused.borrow() {
             return;
         }
         (idle, left) = (registrations.shared.files.take_idle(), left - released);

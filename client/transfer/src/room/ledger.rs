@@ -202,7 +202,7 @@ impl Ledger {
             top.peak[1] = top.peak[1].max(Some(top.total.0[1] + 1));
         }
         for ((account, total), steps) in self.accounts.iter_mut().zip(totals).zip(steps) {
-            for unit in (0..2).filter(|unit| (steps.added + steps.arrived).0[*unit] > 0) {
+            for unit in (0..2).filter(|unit| !account.is_removed && (steps.added + steps.arrived).0[*unit] > 0) {
                 account.peak[unit] = account.peak[unit].max(Some((total + steps.freed).0[unit]));
             }
             (account.total, account.steps, account.has_moved) = (total, Steps::default(), false);

@@ -206,6 +206,17 @@ async fn without_an_exemption_a_moved_directory_has_to_fit_before_its_files_are_
 }
 
 #[tokio::test(start_paused = true)]
+async fn without_an_exemption_the_removal_of_a_link_and_its_directory_needs_no_room() {
+    let mut scene = Scene::on(Site::on(MemoryCluster::at_level(6).await).await, Way::Rollback).await;
+    let text = scene.fill(scene.tree.inode(), "text", 2).await;
+    scene.record().await;
+    let ann = scene.site.mkdir(scene.tree.inode(), "ann", 0o755).await;
+    scene.user.link(text, ann, name("link")).await.expect("link");
+    scene.limit("/top/tree/ann", Some(PAGE), None).await;
+    assert_eq!(scene.attempt().await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rename_is_undone_at_a_full_inode_quota() {
     for way in WAYS {
         let mut scene = Scene::new(way).await;

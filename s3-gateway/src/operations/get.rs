@@ -1,22 +1,18 @@
 //! Implements GetObject and HeadObject.
 
-use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
 use data_encoding::HEXLOWER;
-use futures::{StreamExt, TryStreamExt, stream};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
-use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, StreamingBlob};
+use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput};
 use s3s::{Body, S3Error, S3Request, S3Response, s3_error};
 
+use super::download::stream_from;
 use crate::accounts::Catalog;
 use crate::checksum::{Algorithm, Checksum};
 use crate::failure::{Result, invalid_range, refuse};
-use crate::limits::PIECES_AT_ONCE;
 use crate::request::signature::text;
 use crate::store::bucket::OpenBucket;
 use crate::store::conditions::{Conditions, contains, http_date};
@@ -94,23 +90,6 @@ pub(super) async fn head_object(
     })
     .await?;
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
-}
-
-/// Reads the next pieces in parallel while one is being sent. If a change of the file has destroyed them, the stream
-/// fails, and the client receives fewer bytes than Content-Length has announced.
-fn stream_from(reader: Reader, first: Bytes, mut range: Range<u64>) -> StreamingBlob {
-    let reader = Arc::new(reader);
-    let pieces = std::iter::from_fn(move || (!range.is_empty()).then(|| take_piece(&mut range)));
-    let rest = stream::iter(pieces).map(move |piece| {
-        let reader = reader.clone();
-        cairn_runtime::task::spawn(async move {
-            reader.read(piece).await.map_err(|failure| io::Error::other(failure.to_string()))
-        })
-    });
-    let rest = rest.buffered(PIECES_AT_ONCE).map(|read| read?).inspect_err(|error| {
-        tracing::info!(%error, "a download is aborted, because its file has changed or cannot be read");
-    });
-    StreamingBlob::wrap(stream::iter([Ok(first)]).chain(rest))
 }
 
 /// Decodes a part of a query, which need not be UTF-8.

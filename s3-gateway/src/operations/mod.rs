@@ -7,6 +7,7 @@ mod complete;
 pub(crate) mod completions;
 mod copy;
 mod delete;
+mod download;
 mod get;
 mod lifecycle;
 mod list;

@@ -54,7 +54,7 @@ impl Staged {
             } else {
                 Either::Right(digester.update_apart(batch.clone()))
             };
-            write(&file, offset, &std::mem::take(&mut batch)).await?;
+            write(&file, offset, std::mem::take(&mut batch)).await?;
             offset += length as u64;
             (batch, length) = if length < PIECE_BYTES { (batch, 0) } else { next_batch(&mut body).await? };
             digester = hashing.await?;
@@ -76,7 +76,7 @@ impl Staged {
                     let start = range.start;
                     while !range.is_empty() {
                         let offset = range.start - start;
-                        write(&file, offset, &[source.next_piece(&mut range).await?]).await?;
+                        write(&file, offset, vec![source.next_piece(&mut range).await?]).await?;
                     }
                 }
                 shared => shared?,
@@ -92,7 +92,8 @@ impl Staged {
 }
 
 /// Writes consecutive pieces of data.
-async fn write(file: &OpenFile, mut offset: u64, mut pieces: &[Bytes]) -> Result<()> {
+async fn write(file: &OpenFile, mut offset: u64, batch: Vec<Bytes>) -> Result<()> {
+    let mut pieces = &batch[..];
     while let [first, rest @ ..] = pieces
         && let Some(written) = file.try_write(offset, first)
     {
@@ -104,6 +105,8 @@ async fn write(file: &OpenFile, mut offset: u64, mut pieces: &[Bytes]) -> Result
         [only] => only.clone(),
         _ => pieces.concat().into(),
     };
+    // The write may wait for long, and the pieces keep their network buffers alive.
+    drop(batch);
     Ok(file.write(offset, data).await.map(drop)?)
 }
 

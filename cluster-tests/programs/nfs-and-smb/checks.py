@@ -179,16 +179,24 @@ class Consistency(Case):
         for name in names:
             (self.local / name).touch()
 
-        renaming = threading.Lock()
+        # NFS 3 has no open files, so this test keeps every version open that a client may have looked up.
+        renaming, versions = threading.Lock(), collections.deque()
+
+        def close_all_but(count):
+            while len(versions) > count:
+                os.close(versions.popleft())
 
         def replace():
             put(self.local / "temporary", b"new")
+            versions.append(os.open(self.local / "temporary", os.O_RDONLY))
             with renaming:
                 (self.local / "temporary").rename(self.local_file)
 
+        self.addCleanup(close_all_but, 0)
         replace()
         with repeating(replace):
             for client in self.clients * 20:
+                close_all_but(2)
                 # On any file system, Samba can miss a file that is being replaced. The next test shows why.
                 with renaming if client is self.smb else contextlib.nullcontext():
                     self.assertEqual(client.load(self.file), b"new")
@@ -243,6 +251,22 @@ class Consistency(Case):
         self.local_file.unlink()
         self.assertEqual(self.nfs3.read(file), b"old")
         self.refused("NOENT", self.nfs3.load, self.file)
+
+    def test_a_handle_of_nfs_3_outlasts_a_replacement_only_if_the_file_is_open(self):
+        server, other = self.second_server(), self.local / "other"
+        put(other, b"other")
+        kept, lost = (Nfs(server, 3).open(f"{self.directory}/{name}") for name in ("file", "other"))
+        # Ganesha then has neither file open, as between a lookup and the first use of its handle.
+        server.kill("ganesha")
+        server.start_ganesha()
+        with self.local_file.open():
+            for path in (self.local_file, other):
+                put(self.local / "temporary", b"new")
+                (self.local / "temporary").rename(path)
+            run("sync", self.local)
+            wait_until("the deletion of the closed file", lambda: int(os.getxattr(self.local, "cairn.rinodes")) == 3)
+            self.refused("STALE", Nfs(server, 3).attributes, lost)
+            self.assertEqual(Nfs(server, 3).read(kept), b"old")
 
     def test_only_smb_ignores_case(self):
         self.assertEqual(self.smb.load(f"{self.directory}/FILE"), b"old")

@@ -97,6 +97,17 @@ class Protocol(BucketTest):
         document = b"<Delete><Object><Key>k</Key></Object></Delete>".ljust(2 * MIB)
         self.assertEqual(self.raw("POST", "?delete", document).status, 200)
 
+    def test_a_connection_is_reused_only_after_the_continue_that_was_expected(self):
+        """Otherwise the AWS CLI takes the same status for that of its next upload."""
+        for key, length, status in (("empty", 0, 200), ("a//b", 0, 400), ("a//b", 4, 400)):
+            response = finish(self.announce("PUT", key, length))
+            self.assertEqual((response.status, response.will_close), (status, True), (key, length))
+        connection = self.announce("PUT", "k", 4)
+        self.assertIn(b" 100 ", connection.sock.recv(100))
+        connection.send(b"data")
+        for response in (finish(connection), self.raw("PUT", "unannounced")):
+            self.assertEqual((response.status, response.will_close), (200, False))
+
     def test_a_client_that_sends_its_body_at_once_receives_the_refusal(self):
         self.has_error(self.raw("PUT", "a//b", bytes(20 * MIB)), 400, "InvalidArgument")
 

@@ -41,6 +41,7 @@ struct State {
     checks: Vec<Check>,
     trailers: HeaderMap,
     failure: Option<S3Error>,
+    /// Whether `source` has yielded anything. An empty body is never read.
     has_begun: bool,
     has_ended: bool,
     has_failed: bool,
@@ -84,11 +85,13 @@ impl WatchedBody {
     /// the body. Returns `false` if the connection cannot serve another request.
     pub(crate) fn discard_rest(&self, awaits_continue: bool) -> bool {
         let mut state = self.0.lock();
-        if state.has_ended || state.source.is_end_stream() {
-            return true;
-        }
+        // This includes an empty body, for which `hyper` sends no `100 Continue`. The AWS CLI would take the status of
+        // this response for that of its next upload on the connection, miss that one's headers, and wait for a close.
         if awaits_continue && !state.has_begun {
             return false;
+        }
+        if state.has_ended || state.source.is_end_stream() {
+            return true;
         }
         let mut source = std::mem::take(&mut state.source);
         let fits = hyper::body::Body::size_hint(&source).upper().is_some_and(|rest| rest <= DISCARDED_BYTES as u64);
@@ -117,7 +120,6 @@ fn interrupted(error: &StdError) -> S3Error {
 
 impl State {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>>> {
-        self.has_begun = true;
         loop {
             if self.has_failed {
                 return Poll::Ready(Err(s3_error!(IncompleteBody, "The body has failed. Send it again.").into()));
@@ -127,6 +129,7 @@ impl State {
                 return Poll::Ready(Ok(Some(piece)));
             }
             let piece = if self.has_ended { None } else { ready!(self.source.poll_next_unpin(context)) };
+            self.has_begun |= !self.has_ended;
             self.has_ended = !matches!(piece, Some(Ok(_)));
             let taken = self.take(piece);
             self.has_failed = taken.is_err();

@@ -113,11 +113,12 @@ fn the_other_disk_is_read_beside_a_stalled_one_in_time() {
 
     let (mut usual, mut beside) = (0.0, 0.0);
     for _ in 0..5 {
-        drop_caches();
         let rates = |seconds| runtime.block_on(good.rates(&reference, seconds));
-        // The first second loads the blocks from their disks.
-        let [_, before] = [1, 3].map(rates);
-        let (stopped, asking) = (Stopped::new(host.pid()), runtime.spawn(bad.clone().keep_asking()));
+        let before = rates(3);
+        let stopped = Stopped::new(host.pid());
+        // The server reads a cached block without its disk, and the scrub of a running disk would cache it again.
+        drop_caches();
+        let asking = runtime.spawn(bad.clone().keep_asking());
         let [onset, during] = [5, 3].map(rates);
         eprintln!("blocks a second: {before:.0?} before the stall, {onset:.0?} in its first 5 s, {during:.0?} later");
         usual += before[0] / before[1];

@@ -48,5 +48,5 @@ pub(crate) const CALLS_AT_ONCE: usize = 16;
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 /// How many pieces of a download are being read or are waiting to be sent.
 pub(crate) const PIECES_AT_ONCE: usize = 3;
-/// How many pieces all downloads together read before they are needed. A read can take a thread and three buffers.
+/// How many early reads all downloads together run at once. A read can take a thread and three buffers.
 pub(crate) const EARLY_READS: usize = 16;

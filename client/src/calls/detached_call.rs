@@ -19,8 +19,30 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 tokio::task_local! {
-    /// Whether the current call has timed out for the application, and the length of its timeout.
-    static DEADLINE: (Arc<AtomicBool>, Duration);
+    static DEADLINE: Deadline;
+}
+
+/// Tells whether a call has timed out for the application.
+#[derive(Clone)]
+pub(crate) struct Deadline {
+    has_passed: Arc<AtomicBool>,
+    limit: Duration,
+}
+
+impl Deadline {
+    /// Returns the deadline of the current call. Work that does not come from an application has none.
+    pub(crate) fn current() -> Option<Self> {
+        DEADLINE.try_with(Clone::clone).ok()
+    }
+
+    pub(crate) fn has_passed(&self) -> bool {
+        self.has_passed.load(Ordering::SeqCst)
+    }
+
+    /// Works like [`check_deadline`] in any task.
+    pub(crate) fn check(&self, what: &'static str) -> Result<(), ClientError> {
+        if self.has_passed() { Err(timed_out(what, self.limit)) } else { Ok(()) }
+    }
 }
 
 /// The timeout of an application's call. The timeout is paused while file data is being transferred to or from the
@@ -69,7 +91,7 @@ pub async fn answer_within<T, U: Future<Output = ()>>(
     undo: impl FnOnce(T) -> U,
 ) {
     let (bound, has_timed_out) = (bound.into(), Arc::new(AtomicBool::new(false)));
-    let mut call = pin!(DEADLINE.scope((has_timed_out.clone(), bound.limit), call));
+    let mut call = pin!(DEADLINE.scope(Deadline { has_passed: has_timed_out.clone(), limit: bound.limit }, call));
     let late = match bound.wait(&mut call).await {
         Some(result) => answer(result).err(),
         None => {
@@ -129,12 +151,7 @@ fn poll_or_spawn(what: &'static str, mut task: BoxFuture<'static, ()>) -> bool {
 /// # Errors
 /// Returns `TimedOut` if the call has timed out for the application.
 pub fn check_deadline(what: &'static str) -> Result<(), ClientError> {
-    let waited = DEADLINE.try_with(|(has_timed_out, limit)| has_timed_out.load(Ordering::SeqCst).then_some(*limit));
-    match waited {
-        Ok(Some(limit)) => Err(timed_out(what, limit)),
-        // Either the call has not timed out, or it did not come from an application and has no deadline.
-        _ => Ok(()),
-    }
+    DEADLINE.try_with(|deadline| deadline.check(what)).unwrap_or(Ok(()))
 }
 
 /// Runs a call that changes nothing. When the timeout expires, the call is cancelled and releases its resources.

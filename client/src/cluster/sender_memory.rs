@@ -5,6 +5,8 @@ use async_trait::async_trait;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{Covered, Stamp, TakenFor};
 
+use super::ClientError;
+
 /// The cache of the client that sends a mutation. The client does not use a suspended entry until the response to the
 /// mutation has arrived.
 #[async_trait]
@@ -29,6 +31,11 @@ pub trait SenderMemory: Send + Sync + 'static {
     /// to finish. The mutation itself never waits for another client.
     fn is_write_back(&self) -> bool {
         false
+    }
+
+    /// Fails if the sender no longer wants the mutation. It is asked only while no attempt can take effect.
+    fn check_wanted(&self) -> Result<(), ClientError> {
+        Ok(())
     }
 
     /// Tells the sender the stamp of the mutation, before the mutation is first sent with it.

@@ -230,7 +230,7 @@ impl Session {
     }
 
     /// Performs a mutation, and retries until there is a definite response. While the mutation waits for another
-    /// client, it occupies no request slot.
+    /// client, it occupies no request slot, and its sender can abandon it.
     pub(super) async fn perform(
         &self,
         request: RequestId,
@@ -240,6 +240,10 @@ impl Session {
         let mut wake = self.wakes.subscribe(request);
         loop {
             let slot = self.slots.take(SlotClass::of(mutation, memory)).await;
+            if let Err(error) = memory.check_wanted() {
+                self.slots.unused(slot);
+                return Err(error);
+            }
             let result = self.settle(request, &slot, mutation, memory, &mut wake).await;
             let has_succeeded = |changed: &Option<Changed>| changed.as_ref().is_some_and(|it| it.result.is_ok());
             memory.is_settled(result.as_ref().ok().map(has_succeeded));

@@ -306,6 +306,7 @@ impl KernelWrites {
         write: &KernelWrite,
         data: Bytes,
     ) -> Result<(), ClientError> {
+        self.writer.follow_late_changes(file).await?;
         let (place, end) = (Place::new(write.offset, write.append), write.range(data.len()).end);
         let (size, is_size_certain, mark) = {
             let inner = file.lock();

@@ -106,7 +106,9 @@ impl Writer {
         target: (Place, Requires),
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
-        if self.shared.backend.is_fenced() {
+        // The writeback of a mapping must not wait, because a recall may be waiting for it.
+        let must_follow = !matches!(target.1, Requires::CurrentPages) && self.router.has_late_change(file.inode);
+        if must_follow || self.shared.backend.is_fenced() {
             return None;
         }
         let charge = self.reservation.try_charge(DirtyMap::cost(data.len()))?;
@@ -139,6 +141,7 @@ impl Writer {
         data: Bytes,
     ) -> Result<u32, ClientError> {
         let failures = file.lock().failures;
+        self.follow_late_changes(file).await?;
         let _call = Call::begin(&self.shared, file);
         let is_lone = is_unregistered(file) && file.lock().history.allows(data.len());
         if !is_lone && self.buffer_under_lease(caller, file, (place, Requires::Nothing), &data, true).await? {
@@ -154,6 +157,11 @@ impl Writer {
                 result => return result.map(|()| data.len() as u32),
             }
         }
+    }
+
+    /// Waits for changes that have timed out. They could still change the file's size, or undo a write.
+    pub(super) async fn follow_late_changes(&self, file: &FileState) -> Result<(), ClientError> {
+        self.router.wait_for_late_changes(file.inode).await
     }
 
     /// Buffers the modified pages of a mapping, and returns whether that was possible. It needs the exclusive lease,

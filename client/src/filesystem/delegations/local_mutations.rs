@@ -15,22 +15,21 @@ use crate::lease::{Circumstances, InUse, MutationScope};
 struct Unsettled;
 
 impl Delegations {
-    /// Performs a mutation locally if this client is allowed to. Returns `None` if the cluster must perform it.
-    #[boxed]
-    pub(crate) async fn perform_locally(
-        &self,
-        mutation: &Mutation,
-        expected: &[TakenFor],
-    ) -> Result<Option<MutationResult>, ClientError> {
-        let (is_on, is_full, newest) = {
+    /// Waits until the operation log has room for another operation.
+    pub(crate) async fn store_log_if_full(&self) -> Result<(), ClientError> {
+        let (is_full, newest) = {
             let log = self.log.lock();
-            (log.is_on(), log.is_full(), log.newest())
+            (log.is_on() && log.is_full(), log.newest())
         };
-        if !is_on {
-            return Ok(None);
-        }
-        if is_full {
-            self.store_log(newest).await?;
+        if is_full { self.store_log(newest).await } else { Ok(()) }
+    }
+
+    /// Performs a mutation locally if this client is allowed to. Returns `None` if the cluster must perform it. Call
+    /// [`Self::store_log_if_full`] first.
+    #[boxed]
+    pub(crate) async fn perform_locally(&self, mutation: &Mutation, expected: &[TakenFor]) -> Option<MutationResult> {
+        if !self.performs_mutations_locally() {
+            return None;
         }
         if matches!(mutation, Mutation::Create { .. }) {
             self.new_files().finish_if_many();
@@ -41,7 +40,7 @@ impl Delegations {
                 Err(Unsettled) => tokio::task::yield_now().await,
             }
         };
-        let Some((result, effects)) = made else { return Ok(None) };
+        let (result, effects) = made?;
         self.cache.update_open_files(&effects, None);
         // A reply with the attributes from before the mutation may still be on its way to the kernel. Invalidating the
         // attributes makes the kernel discard that reply.
@@ -50,7 +49,7 @@ impl Delegations {
         for inode in cached {
             kernel.invalidate_attributes(inode).await;
         }
-        Ok(Some(result))
+        Some(result)
     }
 
     fn try_perform_locally(

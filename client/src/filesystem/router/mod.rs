@@ -1,6 +1,7 @@
 //! Sends the queries and mutations of the other components. The router orders these requests relative to the operation
 //! log, requests leases, and caches the responses.
 
+mod late_changes;
 mod mutation_properties;
 mod room_requests;
 mod suspended_entries;
@@ -21,13 +22,14 @@ use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
-use self::mutation_properties::{AfterTimeout, Follows, MutationProperties, Shortcut, Visible, WritesBack};
+use self::late_changes::LateChanges;
+use self::mutation_properties::{Follows, MutationProperties, Shortcut, Visible, WritesBack};
 use self::room_requests::RoomRequests;
 use self::suspended_entries::{Before, SuspendedEntries};
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::shared::Shared;
-use crate::calls::detached_call::check_deadline;
+use crate::calls::detached_call::Deadline;
 use crate::calls::release_task::{forbid_in_release, is_release};
 use crate::cluster::slot_pool::SlotClass;
 use crate::cluster::{Changed, ClientError};
@@ -48,6 +50,7 @@ component! {
         delegations: Arc<Delegations>,
     } with {
         room_requests: Arc<RoomRequests> = Arc::default(),
+        late_changes: LateChanges = LateChanges::default(),
     }
 }
 
@@ -55,6 +58,16 @@ impl Router {
     /// Returns the calls that wait for the release of closed files.
     pub(super) fn room_requests(&self) -> Arc<RoomRequests> {
         self.room_requests.clone()
+    }
+
+    /// Returns whether a change of the inode has timed out and may still take effect.
+    pub(super) fn has_late_change(&self, inode: InodeId) -> bool {
+        self.late_changes.has_any(inode)
+    }
+
+    /// Waits until such changes have an outcome.
+    pub(super) async fn wait_for_late_changes(&self, inode: InodeId) -> Result<(), ClientError> {
+        self.late_changes.wait_for(inode, self.shared.settings.call_timeout).await
     }
 
     /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
@@ -69,6 +82,9 @@ impl Router {
                 | Query::Scan { .. }
                 | Query::LiesWithin { .. }
         );
+        if let Some(inode) = query.inode() {
+            self.wait_for_late_changes(inode).await?;
+        }
         loop {
             self.delegations.store_log_for(&query).await?;
             let in_flight = self.shared.leases.begin_query();
@@ -156,7 +172,7 @@ impl Router {
     ///
     /// This function waits for a definite outcome, however long that takes, and must be polled to completion
     /// ([`crate::calls::detached_call`]). While the mutation is in flight, the client does not use the cache entries
-    /// that the mutation affects. `TimedOut` means that the mutation was not sent.
+    /// that the mutation affects. In an open session, `TimedOut` means that the mutation takes no effect.
     ///
     /// `expected_dentries` are the directories that the mutation's file names refer to in the kernel's cache. If a name
     /// now refers to a different inode, the mutation changes nothing and fails with `Stale`. The kernel then looks up
@@ -189,15 +205,19 @@ impl Router {
         acquire: Pin<&mut (dyn Future<Output = bool> + Send)>,
     ) -> Result<MutationResult, ClientError> {
         let properties = MutationProperties::of(mutation);
-        if properties.after_timeout == AfterTimeout::Abandon {
-            check_deadline("change")?;
+        properties.after_timeout.check()?;
+        // These are the changes that an application has asked for. The others write back, or take or release resources.
+        let is_asked_for = matches!(properties.visible, Visible::AtOnce);
+        let deadline = Deadline::current().filter(|_| is_asked_for);
+        for inode in mutation.entries().map(|(parent, _)| parent).chain(mutation.inode()).filter(|_| is_asked_for) {
+            self.wait_for_late_changes(inode).await?;
         }
         if properties.shortcut == Shortcut::Local {
-            if let Some(result) = self.delegations.perform_locally(mutation, &expected_dentries).await? {
+            if let Some(result) = self.perform_locally(mutation, &expected_dentries).await? {
                 return Ok(result);
             }
             if acquire.await
-                && let Some(result) = self.delegations.perform_locally(mutation, &expected_dentries).await?
+                && let Some(result) = self.perform_locally(mutation, &expected_dentries).await?
             {
                 return Ok(result);
             }
@@ -224,13 +244,14 @@ impl Router {
             is_write_back,
             expected_dentries,
             write.clone(),
+            deadline.clone(),
         ));
         if SlotClass::of(mutation, &*suspended) == SlotClass::MayWait {
             forbid_in_release("an unreserved request slot");
         }
         self.delegations.mark_moved_as_seen(mutation, &suspended.inodes());
         suspended.invalidate_kernel(&suspended.inodes()).await;
-        let mut settling = None;
+        let (mut settling, mut _sent) = (None, None);
         let outcome = match (&suspended.inodes()[..], properties.shortcut) {
             (&[inode], Shortcut::Log(file))
                 if write.is_none()
@@ -241,7 +262,10 @@ impl Router {
                 self.delegations.send_with_log(inode, mutation.clone()).await
             }
             _ => match self.store_log_before(properties.follows).await {
-                Ok(()) => self.shared.backend.submit(request, mutation.clone(), suspended.clone()).await,
+                Ok(()) => {
+                    _sent = deadline.map(|deadline| self.late_changes.begin(suspended.inodes(), deadline));
+                    self.shared.backend.submit(request, mutation.clone(), suspended.clone()).await
+                }
                 Err(error) => Err(error),
             },
         };
@@ -273,6 +297,16 @@ impl Router {
             Box::pin(self.release_exclusive(request, directory)).await;
         }
         result
+    }
+
+    async fn perform_locally(
+        &self,
+        mutation: &Mutation,
+        expected_dentries: &[TakenFor],
+    ) -> Result<Option<MutationResult>, ClientError> {
+        self.delegations.store_log_if_full().await?;
+        MutationProperties::of(mutation).after_timeout.check()?;
+        Ok(self.delegations.perform_locally(mutation, expected_dentries).await)
     }
 
     fn has_exclusive_lease(&self, inode: InodeId) -> bool {
@@ -370,7 +404,7 @@ fn settle(
             cache.mutation_made(change, effects, NameEffect::of(mutation, result, before));
         }
         Ok(Changed { result: Err(_), .. }) => cache.mutation_refused(change),
-        // The session has ended or there is a bug, so the outcome is unknown.
+        // The call has timed out, the session has ended or there is a bug.
         Err(_) => cache.mutation_unknown(change),
     }
 }

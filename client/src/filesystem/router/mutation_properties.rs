@@ -3,6 +3,9 @@
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Mutation;
 
+use crate::calls::detached_call::check_deadline;
+use crate::cluster::ClientError;
+
 /// The routing properties of one kind of mutation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MutationProperties {
@@ -72,6 +75,13 @@ pub(super) enum AfterTimeout {
     Abandon,
     /// The mutation is still sent, because it stores the application's earlier changes or releases a resource.
     Send,
+}
+
+impl AfterTimeout {
+    /// Fails if the mutation must not begin any more.
+    pub(super) fn check(self) -> Result<(), ClientError> {
+        if self == Self::Abandon { check_deadline("change") } else { Ok(()) }
+    }
 }
 
 impl MutationProperties {

@@ -11,6 +11,7 @@ use cairn_proto::protocol::metadata::{Covered, Mutation, OpenMode, Query, QueryR
 use parking_lot::Mutex;
 
 use crate::backend::Backend;
+use crate::calls::detached_call::Deadline;
 use crate::calls::on_behalf_of::user;
 use crate::cluster::{Changed, ClientError, LeaseTime, SenderMemory};
 use crate::filesystem::shared::Shared;
@@ -36,6 +37,8 @@ pub(super) struct SuspendedEntries {
     user: Option<u32>,
     /// The write of an application that the mutation commits.
     write: Option<WatchedWrite>,
+    /// The mutation is not sent again after this.
+    deadline: Option<Deadline>,
     inner: Mutex<Inner>,
 }
 
@@ -59,6 +62,7 @@ impl SuspendedEntries {
         is_write_back: bool,
         expected_dentries: Vec<TakenFor>,
         write: Option<WatchedWrite>,
+        deadline: Option<Deadline>,
     ) -> Self {
         let (Shared { leases, files, .. }, kernel) = (shared, shared.kernel());
         let (change, inodes) = {
@@ -75,6 +79,7 @@ impl SuspendedEntries {
             is_visible_at_once,
             is_write_back,
             write,
+            deadline,
             removes: matches!(
                 mutation,
                 Mutation::Unlink { .. } | Mutation::Rename { .. } | Mutation::Publish(_) | Mutation::RemoveIf { .. }
@@ -157,6 +162,10 @@ impl SenderMemory for SuspendedEntries {
 
     fn is_write_back(&self) -> bool {
         self.is_write_back
+    }
+
+    fn check_wanted(&self) -> Result<(), ClientError> {
+        self.deadline.as_ref().map_or(Ok(()), |deadline| deadline.check("change"))
     }
 
     fn is_stamped(&self, stamp: Stamp) {

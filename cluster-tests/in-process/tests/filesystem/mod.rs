@@ -42,6 +42,7 @@ mod small_files;
 mod streaming_writers;
 mod succession;
 mod sync_after_burst;
+mod timed_out_changes;
 mod turns;
 mod two_mounts;
 mod unleased_pages;

@@ -106,6 +106,17 @@ pub async fn answer_within<T, U: Future<Output = ()>>(
     }
 }
 
+/// Runs a call to completion under a new timeout, which replaces that of the current call for [`check_deadline`].
+pub(crate) async fn with_new_deadline<T>(bound: Bound, call: impl Future<Output = T>) -> T {
+    let deadline = Deadline { has_passed: Arc::default(), limit: bound.limit };
+    let mut call = pin!(DEADLINE.scope(deadline.clone(), call));
+    if let Some(result) = bound.wait(&mut call).await {
+        return result;
+    }
+    deadline.has_passed.store(true, Ordering::SeqCst);
+    call.await
+}
+
 /// Like [`answer_within`], but returns the result to the caller. The call continues even if the returned future is
 /// dropped.
 pub async fn run_detached<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(

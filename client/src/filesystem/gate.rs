@@ -81,8 +81,17 @@ component! {
 }
 
 impl Gate {
-    /// Fails with `Stale` for a stale handle, and otherwise with the error of the loss that is in the way.
+    /// Fails with `Stale` for a stale handle, and otherwise with the error of the loss that is in the way. A request
+    /// that uses a file first waits for its late pages, which may yet become such a loss.
     pub async fn admit(&self, access: &Access) -> Result<(), ClientError> {
+        let used = match access.need {
+            Need::Handle(number) => Some(self.handles.handle(number)?.file().inode),
+            Need::Change(inode) | Need::Data(inode, _) | Need::Emptying(inode, _) => Some(inode),
+            Need::Nothing | Need::Lock(_) | Need::Trees(_) => None,
+        };
+        if let Some(inode) = used {
+            self.shared.wait_for_late_pages(inode).await?;
+        }
         self.check(access)?;
         match &access.need {
             Need::Trees(entries) if !self.shared.files.losses.barriers.is_empty() => {

@@ -154,6 +154,7 @@ impl Handles {
             // After a create request, Linux assumes that the file is new and does not truncate it. The client must
             // therefore truncate the existing file itself.
             let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
+            self.shared.wait_for_late_pages(shown.inode).await?;
             shown = self.updates.set_attributes(caller, shown.inode, changes).await?;
         }
         Ok((shown, self.add_handle(caller.user(), reference, options, None)?.0))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
+use cairn_runtime::boxed;
 use tokio::sync::RwLockReadGuard;
 
 use super::Caller;
@@ -13,16 +14,22 @@ use super::cache::MetadataCache;
 use super::cache::pages::{InProgress, Overwrite};
 use super::gate::Gate;
 use super::handles::Handles;
+use super::late_changes::{Change, Late};
 use super::mapped_pages::MappedPages;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use super::writes::{Place, Requires, Writer};
+use crate::calls::detached_call::{Deadline, with_new_deadline};
 use crate::calls::on_behalf_of::UNKNOWN_ID;
 use crate::cluster::ClientError;
 use crate::handover::WatchedWrite;
 use crate::loss_reports::Loss;
 use crate::open_files::page_origins::WHOLE_FILE;
 use crate::open_files::{FileHandle, FileState, is_loss};
+
+/// How many attempts the writeback of a mapping gets if each times out. The wait for a session uses up none.
+const WRITEBACK_ATTEMPTS: u32 = 3;
+const CHANGED_ELSEWHERE: &str = "another client may have changed the bytes that were stored through a memory mapping";
 
 /// A WRITE, as the kernel describes it.
 #[derive(Clone, Copy, Debug)]
@@ -102,6 +109,15 @@ impl Drop for DelayedWrite {
     fn drop(&mut self) {
         self.file.lock().races.end_write(self.offset);
     }
+}
+
+/// The writeback of a mapping, which goes on after its timeout. The client then has the only copy of the stores.
+pub struct HeldPages {
+    /// This is `None` if the writeback had no deadline, or was late before the client could protect its origin.
+    change: Option<Change>,
+    /// The writebacks that may contain older versions of the pages.
+    earlier: Late,
+    attempts: u32,
 }
 
 component! {
@@ -184,8 +200,45 @@ impl KernelWrites {
 
     /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
     pub async fn write_for_kernel(&self, caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32, ClientError> {
+        match self.attempt(caller, write, &data).await {
+            Err(error) => self.rejected(&write, data, error).await,
+            written => written,
+        }
+    }
+
+    /// Records the writeback of a mapping, before it first waits.
+    pub fn hold_pages(&self, inode: InodeId) -> HeldPages {
+        let (writebacks, deadline) = (&self.shared.writebacks, Deadline::current().filter(|it| !it.has_passed()));
+        let earlier = writebacks.of(inode);
+        HeldPages { change: deadline.map(|deadline| writebacks.begin(vec![inode], deadline)), earlier, attempts: 0 }
+    }
+
+    /// Works like [`Self::write_for_kernel`] for held pages, as if the kernel had sent them now. Returns `None` if the
+    /// caller must repeat this.
+    pub async fn write_held_pages(
+        &self,
+        held: &mut HeldPages,
+        caller: Caller,
+        write: KernelWrite,
+        data: Bytes,
+    ) -> Option<Result<u32, ClientError>> {
+        // The `Filesystem` of another session may have forgotten the origin, so the first deadline must still apply.
+        if !held.change.as_ref().is_some_and(|change| change.is_among(&self.shared.writebacks)) {
+            return Some(self.write_for_kernel(caller, write, data).await);
+        }
+        held.earlier.ended().await;
+        held.attempts += 1;
+        match with_new_deadline(self.shared.bound(), self.attempt(caller, write, &data)).await {
+            Err(ClientError::TimedOut { .. }) if held.attempts < WRITEBACK_ATTEMPTS => None,
+            Err(error) => Some(self.rejected(&write, data, error).await),
+            written => Some(written),
+        }
+    }
+
+    #[boxed]
+    async fn attempt(&self, caller: Caller, write: KernelWrite, data: &Bytes) -> Result<u32, ClientError> {
         if self.has_inherited_pages(&write) {
-            return self.rejected(&write, data, self.shared.session_is_over()).await;
+            return Err(self.shared.session_is_over());
         }
         if WatchedWrite::is_done() {
             // A predecessor has performed the write. The recovery has stored it or has recorded its loss.
@@ -213,10 +266,7 @@ impl KernelWrites {
         }
         drop(waiting);
         self.cache.pages().drop_pages_after_write(write.inode).await;
-        match written {
-            Err(error) => self.rejected(&write, data, error).await,
-            written => written,
-        }
+        written
     }
 
     /// Returns the reply to a WRITE that has failed.
@@ -231,7 +281,7 @@ impl KernelWrites {
         let (length, data) = (data.len() as u32, vec![(write.offset, data)]);
         let Ok(handle) = self.handles.handle(write.handle) else {
             // The handle has become stale with its lock, or with its file.
-            self.save_pages(write.inode, None, data).await;
+            self.save_pages(CHANGED_ELSEWHERE, write.inode, None, data).await;
             return Err(error);
         };
         self.report_mapping(&handle, data, &error).await;
@@ -239,7 +289,7 @@ impl KernelWrites {
         if self.shared.backend.is_fenced() { Err(error) } else { Ok(length) }
     }
 
-    /// Records that modified pages of a mapping are not stored, and saves them if another client may be the reason.
+    /// Records that modified pages of a mapping are not stored, and saves them after a conflict or a timeout.
     async fn report_mapping(&self, handle: &FileHandle, data: Vec<(u64, Bytes)>, error: &ClientError) {
         let file = handle.file();
         tracing::warn!(inode = %file.inode, %error, "cannot store the changes that were made through a memory mapping");
@@ -248,13 +298,15 @@ impl KernelWrites {
         file.lock().changed_by(handle.user());
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
-        if matches!(error, ClientError::Fs(FsError::Conflict) | ClientError::SessionFenced { .. }) {
-            self.save_pages(file.inode, handle.user(), data).await;
-        }
+        let reason = match error {
+            ClientError::Fs(FsError::Conflict) | ClientError::SessionFenced { .. } => CHANGED_ELSEWHERE,
+            ClientError::TimedOut { .. } => "the cluster did not take the stores into a memory mapping in time",
+            _ => return,
+        };
+        self.save_pages(reason, file.inode, handle.user(), data).await;
     }
 
-    async fn save_pages(&self, inode: InodeId, owner: Option<u32>, data: Vec<(u64, Bytes)>) {
-        let reason = "another client may have changed the bytes that were stored through a memory mapping";
+    async fn save_pages(&self, reason: &str, inode: InodeId, owner: Option<u32>, data: Vec<(u64, Bytes)>) {
         self.shared.report_losses(reason.to_owned(), vec![Loss::File { inode, owner, data }]).await;
     }
 

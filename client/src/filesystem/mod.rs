@@ -21,6 +21,7 @@ pub mod handles;
 mod handover;
 mod idle_caches;
 pub mod kernel_writes;
+mod late_changes;
 pub mod locations;
 pub mod locks;
 pub mod lookups;
@@ -69,7 +70,7 @@ use self::gate::{Access, Gate};
 use self::handles::Handles;
 use self::handover::suspension::{self, Suspension};
 use self::idle_caches::Resting;
-use self::kernel_writes::{DelayedWrite, KernelWrite, KernelWrites};
+use self::kernel_writes::{DelayedWrite, HeldPages, KernelWrite, KernelWrites};
 use self::locations::{Location, Locations};
 use self::locks::owners::LockOrigin;
 use self::locks::{Locked, LockingHandle, Locks};
@@ -586,5 +587,8 @@ forward! { kernel_writes: KernelWrites {
     fn try_write_for_kernel(caller: Caller, write: &KernelWrite, data: &[u8]) -> Option<Result<u32>>;
     fn delay_write(write: &KernelWrite, data: &Bytes) -> Option<DelayedWrite>;
     fn delay_keeps_stale_pages(inode: InodeId) -> bool;
+    fn hold_pages(inode: InodeId) -> HeldPages;
     async fn write_for_kernel(caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32>;
+    async fn write_held_pages(held: &mut HeldPages, caller: Caller, write: KernelWrite, data: Bytes)
+        -> Option<Result<u32>>;
 }}

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_proto::ids::InodeId;
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use super::late_changes::LateChanges;
 use crate::backend::Backend;
 use crate::calls::detached_call::{Bound, check_deadline};
 use crate::cluster::ClientError;
@@ -32,6 +34,8 @@ pub(super) struct Shared {
     pub(super) unlocks: RecentUnlocks,
     pub(super) unsaved: Unsaved,
     pub(super) journal: JournalLink,
+    /// The writebacks of mappings that wait. Once one is late, the kernel regards its pages as clean.
+    pub(super) writebacks: Arc<LateChanges>,
     /// Whether a handover or a recovery is in progress, so that the kernel cannot be notified. Recalls and idle
     /// leases wait.
     pub(super) paused: watch::Sender<bool>,
@@ -53,6 +57,7 @@ impl Shared {
             leases,
             locks: Arc::new(LockTable::new(journal.clone())),
             journal,
+            writebacks: Arc::default(),
             paused: watch::Sender::new(is_paused),
             kernel: RwLock::new(Arc::new(NoKernel)),
         })
@@ -71,6 +76,17 @@ impl Shared {
     /// Returns the timeout for an application's call.
     pub(super) fn bound(&self) -> Bound {
         Bound::new(self.settings.call_timeout, self.backend.transport())
+    }
+
+    /// Waits for the writebacks of a file's mappings that have timed out.
+    pub(super) async fn wait_for_late_pages(&self, inode: InodeId) -> Result<(), ClientError> {
+        self.writebacks.wait_for(inode, self.settings.call_timeout).await
+    }
+
+    /// Waits for the writebacks that must precede an unlock of a file, however long they take.
+    pub(super) async fn await_writebacks(&self, inode: InodeId) {
+        self.kernel().await_writebacks().await;
+        self.writebacks.of(inode).ended().await;
     }
 
     /// Waits before a new change is sent again after a `Conflict`. The cluster cannot tell such a change from one that

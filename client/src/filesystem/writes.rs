@@ -106,8 +106,9 @@ impl Writer {
         target: (Place, Requires),
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
-        // The writeback of a mapping must not wait, because a recall may be waiting for it.
-        let must_follow = !matches!(target.1, Requires::CurrentPages) && self.router.has_late_change(file.inode);
+        // The writeback of a mapping waits only for other writebacks, because a recall may be waiting for it.
+        let must_follow = self.shared.writebacks.has_any(file.inode)
+            || (!matches!(target.1, Requires::CurrentPages) && self.router.has_late_change(file.inode));
         if must_follow || self.shared.backend.is_fenced() {
             return None;
         }
@@ -161,6 +162,7 @@ impl Writer {
 
     /// Waits for changes that have timed out. They could still change the file's size, or undo a write.
     pub(super) async fn follow_late_changes(&self, file: &FileState) -> Result<(), ClientError> {
+        self.shared.wait_for_late_pages(file.inode).await?;
         self.router.wait_for_late_changes(file.inode).await
     }
 

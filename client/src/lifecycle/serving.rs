@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::limits::SHARED_LEASE;
 use cairn_proto::protocol::load::LoadSource;
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::cluster::{ClientError, Measured};
 use crate::filesystem::gate::Access;
+use crate::filesystem::kernel_writes::KernelWrite;
 use crate::filesystem::shutdown::{STORE_TIMEOUT, Unstored};
 use crate::filesystem::writeback::SyncScope;
 use crate::filesystem::{Caller, Filesystem};
@@ -103,6 +105,16 @@ impl Serving {
     /// Returns when a call is waiting for a new session.
     pub(crate) async fn until_wanted(&self) {
         self.wanted.notified().await;
+    }
+
+    /// Stores the writeback of a mapping. No application can repeat it, so it outlasts an outage of the cluster.
+    pub async fn write_back(&self, caller: Caller, write: KernelWrite, pages: Bytes) -> Result<u32, ClientError> {
+        let mut held = self.core().hold_pages(write.inode);
+        loop {
+            if let Some(result) = self.ready().await?.write_held_pages(&mut held, caller, write, pages.clone()).await {
+                return result;
+            }
+        }
     }
 
     /// Implements fsync(2) or fdatasync(2) like [`Filesystem::sync_with_scope`]. If the session ends during the call,

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, is_alive, program, run, said, wait_for, wait_until};
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnMount, Shape, SharedMapping, is_alive, program, run, said, wait_for, wait_until,
+};
 
 /// The call timeout of the mount under test, and what a busy machine may add. A call that waits twice exceeds their sum.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -102,7 +104,24 @@ fn calls_time_out_unmount_returns_and_work_goes_on() {
     cluster.wait_healthy();
 }
 
-/// The test above shortens the timeout with this flag; its default is the one that the guarantees state.
+#[test]
+fn stores_into_a_mapping_outlast_the_timeout_of_their_writeback() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let own = OwnMount::with_call_timeout(&cluster, "short", CALL_TIMEOUT);
+    let (path, other) = (own.point().join("file"), cluster.mount(1).join("file"));
+    fs::write(&path, b"before").expect("write");
+    let file = File::options().read(true).write(true).open(path).expect("open");
+    let mut mapping = SharedMapping::of(&file, 6).expect("mmap");
+    mapping.bytes_mut().copy_from_slice(b"stored");
+    let frozen = cluster.freeze("meta1");
+    std::thread::sleep(LEASES_OVER);
+    assert_eq!(mapping.sync().expect_err("there is no quorum").raw_os_error(), Some(libc::ETIMEDOUT));
+    drop(frozen);
+    file.sync_all().expect("nothing is lost");
+    assert_eq!((&*mapping.bytes_mut(), &*fs::read(other).expect("read")), (&b"stored"[..], &b"stored"[..]));
+}
+
+/// The tests above shorten the timeout with this flag; its default is the one that the guarantees state.
 #[test]
 fn calls_time_out_after_30_seconds_by_default() {
     let (_, help) = said(Command::new(program("cairn-mount")).arg("--help"));

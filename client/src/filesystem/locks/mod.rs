@@ -278,7 +278,7 @@ impl Locks {
             let replaced = owned.held_within(lock.range);
             let is_downgrade = !lock.write && replaced.iter().any(|span| span.write);
             if is_downgrade {
-                self.shared.kernel().await_writebacks().await;
+                self.shared.await_writebacks(lock.inode).await;
             }
             // The conversion of a `flock` lock releases the old lock if it is refused.
             let is_conversion =
@@ -418,7 +418,7 @@ impl Locks {
             return Ok(());
         }
         // The next holder must see what the application has stored into a mapping that it has since removed.
-        self.shared.kernel().await_writebacks().await;
+        self.shared.await_writebacks(inode).await;
         let file = self.shared.files.get(inode);
         let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
         self.unlock_owned(request, &owned, inode, owner, range).await

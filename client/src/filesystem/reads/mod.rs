@@ -243,7 +243,8 @@ impl Reader {
 
     fn try_read_handle(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<(Bytes, PageMark)> {
         let file = handle.file();
-        self.cache.try_attributes(file.inode).filter(|_| !self.is_in_doubt(file))?;
+        let must_wait = || self.is_in_doubt(file) || self.shared.writebacks.has_any(file.inode);
+        self.cache.try_attributes(file.inode).filter(|_| !must_wait())?;
         let view = view(file, offset, u64::from(length));
         let mut stored = Bytes::new();
         if let Some(range) = view.stored_range(offset) {

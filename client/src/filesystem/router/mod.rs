@@ -1,7 +1,6 @@
 //! Sends the queries and mutations of the other components. The router orders these requests relative to the operation
 //! log, requests leases, and caches the responses.
 
-mod late_changes;
 mod mutation_properties;
 mod room_requests;
 mod suspended_entries;
@@ -22,12 +21,12 @@ use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
-use self::late_changes::LateChanges;
 use self::mutation_properties::{Follows, MutationProperties, Shortcut, Visible, WritesBack};
 use self::room_requests::RoomRequests;
 use self::suspended_entries::{Before, SuspendedEntries};
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
+use super::late_changes::LateChanges;
 use super::shared::Shared;
 use crate::calls::detached_call::Deadline;
 use crate::calls::release_task::{forbid_in_release, is_release};
@@ -50,7 +49,7 @@ component! {
         delegations: Arc<Delegations>,
     } with {
         room_requests: Arc<RoomRequests> = Arc::default(),
-        late_changes: LateChanges = LateChanges::default(),
+        late_changes: Arc<LateChanges> = Arc::default(),
     }
 }
 

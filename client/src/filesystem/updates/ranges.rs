@@ -110,6 +110,7 @@ impl Updates {
         to.check_intact()?;
         self.is_read_by_copy(source).await;
         let (source, file) = (source.file(), to.file());
+        self.shared.wait_for_late_pages(source.inode).await?;
         self.writeback.flush_file(caller.request, source).await?;
         let (source, inode, clear_suid_sgid) = (source.inode, file.inode, !caller.keeps_suid_sgid);
         let mutation = typed!(Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid });

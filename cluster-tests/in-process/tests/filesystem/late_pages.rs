@@ -21,20 +21,20 @@ use tokio::time::{Instant, sleep};
 use super::handover_support::{REQUEST, RecordingKernel, SECOND, mapped_write};
 
 /// A file that one client has mapped without the exclusive lease, and that another client has open.
-struct Mapped {
-    cluster: Arc<MemoryCluster>,
-    mount: Mount,
-    client: Arc<Filesystem>,
-    kernel: Arc<RecordingKernel>,
-    inode: InodeId,
-    handle: u64,
+pub(super) struct Mapped {
+    pub(super) cluster: Arc<MemoryCluster>,
+    pub(super) mount: Mount,
+    pub(super) client: Arc<Filesystem>,
+    pub(super) kernel: Arc<RecordingKernel>,
+    pub(super) inode: InodeId,
+    pub(super) handle: u64,
     other: Arc<Filesystem>,
     theirs: u64,
 }
 
 impl Mapped {
     /// The file begins with eight dots. It is stored inline if it is short, and in a block otherwise.
-    async fn new(length: usize) -> Self {
+    pub(super) async fn new(length: usize) -> Self {
         let cluster = MemoryCluster::start().await;
         let (mount, other) = (mount(&cluster).await, mount(&cluster).await.filesystem);
         let client = mount.filesystem.clone();
@@ -80,12 +80,12 @@ impl Mapped {
         KernelWrite { offset, past_pages: true, stores_mapping: false, ..mapped_write(self.inode, self.handle) }
     }
 
-    async fn other_writes(&self, offset: u64, text: &str) {
+    pub(super) async fn other_writes(&self, offset: u64, text: &str) {
         write(&self.other, self.theirs, offset, text.as_bytes()).await;
         sync(&self.other, self.theirs).await.expect("fsync");
     }
 
-    async fn stored(&self) -> String {
+    pub(super) async fn stored(&self) -> String {
         String::from_utf8_lossy(&read(&self.other, self.theirs).await).chars().take(8).collect()
     }
 }

@@ -43,6 +43,7 @@ mod streaming_writers;
 mod succession;
 mod sync_after_burst;
 mod timed_out_changes;
+mod timed_out_pages;
 mod turns;
 mod two_mounts;
 mod unleased_pages;

@@ -21,7 +21,7 @@ const MOMENT: Duration = Duration::from_millis(50);
 /// Longer than any lease or retry.
 const LONG: Duration = Duration::from_secs(60);
 
-async fn time_out<T: Send + 'static>(call: impl Future<Output = Result<T, ClientError>> + Send + 'static) {
+pub(super) async fn time_out<T: Send + 'static>(call: impl Future<Output = Result<T, ClientError>> + Send + 'static) {
     let result = run_detached(MOMENT, "test", call, keep).await;
     assert!(matches!(result, Err(ClientError::TimedOut { .. })));
 }

@@ -293,13 +293,15 @@ impl fuser::Filesystem for FuseAdapter {
         let writeback = write.stores_mapping.then(|| self.kernel.releases.begin(Background::Writeback(write.inode)));
         let work = async move {
             let _pending = (change, page_lock, writeback);
-            let (filesystem, inode, stores_mapping) = (serving.ready().await?, write.inode, write.stores_mapping);
+            if write.stores_mapping {
+                let writing = serving.write_back(caller, write, data);
+                return futures::future::join(writing, async move { drop(delayed) }).await.0;
+            }
+            let (filesystem, inode) = (serving.ready().await?, write.inode);
             // The write records its bytes for READs before its first wait, so there is no gap between the two records.
             let writing = filesystem.write_for_kernel(caller, write, data);
             let written = futures::future::join(writing, async move { drop(delayed) }).await.0?;
-            if !stores_mapping {
-                filesystem.clear_setgid_after_change(caller, inode, groups_of(task)).await?;
-            }
+            filesystem.clear_setgid_after_change(caller, inode, groups_of(task)).await?;
             Ok(written)
         };
         self.run("write", caller.request, WatchedWrite::during(watched, work), reply);

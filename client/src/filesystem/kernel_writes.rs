@@ -111,7 +111,7 @@ impl Drop for DelayedWrite {
     }
 }
 
-/// The writeback of a mapping, which goes on after its timeout. The client then has the only copy of the stores.
+/// The writeback of a mapping, which continues after its timeout. The client then has the only copy of the stores.
 pub struct HeldPages {
     /// This is `None` if the writeback had no deadline, or was late before the client could protect its origin.
     change: Option<Change>,

@@ -5,6 +5,7 @@ import os
 import time
 import zlib
 from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
 
 from botocore.exceptions import ClientError
 from support import (
@@ -38,6 +39,11 @@ class UploadTest(BucketTest):
             ],
         }
 
+    def copy(self, upload, number, first, last):
+        source = {"CopySource": self.at("source"), "CopySourceRange": f"bytes={first}-{last}"}
+        result = S3.upload_part_copy(**upload, PartNumber=number, **source)
+        return {"PartNumber": number, "ETag": result["CopyPartResult"]["ETag"]}
+
     def complete(self, upload, parts, s3=S3, **more):
         return s3.complete_multipart_upload(
             **upload, MultipartUpload={"Parts": parts}, **more
@@ -54,14 +60,46 @@ class UploadTest(BucketTest):
         ]
 
 
+class Transferred(NamedTuple):
+    sent: float
+    read: float
+
+
 def transferred():
-    return counter("CHUNK", "cairn_chunk_puts_total"), counter(
-        "CHUNK", "cairn_chunk_gets_total"
-    )
+    """Returns the block bytes of both gateways. The chunk server counts the mount too, and misses local reads."""
+    names = ("cairn_mount_put_bytes_total", "cairn_mount_get_bytes_total")
+    return Transferred(*(counter("FIRST", name) + counter("SECOND", name) for name in names))
+
+
+class Transfers(UploadTest):
+    """This test needs gateways that have read nothing yet, because their read-ahead outlasts a request."""
+
+    def test_completions_and_copies_neither_send_nor_read_blocks(self):
+        uploaded, pieces = self.start("uploaded"), [FIRST + b"odd", FIRST[::-1], b"end"]
+        parts = [self.add(uploaded, *part) for part in zip((1, 2, 3), pieces, (S3, SECOND, S3))]
+        data = os.urandom(5 * MIB + 100)
+        with open(self.directory / "source", "wb", buffering=0) as file:
+            # The second fsync stores its bytes inline. The mount rewrites them as a block when the copy begins.
+            for piece in (data[:-100], data[-100:]):
+                file.write(piece)
+                os.fsync(file.fileno())
+        before = transferred()
+        self.assertGreater(before.sent, 10 * MIB)
+
+        self.complete(uploaded, parts, SECOND)
+        S3.copy_object(**self.at("copy"), CopySource=self.at("uploaded"))
+        ranges = self.start("ranges")
+        self.refused("InvalidRange", self.copy, ranges, 1, 0, len(data))
+        self.complete(ranges, [self.copy(ranges, 1, 3, len(data) - 1), self.copy(ranges, 2, 1, 9000)])
+        self.assertEqual(transferred(), before)
+
+        self.assertTrue(self.get("ranges") == data[3:] + data[1:9001])
+        self.assertTrue(self.get("copy", SECOND) == b"".join(pieces))
+        self.assertGreater(transferred().read, 10 * MIB)
 
 
 class Uploads(UploadTest):
-    def test_any_gateway_continues_an_upload_and_completes_it_without_a_transfer(self):
+    def test_any_gateway_continues_and_completes_an_upload(self):
         upload, pieces = (
             self.start("d/k", Metadata={"a": "1"}, Tagging="t=1"),
             [FIRST + b"odd", FIRST[::-1], b"end"],
@@ -80,10 +118,8 @@ class Uploads(UploadTest):
             [[1, 7, 8], [10_000]],
         )
         self.assertEqual(self.keys(), [])
-        before = transferred()
         etag = self.complete(upload, parts, SECOND)["ETag"]
         S3.copy_object(**self.at("copy"), CopySource=self.at("d/k"))
-        self.assertEqual(transferred(), before)
         self.assertEqual(
             etag,
             f'"{hashlib.md5(b"".join(hashlib.md5(piece).digest() for piece in pieces)).hexdigest()}-3"',
@@ -195,28 +231,12 @@ class Uploads(UploadTest):
         with open(self.directory / "source", "wb") as file:
             file.write(data)
             os.fsync(file.fileno())
-
-        def copy(upload, number, first, last):
-            range_ = {
-                "CopySource": self.at("source"),
-                "CopySourceRange": f"bytes={first}-{last}",
-            }
-            return {
-                "PartNumber": number,
-                "ETag": S3.upload_part_copy(**upload, PartNumber=number, **range_)[
-                    "CopyPartResult"
-                ]["ETag"],
-            }
-
-        before, upload = transferred(), self.start()
-        self.refused("InvalidRange", copy, upload, 1, 0, len(data))
-        self.complete(
-            upload, [copy(upload, 1, 3, len(data) - 1), copy(upload, 2, 1, 9000)]
-        )
-        self.assertEqual(transferred(), before)
+        upload = self.start()
+        self.refused("InvalidRange", self.copy, upload, 1, 0, len(data))
+        self.complete(upload, [self.copy(upload, 1, 3, len(data) - 1), self.copy(upload, 2, 1, 9000)])
         self.assertEqual(self.get("k"), data[3:] + data[1:9001])
         upload = self.start(ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT")
-        result = self.complete(upload, [copy(upload, 1, 5, 7)])
+        result = self.complete(upload, [self.copy(upload, 1, 5, 7)])
         self.assertEqual(
             result["ChecksumCRC32"], encoded(zlib.crc32(data[5:8]).to_bytes(4, "big"))
         )

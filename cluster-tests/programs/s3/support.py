@@ -61,7 +61,7 @@ def encoded(digest):
 
 
 def counter(server, name, label=""):
-    """Returns the sum of a metric of the metadata server ("META") or the chunk server ("CHUNK")."""
+    """Returns the sum of a metric of a server ("META" or "CHUNK") or a gateway ("FIRST" or "SECOND")."""
     lines = send("GET", f"http://{os.environ[server + '_METRICS']}/metrics").data.decode().splitlines()
     return sum(float(line.split()[-1]) for line in lines if line.startswith(name) and label in line)
 

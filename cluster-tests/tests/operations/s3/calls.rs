@@ -14,7 +14,7 @@ fn objects_and_buckets_behave_as_documented() {
 fn multipart_uploads_and_copies_move_no_bytes() {
     let gateways = Gateways::start();
     gateways.cluster.switch_defragmentation_off();
-    pass(&mut gateways.python("multipart.Uploads"));
+    pass(gateways.python("multipart.Transfers").arg("multipart.Uploads"));
 }
 
 #[test]

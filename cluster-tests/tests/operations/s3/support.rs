@@ -47,6 +47,8 @@ impl Gateways {
             ("SECOND_PID", &self.second.pid().to_string()),
             ("META_METRICS", &cluster.metrics_address("meta1").to_string()),
             ("CHUNK_METRICS", &cluster.metrics_address("chunk1").to_string()),
+            ("FIRST_METRICS", &self.first.metrics.to_string()),
+            ("SECOND_METRICS", &self.second.metrics.to_string()),
         ]);
         command
             .env("TLS_AUTHORITY", &self.tls.authority)

@@ -122,14 +122,16 @@ fn waiting_blocks_are_coded_early_on_a_disk_that_runs_short_unless_their_shards_
     let (cluster, mount) = start(3);
     let waiting = || cluster.json(&["class", "list"])["directories"][0]["waiting_bytes"].as_u64();
     write_random(mount.join("plain/random"), 2, 0);
-    write_synced(mount.join("plain/text"), vec![b'x'; 2 * MIB]);
+    // The halves differ, because a flush may store them as two blocks, and equal blocks count once.
+    let text = [vec![b'x'; MIB], vec![b'y'; MIB]].concat();
+    write_synced(mount.join("plain/text"), &text);
     cluster.administer(&["class", "set", "--wait", "/coded", "2+1", "--after", "1w"]);
     rename(&mount, "plain", "coded/plain");
     until("the queue", || waiting() == Some(4 << 20));
     crowd(&cluster, "chunk1", 24);
     until("the early conversion", || waiting() == Some(0));
     until_stored(&cluster, 3.0, 3.2);
-    assert!(fs::read(cluster.add_mount().join("coded/plain/text")).expect("read") == vec![b'x'; 2 * MIB]);
+    assert!(fs::read(cluster.add_mount().join("coded/plain/text")).expect("read") == text);
 }
 
 #[test]

@@ -41,7 +41,8 @@ for name, kind in [('blocks/1', socket.SOCK_SEQPACKET), ('requests/2', socket.SO
 /// Files, and what is in them: of one group, of several, and of several blocks.
 fn written(cluster: &DevCluster) -> Vec<(String, Vec<u8>)> {
     let mut rng = Seed::new("local files").rng(0);
-    let files = [4_096, 300_001, (9 << 20) + 5].into_iter().enumerate().map(|(number, length)| {
+    // An fsync could store a shorter end of the last file inline, and its block would be written later.
+    let files = [4_096, 300_001, (9 << 20) + 20_005].into_iter().enumerate().map(|(number, length)| {
         let (name, mut bytes) = (format!("file{number}"), vec![0; length]);
         rng.fill_bytes(&mut bytes);
         let path = cluster.mount(1).join(&name);

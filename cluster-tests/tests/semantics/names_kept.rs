@@ -4,8 +4,9 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Running, Shape, size};
+use cairn_cluster_tests::harness::{DevCluster, Running, Shape, size, wait_until};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Something that is mounted for the test, and is not afterwards.
@@ -62,6 +63,9 @@ fn what_lies_on_a_name_stays_while_others_change() {
     let overlay = Mounted::new("overlay", cluster.outside().join("container"), &layers);
     let inside = Mounted::new("proc", here.join("root/proc"), "");
     let running = Running::start(Command::new(here.join("program")).arg("1000").stdin(Stdio::null()));
+    // `spawn` can return while the process still shows the executable of this test.
+    let name = || fs::read_to_string(format!("/proc/{}/comm", running.pid())).expect("it runs");
+    wait_until("the start of the program", Duration::from_secs(60), || name() == "program\n");
     let open = File::open(here.join("image/file")).expect("open");
     let path_of_open = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&open));
 

@@ -141,7 +141,9 @@ fn is_forcing_option(argument: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
+    use std::io::Read;
+    use std::os::unix::process::CommandExt;
+    use std::process::{Command, Stdio};
 
     use super::*;
 
@@ -158,11 +160,15 @@ mod tests {
             Ok(7)
         };
         assert_eq!(bounded_for_unmount(std::process::id(), "x", late()).await, Ok(7));
-        // The kernel names a process after its executable file.
+        // The kernel names a process after the path that it executes.
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("umount");
-        std::fs::copy("/bin/sleep", &program).unwrap();
-        let mut umount = Command::new(&program).arg("60").spawn().unwrap();
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        let mut shell = Command::new(&program);
+        shell.arg0("sh").args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut umount = shell.spawn().unwrap();
+        // `spawn` can return before the process has its new name.
+        umount.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let answer = bounded_for_unmount(umount.id(), "x", late()).await;
         umount.kill().unwrap();
         umount.wait().unwrap();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use rocksdb::Cache;
+use rocksdb::{Cache, WaitForCompactOptions};
 
 use super::RocksEngine;
 use cairn_meta_namespace::storage::*;
@@ -96,6 +96,8 @@ fn a_crash_leaves_the_last_flush() {
     assert_eq!(engine.flush().unwrap(), 2);
     put(3);
     assert_eq!(engine.durable_index(), 2);
+    // The last commit starts a compaction, which must not replace the table file during the copy.
+    engine.database.open().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
     std::fs::create_dir(&copy).unwrap();
     for entry in std::fs::read_dir(&live).unwrap() {
         let entry = entry.unwrap();

@@ -11,6 +11,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{AccessRule, Mutation};
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 use cairn_runtime::persistent;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -92,6 +93,7 @@ impl AccessTimes {
     }
 
     /// Sends the unsent access times to the cluster if there are many, or if some have waited for `delay`.
+    #[boxed]
     pub async fn send_accesses(&self, delay: Duration) {
         let unsent = self.shared.leases.lock().accesses().len();
         if !self.is_due(unsent, delay) {

@@ -6,6 +6,7 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Mutation, NodeKind, XattrMode};
+use cairn_runtime::boxed;
 
 use super::lookups::Lookups;
 use super::recalls::Recalls;
@@ -23,6 +24,7 @@ component! {
 
 impl Flags {
     /// Replaces the flags of an inode, after storing everything that applications have written to it.
+    #[boxed]
     pub async fn set_flags(&self, request: RequestId, inode: InodeId, flags: InodeFlags) -> Result<(), ClientError> {
         let (name, value) = (FLAGS_XATTR.into(), flags.letters().into());
         let mutation = match flags.any() {

@@ -10,6 +10,7 @@ use cairn_proto::protocol::metadata::{
     AccessRule, AttributeChanges, Attributes, Mutation, NewNode, NodeKind, OpenMode,
 };
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 
 use super::Caller;
@@ -53,6 +54,7 @@ impl Handles {
     }
 
     /// Opens a file and returns the handle's number.
+    #[boxed]
     pub async fn open(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Result<u64, ClientError> {
         let mut reference = self.shared.files.reference(inode, options.mode());
         let is_first = !reference.file().lock().registration(OpenMode::Write).registered;
@@ -98,6 +100,7 @@ impl Handles {
     /// Creates a file and opens it. Another client may create the same name concurrently. If the caller is root and the
     /// name refers to a regular file, this function opens the existing file. Otherwise the open needs a permission
     /// check. The function then fails with `Stale`, which makes the kernel look up the name again.
+    #[boxed]
     pub async fn create(
         &self,
         caller: Caller,
@@ -161,6 +164,7 @@ impl Handles {
     }
 
     /// Creates and opens an unnamed file (O_TMPFILE). link(2) can give it a name later, unless O_EXCL was set.
+    #[boxed]
     pub async fn create_unnamed(
         &self,
         caller: Caller,

@@ -199,6 +199,7 @@ impl KernelWrites {
     }
 
     /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
+    #[boxed]
     pub async fn write_for_kernel(&self, caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32, ClientError> {
         match self.attempt(caller, write, &data).await {
             Err(error) => self.rejected(&write, data, error).await,
@@ -215,6 +216,7 @@ impl KernelWrites {
 
     /// Works like [`Self::write_for_kernel`] for held pages, as if the kernel had sent them now. Returns `None` if the
     /// caller must repeat this.
+    #[boxed]
     pub async fn write_held_pages(
         &self,
         held: &mut HeldPages,

@@ -11,6 +11,7 @@ use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Query, QueryResult};
+use cairn_runtime::boxed;
 
 use super::router::Router;
 use super::shared::Shared;
@@ -43,6 +44,7 @@ component! {
 impl Locations {
     /// Returns one page of consecutive ranges that begins at the offset `from`. The page is empty only at the end of
     /// the file. Buffered data is stored first, because it has no location until then.
+    #[boxed]
     pub async fn locations(&self, request: RequestId, inode: InodeId, from: u64) -> Result<Vec<Location>, ClientError> {
         if let Some(file) = self.shared.files.get(inode) {
             self.writeback.flush_file(request, &file).await?;
@@ -52,6 +54,7 @@ impl Locations {
     }
 
     /// Works like [`Self::locations`], for a file in a snapshot.
+    #[boxed]
     pub async fn locations_in_snapshot(
         &self,
         request: RequestId,

@@ -419,7 +419,6 @@ macro_rules! forward {
             )*
             $(
                 #[doc = concat!("See [`", stringify!($component), "::", stringify!($async_name), "`].")]
-                #[boxed]
                 pub async fn $async_name(&self, $($async_argument: $async_kind),*) $(-> $async_result)? {
                     self.$field.$async_name($($async_argument),*).await
                 }

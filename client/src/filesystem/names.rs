@@ -7,6 +7,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, Mutation, NewNode, NodeKind, OpenMode, RenameMode, TakenFor};
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 
 use super::Caller;
 use super::cache::MetadataCache;
@@ -32,6 +33,7 @@ component! {
 
 impl Names {
     /// Creates an inode of any type without opening it.
+    #[boxed]
     pub async fn make_node(
         &self,
         caller: Caller,
@@ -65,6 +67,7 @@ impl Names {
 
     /// Creates a hard link. The file's buffered data is flushed first, so that the new name is never stored before the
     /// data (guarantee P3).
+    #[boxed]
     pub async fn link(
         &self,
         caller: Caller,
@@ -77,6 +80,7 @@ impl Names {
     }
 
     /// Removes a directory entry that does not refer to a directory.
+    #[boxed]
     pub async fn unlink(&self, caller: Caller, parent: InodeId, name: Name) -> Result<(), ClientError> {
         let last = self.cache.try_lookup(parent, &name).and_then(Result::ok).filter(|attributes| attributes.links == 1);
         let mut stored = self.stored_file(caller, parent, &name);
@@ -152,6 +156,7 @@ impl Names {
     }
 
     /// Removes an empty directory.
+    #[boxed]
     pub async fn remove_directory(&self, caller: Caller, parent: InodeId, name: Name) -> Result<(), ClientError> {
         let expected_dentries = self.expected_dentries([(parent, &name)]);
         // The kernel has just looked up the directory, so it is cached.
@@ -167,6 +172,7 @@ impl Names {
 
     /// Renames an entry. A file with uncommitted data is flushed first. After a crash, the new name then has either its
     /// old contents or all of the new contents (guarantee P3).
+    #[boxed]
     pub async fn rename(
         &self,
         caller: Caller,

@@ -12,6 +12,7 @@ use cairn_proto::protocol::publication::{
     Condition, Content, LABEL_XATTR, Publication, ScannedEntry, ScannedName, current_label,
 };
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 
 use super::Caller;
 use super::cache::MetadataCache;
@@ -35,6 +36,7 @@ component! {
 impl Objects {
     /// Makes a name refer to new content. The change is atomic, and is durable when the call returns. The condition
     /// takes account of every other client's buffered writes, but not of this client's own.
+    #[boxed]
     pub async fn publish(&self, caller: Caller, publication: Publication) -> Result<Attributes, ClientError> {
         if let Content::Unnamed(inode) = publication.content
             && let Some(file) = self.shared.files.get(inode)
@@ -50,6 +52,7 @@ impl Objects {
     }
 
     /// Removes a file or an empty directory if it meets the condition.
+    #[boxed]
     pub async fn remove_if(
         &self,
         caller: Caller,
@@ -62,6 +65,7 @@ impl Objects {
 
     /// Returns at most `limit` entries in the byte order of their names, beginning with the first name that is not
     /// smaller than `from`, and whether they are the last entries. The result is empty only at the end.
+    #[boxed]
     pub async fn scan(
         &self,
         caller: Caller,
@@ -110,6 +114,7 @@ impl Objects {
 
     /// Caches the label of a file, the named extended attributes and, if the file is small, its data. This takes one
     /// query. Errors are ignored, because the calls that need these values report them.
+    #[boxed]
     pub async fn prefetch_object(&self, caller: Caller, inode: InodeId, mut xattrs: Vec<Bytes>) {
         xattrs.push(LABEL_XATTR.into());
         drop(self.router.query(caller.request, Query::Contents { inode, xattrs }).await);
@@ -122,6 +127,7 @@ impl Objects {
     }
 
     /// Returns the attributes of an inode, and the label that belongs to them. The label is empty if there is none.
+    #[boxed]
     pub async fn label(&self, caller: Caller, inode: InodeId) -> Result<(Attributes, Bytes), ClientError> {
         let attributes = self.lookups.attributes(caller.request, inode).await?;
         Ok((attributes, self.label_of(caller, &attributes).await?))

@@ -8,6 +8,7 @@ use cairn_proto::extent::Extent;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Query;
+use cairn_runtime::boxed;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::reads::Reader;
@@ -71,11 +72,13 @@ component! {
 impl Warming {
     /// Stores up to [`WARM_BYTES`] of a file from the offset `from` in the disk cache, and waits for the disk. Data
     /// that the cache has already is verified, and counts as used.
+    #[boxed]
     pub async fn warm(&self, request: RequestId, inode: InodeId, from: u64) -> Result<Warmed, CacheError> {
         self.warm_file(request, (None, inode), from).await
     }
 
     /// Works like [`Self::warm`], for a file in a snapshot.
+    #[boxed]
     pub async fn warm_in_snapshot(
         &self,
         request: RequestId,
@@ -87,12 +90,14 @@ impl Warming {
 
     /// Returns how much the disk cache has of up to [`SHARE_BYTES`] of a file from the offset `from`. This reads no
     /// data, and does not count as a use.
+    #[boxed]
     pub async fn cached_share(&self, request: RequestId, inode: InodeId, from: u64) -> Result<CachedShare, CacheError> {
         let cache = self.cache()?;
         self.part(request, (None, inode), from, SHARE_BYTES).await?.share_in(cache).await
     }
 
     /// Works like [`Self::cached_share`], for a file in a snapshot.
+    #[boxed]
     pub async fn cached_share_in_snapshot(
         &self,
         request: RequestId,

@@ -121,6 +121,7 @@ impl Writer {
     /// # Errors
     /// After `NoSpace` or `QuotaExceeded`, nothing was changed. After `TimedOut`, the write may still be in flight and
     /// may be applied later, at most once.
+    #[boxed]
     pub async fn write(
         &self,
         caller: Caller,

@@ -500,6 +500,7 @@ impl Directories {
     }
 
     /// Returns the parent of a directory.
+    #[boxed]
     pub async fn parent(&self, request: RequestId, inode: InodeId) -> Result<InodeId, ClientError> {
         if inode == InodeId::ROOT {
             return Ok(inode);
@@ -512,6 +513,7 @@ impl Directories {
 
     /// Fails with `Stale` if an inode lies outside the directory that this client has chosen as its root. The number in
     /// a file handle can come from any other mount. A leader that speaks only `cairn/3` cannot tell.
+    #[boxed]
     pub async fn check_in_root(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
         if inode == InodeId::ROOT || self.shared.backend.metadata().key().root == InodeId::ROOT {
             return Ok(());
@@ -592,6 +594,7 @@ impl Directories {
 
     /// Fails if the server does not allow this client to list a directory. Other errors are ignored here, because the
     /// listing itself reports them.
+    #[boxed]
     pub async fn check_listing(&self, request: RequestId, directory: InodeId) -> Result<(), ClientError> {
         match self.fetch_page(request, directory, 0, u64::MAX, 1, false).await {
             Ok(_) | Err(ClientError::Fs(_)) => Ok(()),

@@ -14,6 +14,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, Query, Statfs};
 use cairn_proto::protocol::quotas::TightestLimits;
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 
 use self::attribute_prefetch::AttributePrefetch;
 use super::Caller;
@@ -39,6 +40,7 @@ component! {
 
 impl Lookups {
     /// Returns the attributes of the inode that a name refers to.
+    #[boxed]
     pub async fn lookup(&self, caller: Caller, parent: InodeId, name: Name) -> Result<Attributes, ClientError> {
         if let Some(answer) = self.cache.try_lookup(parent, &name) {
             return answer;
@@ -85,6 +87,7 @@ impl Lookups {
     }
 
     /// Returns the target of a symlink.
+    #[boxed]
     pub async fn read_link(&self, caller: Caller, inode: InodeId) -> Result<Bytes, ClientError> {
         let target = match self.cache.try_read_link(inode) {
             Some(target) => target,
@@ -95,6 +98,7 @@ impl Lookups {
     }
 
     /// Returns the value of an extended attribute.
+    #[boxed]
     pub async fn xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
         if let Some(attribute) = UsageAttribute::named(&name) {
             let used = Box::pin(self.router.usage(caller.request, inode)).await?.used;
@@ -114,6 +118,7 @@ impl Lookups {
     }
 
     /// Returns the flags of an inode.
+    #[boxed]
     pub async fn flags(&self, request: RequestId, inode: InodeId) -> Result<InodeFlags, ClientError> {
         match self.cache.try_flags(inode) {
             Some(flags) => Ok(flags),
@@ -123,6 +128,7 @@ impl Lookups {
 
     /// Returns the names of all extended attributes, each followed by a NUL. Names in the `trusted.` namespace are
     /// included only if `shows_trusted` is set.
+    #[boxed]
     pub async fn xattr_names(&self, caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes, ClientError> {
         let remembered = self.shared.leases.read_cached(|cache, time| cache.xattr_names(inode, time));
         let names = match remembered {
@@ -133,6 +139,7 @@ impl Lookups {
     }
 
     /// Returns the space and the inodes that are left for an inode, within the quotas above it.
+    #[boxed]
     pub async fn space(&self, caller: Caller, inode: InodeId) -> Result<Space, ClientError> {
         let (cluster, limits) = futures::join!(self.statfs(caller), self.limits(caller, inode));
         Ok(Space::within(cluster?, limits?))
@@ -155,6 +162,7 @@ impl Lookups {
     }
 
     /// Returns the usage of space and inodes, within the byte quota of the granted directory.
+    #[boxed]
     pub async fn statfs(&self, caller: Caller) -> Result<Statfs, ClientError> {
         self.router.ask(caller.request, typed!(Query::Statfs)).await
     }

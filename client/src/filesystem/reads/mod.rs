@@ -84,6 +84,7 @@ impl Reader {
     /// Returns the attributes of an inode. If a file has buffered changes and its lease has run out, another client may
     /// have changed the file. The flush then decides whether the changes are kept, so that an application never sees
     /// lost changes on top of the other client's.
+    #[boxed]
     pub async fn attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
         let attributes = self.lookups.attributes(request, inode).await?;
         let Some(file) = self.shared.files.get(inode).filter(|file| self.is_in_doubt(file)) else {
@@ -101,6 +102,7 @@ impl Reader {
     }
 
     /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
+    #[boxed]
     pub async fn read(
         &self,
         request: RequestId,
@@ -112,6 +114,7 @@ impl Reader {
     }
 
     /// Works like [`Self::read`] for a READ that fills the kernel's pages.
+    #[boxed]
     pub async fn read_pages(
         &self,
         request: RequestId,
@@ -200,6 +203,7 @@ impl Reader {
 
     /// Implements lseek(2) with SEEK_DATA or, if `data` is false, with SEEK_HOLE. Dirty bytes are committed first, so
     /// that the extents describe the whole file.
+    #[boxed]
     pub async fn seek(
         &self,
         request: RequestId,

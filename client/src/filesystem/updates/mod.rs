@@ -229,6 +229,7 @@ impl Updates {
     }
 
     /// Sets an extended attribute.
+    #[boxed]
     pub async fn set_xattr(
         &self,
         caller: Caller,
@@ -252,6 +253,7 @@ impl Updates {
     }
 
     /// Removes an extended attribute.
+    #[boxed]
     pub async fn remove_xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<(), ClientError> {
         check_name(&name)?;
         self.change_xattr(caller.request, inode, Mutation::RemoveXattr { inode, name }).await

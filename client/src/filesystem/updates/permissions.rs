@@ -12,6 +12,7 @@ use cairn_proto::posix_acl::{AclKind, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, NodeKind};
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 
 use super::Updates;
 use crate::cluster::ClientError;
@@ -28,6 +29,7 @@ impl Updates {
 
     /// Refuses a request that only clears the setuid and setgid bits, unless the owner or a writer can have caused it.
     /// Linux checks no permission if it stems from a `chown` that changes no ID.
+    #[boxed]
     pub async fn check_clearing(&self, caller: Caller, inode: InodeId) -> Result<(), ClientError> {
         if caller.uid == 0 || self.shared.files.get(inode).is_some_and(|file| file.lock().pages.has_writer()) {
             return Ok(());

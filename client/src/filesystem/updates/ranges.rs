@@ -9,6 +9,7 @@ use cairn_proto::protocol::metadata::{AllocateMode, Mutation};
 use cairn_proto::protocol::trash::TrashKey;
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 
 use super::Updates;
 use crate::backend::unexpected;
@@ -27,6 +28,7 @@ impl Updates {
     /// # Errors
     /// Returns `FileTooBig` if the range exceeds the maximum file size, and `NoSpace` if the range exceeds the
     /// cluster's free space. No space is reserved, so a later write can still fail with `NoSpace`.
+    #[boxed]
     pub async fn allocate(
         &self,
         caller: Caller,
@@ -49,6 +51,7 @@ impl Updates {
 
     /// Works like [`Self::allocate`] for several ranges, each given by its offset and length. Their requests are in
     /// flight together, so after an error any of the ranges may have changed.
+    #[boxed]
     pub async fn allocate_ranges(
         &self,
         caller: Caller,
@@ -100,6 +103,7 @@ impl Updates {
     /// # Errors
     /// Returns `Invalid` for overlapping ranges of one file, and `FileTooBig` if the result would exceed the maximum
     /// file size.
+    #[boxed]
     pub async fn copy_range(
         &self,
         caller: Caller,
@@ -122,6 +126,7 @@ impl Updates {
     ///
     /// # Errors
     /// Returns `Stale` if a file has been deleted, or is shorter than its length.
+    #[boxed]
     pub async fn copy_files(
         &self,
         caller: Caller,
@@ -155,6 +160,7 @@ impl Updates {
     ///
     /// # Errors
     /// Returns `Stale` if the snapshot has been deleted, or if it does not contain the source.
+    #[boxed]
     pub async fn copy_from_snapshot(
         &self,
         caller: Caller,
@@ -180,6 +186,7 @@ impl Updates {
     ///
     /// # Errors
     /// Returns `Stale` if the source has expired.
+    #[boxed]
     pub async fn copy_from_trash(
         &self,
         caller: Caller,
@@ -195,6 +202,7 @@ impl Updates {
     /// Returns whether the kernel should copy the data by reading and writing it, which is faster for small files.
     /// Recently used pages are in the kernel's cache, and the writes can be buffered. Identical blocks are still stored
     /// only once.
+    #[boxed]
     pub async fn leaves_copy_to_kernel(&self, source: &FileHandle, to: &FileHandle) -> bool {
         let (from, file) = (source.file(), to.file());
         let is_small = self.cache.try_attributes_of(from).is_some_and(|shown| shown.size <= SMALL_BYTES);

@@ -10,6 +10,7 @@ use cairn_proto::extent::NewExtent;
 use cairn_proto::ids::{Generation, InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 use tokio::sync::oneshot;
 
 use super::Writeback;
@@ -35,6 +36,7 @@ impl Writeback {
     ///
     /// A failure remains pending until an fsync has reported it. Other descriptors may share the handle, and a child
     /// process closes its copies without looking at the result.
+    #[boxed]
     pub async fn flush(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
         if !handle.writable {
             return Ok(());
@@ -45,6 +47,7 @@ impl Writeback {
     }
 
     /// Implements fsync(2). When this returns, all earlier writes are on stable storage (guarantee P2).
+    #[boxed]
     pub async fn sync(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
         let result = self.sync_with_scope(request, handle, SyncScope::Everything).await;
         result.ok_or_else(|| self.shared.session_is_over())?.inspect_err(|_| handle.note_reported_failures())
@@ -55,6 +58,7 @@ impl Writeback {
     ///
     /// After an error has reached the application, the caller calls [`FileHandle::note_reported_failures`]. If the
     /// client dies before that, its successor repeats the fsync and must still find the failure in the journal.
+    #[boxed]
     pub async fn sync_with_scope(
         &self,
         request: RequestId,
@@ -77,6 +81,7 @@ impl Writeback {
 
     /// Implements fsync(2) on a directory. Stores all of this client's pending changes, because the kernel does not
     /// forward sync(2) to the client. Fails once after any loss of the caller on this mount.
+    #[boxed]
     pub async fn sync_directory(&self, caller: Caller) -> Result<(), ClientError> {
         self.sync_open_directory(caller, None)
             .await
@@ -87,6 +92,7 @@ impl Writeback {
     /// Works like [`Self::sync_directory`], but returns `None` if the session has ended. After an error has reached the
     /// application, the caller calls [`Self::note_reported_losses`]. The call also reports and acknowledges the losses of
     /// `directory`, which is an inode with its handle.
+    #[boxed]
     pub async fn sync_open_directory(
         &self,
         caller: Caller,

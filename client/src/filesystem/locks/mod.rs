@@ -16,7 +16,6 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
 use cairn_proto::typed;
-use cairn_runtime::boxed;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -392,7 +391,6 @@ impl Locks {
     }
 
     /// Unlocks a range. This sends no request if the owner holds no lock in the range.
-    #[boxed]
     pub async fn unlock(
         self: &Arc<Self>,
         request: RequestId,
@@ -451,7 +449,6 @@ impl Locks {
     }
 
     /// Returns a lock that conflicts with `lock`, and whether an application on this client holds the conflicting lock.
-    #[boxed]
     pub async fn lock_in_the_way(
         self: &Arc<Self>,
         request: RequestId,
@@ -491,7 +488,6 @@ impl Locks {
 
     /// Releases the POSIX locks of a process that has closed a descriptor of the file. This includes locks that the
     /// process acquired through other descriptors.
-    #[boxed]
     pub async fn close_locks(self: &Arc<Self>, request: RequestId, inode: InodeId, process: u64) {
         for owner in owners_of(process) {
             self.shared.files.losses.barriers.end_locks(|lost| (lost.inode, lost.owner) == (inode, owner));

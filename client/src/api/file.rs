@@ -26,7 +26,7 @@ impl OpenFile {
     pub fn read(&self, offset: u64, length: u32) -> Call<Vec<u8>> {
         let (handle, measured) = (self.handle, self.client.measure(Some(self.inode)));
         self.client.run_unmeasured("read", move |core, caller| async move {
-            let read = core.read(caller.request, &*core.handle(handle)?, offset, length).await;
+            let read = core.reader.read(caller.request, &*core.handles.handle(handle)?, offset, length).await;
             read.inspect(|data| measured.transferred(data.len(), 0))
         })
     }
@@ -35,7 +35,7 @@ impl OpenFile {
     pub fn write(&self, offset: u64, data: Bytes) -> Call<u32> {
         let (handle, measured) = (self.handle, self.client.measure(Some(self.inode)));
         self.client.run_unmeasured("write", move |core, caller| async move {
-            let written = core.write(caller, &*core.handle(handle)?, offset, data).await;
+            let written = core.writer.write(caller, &*core.handles.handle(handle)?, offset, data).await;
             written.inspect(|bytes| measured.transferred(0, *bytes as usize))
         })
     }
@@ -49,53 +49,53 @@ impl OpenFile {
     /// Turns a range into a hole or into zeros.
     pub fn allocate(&self, offset: u64, length: u64, mode: AllocateMode) -> Call<()> {
         self.run("fallocate", move |core, caller, file| async move {
-            core.allocate(caller, &file, (offset, length), mode, false).await
+            core.updates.allocate(caller, &file, (offset, length), mode, false).await
         })
     }
 
     /// Works like [`Self::allocate`] for several ranges at once, each given by its offset and length.
     pub fn allocate_ranges(&self, ranges: Vec<(u64, u64)>, mode: AllocateMode) -> Call<()> {
         self.run("fallocate", move |core, caller, file| async move {
-            core.allocate_ranges(caller, &file, ranges, mode, false).await
+            core.updates.allocate_ranges(caller, &file, ranges, mode, false).await
         })
     }
 
     /// Makes the earlier writes durable, like fsync(2).
     pub fn sync(&self) -> Call<()> {
-        self.run("fsync", |core, caller, file| async move { core.sync(caller.request, &file).await })
+        self.run("fsync", |core, caller, file| async move { core.writeback.sync(caller.request, &file).await })
     }
 
     /// Shares the blocks of up to `length` bytes of another file, from an offset on. Returns the number of bytes.
     pub fn share(&self, offset: u64, (source, start): (&Self, u64), length: u64) -> Call<u64> {
         let source = source.handle;
         self.run("copy", move |core, caller, file| async move {
-            core.copy_range(caller, (&*core.handle(source)?, start), (&file, offset), length).await
+            core.updates.copy_range(caller, (&*core.handles.handle(source)?, start), (&file, offset), length).await
         })
     }
 
     /// Shares the blocks of several whole files, each given by its offset in this file, its inode and its length. The
     /// requests are in flight together. Fails with `Stale` if a file has been deleted or is shorter.
     pub fn share_files(&self, sources: Vec<(u64, InodeId, u64)>) -> Call<()> {
-        self.run("copy", move |core, caller, file| async move { core.copy_files(caller, sources, &file).await })
+        self.run("copy", move |core, caller, file| async move { core.updates.copy_files(caller, sources, &file).await })
     }
 
     /// Works like [`Self::share`] for a file in a snapshot.
     pub fn share_from_snapshot(&self, offset: u64, source: (SnapshotId, InodeId, u64), length: u64) -> Call<u64> {
         self.run("copy", move |core, caller, file| async move {
-            core.copy_from_snapshot(caller, source, (&file, offset), length).await
+            core.updates.copy_from_snapshot(caller, source, (&file, offset), length).await
         })
     }
 
     /// Works like [`Self::share`] for the same range of a file in the trash.
     pub fn share_from_trash(&self, offset: u64, source: TrashKey, length: u64) -> Call<u64> {
         self.run("copy", move |core, caller, file| async move {
-            core.copy_from_trash(caller, source, (&file, offset), length).await
+            core.updates.copy_from_trash(caller, source, (&file, offset), length).await
         })
     }
 
     /// Does what close(2) does before the file is closed, and reports the errors of earlier writes.
     pub fn flush(&self) -> Call<()> {
-        self.run("flush", |core, caller, file| async move { core.flush(caller.request, &file).await })
+        self.run("flush", |core, caller, file| async move { core.writeback.flush(caller.request, &file).await })
     }
 
     fn run<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send + 'static>(
@@ -105,7 +105,7 @@ impl OpenFile {
     ) -> Call<T> {
         let handle = self.handle;
         self.client.run(what, move |core, caller| async move {
-            let file = core.handle(handle)?;
+            let file = core.handles.handle(handle)?;
             call(core, caller, file).await
         })
     }

@@ -25,53 +25,57 @@ use crate::filesystem::{Caller, CallerGroups};
 use crate::open_files::OpenOptions;
 use crate::snapshots::SnapshotFile;
 
-/// Defines methods that run the method of the same name of the current `Filesystem`. The text names them in a timeout.
-macro_rules! forward {
-    ($($(#[$doc:meta])* $what:literal fn $name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {
+/// Defines methods that run the method of the same name of a component. The text names them in a timeout.
+macro_rules! calls {
+    ($($(#[$doc:meta])* $what:literal fn $part:ident.$name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {
         impl Client {
             $($(#[$doc])*
             pub fn $name(&self, $($argument: $kind),*) -> Call<$result> {
-                self.run($what, move |core, caller| async move { core.$name(caller, $($argument),*).await })
+                self.run($what, move |core, caller| async move { core.$part.$name(caller, $($argument),*).await })
             })*
         }
     };
 }
 
-forward! {
+calls! {
     /// Returns the attributes of an inode, and the label that belongs to them.
-    "getxattr" fn label(inode: InodeId) -> (Attributes, Bytes);
+    "getxattr" fn objects.label(inode: InodeId) -> (Attributes, Bytes);
     /// Changes the attributes of an inode.
-    "setattr" fn set_attributes(inode: InodeId, changes: AttributeChanges) -> Attributes;
+    "setattr" fn updates.set_attributes(inode: InodeId, changes: AttributeChanges) -> Attributes;
     /// Returns the capacity and the free space, within the quotas that apply to an inode.
-    "statfs" fn space(inode: InodeId) -> Space;
+    "statfs" fn lookups.space(inode: InodeId) -> Space;
     /// Creates an inode with one name.
-    "mknod" fn make_node(parent: InodeId, name: Name, node: NewNode, mode: u32) -> Attributes;
+    "mknod" fn names.make_node(parent: InodeId, name: Name, node: NewNode, mode: u32) -> Attributes;
     /// Gives a file another name.
-    "link" fn link(inode: InodeId, parent: InodeId, name: Name) -> Attributes;
+    "link" fn names.link(inode: InodeId, parent: InodeId, name: Name) -> Attributes;
     /// Renames an entry atomically.
-    "rename" fn rename(from: (InodeId, Name), to: (InodeId, Name), mode: RenameMode) -> ();
+    "rename" fn names.rename(from: (InodeId, Name), to: (InodeId, Name), mode: RenameMode) -> ();
     /// Removes an entry that is not a directory.
-    "unlink" fn unlink(parent: InodeId, name: Name) -> ();
+    "unlink" fn names.unlink(parent: InodeId, name: Name) -> ();
     /// Removes an empty directory.
-    "rmdir" fn remove_directory(parent: InodeId, name: Name) -> ();
+    "rmdir" fn names.remove_directory(parent: InodeId, name: Name) -> ();
     /// Removes a file or an empty directory if a condition holds.
-    "remove" fn remove_if(parent: InodeId, name: Name, condition: Condition) -> ();
+    "remove" fn objects.remove_if(parent: InodeId, name: Name, condition: Condition) -> ();
 }
 
 impl Client {
     /// Returns the attributes of an inode.
     pub fn attributes(&self, inode: InodeId) -> Call<Attributes> {
-        match self.serving.core().try_attributes(inode) {
+        match self.serving.core().cache.try_attributes(inode) {
             Some(known) => Box::pin(ready(Ok(known))),
-            None => self.run("stat", move |core, caller| async move { core.attributes(caller.request, inode).await }),
+            None => {
+                self.run("stat", move |core, caller| async move { core.reader.attributes(caller.request, inode).await })
+            }
         }
     }
 
     /// Returns the attributes of an entry.
     pub fn lookup(&self, parent: InodeId, name: Name) -> Call<Attributes> {
-        match self.serving.core().try_lookup(parent, &name) {
+        match self.serving.core().cache.try_lookup(parent, &name) {
             Some(known) => Box::pin(ready(known)),
-            None => self.run("lookup", move |core, caller| async move { core.lookup(caller, parent, name).await }),
+            None => {
+                self.run("lookup", move |core, caller| async move { core.lookups.lookup(caller, parent, name).await })
+            }
         }
     }
 
@@ -80,18 +84,21 @@ impl Client {
         let bytes = if let Content::Inline(data) = &publication.content { data.len() } else { 0 };
         let measured = self.measure(Some(publication.parent));
         self.run_unmeasured("publish", move |core, caller| async move {
-            core.publish(caller, publication).await.inspect(|_| measured.transferred(0, bytes))
+            core.objects.publish(caller, publication).await.inspect(|_| measured.transferred(0, bytes))
         })
     }
 
     /// Returns the parent of a directory.
     pub fn parent(&self, directory: InodeId) -> Call<InodeId> {
-        self.run("lookup", move |core, caller| async move { core.parent(caller.request, directory).await })
+        self.run("lookup", move |core, caller| async move { core.directories.parent(caller.request, directory).await })
     }
 
     /// Returns up to `limit` entries from the name `from` on, and whether they are the last ones.
     pub fn scan(&self, directory: InodeId, from: Bytes, limit: usize) -> Call<(Vec<ScannedEntry>, bool)> {
-        self.run("list", move |core, caller| async move { core.scan(caller, directory, from, limit as u32).await })
+        self.run(
+            "list",
+            move |core, caller| async move { core.objects.scan(caller, directory, from, limit as u32).await },
+        )
     }
 
     /// Returns the usage of an inode and the quotas that apply to it. The cluster must know the inode.
@@ -104,28 +111,30 @@ impl Client {
 
     /// Fetches the label of a file, these attributes and its first extent together, unless the label is cached.
     pub fn prefetch(&self, file: &Attributes, xattrs: &[&'static str]) -> Call<()> {
-        if !self.serving.core().lacks_label(file) {
+        if !self.serving.core().objects.lacks_label(file) {
             return Box::pin(ready(Ok(())));
         }
         let (inode, xattrs) = (file.inode, xattrs.iter().map(|name| Bytes::from(*name)).collect());
         self.run("getxattr", move |core, caller| async move {
-            core.prefetch_object(caller, inode, xattrs).await;
+            core.objects.prefetch_object(caller, inode, xattrs).await;
             Ok(())
         })
     }
 
     /// Returns the value of an extended attribute.
     pub fn xattr(&self, inode: InodeId, name: &[u8]) -> Call<Bytes> {
-        if let Some(known) = self.serving.core().try_xattr(inode, name) {
+        if let Some(known) = self.serving.core().cache.try_xattr(inode, name) {
             return Box::pin(ready(known));
         }
         let name = Bytes::copy_from_slice(name);
-        self.run("getxattr", move |core, caller| async move { core.xattr(caller, inode, name).await })
+        self.run("getxattr", move |core, caller| async move { core.lookups.xattr(caller, inode, name).await })
     }
 
     /// Returns the names of the extended attributes, each followed by a zero byte.
     pub fn xattr_names(&self, inode: InodeId) -> Call<Bytes> {
-        self.run("listxattr", move |core, caller| async move { core.xattr_names(caller, inode, caller.uid == 0).await })
+        self.run("listxattr", move |core, caller| async move {
+            core.lookups.xattr_names(caller, inode, caller.uid == 0).await
+        })
     }
 
     /// Sets or removes an extended attribute, which may be an ACL. Removing an absent attribute succeeds.
@@ -134,9 +143,9 @@ impl Client {
         self.run("setxattr", move |core, caller| async move {
             let groups = ready(CallerGroups::new(&[], caller.keeps_suid_sgid));
             let result = match (AclKind::of_xattr(&name), value) {
-                (Some(kind), value) => core.set_acl(caller, inode, kind, value, groups).await,
-                (None, Some(value)) => core.set_xattr(caller, inode, name, value, XattrMode::Any).await,
-                (None, None) => core.remove_xattr(caller, inode, name).await,
+                (Some(kind), value) => core.updates.set_acl(caller, inode, kind, value, groups).await,
+                (None, Some(value)) => core.updates.set_xattr(caller, inode, name, value, XattrMode::Any).await,
+                (None, None) => core.updates.remove_xattr(caller, inode, name).await,
             };
             if matches!(result, Err(ClientError::Fs(FsError::NoAttribute))) { Ok(()) } else { result }
         })
@@ -147,7 +156,7 @@ impl Client {
         self.run("lsattr", move |core, caller| async move {
             match snapshot {
                 Some(snapshot) => core.snapshots().flags(caller.request, snapshot, inode).await,
-                None => core.flags(caller.request, inode).await,
+                None => core.lookups.flags(caller.request, inode).await,
             }
         })
     }
@@ -155,7 +164,7 @@ impl Client {
     /// Makes all earlier changes durable. Fails if the session has ended.
     pub fn sync(&self) -> Call<()> {
         self.run("sync", |core, caller| async move {
-            core.sync_directory(caller).await?;
+            core.writeback.sync_directory(caller).await?;
             let session = core.backend().session();
             if core.has_lost_its_session() { Err(ClientError::SessionFenced { session }) } else { Ok(()) }
         })
@@ -192,7 +201,7 @@ impl Client {
     pub fn open(&self, inode: InodeId, write: bool) -> Call<OpenFile> {
         let (client, options) = (self.clone(), OpenOptions { write, ..OpenOptions::default() });
         self.run("open", move |core, caller| async move {
-            Ok(OpenFile { handle: core.open(caller, inode, options).await?, client, inode })
+            Ok(OpenFile { handle: core.handles.open(caller, inode, options).await?, client, inode })
         })
     }
 
@@ -200,7 +209,7 @@ impl Client {
     pub fn create(&self, parent: InodeId, name: Name, mode: u32) -> Call<(Attributes, OpenFile)> {
         let (client, options) = (self.clone(), OpenOptions { write: true, exclusive: true, ..OpenOptions::default() });
         self.run("create", move |core, caller| async move {
-            let (made, handle) = core.create(caller, parent, name, mode, options).await?;
+            let (made, handle) = core.handles.create(caller, parent, name, mode, options).await?;
             Ok((made, OpenFile { client, handle, inode: made.inode }))
         })
     }
@@ -209,7 +218,8 @@ impl Client {
     pub fn create_unnamed(&self, directory: InodeId, mode: u32, umask: u32) -> Call<OpenFile> {
         let (client, options) = (self.clone(), OpenOptions { write: true, ..OpenOptions::default() });
         self.run("create", move |core, caller| async move {
-            let (made, handle) = core.create_unnamed(Caller { umask, ..caller }, directory, mode, options).await?;
+            let (made, handle) =
+                core.handles.create_unnamed(Caller { umask, ..caller }, directory, mode, options).await?;
             Ok(OpenFile { client, handle, inode: made.inode })
         })
     }

@@ -1,49 +1,22 @@
-//! Lets a call continue after its caller has timed out. This is the only module that keeps timed-out calls running. The
-//! application gets a reply within the timeout, but the call still runs to completion. This is necessary because the
-//! cluster may already have applied the call's change, and the client must then update its own state to match. The
-//! lower layers are therefore sequential code that is never cancelled. However, a call starts no further change once it
-//! has timed out ([`check_deadline`]).
+//! Lets a call continue after its caller has timed out. The application gets a reply within the timeout, but the call
+//! still runs to completion. This is necessary because the cluster may already have applied the call's change, and the
+//! client must then update its own state to match. The lower layers are therefore sequential code that is never
+//! cancelled. However, a call starts no further change once it is late ([`check_deadline`]).
 
-use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{self, Poll, Waker};
 use std::time::Duration;
 
-use crate::cluster::ClientError;
 use cairn_net::transport::Transport;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
-tokio::task_local! {
-    static DEADLINE: Deadline;
-}
-
-/// Tells whether a call has timed out for the application.
-#[derive(Clone)]
-pub(crate) struct Deadline {
-    has_passed: Arc<AtomicBool>,
-    limit: Duration,
-}
-
-impl Deadline {
-    /// Returns the deadline of the current call. Work that does not come from an application has none.
-    pub(crate) fn current() -> Option<Self> {
-        DEADLINE.try_with(Clone::clone).ok()
-    }
-
-    pub(crate) fn has_passed(&self) -> bool {
-        self.has_passed.load(Ordering::SeqCst)
-    }
-
-    /// Works like [`check_deadline`] in any task.
-    pub(crate) fn check(&self, what: &'static str) -> Result<(), ClientError> {
-        if self.has_passed() { Err(timed_out(what, self.limit)) } else { Ok(()) }
-    }
-}
+pub(crate) use super::context::check_deadline;
+use super::context::{Context, Deadline, timed_out};
+use crate::cluster::ClientError;
 
 /// The timeout of an application's call. The timeout is paused while file data is being transferred to or from the
 /// cluster. A large file on a low-bandwidth link can therefore take as long as it needs.
@@ -80,54 +53,48 @@ impl From<Duration> for Bound {
     }
 }
 
-/// Runs a call to completion. `answer` is called with the result, or with `TimedOut` when the timeout expires. `answer`
-/// hands the result back if it cannot deliver the result to the application. If the call succeeded but its result did
-/// not reach the application, the result is passed to `undo`.
-pub async fn answer_within<T, U: Future<Output = ()>>(
-    bound: impl Into<Bound>,
-    what: &'static str,
-    call: impl Future<Output = Result<T, ClientError>>,
-    answer: impl FnOnce(Result<T, ClientError>) -> Result<(), Result<T, ClientError>>,
-    undo: impl FnOnce(T) -> U,
-) {
-    let (bound, has_timed_out) = (bound.into(), Arc::new(AtomicBool::new(false)));
-    let mut call = pin!(DEADLINE.scope(Deadline { has_passed: has_timed_out.clone(), limit: bound.limit }, call));
-    let late = match bound.wait(&mut call).await {
-        Some(result) => answer(result).err(),
-        None => {
-            has_timed_out.store(true, Ordering::SeqCst);
-            // The error can be dropped if the caller no longer waits for it.
-            let _ = answer(Err(timed_out(what, bound.limit)));
-            Some(call.await)
-        }
-    };
-    if let Some(Ok(late)) = late {
-        undo(late).await;
-    }
-}
-
-/// Runs a call to completion under a new timeout, which replaces that of the current call for [`check_deadline`].
-pub(crate) async fn with_new_deadline<T>(bound: Bound, call: impl Future<Output = T>) -> T {
-    let deadline = Deadline { has_passed: Arc::default(), limit: bound.limit };
-    let mut call = pin!(DEADLINE.scope(deadline.clone(), call));
+/// Runs a call to completion under a new deadline. If `bound` expires first, the deadline passes, and `expired` is called.
+pub(crate) async fn with_new_deadline<T>(bound: &Bound, call: impl Future<Output = T>, expired: impl FnOnce()) -> T {
+    let deadline = Deadline::default();
+    let mut call = pin!(Context { deadline: Some(deadline.clone()), ..Context::current() }.scope(call));
     if let Some(result) = bound.wait(&mut call).await {
         return result;
     }
-    deadline.has_passed.store(true, Ordering::SeqCst);
+    deadline.pass(bound.limit);
+    expired();
     call.await
 }
 
-/// Like [`answer_within`], but returns the result to the caller. The call continues even if the returned future is
-/// dropped.
+/// Returns the result of a call, or `TimedOut` when the timeout expires. The call continues then, and also if the returned
+/// future is dropped. If it succeeds and the caller does not get the result, the result is passed to `undo`.
 pub async fn run_detached<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
     bound: impl Into<Bound>,
     what: &'static str,
     call: impl Future<Output = Result<T, ClientError>> + Send + 'static,
     undo: impl FnOnce(T) -> U + Send + 'static,
 ) -> Result<T, ClientError> {
-    let (answer_to, answer) = oneshot::channel();
-    spawn_eagerly(what, answer_within(bound.into(), what, call, |result| answer_to.send(result), undo));
-    answer.await.unwrap_or_else(|_| Err(ClientError::Protocol { reason: format!("{what}: the call panicked") }))
+    let (bound, (answer_to, answer)) = (bound.into(), oneshot::channel());
+    spawn_eagerly(what, async move {
+        let mut answer_to = Some(answer_to);
+        let mut send = |result| answer_to.take().map(|to| to.send(result));
+        let result = with_new_deadline(&bound, call, || drop(send(Err(timed_out(what, bound.limit))))).await;
+        send(result.map(|value| Unclaimed(Some(value), Some(Box::new(move |value| Box::pin(undo(value)))))));
+    });
+    let panicked = || ClientError::Protocol { reason: format!("{what}: the call panicked") };
+    answer.await.map_err(|_| panicked())??.0.take().ok_or_else(panicked)
+}
+
+/// A result on its way to the caller. It is undone if it is dropped, even after it has been sent.
+struct Unclaimed<T>(Option<T>, Option<Undo<T>>);
+
+type Undo<T> = Box<dyn FnOnce(T) -> BoxFuture<'static, ()> + Send>;
+
+impl<T> Drop for Unclaimed<T> {
+    fn drop(&mut self) {
+        if let Some((late, undo)) = self.0.take().zip(self.1.take()) {
+            spawn_eagerly("undo", Context::default().scope(undo(late)));
+        }
+    }
 }
 
 /// Runs a task on this thread until the task first has to wait, and then moves the task to the current runtime.
@@ -140,7 +107,7 @@ pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send +
 fn poll_or_spawn(what: &'static str, mut task: BoxFuture<'static, ()>) -> bool {
     // Polling with a no-op waker is safe. If the task is pending, it is spawned on the runtime, which polls the task
     // again with a real waker.
-    match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut Context::from_waker(Waker::noop())))) {
+    match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut task::Context::from_waker(Waker::noop())))) {
         Ok(Poll::Ready(())) => false,
         Ok(Poll::Pending) => {
             tokio::spawn(task);
@@ -155,31 +122,12 @@ fn poll_or_spawn(what: &'static str, mut task: BoxFuture<'static, ()>) -> bool {
     }
 }
 
-/// Checks that the current call has not timed out. A call that may have waited must run this check before changing
-/// anything. Otherwise a call that has timed out could overwrite a newer change that the application made after the
-/// timeout.
-///
-/// # Errors
-/// Returns `TimedOut` if the call has timed out for the application.
-pub fn check_deadline(what: &'static str) -> Result<(), ClientError> {
-    DEADLINE.try_with(|deadline| deadline.check(what)).unwrap_or(Ok(()))
-}
-
-/// Runs a call that changes nothing. When the timeout expires, the call is cancelled and releases its resources.
-pub async fn end_within<T>(bound: Bound, what: &'static str, call: impl Future<Output = T>) -> Result<T, ClientError> {
-    bound.wait(call).await.ok_or_else(|| timed_out(what, bound.limit))
-}
-
-fn timed_out(what: &'static str, waited: Duration) -> ClientError {
-    ClientError::TimedOut { what, waited, tried: "the call's timeout expired".to_owned() }
-}
-
 /// Does nothing. This is the `undo` function for calls whose result does not need to be undone.
 pub async fn keep<T>(_late: T) {}
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicU32;
+    use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
 
@@ -215,6 +163,16 @@ mod tests {
         let gave_up = tokio::time::timeout(MOMENT / 2, call(MOMENT * 9, 1, &undone)).await;
         assert!(gave_up.is_err());
         tokio::time::sleep(MOMENT * 4).await;
+        assert_eq!(undone.load(Ordering::SeqCst), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_result_is_undone_if_its_caller_leaves_after_it_was_sent() {
+        let undone = Arc::<AtomicU32>::default();
+        let mut waiting = Box::pin(call(MOMENT * 9, 1, &undone));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        tokio::time::sleep(MOMENT * 4).await;
+        drop(waiting);
         assert_eq!(undone.load(Ordering::SeqCst), 1);
     }
 }

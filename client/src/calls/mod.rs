@@ -1,6 +1,10 @@
-//! What accompanies a call: its timeout, its user, the waits that it must avoid, and its errno.
+//! What accompanies a call: its user and deadline, its order among other calls, the waits that it must avoid, and its
+//! errno.
 
+pub mod context;
 pub mod detached_call;
 pub mod errno;
-pub mod on_behalf_of;
+pub(crate) mod order;
 pub mod release_task;
+
+pub use context as on_behalf_of;

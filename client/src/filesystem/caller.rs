@@ -5,7 +5,7 @@ use std::ops::Range;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::Attributes;
 
-use crate::calls::on_behalf_of::UNKNOWN_ID;
+use crate::calls::context::UNKNOWN_ID;
 
 /// The identity of a caller, and the ID that traces its call through every server.
 #[derive(Clone, Copy, Debug)]

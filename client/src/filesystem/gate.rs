@@ -15,14 +15,10 @@ use super::handles::Handles;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
-use crate::calls::on_behalf_of::UNKNOWN_ID;
+use crate::calls::context::UNKNOWN_ID;
 use crate::cluster::ClientError;
 use crate::handover::Subject;
 use crate::open_files::{FileHandle, is_loss};
-
-tokio::task_local! {
-    static CURRENT: Option<Access>;
-}
 
 /// What a request relies on.
 #[derive(Clone, Debug)]
@@ -31,8 +27,20 @@ pub enum Need {
     Nothing,
     /// The request uses an open file without changing it.
     Handle(u64),
-    /// The request acquires a lock through an open file.
-    Lock(u64),
+    /// The request acquires a lock.
+    Lock {
+        /// The open file.
+        handle: u64,
+        /// The kernel's ID of the lock's owner.
+        owner: u64,
+    },
+    /// The request releases locks. It must reach a stale handle, because it ends the barrier of a lost lock.
+    Unlock {
+        /// The kernel's ID of their owner.
+        owner: u64,
+    },
+    /// The request is a WRITE by an application. It passes the gate later, because a refused one must drop its pages.
+    Write,
     /// The request changes the attributes of an inode, or adds or removes an entry of a directory.
     Change(InodeId),
     /// The request changes the data or the size of a file, possibly through a handle.
@@ -52,24 +60,6 @@ pub struct Access {
     pub need: Need,
 }
 
-impl Access {
-    /// Runs the handler of a request.
-    pub fn during_call<T>(self, handler: impl FnOnce() -> T) -> T {
-        CURRENT.sync_scope(Some(self), handler)
-    }
-
-    /// Makes work that the current handler starts belong to its request.
-    /// [`Serving::ready`](crate::lifecycle::serving::Serving::ready) then checks the request against the `Filesystem`
-    /// that it returns, whose recovery may have found a loss.
-    pub fn during<F: Future>(work: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(Self::current(), work)
-    }
-
-    pub(crate) fn current() -> Option<Self> {
-        CURRENT.try_with(Clone::clone).ok().flatten()
-    }
-}
-
 component! {
     /// Decides whether a request may proceed.
     pub struct Gate {
@@ -87,7 +77,7 @@ impl Gate {
         let used = match access.need {
             Need::Handle(number) => Some(self.handles.handle(number)?.file().inode),
             Need::Change(inode) | Need::Data(inode, _) | Need::Emptying(inode, _) => Some(inode),
-            Need::Nothing | Need::Lock(_) | Need::Trees(_) => None,
+            Need::Nothing | Need::Lock { .. } | Need::Unlock { .. } | Need::Write | Need::Trees(_) => None,
         };
         if let Some(inode) = used {
             self.shared.wait_for_late_pages(inode).await?;
@@ -105,9 +95,9 @@ impl Gate {
         let losses = &self.shared.files.losses;
         let is_barred = |directory: InodeId| losses.barriers.stops(Subject::Directory(directory), user);
         let is_stopped = match *need {
-            Need::Nothing => return Ok(()),
+            Need::Nothing | Need::Unlock { .. } | Need::Write => return Ok(()),
             Need::Handle(number) => return self.handles.handle(number).map(drop),
-            Need::Lock(number) => {
+            Need::Lock { handle: number, .. } => {
                 let handle = self.handles.handle(number)?;
                 handle.note_locker(user);
                 return handle.check_own_losses();
@@ -161,21 +151,20 @@ impl Gate {
         Ok(())
     }
 
-    /// Checks a WRITE, and returns its handle. A loss of data does not stop the writeback of a mapping, because the
-    /// application has already made those changes. The kernel sends it without a user, and through any writable handle.
+    /// Checks a WRITE. A loss of data does not stop the writeback of a mapping, because the application has already made
+    /// those changes. The kernel sends it without a user, and through any writable handle.
     pub(super) fn admit_write(
         &self,
         caller: Caller,
-        (inode, number): (InodeId, u64),
+        (number, handle): (u64, &FileHandle),
         stores_mapping: bool,
-    ) -> Result<Arc<FileHandle>, ClientError> {
+    ) -> Result<(), ClientError> {
+        let (inode, barriers) = (handle.file().inode, &self.shared.files.losses.barriers);
         if !stores_mapping {
-            self.check(&Access { user: caller.user(), need: Need::Data(inode, Some(number)) })?;
-            return self.handles.handle(number);
+            return self.check(&Access { user: caller.user(), need: Need::Data(inode, Some(number)) });
         }
-        let (handle, barriers) = (self.handles.handle(number)?, &self.shared.files.losses.barriers);
         let is_stopped = barriers.has_lost_lock(handle.user()) || barriers.any_lock(|lost, _| lost.inode == inode);
-        if is_stopped { Err(FsError::Conflict.into()) } else { Ok(handle) }
+        if is_stopped { Err(FsError::Conflict.into()) } else { Ok(()) }
     }
 
     /// Ends all losses, as if every user had acknowledged them.

@@ -1,7 +1,7 @@
 //! Handles the kernel's WRITE requests, which also change the kernel's cached pages of a file.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
@@ -14,13 +14,14 @@ use super::cache::MetadataCache;
 use super::cache::pages::{InProgress, Overwrite};
 use super::gate::Gate;
 use super::handles::Handles;
-use super::late_changes::{Change, Late};
 use super::mapped_pages::MappedPages;
+use super::returned_pages::Listed;
 use super::shared::Shared;
 use super::writeback::Writeback;
-use super::writes::{Place, Requires, Writer};
-use crate::calls::detached_call::{Deadline, with_new_deadline};
-use crate::calls::on_behalf_of::UNKNOWN_ID;
+use super::writes::{Buffering, Place, Requires, Write, Writer};
+use crate::calls::context::{Context, UNKNOWN_ID, check_deadline};
+use crate::calls::detached_call::with_new_deadline;
+use crate::calls::order::Late;
 use crate::cluster::ClientError;
 use crate::handover::WatchedWrite;
 use crate::loss_reports::Loss;
@@ -30,6 +31,7 @@ use crate::open_files::{FileHandle, FileState, is_loss};
 /// How many attempts the writeback of a mapping gets if each times out. The wait for a session uses up none.
 const WRITEBACK_ATTEMPTS: u32 = 3;
 const CHANGED_ELSEWHERE: &str = "another client may have changed the bytes that were stored through a memory mapping";
+const TOO_LATE: &str = "the cluster did not take the stores into a memory mapping in time";
 
 /// A WRITE, as the kernel describes it.
 #[derive(Clone, Copy, Debug)]
@@ -73,9 +75,11 @@ impl KernelWrite {
     }
 }
 
-/// Returns the caller of a WRITE. The writeback of a mapping names no user, and counts for the user of its handle.
-fn writer_of(caller: Caller, write: &KernelWrite, handle: &FileHandle) -> Caller {
-    if write.stores_mapping { Caller { uid: handle.user().unwrap_or(UNKNOWN_ID), ..caller } } else { caller }
+/// What is to be done with a WRITE that is not refused.
+enum Prepared<'w> {
+    /// A predecessor has performed the write. The recovery has stored it or has recorded its loss.
+    Performed,
+    Admitted(Write<'w>),
 }
 
 /// Marks a file as growing past the kernel's pages.
@@ -98,7 +102,7 @@ impl Drop for Growth<'_> {
     }
 }
 
-/// Marks a WRITE as waiting for a rate limit while its bytes are already in the kernel's pages.
+/// Marks a WRITE as waiting to begin while its bytes are already in the kernel's pages.
 pub struct DelayedWrite {
     file: Arc<FileState>,
     offset: u64,
@@ -111,13 +115,18 @@ impl Drop for DelayedWrite {
     }
 }
 
-/// The writeback of a mapping, which continues after its timeout. The client then has the only copy of the stores.
-pub struct HeldPages {
-    /// This is `None` if the writeback had no deadline, or was late before the client could protect its origin.
-    change: Option<Change>,
+/// The writeback of a mapping that has to wait. Its pages are in the inventory until this value is dropped.
+pub struct Returned {
+    write: KernelWrite,
+    pages: Bytes,
+    /// Keeps the file open, and with it the origin of the pages, even if the kernel releases the handle.
+    handle: Result<Arc<FileHandle>, ClientError>,
+    /// Identifies the session in which the pages have arrived.
+    session: Weak<Shared>,
     /// The writebacks that may contain older versions of the pages.
     earlier: Late,
     attempts: u32,
+    _listed: Listed,
 }
 
 component! {
@@ -134,55 +143,67 @@ component! {
 }
 
 impl KernelWrites {
-    /// Buffers a WRITE without waiting. Returns `None` if the write has to wait.
-    pub fn try_write_for_kernel(
+    /// Decides about a WRITE, whether or not it has waited.
+    fn prepare<'w>(
+        &self,
+        caller: Caller,
+        (write, handle): (&KernelWrite, &'w FileHandle),
+        watched: Option<&'w WatchedWrite>,
+    ) -> Result<Prepared<'w>, ClientError> {
+        // Pages from a previous session would overwrite newer writes by other clients.
+        if write.stores_mapping && self.cache.pages().has_inherited(write.inode) {
+            return Err(self.shared.session_is_over());
+        }
+        if watched.is_some_and(WatchedWrite::is_done) {
+            return Ok(Prepared::Performed);
+        }
+        self.gate.admit_write(caller, (write.handle, handle), write.stores_mapping)?;
+        let (caller, requires) = match write.stores_mapping {
+            // The writeback of a mapping names no user, and counts for the user of its handle.
+            true => (Caller { uid: handle.user().unwrap_or(UNKNOWN_ID), ..caller }, Requires::CurrentPages),
+            false => (caller, Requires::Nothing),
+        };
+        let place = Place::new(write.offset, write.append);
+        Ok(Prepared::Admitted(Write { caller, file: handle.file(), place, requires, watched }))
+    }
+
+    /// Buffers a WRITE if that needs no wait. A refused WRITE must wait too, because its pages must be dropped.
+    pub fn try_write(
         &self,
         caller: Caller,
         write: &KernelWrite,
         data: &[u8],
-    ) -> Option<Result<u32, ClientError>> {
-        if self.has_inherited_pages(write) || WatchedWrite::is_done() {
-            return None;
-        }
+        watched: Option<&WatchedWrite>,
+    ) -> Buffering {
+        let (pages, range) = (self.cache.pages(), write.range(data.len()));
         if !write.past_pages {
-            self.cache.pages().fills_pages(write.inode);
+            pages.fills_pages(write.inode);
         }
-        if write.must_sync() {
-            return None;
-        }
-        let (handle, range) = (
-            self.gate.admit_write(caller, (write.inode, write.handle), write.stores_mapping).ok()?,
-            write.range(data.len()),
-        );
-        let caller = writer_of(caller, write, &handle);
-        let (file, pages) = (handle.file(), self.cache.pages());
-        let mark = (!write.past_pages && !write.stores_mapping).then(|| file.lock().pages.begin_fill(&range));
-        let is_at_end = || self.cache.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
-        if write.appends_through_pages() && !is_at_end() {
-            // The kernel may have copied the bytes to the wrong offset, so its pages must be dropped. Dropping pages
-            // requires waiting, which this function must not do.
-            return None;
-        }
-        let requires = match write {
-            KernelWrite { past_pages: true, .. } => Requires::NoPages,
-            KernelWrite { stores_mapping: true, .. } => Requires::CurrentPages,
-            _ => Requires::Nothing,
+        let Ok(handle) = self.handles.handle(write.handle) else { return Buffering::MustWait };
+        let admitted = match self.prepare(caller, (write, &handle), watched) {
+            Ok(Prepared::Admitted(admitted)) if !write.must_sync() => admitted,
+            _ => return Buffering::MustWait,
         };
-        // A rejected write is left to `write_for_kernel`. The pages of such a write must be dropped, which requires
-        // waiting.
-        let target = (Place::new(write.offset, write.append), requires);
-        let written = self.writer.try_write_to(caller, file, target, data)?.ok()?;
+        let mark = (!write.past_pages && !write.stores_mapping).then(|| admitted.file.lock().pages.begin_fill(&range));
+        let is_at_end = || self.cache.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
+        let requires = if write.past_pages { Requires::NoPages } else { admitted.requires };
+        // If the kernel may have copied an append to the wrong offset, its pages must be dropped.
+        if (write.appends_through_pages() && !is_at_end())
+            || self.writer.try_buffer(Write { requires, ..admitted }, data) != Ok(Buffering::Done)
+        {
+            return Buffering::MustWait;
+        }
         if let Some(mark) = mark {
-            pages.record(file, |inner| pages.written_into(inner, range, mark, data));
+            pages.record(admitted.file, |inner| pages.written_into(inner, range, mark, data));
         }
         if write.stores_mapping {
-            self.mapped_pages.note_writeback(file);
+            self.mapped_pages.note_writeback(admitted.file);
         }
-        Some(Ok(written))
+        Buffering::Done
     }
 
-    /// Records that a WRITE waits for a rate limit, so that a READ does not bring the old bytes back into its pages.
-    /// Drop the result once [`Self::write_for_kernel`] has been polled.
+    /// Records that a WRITE waits for a rate limit or a late request, so that a READ does not bring the old bytes back
+    /// into its pages. Drop the result once [`Self::write`] has been polled.
     pub fn delay_write(&self, write: &KernelWrite, data: &Bytes) -> Option<DelayedWrite> {
         let file = self.shared.files.get(write.inode).filter(|_| !write.past_pages)?;
         let _counted = self.cache.pages().write_is_delayed(write.inode);
@@ -198,59 +219,97 @@ impl KernelWrites {
         self.cache.pages().has_delayed_write(inode) && self.cache.pages().has_unleased_pages(inode)
     }
 
-    /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
+    /// Performs a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
     #[boxed]
-    pub async fn write_for_kernel(&self, caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32, ClientError> {
-        match self.attempt(caller, write, &data).await {
-            Err(error) => self.rejected(&write, data, error).await,
-            written => written,
-        }
-    }
-
-    /// Records the writeback of a mapping, before it first waits.
-    pub fn hold_pages(&self, inode: InodeId) -> HeldPages {
-        let (writebacks, deadline) = (&self.shared.writebacks, Deadline::current().filter(|it| !it.has_passed()));
-        let earlier = writebacks.of(inode);
-        HeldPages { change: deadline.map(|deadline| writebacks.begin(vec![inode], deadline)), earlier, attempts: 0 }
-    }
-
-    /// Works like [`Self::write_for_kernel`] for held pages, as if the kernel had sent them now. Returns `None` if the
-    /// caller must repeat this.
-    #[boxed]
-    pub async fn write_held_pages(
+    pub async fn write(
         &self,
-        held: &mut HeldPages,
         caller: Caller,
         write: KernelWrite,
         data: Bytes,
-    ) -> Option<Result<u32, ClientError>> {
-        // The `Filesystem` of another session may have forgotten the origin, so the first deadline must still apply.
-        if !held.change.as_ref().is_some_and(|change| change.is_among(&self.shared.writebacks)) {
-            return Some(self.write_for_kernel(caller, write, data).await);
-        }
-        held.earlier.ended().await;
-        held.attempts += 1;
-        match with_new_deadline(self.shared.bound(), self.attempt(caller, write, &data)).await {
-            Err(ClientError::TimedOut { .. }) if held.attempts < WRITEBACK_ATTEMPTS => None,
-            Err(error) => Some(self.rejected(&write, data, error).await),
-            written => Some(written),
+        watched: Option<&WatchedWrite>,
+    ) -> Result<u32, ClientError> {
+        debug_assert!(!write.stores_mapping, "pages that wait must be in the inventory");
+        self.attempt(caller, (&write, &self.handles.handle(write.handle)), &data, watched).await
+    }
+
+    /// Records that a WRITE has failed before it began. Linux has already copied its bytes into the pages.
+    pub fn abandon(&self, write: &KernelWrite) {
+        if !write.past_pages {
+            self.cache.pages().fills_unleased(write.inode);
         }
     }
 
+    /// Enters the writeback of a mapping into the inventory, before it first waits.
+    pub fn receive(&self, write: KernelWrite, pages: Bytes) -> Returned {
+        let (handle, table) = (self.handles.handle(write.handle), &self.shared.writebacks);
+        let (earlier, owner) = (table.late(write.inode), handle.as_ref().ok().and_then(|handle| handle.user()));
+        let deadline = Context::current().deadline.unwrap_or_default();
+        let _listed = table.add((write.inode, write.offset), pages.clone(), owner, deadline);
+        Returned { write, pages, handle, session: Arc::downgrade(&self.shared), earlier, attempts: 0, _listed }
+    }
+
+    /// Stores returned pages as if the kernel had sent them now, or records their loss. Returns the reply to the WRITE,
+    /// or `None` if the caller must repeat this, possibly in the next session.
     #[boxed]
-    async fn attempt(&self, caller: Caller, write: KernelWrite, data: &Bytes) -> Result<u32, ClientError> {
-        if self.has_inherited_pages(&write) {
-            return Err(self.shared.session_is_over());
-        }
-        if WatchedWrite::is_done() {
-            // A predecessor has performed the write. The recovery has stored it or has recorded its loss.
-            if write.must_sync() {
-                self.writeback.sync(caller.request, &*self.handles.handle(write.handle)?).await?;
+    pub async fn store(&self, caller: Caller, returned: &mut Returned) -> Option<Result<u32, ClientError>> {
+        returned.earlier.ended().await;
+        returned.attempts += 1;
+        let Returned { write, pages, .. } = &*returned;
+        let is_own = returned.session.as_ptr() == Arc::as_ptr(&self.shared);
+        let handle = if is_own { returned.handle.clone() } else { self.handles.handle(write.handle) };
+        let attempt = self.attempt(caller, (write, &handle), pages, None);
+        let error = match if is_own {
+            with_new_deadline(&self.shared.bound(), attempt, || ()).await
+        } else {
+            // Another session may have forgotten the origin of late pages, so the first deadline still applies.
+            async { check_deadline("write").map(|()| attempt)?.await }.await
+        } {
+            Err(_) if self.shared.backend.is_fenced() => return None,
+            Err(ClientError::TimedOut { .. }) if is_own && returned.attempts < WRITEBACK_ATTEMPTS => return None,
+            Err(error) => error,
+            written => return Some(written),
+        };
+        // No application waits for the writeback of a mapping, so its failure is recorded for the file's handles, like
+        // the failure of a background flush. The kernel is then told that the WRITE has succeeded. Otherwise Linux would
+        // report the failure a second time, and would turn it into EIO for whichever write or close comes next.
+        let data = vec![(write.offset, pages.clone())];
+        let reply = if let Ok(handle) = &handle {
+            self.report_mapping(handle, data, &error).await;
+            Ok(pages.len() as u32)
+        } else {
+            // The handle has become stale with its lock or its file, or it was closed in an earlier session.
+            let is_late = check_deadline("write").is_err();
+            if is_late {
+                self.shared.files.record_loss([write.inode], &error);
             }
-            return Ok(data.len() as u32);
-        }
+            let owner = returned.handle.as_ref().ok().and_then(|handle| handle.user());
+            self.save_pages(if is_late { TOO_LATE } else { CHANGED_ELSEWHERE }, write.inode, owner, data).await;
+            Err(error)
+        };
+        // After the end of the session, the successor may already have taken over the handles without this failure.
+        (!self.shared.backend.is_fenced()).then_some(reply)
+    }
+
+    #[boxed]
+    async fn attempt(
+        &self,
+        caller: Caller,
+        (write, handle): (&KernelWrite, &Result<Arc<FileHandle>, ClientError>),
+        data: &Bytes,
+        watched: Option<&WatchedWrite>,
+    ) -> Result<u32, ClientError> {
         let waiting = self.cache.pages().write_waits(write.inode);
-        let written = self.write_and_sync(caller, &write, data.clone()).await.map_err(|error| match error {
+        let written = async {
+            let handle = handle.as_ref().map_err(Clone::clone)?;
+            if let Prepared::Admitted(admitted) = self.prepare(caller, (write, handle), watched)? {
+                self.perform(admitted, (write, handle), data).await?;
+            }
+            if write.must_sync() {
+                self.writeback.sync(caller.request, handle).await?;
+            }
+            Ok(data.len() as u32)
+        };
+        let written = written.await.map_err(|error| match error {
             ClientError::Fs(FsError::NotPermitted) if write.stores_mapping => ClientError::MappingProtected,
             error => error,
         });
@@ -271,26 +330,6 @@ impl KernelWrites {
         written
     }
 
-    /// Returns the reply to a WRITE that has failed.
-    ///
-    /// No application waits for the writeback of a mapping, so its failure is recorded for the file's handles, like the
-    /// failure of a background flush. The kernel is then told that the WRITE has succeeded. Otherwise Linux would
-    /// report the failure a second time, and would turn it into EIO for whichever write or close comes next.
-    async fn rejected(&self, write: &KernelWrite, data: Bytes, error: ClientError) -> Result<u32, ClientError> {
-        if !write.stores_mapping {
-            return Err(error);
-        }
-        let (length, data) = (data.len() as u32, vec![(write.offset, data)]);
-        let Ok(handle) = self.handles.handle(write.handle) else {
-            // The handle has become stale with its lock, or with its file.
-            self.save_pages(CHANGED_ELSEWHERE, write.inode, None, data).await;
-            return Err(error);
-        };
-        self.report_mapping(&handle, data, &error).await;
-        // After the end of the session, the successor may already have taken over the handles without this failure.
-        if self.shared.backend.is_fenced() { Err(error) } else { Ok(length) }
-    }
-
     /// Records that modified pages of a mapping are not stored, and saves them after a conflict or a timeout.
     async fn report_mapping(&self, handle: &FileHandle, data: Vec<(u64, Bytes)>, error: &ClientError) {
         let file = handle.file();
@@ -302,7 +341,7 @@ impl KernelWrites {
         self.shared.files.note_changes(file);
         let reason = match error {
             ClientError::Fs(FsError::Conflict) | ClientError::SessionFenced { .. } => CHANGED_ELSEWHERE,
-            ClientError::TimedOut { .. } => "the cluster did not take the stores into a memory mapping in time",
+            ClientError::TimedOut { .. } => TOO_LATE,
             _ => return,
         };
         self.save_pages(reason, file.inode, handle.user(), data).await;
@@ -318,50 +357,49 @@ impl KernelWrites {
         handles.iter().filter(|(_, handle)| handle.file().inode == inode).find_map(|(_, it)| it.pending_failure())
     }
 
-    async fn write_and_sync(&self, caller: Caller, write: &KernelWrite, data: Bytes) -> Result<u32, ClientError> {
-        let handle = self.gate.admit_write(caller, (write.inode, write.handle), write.stores_mapping)?;
-        let caller = writer_of(caller, write, &handle);
-        let (file, range, length) = (handle.file(), write.range(data.len()), data.len() as u32);
-        let (place, pages) = (Place::new(write.offset, write.append), self.cache.pages());
+    async fn perform(
+        &self,
+        admitted: Write<'_>,
+        (write, handle): (&KernelWrite, &FileHandle),
+        data: &Bytes,
+    ) -> Result<(), ClientError> {
+        let (file, range, pages) = (admitted.file, write.range(data.len()), self.cache.pages());
         if write.past_pages {
-            self.write_past_pages(caller, file, write, data).await?;
+            self.write_past_pages(admitted, write, data).await?;
         } else if write.stores_mapping {
-            let conflicts = self.mapped_pages.store(caller, file, write.offset, data).await?;
+            let conflicts = self.mapped_pages.store(admitted, write.offset, data).await?;
             self.mapped_pages.note_writeback(file);
             if !conflicts.is_empty() {
                 pages.fills_unleased(file.inode);
-                self.report_mapping(&handle, conflicts, &FsError::Conflict.into()).await;
+                self.report_mapping(handle, conflicts, &FsError::Conflict.into()).await;
             }
         } else {
             file.lock().races.begin_write(write.offset, data.clone());
             let mark = file.lock().pages.begin_fill(&range);
-            let written = self.writer.write_to(caller, file, place, data.clone()).await;
+            let written =
+                async { self.writer.perform(admitted, data, self.writer.follow_late_changes(file).await?).await }.await;
             pages.record(file, |inner| {
                 inner.races.end_write(write.offset);
                 if written.is_ok() {
-                    pages.written_into(inner, range, mark, &data);
+                    pages.written_into(inner, range, mark, data);
                 }
             });
             written?;
         }
         // A successor must know the data version of the pages.
         self.shared.files.note_changes(file);
-        if write.must_sync() {
-            self.writeback.sync(caller.request, &handle).await?;
-        }
-        Ok(length)
+        Ok(())
     }
 
     /// Performs a write that bypasses the kernel's pages, and drops the pages that it has outdated.
     async fn write_past_pages(
         &self,
-        caller: Caller,
-        file: &Arc<FileState>,
+        admitted: Write<'_>,
         write: &KernelWrite,
-        data: Bytes,
+        data: &Bytes,
     ) -> Result<(), ClientError> {
-        self.writer.follow_late_changes(file).await?;
-        let (place, end) = (Place::new(write.offset, write.append), write.range(data.len()).end);
+        let (Write { file, place, .. }, end) = (admitted, write.range(data.len()).end);
+        let followed = self.writer.follow_late_changes(file).await?;
         let (size, is_size_certain, mark) = {
             let inner = file.lock();
             (inner.size(), inner.exclusive_lease.is_held(), inner.pages.mark())
@@ -375,7 +413,7 @@ impl KernelWrites {
         let may_raise_size = range.start <= size && size < range.end && !(write.direct && write.synchronous);
         let _growing = if range.end > size || !is_size_certain { Some(Growth::begin(file).await) } else { None };
         let _overwrite = matches!(place, Place::At(_)).then(|| Overwrite::begin_write(file, range.clone()));
-        self.writer.write_to(caller, file, place, data).await?;
+        self.writer.perform(admitted, data, followed).await?;
         // After another client's change, an append may have gone anywhere.
         let is_anywhere = matches!(place, Place::End) && file.lock().pages.has_changed(mark);
         let pages = self.cache.pages();
@@ -384,11 +422,5 @@ impl KernelWrites {
         }
         file.lock().pages.note_own_change();
         Ok(())
-    }
-
-    /// Returns whether a WRITE contains pages that the kernel cached in a previous session. Storing such pages would
-    /// overwrite newer writes by other clients.
-    fn has_inherited_pages(&self, write: &KernelWrite) -> bool {
-        write.stores_mapping && self.cache.pages().has_inherited(write.inode)
     }
 }

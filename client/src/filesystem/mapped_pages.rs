@@ -8,11 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::ids::RequestId;
 
-use super::Caller;
 use super::cache::MetadataCache;
 use super::reads::Reader;
 use super::shared::Shared;
-use super::writes::Writer;
+use super::writes::{Buffering, Write, Writer};
 use crate::blocks::block_reader::BlockReader;
 use crate::cluster::ClientError;
 use crate::loss_reports;
@@ -38,19 +37,19 @@ impl MappedPages {
     /// Stores pages. Returns those that are not stored, because another client may have changed the same bytes.
     pub(super) async fn store(
         &self,
-        caller: Caller,
-        file: &Arc<FileState>,
+        write: Write<'_>,
         offset: u64,
-        pages: Bytes,
+        pages: &Bytes,
     ) -> Result<Vec<(u64, Bytes)>, ClientError> {
+        let Write { caller, file, .. } = write;
         let range = offset..offset.saturating_add(pages.len() as u64);
         // A recall waits for this writeback. A request for the lease would queue behind the client that has caused it.
         let may_ask = !self.cache.pages().is_recalling(file.inode);
         let mark = file.lock().pages.mark();
-        if self.writer.buffer_pages(caller, file, offset, &pages, may_ask).await? {
+        if self.writer.buffer_pages(write, pages, may_ask).await? == Buffering::Done {
             return Ok(Vec::new());
         }
-        let Compared { writes, conflicts } = match self.compare(caller.request, file, offset, &pages).await {
+        let Compared { writes, conflicts } = match self.compare(caller.request, file, offset, pages).await {
             Ok(compared) => compared,
             // The old contents of current pages are not needed, so the pages can replace a block that is lost.
             Err(ClientError::NoReplica { .. }) if file.lock().pages.is_current(&range) => {
@@ -59,7 +58,7 @@ impl MappedPages {
             Err(error) => return Err(error),
         };
         let writes = Vec::from_iter(writes.into_iter().map(|(at, bytes)| (offset + at as u64, bytes)));
-        self.writer.write_parts(caller, file, &writes).await?;
+        self.writer.write_parts(write, &writes).await?;
         self.cache.pages().record(file, |inner| inner.pages.stored(offset, mark, pages.clone()));
         let page =
             |part: Range<usize>| (offset + part.start as u64, pages.slice(part.start..part.end.min(pages.len())));

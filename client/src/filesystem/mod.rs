@@ -2,8 +2,8 @@
 //! a lease is served from memory, and any other call takes one request to the cluster. All clients therefore see one
 //! consistent file system (guarantee P1 in `docs/guarantees.md`).
 //!
-//! [`Filesystem`] forwards each call to a component. A component owns its state, and can call only the components that
-//! are created before it in `Filesystem::assemble`.
+//! [`Filesystem`] consists of components, which callers use directly. A component can call only the components that are
+//! created before it in `Filesystem::assemble`.
 
 #[macro_use]
 mod component;
@@ -31,11 +31,13 @@ pub mod objects;
 pub mod reads;
 mod recalls;
 mod registrations;
+mod returned_pages;
 mod router;
 pub mod session_recovery;
 mod shared;
 pub mod shutdown;
 mod turns;
+pub mod unstored;
 pub mod updates;
 pub mod usage;
 pub mod warming;
@@ -46,32 +48,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
-use cairn_proto::inode_flags::InodeFlags;
-use cairn_proto::name::Name;
-use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
-use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, Attributes, NewNode, RenameMode, Statfs, XattrMode,
-};
-use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
-use cairn_proto::protocol::trash::TrashKey;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRequest};
 use cairn_runtime::boxed;
 pub use caller::{Caller, CallerGroups};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use self::access_times::AccessTimes;
-use self::cache::{CachedName, MetadataCache};
+use self::cache::MetadataCache;
 use self::delegation_policy::DelegationPolicy;
-use self::delegations::{Delegations, LogPosition};
-use self::directories::{Directories, ListedEntry};
+use self::delegations::Delegations;
+use self::directories::Directories;
 use self::flags::Flags;
-use self::gate::{Access, Gate};
+use self::gate::Gate;
 use self::handles::Handles;
 use self::handover::suspension::{self, Suspension};
 use self::idle_caches::Resting;
-use self::kernel_writes::{DelayedWrite, HeldPages, KernelWrite, KernelWrites};
-use self::locations::{Location, Locations};
+use self::kernel_writes::KernelWrites;
+use self::locations::Locations;
 use self::locks::owners::LockOrigin;
 use self::locks::{Locked, LockingHandle, Locks};
 use self::lookups::Lookups;
@@ -83,19 +77,19 @@ use self::recalls::Recalls;
 use self::registrations::Registrations;
 use self::router::Router;
 use self::shared::Shared;
+use self::unstored::UnstoredChanges;
 use self::updates::Updates;
 use self::warming::Warming;
-use self::writeback::{SyncScope, Writeback};
-use self::writes::{Place, Requires, Writer};
+use self::writeback::Writeback;
+use self::writes::{Buffering, Writer};
 use crate::backend::Backend;
 use crate::blocks::block_reader::{self, BlockReader};
 use crate::calls::detached_call::Bound;
 use crate::cluster::{ClientError, ClientEvent};
-use crate::disk_cache::{CacheError, CacheStatus, CachedShare, DiskCache, Warmed};
+use crate::disk_cache::{CacheStatus, DiskCache};
 use crate::handover::{HandoverError, Journal};
 use crate::kernel::kernel_caches::KernelCaches;
 use crate::open_files::data_reader::DataReader;
-use crate::open_files::{FileHandle, OpenOptions};
 use crate::settings::MountSettings;
 use crate::snapshots::{SnapshotReader, SnapshotTree};
 
@@ -103,28 +97,48 @@ use crate::snapshots::{SnapshotReader, SnapshotTree};
 /// `core`.
 pub struct Filesystem {
     shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    delegations: Arc<Delegations>,
+    /// The metadata that can be served from memory.
+    pub cache: Arc<MetadataCache>,
+    /// The delegated directories and the operation log.
+    pub delegations: Arc<Delegations>,
     router: Arc<Router>,
-    access_times: Arc<AccessTimes>,
-    lookups: Arc<Lookups>,
-    directories: Arc<Directories>,
+    /// The access times that reads have changed.
+    pub access_times: Arc<AccessTimes>,
+    /// Queries about names and attributes.
+    pub lookups: Arc<Lookups>,
+    /// The open directories.
+    pub directories: Arc<Directories>,
     registrations: Arc<Registrations>,
-    writeback: Arc<Writeback>,
-    updates: Arc<Updates>,
-    locations: Arc<Locations>,
-    locks: Arc<Locks>,
-    handles: Arc<Handles>,
-    gate: Arc<Gate>,
-    names: Arc<Names>,
-    objects: Arc<Objects>,
-    reader: Arc<Reader>,
-    warming: Arc<Warming>,
-    writer: Arc<Writer>,
-    kernel_writes: Arc<KernelWrites>,
+    /// The flushes of single files.
+    pub writeback: Arc<Writeback>,
+    /// Changes of attributes, extended attributes and ranges.
+    pub updates: Arc<Updates>,
+    /// The servers that store the data of a file.
+    pub locations: Arc<Locations>,
+    /// File locks.
+    pub locks: Arc<Locks>,
+    /// The open files.
+    pub handles: Arc<Handles>,
+    /// The check that stops a user after a loss.
+    pub gate: Arc<Gate>,
+    /// Changes of the namespace.
+    pub names: Arc<Names>,
+    /// The calls of the S3 gateway.
+    pub objects: Arc<Objects>,
+    /// Reads of live files.
+    pub reader: Arc<Reader>,
+    /// Filling the disk cache.
+    pub warming: Arc<Warming>,
+    /// Writes that do not come from the kernel.
+    pub writer: Arc<Writer>,
+    /// The kernel's WRITE requests.
+    pub kernel_writes: Arc<KernelWrites>,
+    /// What is not stored yet.
+    pub unstored: Arc<UnstoredChanges>,
     snapshots: SnapshotReader,
     recalls: Arc<Recalls>,
-    flags: Arc<Flags>,
+    /// The flags of `chattr`.
+    pub flags: Arc<Flags>,
     /// The session has only a weak reference to this component.
     _resting: Arc<Resting>,
     suspension: Suspension,
@@ -162,6 +176,7 @@ impl Filesystem {
         let policy = DelegationPolicy::new(&shared, &cache, &delegations, &router, &directories);
         let registrations = Registrations::new(&shared, &cache, &delegations, &router, &lookups);
         let writeback = Writeback::new(&shared, &delegations, &router, &access_times, &blocks);
+        let unstored = UnstoredChanges::new(&shared, &delegations, &writeback);
         let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
         let locations = Locations::new(&shared, &router, &writeback);
         let locks = Locks::new(&shared, &delegations, &router, &registrations, &writeback);
@@ -216,6 +231,7 @@ impl Filesystem {
             warming,
             writer,
             kernel_writes,
+            unstored,
             snapshots,
             recalls,
             flags,
@@ -313,7 +329,7 @@ impl Filesystem {
         self.shared.backend.space_reservation().granted()
     }
 
-    /// Works like [`Self::try_read`], but takes a handle number.
+    /// Works like [`Reader::try_read`], but takes a handle number.
     pub fn try_read_of(&self, handle: u64, offset: u64, length: u32) -> Option<Bytes> {
         let handle = self.handles.table().get(handle).ok()?;
         self.reader.try_read(&handle, offset, length)
@@ -321,14 +337,9 @@ impl Filesystem {
 
     /// Buffers a write without waiting. Returns `None` if the write has to wait.
     pub fn try_write(&self, caller: Caller, handle: u64, offset: u64, data: &[u8]) -> Option<Result<u32, ClientError>> {
-        match self.handles.table().get(handle) {
-            Ok(handle) => {
-                handle.check_intact().ok()?;
-                let target = (Place::new(offset, handle.opened_to_append()), Requires::Nothing);
-                self.writer.try_write_to(caller, handle.file(), target, data)
-            }
-            Err(error) => Some(Err(error)),
-        }
+        let outcome =
+            self.handles.handle(handle).and_then(|handle| self.writer.try_write(caller, &handle, offset, data));
+        outcome.map(|outcome| (outcome == Buffering::Done).then_some(data.len() as u32)).transpose()
     }
 
     /// Locks a range through a handle that has no loss to report. Fails with `Locked` if another lock conflicts.
@@ -355,6 +366,11 @@ impl Filesystem {
     fn locking_handle(&self, number: u64) -> Result<LockingHandle, ClientError> {
         let handle = LockingHandle { number, open: self.handles.table().get(number).ok() };
         handle.check().map(|()| handle)
+    }
+
+    /// Returns the user of an open file, if it is known.
+    pub fn user_of(&self, handle: u64) -> Option<u32> {
+        self.handles.handle(handle).ok()?.user()
     }
 
     /// Records a READ that fills pages. Must be called before any data is read.
@@ -401,193 +417,3 @@ impl Filesystem {
         self.cache.pages().drop_overdue(inode).await;
     }
 }
-
-/// Defines methods of [`Filesystem`] that call the method of the same name on a component. An `async fn` returns a
-/// boxed future, so that other crates do not compile it again. Generic methods are thin, and return their future as it
-/// is.
-macro_rules! forward {
-    ($field:ident: $component:ident {
-        $(fn $name:ident($($argument:ident: $kind:ty),*) $(-> $result:ty)?;)*
-        $(async fn $async_name:ident($($async_argument:ident: $async_kind:ty),*) $(-> $async_result:ty)?;)*
-    }) => {
-        impl Filesystem {
-            $(
-                #[doc = concat!("See [`", stringify!($component), "::", stringify!($name), "`].")]
-                pub fn $name(&self, $($argument: $kind),*) $(-> $result)? {
-                    self.$field.$name($($argument),*)
-                }
-            )*
-            $(
-                #[doc = concat!("See [`", stringify!($component), "::", stringify!($async_name), "`].")]
-                pub async fn $async_name(&self, $($async_argument: $async_kind),*) $(-> $async_result)? {
-                    self.$field.$async_name($($async_argument),*).await
-                }
-            )*
-        }
-    };
-}
-
-type Result<T, E = ClientError> = std::result::Result<T, E>;
-
-forward! { cache: MetadataCache {
-    fn may_list(directory: InodeId) -> bool;
-    fn cached_name(parent: InodeId, name: &Name) -> Option<CachedName>;
-    fn cached_attributes(inode: InodeId) -> Option<(Attributes, Duration)>;
-    fn try_lookup(parent: InodeId, name: &Name) -> Option<Result<Attributes>>;
-    fn try_attributes(inode: InodeId) -> Option<Attributes>;
-    fn try_read_link(inode: InodeId) -> Option<Bytes>;
-    fn try_xattr(inode: InodeId, name: &[u8]) -> Option<Result<Bytes>>;
-    fn let_kernel_cache_acl(inode: InodeId, name: &[u8], value: Option<&Bytes>) -> bool;
-    fn attribute_ttl(inode: InodeId) -> Duration;
-    fn attribute_ttl_of(shown: &Attributes) -> Duration;
-    fn name_ttl(parent: InodeId, name: &Name, stands_for: Option<InodeId>) -> Duration;
-    fn kernel_forgot(inode: InodeId);
-}}
-
-forward! { delegations: Delegations {
-    fn performs_mutations_locally() -> bool;
-    fn log_position() -> LogPosition;
-    fn unsent_operations() -> u64;
-}}
-
-forward! { access_times: AccessTimes {
-    async fn send_accesses(delay: Duration);
-}}
-
-forward! { flags: Flags {
-    async fn set_flags(request: RequestId, inode: InodeId, flags: InodeFlags) -> Result<()>;
-}}
-
-forward! { lookups: Lookups {
-    async fn flags(request: RequestId, inode: InodeId) -> Result<InodeFlags>;
-    async fn xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes>;
-    async fn xattr_names(caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes>;
-    async fn statfs(caller: Caller) -> Result<Statfs>;
-    async fn space(caller: Caller, inode: InodeId) -> Result<usage::Space>;
-    async fn lookup(caller: Caller, parent: InodeId, name: Name) -> Result<Attributes>;
-    async fn read_link(caller: Caller, inode: InodeId) -> Result<Bytes>;
-}}
-
-forward! { directories: Directories {
-    fn open_directory(inode: InodeId) -> u64;
-    fn release_directory(handle: u64);
-    fn list(caller: Caller, handle: u64, after: u64, plus: bool,
-        take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> impl Future<Output = Result<()>>;
-    fn list_for_kernel(caller: Caller, handle: u64, after: u64, counting: impl Fn(bool) + Send + Sync,
-        take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> impl Future<Output = Result<()>>;
-    async fn parent(request: RequestId, inode: InodeId) -> Result<InodeId>;
-    async fn check_in_root(request: RequestId, inode: InodeId) -> Result<()>;
-    async fn check_listing(request: RequestId, directory: InodeId) -> Result<()>;
-}}
-
-forward! { writeback: Writeback {
-    fn note_reported_losses();
-    async fn sync_directory(caller: Caller) -> Result<()>;
-    async fn sync_open_directory(caller: Caller, directory: Option<(InodeId, u64)>) -> Option<Result<()>>;
-    async fn flush(request: RequestId, handle: &FileHandle) -> Result<()>;
-    async fn sync(request: RequestId, handle: &FileHandle) -> Result<()>;
-    async fn sync_with_scope(request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Option<Result<()>>;
-}}
-
-forward! { updates: Updates {
-    fn may_lose_setgid(caller: Caller, inode: InodeId) -> bool;
-    fn set_acl(caller: Caller, inode: InodeId, kind: AclKind, acl: Option<Bytes>,
-        groups: impl Future<Output = CallerGroups> + Send) -> impl Future<Output = Result<()>>;
-    fn clear_setgid_after_change(caller: Caller, inode: InodeId,
-        groups: impl Future<Output = CallerGroups> + Send) -> impl Future<Output = Result<()>>;
-    fn clear_setgid(caller: Caller, inode: InodeId, groups: impl Future<Output = CallerGroups> + Send)
-        -> impl Future<Output = Result<()>>;
-    async fn check_clearing(caller: Caller, inode: InodeId) -> Result<()>;
-    async fn allocate(caller: Caller, handle: &FileHandle, range: (u64, u64), mode: AllocateMode, keep_size: bool)
-        -> Result<()>;
-    async fn allocate_ranges(caller: Caller, handle: &FileHandle, ranges: Vec<(u64, u64)>, mode: AllocateMode,
-        keep_size: bool) -> Result<()>;
-    async fn copy_range(caller: Caller, source: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64>;
-    async fn copy_files(caller: Caller, sources: Vec<(u64, InodeId, u64)>, to: &FileHandle) -> Result<()>;
-    async fn copy_from_snapshot(caller: Caller, source: (SnapshotId, InodeId, u64), to: (&FileHandle, u64), length: u64)
-        -> Result<u64>;
-    async fn copy_from_trash(caller: Caller, source: TrashKey, to: (&FileHandle, u64), length: u64) -> Result<u64>;
-    async fn leaves_copy_to_kernel(source: &FileHandle, to: &FileHandle) -> bool;
-    async fn set_xattr(caller: Caller, inode: InodeId, name: Bytes, value: Bytes, mode: XattrMode) -> Result<()>;
-    async fn remove_xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<()>;
-    async fn set_attributes(caller: Caller, inode: InodeId, changes: AttributeChanges) -> Result<Attributes>;
-}}
-
-forward! { locations: Locations {
-    async fn locations(request: RequestId, inode: InodeId, from: u64) -> Result<Vec<Location>>;
-    async fn locations_in_snapshot(request: RequestId, file: (SnapshotId, InodeId), from: u64) -> Result<Vec<Location>>;
-}}
-
-forward! { locks: Locks {
-    fn concerns_locks(inode: InodeId) -> bool;
-    fn unlock_lost(origin: LockOrigin, range: LockRange);
-    fn closes_locks(inode: InodeId, process: u64) -> bool;
-    async fn unlock(request: RequestId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()>;
-    async fn lock_in_the_way(request: RequestId, lock: LockRequest) -> Result<Option<(HeldLock, bool)>>;
-    async fn close_locks(request: RequestId, inode: InodeId, process: u64);
-}}
-
-forward! { handles: Handles {
-    fn try_open(caller: Caller, inode: InodeId, options: OpenOptions) -> Option<(u64, Arc<FileHandle>)>;
-    fn release(handle: u64);
-    fn open_handles() -> usize;
-    fn handle(number: u64) -> Result<Arc<FileHandle>>;
-    async fn open(caller: Caller, inode: InodeId, options: OpenOptions) -> Result<u64>;
-    async fn create(caller: Caller, parent: InodeId, name: Name, mode: u32, options: OpenOptions)
-        -> Result<(Attributes, u64)>;
-    async fn create_unnamed(caller: Caller, parent: InodeId, mode: u32, options: OpenOptions)
-        -> Result<(Attributes, u64)>;
-}}
-
-forward! { gate: Gate {
-    fn clear_losses();
-    fn admit(access: &Access) -> impl Future<Output = Result<()>>;
-}}
-
-forward! { names: Names {
-    async fn make_node(caller: Caller, parent: InodeId, name: Name, node: NewNode, mode: u32) -> Result<Attributes>;
-    async fn link(caller: Caller, inode: InodeId, parent: InodeId, name: Name) -> Result<Attributes>;
-    async fn unlink(caller: Caller, parent: InodeId, name: Name) -> Result<()>;
-    async fn remove_directory(caller: Caller, parent: InodeId, name: Name) -> Result<()>;
-    async fn rename(caller: Caller, from: (InodeId, Name), to: (InodeId, Name), mode: RenameMode) -> Result<()>;
-}}
-
-forward! { objects: Objects {
-    fn lacks_label(file: &Attributes) -> bool;
-    async fn publish(caller: Caller, publication: Publication) -> Result<Attributes>;
-    async fn remove_if(caller: Caller, parent: InodeId, name: Name, condition: Condition) -> Result<()>;
-    async fn scan(caller: Caller, directory: InodeId, from: Bytes, limit: u32) -> Result<(Vec<ScannedEntry>, bool)>;
-    async fn label(caller: Caller, inode: InodeId) -> Result<(Attributes, Bytes)>;
-    async fn prefetch_object(caller: Caller, inode: InodeId, xattrs: Vec<Bytes>);
-}}
-
-forward! { reader: Reader {
-    fn try_read(handle: &FileHandle, offset: u64, length: u32) -> Option<Bytes>;
-    fn try_read_pages(handle: &FileHandle, offset: u64, length: u32) -> Option<Bytes>;
-    async fn read_pages(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Bytes>;
-    async fn seek(request: RequestId, handle: &FileHandle, offset: u64, data: bool) -> Result<u64>;
-    async fn read(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>>;
-    async fn attributes(request: RequestId, inode: InodeId) -> Result<Attributes>;
-}}
-
-forward! { warming: Warming {
-    async fn warm(request: RequestId, inode: InodeId, from: u64) -> Result<Warmed, CacheError>;
-    async fn warm_in_snapshot(request: RequestId, file: (SnapshotId, InodeId), from: u64) -> Result<Warmed, CacheError>;
-    async fn cached_share(request: RequestId, inode: InodeId, from: u64) -> Result<CachedShare, CacheError>;
-    async fn cached_share_in_snapshot(request: RequestId, file: (SnapshotId, InodeId), from: u64)
-        -> Result<CachedShare, CacheError>;
-}}
-
-forward! { writer: Writer {
-    async fn write(caller: Caller, handle: &FileHandle, offset: u64, data: Bytes) -> Result<u32>;
-}}
-
-forward! { kernel_writes: KernelWrites {
-    fn try_write_for_kernel(caller: Caller, write: &KernelWrite, data: &[u8]) -> Option<Result<u32>>;
-    fn delay_write(write: &KernelWrite, data: &Bytes) -> Option<DelayedWrite>;
-    fn delay_keeps_stale_pages(inode: InodeId) -> bool;
-    fn hold_pages(inode: InodeId) -> HeldPages;
-    async fn write_for_kernel(caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32>;
-    async fn write_held_pages(held: &mut HeldPages, caller: Caller, write: KernelWrite, data: Bytes)
-        -> Option<Result<u32>>;
-}}

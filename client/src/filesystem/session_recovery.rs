@@ -94,7 +94,7 @@ impl Filesystem {
     /// # Errors
     /// Fails if the session has ended again. Another successor can then inherit from `lost`.
     pub async fn inherit(&self, lost: &Self) -> Result<KernelLeftovers, ClientError> {
-        let buffered = inventory::buffered(lost).await;
+        let buffered = self.unstored.take_from(&lost.unstored).await;
         let leftovers = self.take_over(&Remains { buffered, ..lost.remains() }).await?;
         let cached = lost.shared.leases.lock().adopt(LeaseGeneration(0), lost.shared.leases.time().now);
         Ok(KernelLeftovers { cached, ..leftovers })
@@ -149,7 +149,7 @@ impl Filesystem {
         let core = Self::assemble(backend, settings, events, true);
         snapshots.restore(&record.snapshots);
         let pages = resumption::restore(&core, record).await;
-        let (files, session) = (core.open_handles(), core.shared.backend.session());
+        let (files, session) = (core.handles.open_handles(), core.shared.backend.session());
         tracing::info!(files, %session, "continuing the previous client's session");
         (core, KernelLeftovers { cached: Vec::new(), pages, is_resumed: true })
     }
@@ -258,6 +258,9 @@ impl Filesystem {
         }
         self.shared.files.losses.restore(remains.losses.iter().copied());
         self.shared.files.losses.barriers.raise(remains.barriers.iter().copied());
+        if !remains.buffered.returned.is_empty() {
+            self.shared.files.record_loss(remains.buffered.returned.iter().copied(), &error);
+        }
         let unstored = remains.changes.iter().filter(|(_, changes)| changes.is_unstored).map(|(inode, _)| *inode);
         let missing: Vec<InodeId> = unstored.filter(|inode| !remains.buffered.files.contains_key(inode)).collect();
         for inode in &missing {

@@ -8,9 +8,10 @@ use parking_lot::RwLock;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::late_changes::LateChanges;
+use super::returned_pages::ReturnedPages;
 use crate::backend::Backend;
-use crate::calls::detached_call::{Bound, check_deadline};
+use crate::calls::context::check_deadline;
+use crate::calls::detached_call::Bound;
 use crate::cluster::ClientError;
 use crate::handover::JournalLink;
 use crate::kernel::kernel_caches::{KernelCaches, NoKernel};
@@ -34,8 +35,7 @@ pub(super) struct Shared {
     pub(super) unlocks: RecentUnlocks,
     pub(super) unsaved: Unsaved,
     pub(super) journal: JournalLink,
-    /// The writebacks of mappings that wait. Once one is late, the kernel regards its pages as clean.
-    pub(super) writebacks: Arc<LateChanges>,
+    pub(super) writebacks: Arc<ReturnedPages>,
     /// Whether a handover or a recovery is in progress, so that the kernel cannot be notified. Recalls and idle
     /// leases wait.
     pub(super) paused: watch::Sender<bool>,
@@ -80,13 +80,13 @@ impl Shared {
 
     /// Waits for the writebacks of a file's mappings that have timed out.
     pub(super) async fn wait_for_late_pages(&self, inode: InodeId) -> Result<(), ClientError> {
-        self.writebacks.wait_for(inode, self.settings.call_timeout).await
+        self.writebacks.late(inode).ended_within(self.settings.call_timeout).await
     }
 
     /// Waits for the writebacks that must precede an unlock of a file, however long they take.
     pub(super) async fn await_writebacks(&self, inode: InodeId) {
         self.kernel().await_writebacks().await;
-        self.writebacks.of(inode).ended().await;
+        self.writebacks.late(inode).ended().await;
     }
 
     /// Waits before a new change is sent again after a `Conflict`. The cluster cannot tell such a change from one that

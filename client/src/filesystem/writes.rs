@@ -28,7 +28,7 @@ use super::updates::Updates;
 use super::writeback::Writeback;
 use super::writeback::background_flush::Scope;
 use crate::blocks::upload::{Refusal, Upload};
-use crate::calls::detached_call::check_deadline;
+use crate::calls::context::check_deadline;
 use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::handover::WatchedWrite;
 use crate::open_files::dirty_map::DirtyMap;
@@ -59,9 +59,46 @@ pub(super) enum Requires {
     CurrentPages,
 }
 
+/// A write that has been admitted, without its data.
+#[derive(Clone, Copy)]
+pub(super) struct Write<'w> {
+    pub(super) caller: Caller,
+    pub(super) file: &'w Arc<FileState>,
+    /// The request determines whether a write appends. The handle's flags are not reliable for this, because `fcntl` can
+    /// change O_APPEND after the open, and the writeback of a memory mapping never appends.
+    pub(super) place: Place,
+    pub(super) requires: Requires,
+    /// The journal's record of the outcome.
+    pub(super) watched: Option<&'w WatchedWrite>,
+}
+
+impl<'w> Write<'w> {
+    /// Prepares a write through a handle that no kernel uses.
+    fn through(handle: &'w FileHandle, caller: Caller, offset: u64) -> Result<Self, ClientError> {
+        handle.check_intact()?;
+        let place = Place::new(offset, handle.opened_to_append());
+        Ok(Self { caller, file: handle.file(), place, requires: Requires::Nothing, watched: None })
+    }
+}
+
+/// The outcome of an attempt to buffer a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Buffering {
+    /// All of the data is buffered.
+    Done,
+    /// Nothing has changed, and the write must take the way that can wait.
+    MustWait,
+}
+
 /// A piece of an unbuffered write: its offset and its data. For an append, the offset counts from the start of the
 /// write. For any other write, it counts from the start of the file.
 type Piece = (u64, Arc<Upload>);
+
+/// Shows that a write has followed the late changes of its file, which had this number of failures before.
+pub(super) struct Followed(u64);
+
+type Result<T, E = ClientError> = std::result::Result<T, E>;
 
 /// A guard that prevents a file from buffering changes. The task that holds the guard also holds the file's `ordering`
 /// lock.
@@ -96,24 +133,20 @@ component! {
 }
 
 impl Writer {
-    /// Buffers a write without waiting. Returns `None` if the write has to wait. The write request determines whether
-    /// the write appends. The handle's flags are not reliable for this, because `fcntl` can change O_APPEND after the
-    /// open, and the writeback of a memory mapping never appends.
-    pub(super) fn try_write_to(
-        &self,
-        caller: Caller,
-        file: &Arc<FileState>,
-        target: (Place, Requires),
-        data: &[u8],
-    ) -> Option<Result<u32, ClientError>> {
+    /// Buffers a write if that needs no wait.
+    pub fn try_write(&self, caller: Caller, handle: &FileHandle, offset: u64, data: &[u8]) -> Result<Buffering> {
+        self.try_buffer(Write::through(handle, caller, offset)?, data)
+    }
+
+    pub(super) fn try_buffer(&self, write: Write, data: &[u8]) -> Result<Buffering> {
         // The writeback of a mapping waits only for other writebacks, because a recall may be waiting for it.
-        let must_follow = self.shared.writebacks.has_any(file.inode)
-            || (!matches!(target.1, Requires::CurrentPages) && self.router.has_late_change(file.inode));
+        let must_follow = self.shared.writebacks.has_any(write.file.inode)
+            || (!matches!(write.requires, Requires::CurrentPages) && self.router.has_late_change(write.file.inode));
         if must_follow || self.shared.backend.is_fenced() {
-            return None;
+            return Ok(Buffering::MustWait);
         }
-        let charge = self.reservation.try_charge(DirtyMap::cost(data.len()))?;
-        self.buffer(caller, file, target, data, charge)
+        let charge = self.reservation.try_charge(DirtyMap::cost(data.len()));
+        charge.map_or(Ok(Buffering::MustWait), |charge| self.buffer(write, data, charge))
     }
 
     /// Buffers a write, waiting for buffer space if necessary, or commits it directly.
@@ -122,99 +155,71 @@ impl Writer {
     /// After `NoSpace` or `QuotaExceeded`, nothing was changed. After `TimedOut`, the write may still be in flight and
     /// may be applied later, at most once.
     #[boxed]
-    pub async fn write(
-        &self,
-        caller: Caller,
-        handle: &FileHandle,
-        offset: u64,
-        data: Bytes,
-    ) -> Result<u32, ClientError> {
-        handle.check_intact()?;
-        self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data).await
+    pub async fn write(&self, caller: Caller, handle: &FileHandle, offset: u64, data: Bytes) -> Result<u32> {
+        let write = Write::through(handle, caller, offset)?;
+        let failures = self.follow_late_changes(write.file).await?;
+        self.perform(write, &data, failures).await.map(|()| data.len() as u32)
     }
 
-    /// Works like [`Self::write`], but the write request, rather than the handle, determines whether the write appends.
+    /// Works like [`Self::write`] for a write that [has followed](Self::follow_late_changes) the late changes.
     #[boxed]
-    pub(super) async fn write_to(
-        &self,
-        caller: Caller,
-        file: &Arc<FileState>,
-        place: Place,
-        data: Bytes,
-    ) -> Result<u32, ClientError> {
-        let failures = file.lock().failures;
-        self.follow_late_changes(file).await?;
+    pub(super) async fn perform<'w>(&'w self, write: Write<'w>, data: &Bytes, failures: Followed) -> Result<()> {
+        let (file, Followed(failures)) = (write.file, failures);
         let _call = Call::begin(&self.shared, file);
         let is_lone = is_unregistered(file) && file.lock().history.allows(data.len());
-        if !is_lone && self.buffer_under_lease(caller, file, (place, Requires::Nothing), &data, true).await? {
-            return Ok(data.len() as u32);
+        if !is_lone && self.buffer_under_lease(write, data, true).await? == Buffering::Done {
+            return Ok(());
         }
         file.lock().history.wrote(data.len());
         loop {
-            match self.write_direct(caller, file, &[(place, data.clone())], failures).await {
+            match self.write_direct(write, &[(write.place, data.clone())], failures).await {
                 Err(ClientError::Fs(FsError::Conflict)) => {
                     check_no_loss(file, failures)?;
                     self.shared.wait_for_end_of_claim("write").await?;
                 }
-                result => return result.map(|()| data.len() as u32),
+                result => return result,
             }
         }
     }
 
     /// Waits for changes that have timed out. They could still change the file's size, or undo a write.
-    pub(super) async fn follow_late_changes(&self, file: &FileState) -> Result<(), ClientError> {
+    pub(super) async fn follow_late_changes(&self, file: &FileState) -> Result<Followed> {
+        let failures = file.lock().failures;
         self.shared.wait_for_late_pages(file.inode).await?;
-        self.router.wait_for_late_changes(file.inode).await
+        self.router.wait_for_late_changes(file.inode).await.map(|()| Followed(failures))
     }
 
-    /// Buffers the modified pages of a mapping, and returns whether that was possible. It needs the exclusive lease,
-    /// which is requested only if `may_ask` is set, and pages that are current.
-    pub(super) async fn buffer_pages(
-        &self,
-        caller: Caller,
-        file: &Arc<FileState>,
-        offset: u64,
-        pages: &[u8],
-        may_ask: bool,
-    ) -> Result<bool, ClientError> {
-        let _call = Call::begin(&self.shared, file);
-        self.buffer_under_lease(caller, file, (Place::At(offset), Requires::CurrentPages), pages, may_ask).await
+    /// Buffers the modified pages of a mapping if they are current. That needs the exclusive lease, which is requested
+    /// only if `may_ask` is set.
+    pub(super) async fn buffer_pages(&self, write: Write<'_>, pages: &[u8], may_ask: bool) -> Result<Buffering> {
+        let _call = Call::begin(&self.shared, write.file);
+        self.buffer_under_lease(write, pages, may_ask).await
     }
 
     /// Writes several ranges without requesting the exclusive lease. Unbuffered ranges share their commits.
     #[boxed]
-    pub(super) async fn write_parts(
-        &self,
-        caller: Caller,
-        file: &Arc<FileState>,
-        parts: &[(u64, Bytes)],
-    ) -> Result<(), ClientError> {
+    pub(super) async fn write_parts<'w>(&'w self, whole: Write<'w>, parts: &[(u64, Bytes)]) -> Result<()> {
+        let file = whole.file;
         let failures = file.lock().failures;
         let _call = Call::begin(&self.shared, file);
         let mut unbuffered = Vec::new();
         for (offset, data) in parts {
-            match self.try_write_to(caller, file, (Place::At(*offset), Requires::Nothing), data) {
-                Some(result) => drop(result?),
-                None => unbuffered.push((Place::At(*offset), data.clone())),
+            let part = Write { place: Place::At(*offset), requires: Requires::Nothing, ..whole };
+            if self.try_buffer(part, data)? == Buffering::MustWait {
+                unbuffered.push((part.place, data.clone()));
             }
         }
         // A range that crosses the end of a block has two extents.
         for writes in unbuffered.chunks(tunables().extents_per_message / 2) {
-            self.write_direct(caller, file, writes, failures).await?;
+            self.write_direct(whole, writes, failures).await?;
         }
         Ok(())
     }
 
-    /// Buffers a write, waiting for the exclusive lease and for buffer space. Returns whether the write is buffered.
+    /// Buffers a write, waiting for the exclusive lease and for buffer space.
     #[boxed]
-    async fn buffer_under_lease(
-        &self,
-        caller: Caller,
-        file: &Arc<FileState>,
-        target: (Place, Requires),
-        data: &[u8],
-        may_ask: bool,
-    ) -> Result<bool, ClientError> {
+    async fn buffer_under_lease<'w>(&'w self, write: Write<'w>, data: &[u8], may_ask: bool) -> Result<Buffering> {
+        let Write { caller, file, .. } = write;
         let (request, failures) = (caller.request, file.lock().failures);
         if self.shared.backend.is_fenced() {
             // The session has ended, so buffered data could never be stored. The following lookup fails in an ended
@@ -238,24 +243,17 @@ impl Writer {
             self.ensure_capacity(request, file, data.len()).await?;
             let Some(charge) = self.charge(data.len()).await? else { break };
             check_no_loss(file, failures)?;
-            if let Some(result) = self.buffer(caller, file, target, data, charge) {
-                return result.map(|_| true);
-            }
-            if !wants_next_turn() {
-                break;
+            let outcome = self.buffer(write, data, charge)?;
+            if outcome == Buffering::Done || !wants_next_turn() {
+                return Ok(outcome);
             }
         }
-        Ok(false)
+        Ok(Buffering::MustWait)
     }
 
     /// Prepares a file for buffering a write. Waits for the file's in-flight changes, and then flushes the file if
     /// necessary.
-    async fn ensure_capacity(
-        &self,
-        request: RequestId,
-        file: &Arc<FileState>,
-        bytes: usize,
-    ) -> Result<(), ClientError> {
+    async fn ensure_capacity(&self, request: RequestId, file: &Arc<FileState>, bytes: usize) -> Result<()> {
         if file.lock().has_room(bytes) {
             return Ok(());
         }
@@ -265,7 +263,7 @@ impl Writer {
 
     /// Charges a write of `bytes` bytes to the space reservation, and waits for reserved space if necessary. Returns
     /// `None` if there is not enough reserved space and waiting would not help.
-    async fn charge(&self, bytes: usize) -> Result<Option<Charge>, ClientError> {
+    async fn charge(&self, bytes: usize) -> Result<Option<Charge>> {
         let charging = self.reservation.charge(DirtyMap::cost(bytes));
         self.shared.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
             what: "write",
@@ -275,36 +273,25 @@ impl Writer {
     }
 
     /// Buffers the data if that is allowed.
-    fn buffer(
-        &self,
-        caller: Caller,
-        file: &Arc<FileState>,
-        (place, requires): (Place, Requires),
-        data: &[u8],
-        charge: Charge,
-    ) -> Option<Result<u32, ClientError>> {
-        if let Err(error) = check_deadline("write") {
-            return Some(Err(error));
-        }
+    fn buffer(&self, write: Write, data: &[u8], charge: Charge) -> Result<Buffering> {
+        let Write { caller, file, place, requires, watched } = write;
+        check_deadline("write")?;
         let mut full = Vec::new();
         let is_half_full = {
             let mut inner = file.lock();
             let time = self.shared.leases.time();
             if !inner.exclusive_lease.may_buffer(&time) || !inner.is_without_capability() || !inner.has_room(data.len())
             {
-                return None;
+                return Ok(Buffering::MustWait);
             }
             let offset = match place {
                 Place::At(offset) => offset,
                 Place::End if inner.certain().is_some() => inner.size(),
-                Place::End => return None,
+                Place::End => return Ok(Buffering::MustWait),
             };
-            let end = match end_of(offset, data.len()) {
-                Ok(end) => end,
-                Err(error) => return Some(Err(error)),
-            };
+            let end = end_of(offset, data.len())?;
             if data.is_empty() {
-                return Some(Ok(0));
+                return Ok(Buffering::Done);
             }
             let is_allowed = match requires {
                 Requires::Nothing => true,
@@ -313,8 +300,8 @@ impl Writer {
                 Requires::CurrentPages => inner.pages.is_current(&(offset..end)),
             };
             let add = || inner.kept.add_write(&self.shared.journal, file.inode, offset, data);
-            if !is_allowed || !WatchedWrite::buffer(file.inode, add) {
-                return None;
+            if !is_allowed || !WatchedWrite::buffer(watched, file.inode, add) {
+                return Ok(Buffering::MustWait);
             }
             inner.changed_by(caller.user());
             // The flag is reset if the dirty data that set it no longer exists, for example after a truncation.
@@ -349,18 +336,13 @@ impl Writer {
         for upload in full {
             self.writeback.upload_in_background(caller.request, file.clone(), upload);
         }
-        Some(Ok(data.len() as u32))
+        Ok(Buffering::Done)
     }
 
     /// Uploads and commits writes without buffering them, after all earlier writes. An append must be the only one.
     /// `failures` is the number of failures that the file had when the writes began.
-    async fn write_direct(
-        &self,
-        caller: Caller,
-        file: &Arc<FileState>,
-        writes: &[(Place, Bytes)],
-        failures: u64,
-    ) -> Result<(), ClientError> {
+    async fn write_direct(&self, write: Write<'_>, writes: &[(Place, Bytes)], failures: u64) -> Result<()> {
+        let Write { caller, file, .. } = write;
         let (request, mut pieces) = (caller.request, Vec::new());
         for (place, data) in writes {
             if let Place::At(offset) = *place {
@@ -377,24 +359,19 @@ impl Writer {
         self.writeback.flush_for_other(request, file).await?;
         check_deadline("write")?;
         check_no_loss(file, failures)?;
-        self.commit_direct(caller, file, place, &pieces).await?;
+        self.commit_direct(Write { place, ..write }, &pieces).await?;
         file.lock().turn.wrote(self.shared.leases.time().now);
         Ok(())
     }
 
-    async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &[Piece]) -> Result<(), ClientError> {
+    async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &[Piece]) -> Result<()> {
         try_join_all(pieces.iter().map(|(_, upload)| self.writeback.store(request, file, upload))).await.map(|_| ())
     }
 
     /// Commits an unbuffered write. An append is placed where the file ends when the metadata group applies the commit.
     /// The caller holds the file's `ordering` lock.
-    async fn commit_direct(
-        &self,
-        caller: Caller,
-        file: &Arc<FileState>,
-        place: Place,
-        pieces: &[Piece],
-    ) -> Result<(), ClientError> {
+    async fn commit_direct(&self, write: Write<'_>, pieces: &[Piece]) -> Result<()> {
+        let Write { caller, file, place, watched, .. } = write;
         let (request, clear_suid_sgid) = (caller.request, !caller.keeps_suid_sgid);
         let mtime = Some(self.shared.leases.clock().time_of_day());
         loop {
@@ -416,7 +393,7 @@ impl Writer {
                 mtime,
                 clear_suid_sgid
             });
-            match self.router.commit_write(request, commit).await {
+            match self.router.commit_write(request, commit, watched).await {
                 Ok((attributes, _)) => {
                     pieces.iter().for_each(|(_, upload)| upload.committed());
                     self.shared.files.committed(&mut file.lock(), written, attributes);
@@ -435,7 +412,7 @@ impl Writer {
 }
 
 /// Fails if earlier writes have been lost while a write was waiting. The file had `failures` failures before.
-fn check_no_loss(file: &FileState, failures: u64) -> Result<(), ClientError> {
+fn check_no_loss(file: &FileState, failures: u64) -> Result<()> {
     let inner = file.lock();
     inner.last_failure.clone().filter(|_| inner.failures > failures).map_or(Ok(()), Err)
 }
@@ -446,7 +423,7 @@ fn is_unregistered(file: &FileState) -> bool {
 }
 
 /// Returns the end offset of a write, or an error if it exceeds the maximum file size.
-fn end_of(offset: u64, bytes: usize) -> Result<u64, ClientError> {
+fn end_of(offset: u64, bytes: usize) -> Result<u64> {
     let end = offset.checked_add(bytes as u64).filter(|end| *end <= FILE_MAX_BYTES);
     end.ok_or_else(|| FsError::FileTooBig.into())
 }

@@ -24,6 +24,8 @@ const LOST_NAME: u64 = 5;
 /// The bit in the inode number of a write that must be saved instead of stored. Release 0.4.0 takes it for a write to a
 /// file that does not exist, and so saves it too.
 const REFUSED: u64 = 1 << 63;
+/// The further bit for returned pages, whose loss is not recorded yet. Release 0.5.0 saves them too.
+const RETURNED: u64 = 1 << 62;
 
 /// A name that a lost operation would have assigned, after its directory.
 pub(crate) type LostName = (InodeId, Name);
@@ -40,6 +42,8 @@ pub(crate) struct Buffered {
     pub(crate) lost_names: Vec<LostName>,
     /// Lost data that is not in the recovery directory yet.
     pub(crate) refused: Refused,
+    /// The files whose returned pages are among that data, because the client has died with them.
+    pub(crate) returned: Vec<InodeId>,
 }
 
 /// The buffered changes of one file.
@@ -111,6 +115,11 @@ pub(super) fn refused_head(inode: InodeId, offset: u64) -> Head {
     [WRITE, inode.0 | REFUSED, offset]
 }
 
+/// Returns the head of the record for the pages of a late writeback.
+pub(super) fn returned_head(inode: InodeId, offset: u64) -> Head {
+    refused_head(InodeId(inode.0 | RETURNED), offset)
+}
+
 impl Buffered {
     /// Reads records in the order in which they were added. Returns `None` if a record is unreadable.
     pub(super) fn decode(records: Vec<(Head, Vec<u8>)>) -> Option<Self> {
@@ -119,7 +128,9 @@ impl Buffered {
             match kind {
                 WRITE if inode & REFUSED != 0 => {
                     offset.checked_add(bytes.len() as u64)?;
-                    buffered.refused.entry((InodeId(inode ^ REFUSED), None)).or_default().push((offset, bytes.into()));
+                    let file = InodeId(inode & !(REFUSED | RETURNED));
+                    buffered.returned.extend(Some(file).filter(|_| inode & RETURNED != 0));
+                    buffered.refused.entry((file, None)).or_default().push((offset, bytes.into()));
                 }
                 WRITE => {
                     offset.checked_add(bytes.len() as u64)?;

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use cairn_proto::ids::{ClusterId, InodeId, SessionEpoch, SessionId};
 use parking_lot::{Mutex, RwLock};
 
-use super::buffered::{Buffered, Change, refused_head, write_head};
+use super::buffered::{Buffered, Change, refused_head, returned_head, write_head};
 use super::change_store::{ChangeStore, Kept, STORE_WORDS};
 use super::entry::{Entry, FREE, Key, WORDS};
 use super::error::HandoverError;
@@ -392,6 +392,11 @@ impl JournalLink {
     /// Adds the record of lost data that is not saved yet, if the journal has room for it.
     pub(crate) fn keep_refused(&self, inode: InodeId, offset: u64, data: &[u8]) -> Option<Kept> {
         self.0.read().as_ref()?.changes.add(refused_head(inode, offset), data, true)
+    }
+
+    /// Works like [`Self::keep_refused`] for the pages of a late writeback.
+    pub(crate) fn keep_returned(&self, inode: InodeId, offset: u64, pages: &[u8]) -> Option<Kept> {
+        self.0.read().as_ref()?.changes.add(returned_head(inode, offset), pages, true)
     }
 
     /// Records what the cluster has done with a predecessor's write.

@@ -1,4 +1,4 @@
-//! Lets the code that performs a WRITE record its [outcome](super::write_outcomes), without passing it along.
+//! Lets the code that performs a WRITE record its [outcome](super::write_outcomes).
 
 use std::sync::Arc;
 
@@ -7,10 +7,6 @@ use parking_lot::Mutex;
 
 use super::journal::Journal;
 use super::write_outcomes::Outcome;
-
-tokio::task_local! {
-    static CURRENT: Option<WatchedWrite>;
-}
 
 /// A WRITE whose outcome the journal records.
 #[derive(Clone, Debug)]
@@ -38,25 +34,9 @@ impl WatchedWrite {
         }
     }
 
-    /// Runs the work that performs a write.
-    pub fn during<F: Future>(write: Option<Self>, work: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(write, work)
-    }
-
-    /// Works like [`Self::during`] for work that does not wait.
-    pub fn during_call<T>(write: Option<Self>, work: impl FnOnce() -> T) -> T {
-        CURRENT.sync_scope(write, work)
-    }
-
-    /// Returns the write that the current task performs.
-    pub(crate) fn current() -> Option<Self> {
-        CURRENT.try_with(Clone::clone).ok().flatten()
-    }
-
-    /// Returns whether a predecessor has performed the write of the current task.
-    pub(crate) fn is_done() -> bool {
-        let outcome = |write: Self| write.0.record.lock().and_then(|record| write.0.journal.writes().get(record));
-        Self::current().and_then(outcome) == Some(Outcome::Done)
+    /// Returns whether a predecessor has performed the write.
+    pub(crate) fn is_done(&self) -> bool {
+        self.0.record.lock().and_then(|record| self.0.journal.writes().get(record)) == Some(Outcome::Done)
     }
 
     pub(crate) fn set(&self, outcome: Outcome) {
@@ -65,10 +45,10 @@ impl WatchedWrite {
         }
     }
 
-    /// Calls `add`, which adds the current task's write to the journal and returns whether it has done so. The caller
-    /// holds the file's lock, so no other record of that file is added or removed in the meantime.
-    pub(crate) fn buffer(inode: InodeId, add: impl FnOnce() -> bool) -> bool {
-        let Some(write) = Self::current() else { return add() };
+    /// Calls `add`, which adds a write to the journal and returns whether it has done so. `add` borrows the file's locked
+    /// state, so no other record of that file is added or removed in the meantime.
+    pub(crate) fn buffer(write: Option<&Self>, inode: InodeId, add: impl FnOnce() -> bool) -> bool {
+        let Some(write) = write else { return add() };
         write.set(Outcome::Buffering(inode, write.0.journal.last_change()));
         let is_added = add();
         write.set(if is_added { Outcome::Done } else { Outcome::NotDone });

@@ -2,5 +2,6 @@
 
 pub mod cache_choice;
 pub mod chosen_root;
+pub mod request;
 pub mod serving;
 pub mod startup;

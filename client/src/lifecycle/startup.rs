@@ -386,7 +386,7 @@ async fn publish_metrics(filesystem: Weak<Filesystem>) {
         let (hits, misses) = filesystem.hits_and_misses();
         metrics::gauge!(MOUNT_DIRTY_BYTES).set(filesystem.dirty_bytes() as f64);
         metrics::gauge!(MOUNT_WRITE_GRANT_BYTES).set(filesystem.granted_bytes() as f64);
-        metrics::gauge!(MOUNT_OPEN_FILES).set(filesystem.open_handles() as f64);
+        metrics::gauge!(MOUNT_OPEN_FILES).set(filesystem.handles.open_handles() as f64);
         metrics::gauge!(MOUNT_LEASES).set(filesystem.leases_held() as f64);
         // The counters are incremented instead of set, because they also include the counts from earlier sessions.
         metrics::counter!(MOUNT_CACHE_HITS).increment(hits - counted.0);

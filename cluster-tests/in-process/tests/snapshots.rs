@@ -84,7 +84,7 @@ impl Viewer {
 
     async fn store(&self, text: &str, data: &[u8]) {
         let (_, handle) = create_synced(&self.core, text, data).await;
-        self.core.release(handle);
+        self.core.handles.release(handle);
     }
 }
 
@@ -95,16 +95,17 @@ async fn a_manual_snapshot_holds_what_a_client_had_only_buffered() {
     let writer = mount_as(&cluster, settings).await.filesystem;
     let viewer = Viewer::new(&cluster).await;
     let top = own_directory(&writer, "top", 0o755).await;
-    let held = writer.make_node(caller(), top, name("held"), NewNode::Directory, 0o755).await.expect("mkdir").inode;
+    let held =
+        writer.names.make_node(caller(), top, name("held"), NewNode::Directory, 0o755).await.expect("mkdir").inode;
     let files = [("closed", 10), ("open", 10), ("large and open", 100_000)];
     for (text, length) in files {
-        let (_, handle) = writer.create(caller(), held, name(text), 0o644, read_write()).await.expect("create");
+        let (_, handle) = writer.handles.create(caller(), held, name(text), 0o644, read_write()).await.expect("create");
         write(&writer, handle, 0, &vec![7; length]).await;
         if text == "closed" {
-            writer.release(handle);
+            writer.handles.release(handle);
         }
     }
-    assert!(writer.unsent_operations() > 0 && writer.dirty_bytes() > 0);
+    assert!(writer.delegations.unsent_operations() > 0 && writer.dirty_bytes() > 0);
     cluster.create_snapshot("/", "s").await;
     for (text, length) in files {
         assert!(viewer.contents(&format!("s/top/held/{text}")).await == vec![7; length], "{text}");
@@ -120,7 +121,7 @@ async fn a_manual_snapshot_does_not_wait_for_the_end_of_a_busy_writer() {
     let busy = cairn_runtime::task::spawn(async move {
         for offset in 1..u64::MAX {
             write(&writer, handle, offset, b"x").await;
-            writer.release(create(&writer, &offset.to_string()).await.1);
+            writer.handles.release(create(&writer, &offset.to_string()).await.1);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
@@ -197,7 +198,8 @@ async fn the_idlest_snapshots_leave_the_kernel_when_the_tags_run_low() {
     let viewer = Viewer::new(&cluster).await;
     let mut directories = Vec::new();
     for number in 0..40 {
-        let made = viewer.core.make_node(caller(), ROOT, name(&number.to_string()), NewNode::Directory, 0o755).await;
+        let made =
+            viewer.core.names.make_node(caller(), ROOT, name(&number.to_string()), NewNode::Directory, 0o755).await;
         directories.push(made.expect("mkdir").inode);
         cluster.create_snapshot(&format!("/{number}"), "s").await;
     }
@@ -287,7 +289,7 @@ async fn listings_reads_and_seeks_are_complete_with_small_and_large_pages() {
             viewer.store(text, b"x").await;
         }
         cluster.create_snapshot("/", "s").await;
-        viewer.core.unlink(caller(), ROOT, name("b")).await.expect("unlink");
+        viewer.core.names.unlink(caller(), ROOT, name("b")).await.expect("unlink");
         viewer.store("sparse", &[9; 500_000]).await;
 
         let snapshots = viewer.list("", 1).await;

@@ -83,7 +83,7 @@ impl Locker {
         let longest = if self.dice.random_bool(0.05) { 400 } else { 5 };
         sleep(Duration::from_millis(self.dice.random_range(1..longest))).await;
         drop(holding);
-        self.mount.enter().await.filesystem.close_locks(RequestId::random(), inode, self.process).await;
+        self.mount.enter().await.filesystem.locks.close_locks(RequestId::random(), inode, self.process).await;
         true
     }
 }

@@ -108,14 +108,14 @@ impl Mounted {
 
     /// As in the FUSE adapter, attributes get a TTL only if they still match the client's cache.
     fn attribute_ttl(&self, shown: &Attributes) -> Duration {
-        let ttl = self.filesystem.attribute_ttl(shown.inode);
-        let current = !ttl.is_zero() && self.filesystem.try_attributes(shown.inode).as_ref() == Some(shown);
+        let ttl = self.filesystem.cache.attribute_ttl(shown.inode);
+        let current = !ttl.is_zero() && self.filesystem.cache.try_attributes(shown.inode).as_ref() == Some(shown);
         if current { ttl } else { Duration::ZERO }
     }
 
     fn tell_name(&self, asked: Option<(&SimKernel, Asked)>, parent: InodeId, name: Name, value: Option<InodeId>) {
         if let Some((kernel, asked)) = asked {
-            let ttl = self.filesystem.name_ttl(parent, &name, value);
+            let ttl = self.filesystem.cache.name_ttl(parent, &name, value);
             kernel.tell_name(asked, parent, name, value, ttl);
         }
     }
@@ -136,7 +136,7 @@ impl Mounted {
         }
         let _lock = self.locks.shared(parent).await;
         let asked = self.ask();
-        match self.filesystem.lookup(caller(request), parent, name.clone()).await {
+        match self.filesystem.lookups.lookup(caller(request), parent, name.clone()).await {
             Ok(shown) => {
                 self.tell_attributes(asked, &shown);
                 self.tell_name(asked, parent, name, Some(shown.inode));
@@ -156,7 +156,7 @@ impl Mounted {
             return Ok(believed);
         }
         let asked = self.ask();
-        let shown = self.filesystem.attributes(request, inode).await?;
+        let shown = self.filesystem.reader.attributes(request, inode).await?;
         self.tell_attributes(asked, &shown);
         Ok(shown)
     }
@@ -174,8 +174,8 @@ impl Mounted {
         }
         let options = OpenOptions { write: true, exclusive, ..OpenOptions::default() };
         let (fs, closing, wanted) = (self.filesystem.clone(), self.filesystem.clone(), name.clone());
-        let create = async move { fs.create(caller(request), parent, wanted, 0o644, options).await };
-        let close = |(_, handle)| async move { closing.release(handle) };
+        let create = async move { fs.handles.create(caller(request), parent, wanted, 0o644, options).await };
+        let close = |(_, handle)| async move { closing.handles.release(handle) };
         let made = run_detached(CALL_TIMEOUT, "create", self.counted(create), close).await;
         self.changed(parent, &name);
         made.map(|(attributes, handle)| (attributes.inode, handle))
@@ -187,7 +187,7 @@ impl Mounted {
         let asked = self.ask();
         let wanted = name.clone();
         let make = async move |fs: Arc<Filesystem>| {
-            fs.make_node(caller(request), parent, wanted, NewNode::Directory, 0o755).await
+            fs.names.make_node(caller(request), parent, wanted, NewNode::Directory, 0o755).await
         };
         let made = self.call("mkdir", make).await;
         self.changed(parent, &name);
@@ -200,7 +200,7 @@ impl Mounted {
         let _lock = self.locks.exclusive([parent]).await;
         self.refuse_absent(parent, &name)?;
         let gone = name.clone();
-        let done = self.call("unlink", async move |fs| fs.unlink(caller(request), parent, gone).await).await;
+        let done = self.call("unlink", async move |fs| fs.names.unlink(caller(request), parent, gone).await).await;
         self.changed(parent, &name);
         done
     }
@@ -209,7 +209,8 @@ impl Mounted {
         let _lock = self.locks.exclusive([parent]).await;
         self.refuse_absent(parent, &name)?;
         let gone = name.clone();
-        let done = self.call("rmdir", async move |fs| fs.remove_directory(caller(request), parent, gone).await).await;
+        let done =
+            self.call("rmdir", async move |fs| fs.names.remove_directory(caller(request), parent, gone).await).await;
         self.changed(parent, &name);
         done
     }
@@ -218,11 +219,12 @@ impl Mounted {
         let _lock = self.locks.exclusive([from.0, to.0]).await;
         self.refuse_absent(from.0, &from.1)?;
         let (old, new) = (from.clone(), to.clone());
-        let rename = async move |fs: Arc<Filesystem>| fs.rename(caller(request), old, new, RenameMode::Replace).await;
+        let rename =
+            async move |fs: Arc<Filesystem>| fs.names.rename(caller(request), old, new, RenameMode::Replace).await;
         let done = self.call("rename", rename).await;
         if let Some(kernel) = self.kernel.as_ref().filter(|_| done.is_ok()) {
             let place = to.clone();
-            kernel.renamed(from, to, |inode| !self.filesystem.name_ttl(place.0, &place.1, inode).is_zero());
+            kernel.renamed(from, to, |inode| !self.filesystem.cache.name_ttl(place.0, &place.1, inode).is_zero());
         }
         done
     }
@@ -232,7 +234,7 @@ impl Mounted {
         self.refuse_present(parent, &name)?;
         let asked = self.ask();
         let new = name.clone();
-        let done = self.call("link", async move |fs| fs.link(caller(request), inode, parent, new).await).await;
+        let done = self.call("link", async move |fs| fs.names.link(caller(request), inode, parent, new).await).await;
         self.changed(parent, &name);
         self.changed_file(inode);
         done?;
@@ -244,8 +246,8 @@ impl Mounted {
     pub(crate) async fn create_unnamed(&self, request: RequestId, parent: InodeId) -> Answer<(InodeId, u64)> {
         let (fs, closing) = (self.filesystem.clone(), self.filesystem.clone());
         let options = OpenOptions { write: true, ..OpenOptions::default() };
-        let create = async move { fs.create_unnamed(caller(request), parent, 0o644, options).await };
-        let close = |(_, handle)| async move { closing.release(handle) };
+        let create = async move { fs.handles.create_unnamed(caller(request), parent, 0o644, options).await };
+        let close = |(_, handle)| async move { closing.handles.release(handle) };
         let made = run_detached(CALL_TIMEOUT, "create", self.counted(create), close).await;
         made.map(|(attributes, handle)| (attributes.inode, handle))
     }
@@ -256,7 +258,7 @@ impl Mounted {
         let (content, condition, xattrs, label) = (Content::Unnamed(inode), Condition::Any, Vec::new(), "label".into());
         let new =
             Publication { parent, name, content, condition, mode: 0o644, umask: 0, uid: 0, gid: 0, xattrs, label };
-        self.call("publish", async move |fs| fs.publish(caller(request), new).await).await.map(drop)
+        self.call("publish", async move |fs| fs.objects.publish(caller(request), new).await).await.map(drop)
     }
 
     /// Returns whether programs use this mount through a kernel. Only the others may publish files.
@@ -266,7 +268,7 @@ impl Mounted {
 
     /// fsync(2) of a directory.
     pub(crate) async fn sync_directory(&self, request: RequestId) -> Answer<()> {
-        self.call("fsyncdir", async move |fs| fs.sync_directory(caller(request)).await).await
+        self.call("fsyncdir", async move |fs| fs.writeback.sync_directory(caller(request)).await).await
     }
 
     pub(crate) async fn set_attributes(
@@ -276,7 +278,9 @@ impl Mounted {
         changes: AttributeChanges,
     ) -> Answer<()> {
         let _lock = self.locks.exclusive([inode]).await;
-        let done = self.call("setattr", async move |fs| fs.set_attributes(caller(request), inode, changes).await).await;
+        let done = self
+            .call("setattr", async move |fs| fs.updates.set_attributes(caller(request), inode, changes).await)
+            .await;
         self.changed_file(inode);
         done.map(|_| ())
     }
@@ -288,7 +292,7 @@ impl Mounted {
         let acl = PosixAcl::new(tags.map(|tag| AclEntry { tag, permissions: 7 }).to_vec()).expect("a valid ACL");
         let (acl, groups) = (is_set.then(|| acl.to_xattr()), std::future::ready(CallerGroups::default()));
         let set = async move |fs: Arc<Filesystem>| {
-            fs.set_acl(caller(request), directory, AclKind::Default, acl, groups).await
+            fs.updates.set_acl(caller(request), directory, AclKind::Default, acl, groups).await
         };
         let done = self.call("setxattr", set).await;
         self.changed_file(directory);
@@ -302,7 +306,7 @@ impl Mounted {
         if let (entries, true) = self.list_pages(request, directory).await? {
             return Ok(entries);
         }
-        let version = || self.filesystem.attributes(request, directory).map_ok(|found| found.data_version);
+        let version = || self.filesystem.reader.attributes(request, directory).map_ok(|found| found.data_version);
         let before = version().await?;
         let (entries, _) = self.list_pages(request, directory).await?;
         if version().await? != before {
@@ -314,7 +318,7 @@ impl Mounted {
     /// Reads a listing to its end. Also returns whether its first page was known to be all of it.
     async fn list_pages(&self, request: RequestId, directory: InodeId) -> Answer<(Vec<(String, InodeId)>, bool)> {
         let fs = &self.filesystem;
-        let handle = fs.open_directory(directory);
+        let handle = fs.directories.open_directory(directory);
         let (mut entries, mut offset, mut calls) = (Vec::new(), 0, 0);
         let listed = loop {
             let after = offset;
@@ -324,7 +328,7 @@ impl Mounted {
                 true
             };
             let (listed, has_waited) = {
-                let mut call = std::pin::pin!(fs.list(caller(request), handle, after, false, take));
+                let mut call = std::pin::pin!(fs.directories.list(caller(request), handle, after, false, take));
                 match futures::poll!(&mut call) {
                     Poll::Ready(listed) => (listed, false),
                     Poll::Pending => (call.await, true),
@@ -335,23 +339,25 @@ impl Mounted {
                 break listed.map(|()| calls == 2 && !has_waited);
             }
         };
-        fs.release_directory(handle);
+        fs.directories.release_directory(handle);
         entries.retain(|(name, _)| name != "." && name != "..");
         Ok((entries, listed?))
     }
 
     pub(crate) async fn open(&self, request: RequestId, inode: InodeId, options: OpenOptions) -> Answer<u64> {
         let (fs, closing) = (self.filesystem.clone(), self.filesystem.clone());
-        let open = async move { fs.open(caller(request), inode, options).await };
-        run_detached(CALL_TIMEOUT, "open", self.counted(open), |handle| async move { closing.release(handle) }).await
+        let open = async move { fs.handles.open(caller(request), inode, options).await };
+        run_detached(CALL_TIMEOUT, "open", self.counted(open), |handle| async move { closing.handles.release(handle) })
+            .await
     }
 
     pub(crate) async fn write(&self, request: RequestId, number: u64, offset: u64, bytes: Vec<u8>) -> Answer<()> {
-        let handle = self.filesystem.handle(number)?;
+        let handle = self.filesystem.handles.handle(number)?;
         let _lock = self.locks.exclusive([handle.file().inode]).await;
         let inode = handle.file().inode;
-        let write =
-            async move |fs: Arc<Filesystem>| fs.write(caller(request), &handle, offset, Bytes::from(bytes)).await;
+        let write = async move |fs: Arc<Filesystem>| {
+            fs.writer.write(caller(request), &handle, offset, Bytes::from(bytes)).await
+        };
         let written = self.call("write", write).await;
         self.changed_file(inode);
         written.map(|_| ())
@@ -359,9 +365,9 @@ impl Mounted {
 
     /// close(2), or with `sync` fsync(2).
     pub(crate) async fn flush(&self, request: RequestId, number: u64, sync: bool) -> Answer<()> {
-        let handle = self.filesystem.handle(number)?;
+        let handle = self.filesystem.handles.handle(number)?;
         let flush = async move |fs: Arc<Filesystem>| {
-            if sync { fs.sync(request, &handle).await } else { fs.flush(request, &handle).await }
+            if sync { fs.writeback.sync(request, &handle).await } else { fs.writeback.flush(request, &handle).await }
         };
         self.call("flush", flush).await
     }
@@ -369,8 +375,8 @@ impl Mounted {
     pub(crate) async fn read(&self, request: RequestId, inode: InodeId, offset: u64, length: u32) -> Answer<Vec<u8>> {
         let fs = &self.filesystem;
         let number = self.open(request, inode, OpenOptions::default()).await?;
-        let bytes = match fs.handle(number) {
-            Ok(handle) => fs.read(request, &handle, offset, length).await,
+        let bytes = match fs.handles.handle(number) {
+            Ok(handle) => fs.reader.read(request, &handle, offset, length).await,
             Err(error) => Err(error),
         };
         self.release(number);

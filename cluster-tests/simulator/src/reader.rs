@@ -73,7 +73,8 @@ impl Reader {
     async fn read_and_close(&self, inode: InodeId, handle: u64) {
         let mounted = self.mount.enter().await;
         let filesystem = &mounted.filesystem;
-        let read = async { filesystem.read(RequestId::random(), &*filesystem.handle(handle)?, 0, 1).await };
+        let read =
+            async { filesystem.reader.read(RequestId::random(), &*filesystem.handles.handle(handle)?, 0, 1).await };
         if let Ok(Err(ClientError::Fs(error))) = tokio::time::timeout(CALL_TIMEOUT, read).await
             && !self.workload.revocations.may_have_lost_open_files(self.life)
         {

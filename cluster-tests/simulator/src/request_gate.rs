@@ -19,7 +19,7 @@ pub(crate) struct Pass(Arc<RequestGate>);
 impl Pass {
     /// Closes a file. A successor may have taken over its handle since the call began.
     pub(crate) fn release(&self, handle: u64) {
-        self.0.serving.borrow().0.release(handle);
+        self.0.serving.borrow().0.handles.release(handle);
     }
 }
 

@@ -76,7 +76,7 @@ impl SnapshotProgram {
     async fn live_attributes(&self, name: &Name) -> Option<Attributes> {
         let mounted = self.mount.enter().await;
         let inode = mounted.lookup(RequestId::random(), InodeId::ROOT, name.clone()).await.ok()?;
-        mounted.filesystem.attributes(RequestId::random(), inode).await.ok()
+        mounted.filesystem.reader.attributes(RequestId::random(), inode).await.ok()
     }
 
     async fn compare_if_unchanged(&self, snapshot: SnapshotId, name: Name, before: Attributes) -> Option<()> {

@@ -46,7 +46,7 @@ impl Mount {
         let Some(filesystem) = self.filesystem.upgrade().filter(|current| !current.has_lost_its_session()) else {
             return;
         };
-        let position = filesystem.log_position();
+        let position = filesystem.delegations.log_position();
         for FinishedCall { place, .. } in self.calls.extract_if(.., |call| call.made.1 <= position.stored) {
             let postponed = self.revoked_at.map(|at| Postponed { place, revoked_at: at, stored_at: history.moment() });
             self.postponed.extend(postponed);
@@ -63,13 +63,13 @@ impl UnsentNames {
         let mut mounts = self.0.lock();
         let mount = mounts.entry(life).or_default();
         mount.filesystem = Arc::downgrade(filesystem);
-        mount.calls.iter_mut().for_each(|call| call.made = (0, filesystem.log_position().made));
+        mount.calls.iter_mut().for_each(|call| call.made = (0, filesystem.delegations.log_position().made));
     }
 
     /// Returns the number of delegated mutations that a client has performed.
     pub(crate) fn made(&self, life: Life) -> u64 {
         let filesystem = self.0.lock().get(&life).and_then(|mount| mount.filesystem.upgrade());
-        filesystem.map_or(0, |filesystem| filesystem.log_position().made)
+        filesystem.map_or(0, |filesystem| filesystem.delegations.log_position().made)
     }
 
     /// Records a call that has returned. `made_before` is the count of delegated mutations when it began.
@@ -78,7 +78,7 @@ impl UnsentNames {
         let mut mounts = self.0.lock();
         let Some(mount) = mounts.get_mut(&life) else { return };
         mount.forget_stored(history);
-        let stored = mount.filesystem.upgrade().map_or(0, |filesystem| filesystem.log_position().stored);
+        let stored = mount.filesystem.upgrade().map_or(0, |filesystem| filesystem.delegations.log_position().stored);
         // Mode changes follow a separate rule in the checker's namespace model.
         if made > stored && call.file().is_none() && !matches!(call, Call::ChangeMode { .. }) {
             mount.calls.push(FinishedCall { place, made: (made_before.min(made), made) });
@@ -102,7 +102,8 @@ impl UnsentNames {
     pub(crate) fn lost(&self, life: Life, history: &History) {
         let mut mounts = self.0.lock();
         let Some(mount) = mounts.get_mut(&life) else { return };
-        let position = std::mem::take(&mut mount.filesystem).upgrade().map(|filesystem| filesystem.log_position());
+        let position =
+            std::mem::take(&mut mount.filesystem).upgrade().map(|filesystem| filesystem.delegations.log_position());
         for FinishedCall { place, made: (before, after) } in mount.calls.drain(..) {
             if position.is_some_and(|position| before > position.sent) {
                 history.retract(place);

@@ -76,7 +76,7 @@ impl User {
 
     pub(crate) async fn lookup(&self, parent: InodeId, entry: &str) -> Answer<Option<InodeId>> {
         let _lock = self.locks.shared(parent).await;
-        match self.enter(Need::Nothing).await?.lookup(self.caller(), parent, name(entry)).await {
+        match self.enter(Need::Nothing).await?.lookups.lookup(self.caller(), parent, name(entry)).await {
             Ok(found) => Ok(Some(found.inode)),
             Err(ClientError::Fs(FsError::NotFound)) => Ok(None),
             Err(error) => Err(error),
@@ -86,7 +86,7 @@ impl User {
     pub(crate) async fn open(&self, parent: InodeId, entry: &str, write: bool) -> Answer<Descriptor> {
         let inode = self.lookup(parent, entry).await?.ok_or(FsError::NotFound)?;
         let options = OpenOptions { write, ..OpenOptions::default() };
-        let handle = self.enter(Need::Nothing).await?.open(self.caller(), inode, options).await?;
+        let handle = self.enter(Need::Nothing).await?.handles.open(self.caller(), inode, options).await?;
         Ok(Descriptor { serving: self.serving.clone(), inode, handle })
     }
 
@@ -94,39 +94,39 @@ impl User {
         let _lock = self.locks.exclusive([parent]).await;
         let options = OpenOptions { write: true, exclusive: true, ..OpenOptions::default() };
         let fs = self.enter(Need::Change(parent)).await?;
-        let (made, handle) = fs.create(self.caller(), parent, name(entry), 0o666, options).await?;
+        let (made, handle) = fs.handles.create(self.caller(), parent, name(entry), 0o666, options).await?;
         Ok(Descriptor { serving: self.serving.clone(), inode: made.inode, handle })
     }
 
     pub(crate) async fn make_directory(&self, parent: InodeId, entry: &str) -> Answer<InodeId> {
         let _lock = self.locks.exclusive([parent]).await;
         let fs = self.enter(Need::Change(parent)).await?;
-        Ok(fs.make_node(self.caller(), parent, name(entry), NewNode::Directory, 0o777).await?.inode)
+        Ok(fs.names.make_node(self.caller(), parent, name(entry), NewNode::Directory, 0o777).await?.inode)
     }
 
     pub(crate) async fn remove_directory(&self, parent: InodeId, entry: &str) -> Answer<()> {
         let _lock = self.locks.exclusive([parent]).await;
         let fs = self.enter(Need::Change(parent)).await?;
-        on_behalf_of(self.uid, fs.remove_directory(self.caller(), parent, name(entry))).await
+        on_behalf_of(self.uid, fs.names.remove_directory(self.caller(), parent, name(entry))).await
     }
 
     pub(crate) async fn rename(&self, parent: InodeId, from: &str, to: &str) -> Answer<()> {
         let _lock = self.locks.exclusive([parent]).await;
         let (from, to) = ((parent, name(from)), (parent, name(to)));
         let fs = self.enter(Need::Trees(vec![from.clone(), to.clone()])).await?;
-        on_behalf_of(self.uid, fs.rename(self.caller(), from, to, RenameMode::Replace)).await
+        on_behalf_of(self.uid, fs.names.rename(self.caller(), from, to, RenameMode::Replace)).await
     }
 
     pub(crate) async fn read(&self, file: &Descriptor) -> Answer<Vec<u8>> {
         let fs = self.enter(Need::Handle(file.handle)).await?;
-        fs.read(RequestId::random(), &*fs.handle(file.handle)?, 0, READ_BYTES).await
+        fs.reader.read(RequestId::random(), &*fs.handles.handle(file.handle)?, 0, READ_BYTES).await
     }
 
     /// Writes at the start of a file.
     pub(crate) async fn write(&self, file: &Descriptor, bytes: Vec<u8>) -> Answer<()> {
         let _lock = self.locks.exclusive([file.inode]).await;
         let fs = self.enter(Need::Data(file.inode, Some(file.handle))).await?;
-        fs.write(self.caller(), &*fs.handle(file.handle)?, 0, Bytes::from(bytes)).await.map(drop)
+        fs.writer.write(self.caller(), &*fs.handles.handle(file.handle)?, 0, Bytes::from(bytes)).await.map(drop)
     }
 
     /// ftruncate(2) to zero.
@@ -134,7 +134,7 @@ impl User {
         let _lock = self.locks.exclusive([file.inode]).await;
         let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
         let fs = self.enter(Need::Emptying(file.inode, Some(file.handle))).await?;
-        on_behalf_of(self.uid, fs.set_attributes(self.caller(), file.inode, changes)).await.map(drop)
+        on_behalf_of(self.uid, fs.updates.set_attributes(self.caller(), file.inode, changes)).await.map(drop)
     }
 
     pub(crate) async fn sync(&self, file: &Descriptor) -> Answer<()> {
@@ -143,7 +143,7 @@ impl User {
 
     /// Opens a directory, syncs it and closes it.
     pub(crate) async fn sync_directory(&self, directory: InodeId) -> Answer<()> {
-        let handle = self.enter(Need::Nothing).await?.open_directory(directory);
+        let handle = self.enter(Need::Nothing).await?.directories.open_directory(directory);
         let synced = self.serving.sync_directory(self.caller(), (directory, handle)).await;
         self.serving.release_directory(handle);
         synced
@@ -157,6 +157,10 @@ impl User {
     }
 
     pub(crate) async fn unlock(&self, file: &Descriptor) -> Answer<()> {
-        self.enter(Need::Nothing).await?.unlock(RequestId::random(), file.inode, file.owner(), LockRange::WHOLE).await
+        self.enter(Need::Nothing)
+            .await?
+            .locks
+            .unlock(RequestId::random(), file.inode, file.owner(), LockRange::WHOLE)
+            .await
     }
 }

@@ -415,11 +415,11 @@ impl Worker {
         let cell_bytes = self.workload.cell_bytes as u64;
         match call {
             Call::Create { directory, name, exclusive } => {
-                let logged = mounted.filesystem.log_position().made;
+                let logged = mounted.filesystem.delegations.log_position().made;
                 let (inode, handle) = mounted.create(request, InodeId(*directory), name_of(name), *exclusive).await?;
-                if let Some(made) = mounted.filesystem.try_attributes(inode) {
+                if let Some(made) = mounted.filesystem.cache.try_attributes(inode) {
                     self.workload.look_at_acl(&made);
-                    if made.xattrs.access_acl && mounted.filesystem.log_position().made > logged {
+                    if made.xattrs.access_acl && mounted.filesystem.delegations.log_position().made > logged {
                         self.workload.reached("local create under a default ACL");
                     }
                 }

@@ -12,6 +12,7 @@ use cairn_proto::protocol::metadata::{AllocateMode, Attributes, NewNode, NodeKin
 use fuser::{Errno, FileAttr, FileType, INodeNo, OpenAccMode, OpenFlags, TimeOrNow};
 
 use cairn_client::calls::errno::fs_errno;
+use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::open_files::OpenOptions;
 
 /// The preferred I/O size that stat(2) reports, in bytes. stdio writes in pieces of this size.
@@ -144,4 +145,23 @@ pub(crate) fn xattr_mode(flags: i32) -> Result<XattrMode, Errno> {
 /// request that fills pages or writes pages back never has a lock owner.
 pub(crate) fn goes_past_pages(lock_owner: Option<fuser::LockOwner>) -> bool {
     lock_owner.is_some()
+}
+
+/// Describes a WRITE.
+pub(crate) fn kernel_write(
+    (ino, fh): (INodeNo, fuser::FileHandle),
+    offset: u64,
+    (write_flags, flags): (fuser::WriteFlags, fuser::OpenFlags),
+    lock_owner: Option<fuser::LockOwner>,
+) -> KernelWrite {
+    KernelWrite {
+        inode: inode(ino),
+        handle: fh.0,
+        offset,
+        past_pages: goes_past_pages(lock_owner),
+        stores_mapping: write_flags.contains(fuser::WriteFlags::FUSE_WRITE_CACHE),
+        append: flags.0 & libc::O_APPEND != 0,
+        direct: flags.0 & libc::O_DIRECT != 0,
+        synchronous: flags.0 & libc::O_DSYNC != 0,
+    }
 }

@@ -1,10 +1,10 @@
 //! Wraps the adapter so that a panic in a request handler returns EIO and affects nothing else. Otherwise the panic
 //! would terminate the thread that read the request, and the mount would fail once all such threads had terminated.
 //!
-//! Every request passes through the table in this module, and must say there what the
-//! [gate](cairn_client::filesystem::gate) has to check. The table also diverts the requests about snapshots, so that the
-//! handlers for live files never see an inode number of a snapshot. The only exception is the source of a copy. The
-//! table diverts the requests about virtual extended attributes, too.
+//! Every request passes through the table in this module, and must say there what it needs and how it waits. The need
+//! determines its order, and what the [gate](cairn_client::filesystem::gate) checks. The table also diverts the requests
+//! about snapshots, so that the handlers for live files never see an inode number of a snapshot. The only exception is
+//! the source of a copy. The table diverts the requests about virtual extended attributes, too.
 
 use std::ffi::OsStr;
 use std::io;
@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
-use cairn_client::filesystem::gate::{Access, Need};
+use cairn_client::filesystem::gate::Need;
+use cairn_client::lifecycle::request::Wait;
 use cairn_client::snapshots::is_tagged;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode};
@@ -28,7 +29,8 @@ use fuser::{
 
 use super::FuseAdapter;
 use super::caches::late_lookups::request_arrived;
-use super::convert::{self, bytes, inode, new_node, time_change};
+use super::callers::caller_ids::creator;
+use super::convert::{self, bytes, inode, kernel_write, new_node, time_change};
 use super::handlers::flags::sets_flags;
 use super::handover::adoption::may_be_done_already;
 use super::locking::lock_request::KernelLockRequest;
@@ -51,12 +53,9 @@ impl Guarded {
     }
 
     /// Starts handling a request. If the reply object is dropped, the kernel receives EIO.
-    fn begin(&self, operation: &'static str, request: &Request, ino: INodeNo, answer: impl FnOnce(&FuseAdapter)) {
+    fn begin(&self, operation: &'static str, request: &Request, answer: impl FnOnce(&FuseAdapter)) {
         request_arrived(request.pid(), operation);
-        let answer = || {
-            self.adapter.limit_operation(operation, request, InodeId(ino.0));
-            self.adapter.measure(operation, request, InodeId(ino.0), answer);
-        };
+        let answer = || answer(&self.adapter);
         self.readers.at_work(|| {
             if may_be_done_already(request, operation) {
                 tracing::warn!(operation, "the previous client died during this change; responding with EIO");
@@ -77,23 +76,27 @@ impl Guarded {
 ///
 /// A request that meets a condition after `if` is handled by the expression after the first such condition instead.
 /// Other requests are handled by the expression after `else`, or without one by the adapter's method of the same name.
-/// They pass the gate with the need after `needs`.
+/// Only these have the need after `needs`. A request waits until its deadline, unless it unlocks or has a `waits`.
 macro_rules! guarded {
     (@first $first:expr $(, $second:expr)?) => { $first };
     (
-        |$adapter:ident, $request:ident|
+        |$adapter:ident, $call:ident|
         $(
-            $name:ident($ino:ident: INodeNo, $($argument:ident: $kind:ty),*) needs $need:expr
+            $name:ident($ino:ident: INodeNo, $($argument:ident: $kind:ty),*) needs $need:expr $(, waits $wait:expr)?
             $(, if $condition:expr => $diverted:expr)* $(, else $handler:expr)?;
         )*
     ) => {
-        $(fn $name(&self, $request: &Request, $ino: INodeNo, $($argument: $kind),*) {
-            self.begin(stringify!($name), $request, $ino, |$adapter| {
+        $(fn $name(&self, request: &Request, $ino: INodeNo, $($argument: $kind),*) {
+            self.begin(stringify!($name), request, |$adapter| {
+                let need = if [$($condition),*].contains(&true) { Need::Nothing } else { $need };
+                let unlocks = matches!(need, Need::Unlock { .. });
+                let wait = if unlocks { Wait::Release } else { guarded!(@first $($wait,)? Wait::UntilDeadline) };
+                #[allow(unused_variables, reason = "some requests are refused at once")]
+                let $call = $adapter.arrive(stringify!($name), request, InodeId($ino.0), (need, wait));
                 $(if $condition {
                     return $diverted;
                 })*
-                let access = Access { user: $request.uid(), need: $need };
-                access.during_call(|| guarded!(@first $($handler,)? $adapter.$name($request, $ino, $($argument),*)))
+                guarded!(@first $($handler,)? $adapter.$name($call, $ino, $($argument),*))
             });
         })*
     };
@@ -119,14 +122,18 @@ fn attributes(ino: INodeNo, size: Option<u64>, fh: Option<FileHandle>) -> Need {
     }
 }
 
-/// Returns the need of a lock request. An unlock must reach a stale handle, because it ends the barrier of a lost lock.
-fn locking(fh: FileHandle, kind: i32) -> Need {
-    if kind == libc::F_UNLCK { Need::Nothing } else { Need::Lock(fh.0) }
+fn locking(fh: FileHandle, LockOwner(owner): LockOwner, kind: i32) -> Need {
+    if kind == libc::F_UNLCK { Need::Unlock { owner } } else { Need::Lock { handle: fh.0, owner } }
+}
+
+/// Returns the need of FLUSH, which releases the POSIX locks of the process.
+fn closing(adapter: &FuseAdapter, ino: INodeNo, LockOwner(owner): LockOwner) -> Need {
+    if adapter.core().locks.closes_locks(inode(ino), owner) { Need::Unlock { owner } } else { Need::Nothing }
 }
 
 impl fuser::Filesystem for Guarded {
-    fn init(&mut self, request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        self.adapter.init(request, config)
+    fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        self.adapter.init(config)
     }
 
     fn destroy(&self) {
@@ -134,29 +141,31 @@ impl fuser::Filesystem for Guarded {
     }
 
     fn interrupt(&self, _request: &Request, interrupted: fuser::RequestId) -> Result<(), Errno> {
-        self.adapter.lock_queue.interrupt(interrupted.0);
+        self.adapter.interrupts.deliver(interrupted.0);
         if let Some(limits) = &self.adapter.kernel.limits {
             limits.interrupt(interrupted.0);
         }
-        Ok(())
+        // The request may begin to wait later, or may wait for a fatal signal. This makes fuser repeat the interrupt.
+        Err(Errno::EAGAIN)
     }
 
     guarded! {
-        |adapter, request|
+        |adapter, call|
         lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry) needs Need::Nothing,
             if in_snapshot(parent) || name == SNAPSHOTS_DIRECTORY
-            => adapter.look_up_in_snapshots(request, parent, name, reply);
+            => adapter.look_up_in_snapshots(call, parent, name, reply);
         forget(ino: INodeNo, lookups: u64) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.snapshots.forget(InodeId(ino.0), lookups);
+            if in_snapshot(ino) => adapter.snapshots.forget(InodeId(ino.0), lookups),
+            else adapter.forget(inode(ino), lookups);
         getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.snapshot_attributes(request, ino, reply),
+            if in_snapshot(ino) => adapter.snapshot_attributes(call, ino, reply),
             // The kernel passes a file handle for reads, but not for fstat(2).
-            else adapter.reply_attributes(request, ino, fh.is_some(), reply);
+            else adapter.reply_attributes(call, ino, fh.is_some(), reply);
         statx(ino: INodeNo, _fh: Option<FileHandle>, _flags: u32, _mask: StatxMask, reply: ReplyStatx)
             needs Need::Nothing,
             if !adapter.abilities.requests_birth => reply.error(Errno::ENOSYS),
-            if in_snapshot(ino) => adapter.snapshot_attributes(request, ino, reply),
-            else adapter.reply_attributes(request, ino, false, reply);
+            if in_snapshot(ino) => adapter.snapshot_attributes(call, ino, reply),
+            else adapter.reply_attributes(call, ino, false, reply);
         setattr(
             ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>, size: Option<u64>,
             atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, _ctime: Option<SystemTime>, fh: Option<FileHandle>,
@@ -168,21 +177,24 @@ impl fuser::Filesystem for Guarded {
                 let mode = mode.map(|mode| mode & 0o7777);
                 let (atime, mtime) = (atime.map(time_change), mtime.map(time_change));
                 let asked = AttributeChanges { mode, uid, gid, size, atime, mtime, clear_suid_sgid, ctime: None };
-                adapter.change_attributes(request, ino, asked, reply)
+                adapter.change_attributes(call, ino, asked, reply)
             };
         readlink(ino: INodeNo, reply: ReplyData) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.read_snapshot_link(ino, reply);
+            if in_snapshot(ino) => adapter.read_snapshot_link(call, ino, reply);
         mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner, reply: ReplyEntry)
             needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = checked!(new_node(mode, rdev), reply);
-                adapter.make("mknod", adapter.creator(owner, umask), (parent, name), node, mode, reply)
+                adapter.make(call, creator(owner, umask, adapter.maps_ids), (parent, name), node, mode, reply)
             };
         mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry)
             needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
-            else adapter.make("mkdir", adapter.creator(owner, umask), (parent, name), NewNode::Directory, mode, reply);
+            else {
+                let caller = creator(owner, umask, adapter.maps_ids);
+                adapter.make(call, caller, (parent, name), NewNode::Directory, mode, reply)
+            };
         unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS);
         rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
@@ -192,31 +204,37 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = NewNode::Symlink(bytes(target.as_os_str()));
-                adapter.make("symlink", adapter.creator(owner, 0), (parent, name), node, 0o777, reply)
+                adapter.make(call, creator(owner, 0, adapter.maps_ids), (parent, name), node, 0o777, reply)
             };
         rename(
             parent: INodeNo, name: &OsStr, newparent: INodeNo, newname: &OsStr, flags: RenameFlags,
             owner: Option<Owner>, reply: ReplyEmpty
         ) needs trees([(parent, name), (newparent, newname)]),
             if in_snapshot(parent) || in_snapshot(newparent)
-            => reply.error(if in_snapshot(parent) == in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV });
+            => reply.error(if in_snapshot(parent) == in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV }),
+            else adapter.rename(call, [(parent, name), (newparent, newname)], flags, owner, reply);
         link(ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) needs Need::Change(inode(newparent)),
             if in_snapshot(ino) || in_snapshot(newparent)
             => reply.error(if in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV });
         open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.open_snapshot_file(ino, flags, reply);
+            if in_snapshot(ino) => adapter.open_snapshot_file(call, ino, flags, reply);
         read(
-            ino: INodeNo, fh: FileHandle, offset: u64, size: u32, flags: OpenFlags, lock_owner: Option<LockOwner>,
+            ino: INodeNo, fh: FileHandle, offset: u64, size: u32, _flags: OpenFlags, lock_owner: Option<LockOwner>,
             reply: ReplyData
         ) needs Need::Handle(fh.0),
-            if in_snapshot(ino) => adapter.read_snapshot_file(request, fh, offset, size, reply);
-        // The gate checks a WRITE later, because a refused one must drop or save its pages.
+            if in_snapshot(ino) => adapter.read_snapshot_file(call, fh, offset, size, reply),
+            else adapter.read(call, (ino, fh), (offset, size), lock_owner, reply);
         write(
             ino: INodeNo, fh: FileHandle, offset: u64, data: &[u8], write_flags: WriteFlags, flags: OpenFlags,
             lock_owner: Option<LockOwner>, reply: ReplyWrite
-        ) needs Need::Nothing,
-            if in_snapshot(ino) => reply.error(Errno::EROFS);
-        flush(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) needs Need::Nothing,
+        ) needs if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { Need::Nothing } else { Need::Write },
+            waits if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { Wait::Release } else { Wait::UntilDeadline },
+            if in_snapshot(ino) => reply.error(Errno::EROFS),
+            else {
+                let write = kernel_write((ino, fh), offset, (write_flags, flags), lock_owner);
+                adapter.write(call, write, write_flags, data, reply)
+            };
+        flush(ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) needs closing(adapter, ino, owner),
             if in_snapshot(ino) => reply.ok();
         release(
             ino: INodeNo, fh: FileHandle, _flags: OpenFlags, _lock_owner: Option<LockOwner>, _flush: bool,
@@ -232,82 +250,94 @@ impl fuser::Filesystem for Guarded {
         opendir(ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) needs Need::Nothing,
             if in_snapshot(ino) => adapter.open_snapshot_directory(ino, reply);
         readdir(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.list_in_snapshots(fh, offset, reply);
+            waits Wait::Cancelable,
+            if in_snapshot(ino) => adapter.list_in_snapshots(call, fh, offset, reply);
         readdirplus(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.list_in_snapshots(fh, offset, reply);
-        releasedir(ino: INodeNo, fh: FileHandle, flags: OpenFlags, reply: ReplyEmpty) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply);
+            waits Wait::Cancelable,
+            if in_snapshot(ino) => adapter.list_in_snapshots(call, fh, offset, reply);
+        releasedir(ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) needs Need::Nothing,
+            if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply),
+            else {
+                adapter.serving.release_directory(fh.0);
+                reply.ok()
+            };
         fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) needs Need::Nothing,
             if in_snapshot(ino) => reply.ok();
         statfs(ino: INodeNo, reply: ReplyStatfs) needs Need::Nothing;
-        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, reply: ReplyEmpty)
+        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, _position: u32, reply: ReplyEmpty)
             needs Need::Change(inode(ino)),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
-            if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);
+            if is_virtual(name) => reply.error(Errno::EOPNOTSUPP),
+            else adapter.setxattr(call, ino, (name, value), flags, reply);
         getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) needs Need::Nothing,
-            if is_virtual(name) => adapter.virtual_xattr(request, ino, name, size, reply),
-            if in_snapshot(ino) => adapter.snapshot_xattr(ino, name, size, reply);
+            if is_virtual(name) => adapter.virtual_xattr(call, ino, name, size, reply),
+            if in_snapshot(ino) => adapter.snapshot_xattr(call, ino, name, size, reply);
         listxattr(ino: INodeNo, size: u32, reply: ReplyXattr) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.snapshot_xattr_names(request, ino, size, reply);
+            if in_snapshot(ino) => adapter.snapshot_xattr_names(call, ino, size, reply);
         removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(ino)),
             if name == LOSSES && ino != INodeNo::ROOT => reply.error(Errno::EINVAL),
-            if name == LOSSES => adapter.clear_losses(reply),
+            if name == LOSSES => adapter.clear_losses(call, reply),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
             if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);
-        access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) needs Need::Nothing;
+        access(ino: INodeNo, _mask: AccessFlags, reply: ReplyEmpty) needs Need::Nothing, else reply.error(Errno::ENOSYS);
         create(
             parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, _kill_suid_gid: bool, owner: Owner,
             reply: ReplyCreate
         ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
-            else adapter.make_file(adapter.creator(owner, umask), (parent, name), mode, flags, reply);
+            else adapter.make_file(call, creator(owner, umask, adapter.maps_ids), (parent, name), mode, flags, reply);
         getlk(
             ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, reply: ReplyLock
         ) needs Need::Handle(fh.0),
             if in_snapshot(ino) => reply.locked(start, end, libc::F_UNLCK, 0),
-            else adapter.get_lock(KernelLockRequest::fcntl(request, (ino, fh), owner, (start, end), pid), kind, reply);
+            else {
+                let asked = KernelLockRequest::fcntl(&call, (ino, fh), owner, (start, end), pid);
+                adapter.get_lock(call, asked, kind, reply)
+            };
         setlk(
             ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, sleep: bool,
             reply: ReplyEmpty
-        ) needs locking(fh, kind),
+        ) needs locking(fh, owner, kind), waits if sleep { Wait::ForLock } else { Wait::Cancelable },
             if in_snapshot(ino) => lock_in_snapshot(kind, reply),
             else {
-                let asked = KernelLockRequest::fcntl(request, (ino, fh), owner, (start, end), pid);
-                adapter.set_lock(request, asked, kind, sleep, reply)
+                let asked = KernelLockRequest::fcntl(&call, (ino, fh), owner, (start, end), pid);
+                adapter.set_lock(call, asked, kind, reply)
             };
         flock(ino: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32, sleep: bool, reply: ReplyEmpty)
-            needs locking(fh, kind),
+            needs locking(fh, owner, kind), waits if sleep { Wait::ForLock } else { Wait::Cancelable },
             if in_snapshot(ino) => lock_in_snapshot(kind, reply),
             else {
-                let asked = KernelLockRequest::flock(request, (ino, fh), owner, pid);
-                adapter.set_lock(request, asked, kind, sleep, reply)
+                let asked = KernelLockRequest::flock(&call, (ino, fh), owner, pid);
+                adapter.set_lock(call, asked, kind, reply)
             };
-        bmap(ino: INodeNo, blocksize: u32, idx: u64, reply: ReplyBmap) needs Need::Nothing;
+        bmap(ino: INodeNo, _size: u32, _index: u64, reply: ReplyBmap) needs Need::Nothing, else reply.error(Errno::ENOSYS);
         ioctl(
             ino: INodeNo, _fh: FileHandle, _flags: IoctlFlags, command: u32, data: &[u8], _out_size: u32,
             reply: ReplyIoctl
         ) needs if sets_flags(command) { Need::Change(inode(ino)) } else { Need::Nothing },
-            else adapter.control(request, InodeId(ino.0), command, data, reply);
+            else adapter.control(call, InodeId(ino.0), command, data, reply);
         poll(
-            ino: INodeNo, fh: FileHandle, notifier: PollNotifier, events: PollEvents, flags: PollFlags,
+            ino: INodeNo, _fh: FileHandle, _notifier: PollNotifier, _events: PollEvents, _flags: PollFlags,
             reply: ReplyPoll
-        ) needs Need::Nothing;
+        ) needs Need::Nothing, else reply.error(Errno::ENOSYS);
         fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32, reply: ReplyEmpty)
             needs Need::Data(inode(ino), Some(fh.0)),
-            if in_snapshot(ino) => reply.error(Errno::EROFS);
+            if in_snapshot(ino) => reply.error(Errno::EROFS),
+            else adapter.fallocate(call, (ino, fh), (offset, length), mode, reply);
         lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) needs Need::Handle(fh.0),
-            if in_snapshot(ino) => adapter.seek_in_snapshot_file(fh, offset, whence, reply);
+            if in_snapshot(ino) => adapter.seek_in_snapshot_file(call, fh, offset, whence, reply);
         copy_file_range(
             ino_in: INodeNo, fh_in: FileHandle, offset_in: u64, ino_out: INodeNo, fh_out: FileHandle,
-            offset_out: u64, length: u64, flags: CopyFileRangeFlags, reply: ReplyWrite
+            offset_out: u64, length: u64, _flags: CopyFileRangeFlags, reply: ReplyWrite
         ) needs Need::Data(inode(ino_out), Some(fh_out.0)),
-            if in_snapshot(ino_out) => reply.error(Errno::EROFS);
+            if in_snapshot(ino_out) => reply.error(Errno::EROFS),
+            else adapter.copy(call, [(ino_in, fh_in, offset_in), (ino_out, fh_out, offset_out)], length, reply);
         tmpfile(
             parent: INodeNo, mode: u32, umask: u32, flags: i32, _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate
         ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             if !adapter.abilities.makes_unnamed => reply.error(Errno::ENOSYS),
-            else adapter.make_unnamed(adapter.creator(owner, umask), parent, mode, flags, reply);
-        syncfs(ino: INodeNo, reply: ReplyEmpty) needs Need::Nothing;
+            else adapter.make_unnamed(call, creator(owner, umask, adapter.maps_ids), parent, mode, flags, reply);
+        syncfs(ino: INodeNo, reply: ReplyEmpty) needs Need::Nothing, else reply.error(Errno::ENOSYS);
     }
 }

@@ -20,17 +20,14 @@ pub mod xattrs;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
 
-use cairn_client::calls::detached_call::Bound;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::Journal;
 use cairn_client::lifecycle::serving::Serving;
 use cairn_client::snapshots::SnapshotTree;
-use fuser::Request;
 
 use self::caches::kernel::Kernel;
-use self::callers::caller_ids::caller;
+use self::callers::interrupts::Interrupts;
 use self::cpu_affinity::CpuAffinity;
 use self::handlers::space::Space;
 use self::handover::in_flight::InFlight;
@@ -47,7 +44,7 @@ pub struct FuseAdapter {
     /// The inodes and handles in snapshots, which stay valid when the client opens a new session.
     snapshots: Arc<SnapshotTree>,
     runtime: tokio::runtime::Handle,
-    bound: Bound,
+    interrupts: Arc<Interrupts>,
     kernel: Arc<Kernel>,
     cpu_affinity: Arc<CpuAffinity>,
     space: Arc<Space>,
@@ -71,16 +68,16 @@ pub struct FuseAdapter {
 impl FuseAdapter {
     /// Creates an adapter whose requests run on `runtime`.
     pub fn new(filesystem: Arc<Filesystem>, runtime: tokio::runtime::Handle) -> Self {
-        let (bound, maps_ids) = (filesystem.bound(), filesystem.settings().idmap);
+        let (interrupts, maps_ids) = (Arc::<Interrupts>::default(), filesystem.settings().idmap);
         let refuses_handles = filesystem.settings().no_export;
         let kernel = Arc::new(Kernel::new(filesystem.settings().rates));
         let (serving, in_flight) = (Arc::new(Serving::new(filesystem)), InFlight::default());
         Self {
-            lock_queue: Arc::new(LockQueue::new(serving.clone(), in_flight.clone())),
+            lock_queue: Arc::new(LockQueue::new(serving.clone(), in_flight.clone(), interrupts.clone())),
             serving,
             snapshots: Arc::default(),
             runtime,
-            bound,
+            interrupts,
             kernel,
             cpu_affinity: CpuAffinity::start(),
             space: Arc::default(),
@@ -106,11 +103,5 @@ impl FuseAdapter {
     /// Returns the current `Filesystem`, for requests that are served from memory.
     fn core(&self) -> Arc<Filesystem> {
         self.serving.core()
-    }
-
-    /// Counts a request that may be served from memory, and returns its start time.
-    fn begun(&self, request: &Request) -> Instant {
-        self.cpu_affinity.count_request(request.pid());
-        Instant::now()
     }
 }

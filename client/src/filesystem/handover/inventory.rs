@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::filesystem::Filesystem;
-use crate::handover::{Buffered, Changes, Entry, Journal, OpenTables, Remains};
+use crate::handover::{Changes, Entry, Journal, OpenTables, Remains};
 
 /// Returns the open files and directories, in the order of their handle numbers.
 pub(crate) fn open_tables(core: &Filesystem) -> OpenTables {
@@ -35,20 +35,6 @@ pub(crate) fn remains(core: &Filesystem) -> Remains {
     }
 }
 
-/// Returns the buffered changes of a `Filesystem` whose session has ended.
-pub(crate) async fn buffered(core: &Filesystem) -> Buffered {
-    let operations = core.delegations.stop_log().await;
-    let files = core.shared.files.all().into_iter().filter_map(|file| Some((file.inode, file.lock().buffered()?)));
-    let locks = core.shared.locks.held().into_iter().map(|locks| ((locks.inode, locks.owner), locks));
-    Buffered {
-        files: files.collect(),
-        operations,
-        locks: locks.collect(),
-        lost_names: core.shared.files.losses.names(),
-        refused: core.shared.unsaved.all(),
-    }
-}
-
 /// Makes the journal describe this `Filesystem` from now on. The `Filesystem` must not be serving requests.
 pub(crate) fn keep_journal(core: &Filesystem, journal: &Arc<Journal>) {
     let entries = || {
@@ -62,10 +48,6 @@ pub(crate) fn keep_journal(core: &Filesystem, journal: &Arc<Journal>) {
         entries
     };
     let key = core.shared.backend.metadata().key();
-    core.shared.journal.attach_session(journal, key, entries, || {
-        core.shared.locks.keep_all();
-        core.shared.files.losses.keep_names();
-        core.shared.unsaved.keep_all();
-    });
+    core.shared.journal.attach_session(journal, key, entries, || core.unstored.keep_all());
     core.shared.files.all().iter().for_each(|file| core.shared.files.note_changes(file));
 }

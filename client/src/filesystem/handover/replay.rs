@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::cluster::{Charge, ClientError};
 use crate::filesystem::Filesystem;
 use crate::filesystem::delegations::replay;
-use crate::handover::{Barrier, BufferedFile, BufferedOperation, LostName, Remains, Subject};
+use crate::handover::{Barrier, Buffered, BufferedFile, BufferedOperation, LostName, Remains, Subject};
 use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::DirtyMap;
 use crate::settings::MountSettings;
@@ -68,10 +68,9 @@ pub(crate) async fn give_up(core: &Filesystem, remains: &Remains) -> Vec<LoggedO
 /// Saves all buffered changes in the recovery directory and logs them as lost, because no client will serve their mount
 /// again.
 pub async fn save_abandoned_changes(remains: &Remains, settings: &MountSettings) {
-    let (operations, files) = unstored(remains);
+    let (operations, _) = unstored(remains);
     let reason = "the client has died, and no other client has taken its mount over";
-    let mut losses = losses(operations, files);
-    losses.splice(..0, loss_reports::refused_losses(remains.buffered.refused.clone()));
+    let losses = all_losses(&remains.buffered, operations);
     loss_reports::report_without_session(remains.session.id, settings, reason, losses).await;
 }
 
@@ -193,6 +192,13 @@ async fn report(
     }
     core.shared.files.record_loss(inodes, error);
     core.shared.report_losses(error.to_string(), losses(operations, files)).await;
+}
+
+/// Returns the loss of these operations, and of all data that is buffered or not saved yet.
+pub(crate) fn all_losses(buffered: &Buffered, operations: Vec<BufferedOperation>) -> Vec<Loss> {
+    let mut all = loss_reports::refused_losses(buffered.refused.clone());
+    all.extend(losses(operations, buffered.files.iter().map(|(inode, file)| (*inode, file)).collect()));
+    all
 }
 
 fn losses(operations: Vec<BufferedOperation>, files: Vec<(InodeId, &BufferedFile)>) -> Vec<Loss> {

@@ -42,8 +42,8 @@ struct Frozen {
 #[boxed]
 pub(crate) async fn prepare(core: &Arc<Filesystem>) {
     core.shared.backend.space_reservation().throttle(Some(BUFFERED_BYTES));
-    let writeback = core.writeback.clone();
-    let flush = async move { writeback.flush_all(RequestId::random()).await };
+    let unstored = core.unstored.clone();
+    let flush = async move { unstored.store().await };
     if let Err(error) = run_detached(PREPARATION_TIMEOUT, "the flush before a handover", flush, keep).await {
         tracing::warn!(%error, "cannot store the buffered changes ahead of a handover");
     }
@@ -120,9 +120,8 @@ async fn register_writers(core: Arc<Filesystem>) -> Result<(), ClientError> {
 
 /// Stores all changes. A flush that discards data is not an error here, because the successor reports the loss.
 async fn store(core: Arc<Filesystem>) -> Result<(), ClientError> {
-    let flush = core.writeback.flush_all(RequestId::random());
-    let (flushed, ()) = tokio::join!(flush, core.access_times.send_accesses(Duration::ZERO));
-    if core.has_unstored() { flushed } else { Ok(()) }
+    let (flushed, ()) = tokio::join!(core.unstored.store(), core.access_times.send_accesses(Duration::ZERO));
+    if core.unstored.has_any() { flushed } else { Ok(()) }
 }
 
 /// Releases the exclusive leases and the places among the lock waiters, so that other clients never wait long for a successor.
@@ -153,7 +152,7 @@ fn save(core: &Filesystem, session: SavedSession, pages: &PageVersions, snapshot
     let (locks, lock_tickets) = core.shared.locks.save()?;
     // The operation log is checked last. It still contains any release that has changed a file during the loop above,
     // because a frozen session stores nothing.
-    if core.has_unstored() || core.unsent_operations() > 0 || !core.shared.unlocks.files().is_empty() {
+    if core.unstored.has_any() || core.delegations.unsent_operations() > 0 || !core.shared.unlocks.files().is_empty() {
         return None;
     }
     let cache = core.shared.leases.lock().save();

@@ -26,20 +26,15 @@ use self::room_requests::RoomRequests;
 use self::suspended_entries::{Before, SuspendedEntries};
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
-use super::late_changes::LateChanges;
 use super::shared::Shared;
-use crate::calls::detached_call::Deadline;
+use crate::calls::context::Context;
+use crate::calls::order::Order;
 use crate::calls::release_task::{forbid_in_release, is_release};
 use crate::cluster::slot_pool::SlotClass;
 use crate::cluster::{Changed, ClientError};
 use crate::handover::WatchedWrite;
 use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
 use crate::lease_manager::{LeaseManager, LeaseRelease};
-
-tokio::task_local! {
-    /// The write that the current mutation commits.
-    static COMMITTED_WRITE: Option<WatchedWrite>;
-}
 
 component! {
     /// Decides how each query and mutation is carried out.
@@ -49,7 +44,8 @@ component! {
         delegations: Arc<Delegations>,
     } with {
         room_requests: Arc<RoomRequests> = Arc::default(),
-        late_changes: Arc<LateChanges> = Arc::default(),
+        /// The changes that have been sent, by the inodes that they affect.
+        sent: Arc<Order<InodeId>> = Arc::default(),
     }
 }
 
@@ -61,12 +57,12 @@ impl Router {
 
     /// Returns whether a change of the inode has timed out and may still take effect.
     pub(super) fn has_late_change(&self, inode: InodeId) -> bool {
-        self.late_changes.has_any(inode)
+        !self.sent.late([inode]).is_empty()
     }
 
     /// Waits until such changes have an outcome.
     pub(super) async fn wait_for_late_changes(&self, inode: InodeId) -> Result<(), ClientError> {
-        self.late_changes.wait_for(inode, self.shared.settings.call_timeout).await
+        self.sent.late([inode]).ended_within(self.shared.settings.call_timeout).await
     }
 
     /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
@@ -111,13 +107,15 @@ impl Router {
         Ok(mutation.expected.of(self.submit(request, mutation.message).await?)?)
     }
 
-    /// Works like [`Self::apply`] for the commit of the unbuffered write that the current task performs.
+    /// Works like [`Self::apply`] for the commit of an unbuffered write, whose outcome the journal may record.
     pub(super) async fn commit_write<T>(
         &self,
         request: RequestId,
         commit: Typed<Mutation, T>,
+        write: Option<&WatchedWrite>,
     ) -> Result<T, ClientError> {
-        COMMITTED_WRITE.scope(WatchedWrite::current(), self.apply(request, commit)).await
+        let acquire = pin!(std::future::ready(false));
+        Ok(commit.expected.of(self.route_for(write, request, &commit.message, Vec::new(), acquire).await?)?)
     }
 
     /// Returns the usage of an inode and the quotas that apply to it. The usage lacks what clients have buffered, so
@@ -178,7 +176,6 @@ impl Router {
     /// the names again.
     ///
     /// If a quota refuses the mutation, the client releases its closed files and tries once more.
-    #[boxed]
     pub(super) async fn route(
         &self,
         request: RequestId,
@@ -186,18 +183,31 @@ impl Router {
         expected_dentries: Vec<TakenFor>,
         acquire: Pin<&mut (dyn Future<Output = bool> + Send)>,
     ) -> Result<MutationResult, ClientError> {
-        let result = self.route_once(request, mutation, expected_dentries.clone(), acquire).await;
+        self.route_for(None, request, mutation, expected_dentries, acquire).await
+    }
+
+    #[boxed]
+    async fn route_for(
+        &self,
+        write: Option<&WatchedWrite>,
+        request: RequestId,
+        mutation: &Mutation,
+        expected_dentries: Vec<TakenFor>,
+        acquire: Pin<&mut (dyn Future<Output = bool> + Send)>,
+    ) -> Result<MutationResult, ClientError> {
+        let result = self.route_once(write, request, mutation, expected_dentries.clone(), acquire).await;
         if !matches!(result, Err(ClientError::Fs(FsError::QuotaExceeded))) || is_release() {
             return result;
         }
         self.room_requests.ask().await;
         self.delegations.store_whole_log().await?;
-        self.route_once(request, mutation, expected_dentries, pin!(std::future::ready(false))).await
+        self.route_once(write, request, mutation, expected_dentries, pin!(std::future::ready(false))).await
     }
 
     #[boxed]
     async fn route_once(
         &self,
+        write: Option<&WatchedWrite>,
         request: RequestId,
         mutation: &Mutation,
         expected_dentries: Vec<TakenFor>,
@@ -207,7 +217,7 @@ impl Router {
         properties.after_timeout.check()?;
         // These are the changes that an application has asked for. The others write back, or take or release resources.
         let is_asked_for = matches!(properties.visible, Visible::AtOnce);
-        let deadline = Deadline::current().filter(|_| is_asked_for);
+        let deadline = Context::current().deadline.filter(|_| is_asked_for);
         for inode in mutation.entries().map(|(parent, _)| parent).chain(mutation.inode()).filter(|_| is_asked_for) {
             self.wait_for_late_changes(inode).await?;
         }
@@ -234,15 +244,13 @@ impl Router {
             WritesBack::Changes(inode) => is_release() || self.has_buffered_changes(inode),
             WritesBack::Locks(inode) => self.shared.locks.keeps_any(inode),
         };
-        // A successor finds the outcome of a write by its stamp, so the write needs a request of its own.
-        let write = COMMITTED_WRITE.try_with(Clone::clone).ok().flatten();
         let suspended = Arc::new(SuspendedEntries::begin(
             &self.shared,
             mutation,
             is_visible_at_once,
             is_write_back,
             expected_dentries,
-            write.clone(),
+            write.cloned(),
             deadline.clone(),
         ));
         if SlotClass::of(mutation, &*suspended) == SlotClass::MayWait {
@@ -252,6 +260,7 @@ impl Router {
         suspended.invalidate_kernel(&suspended.inodes()).await;
         let (mut settling, mut _sent) = (None, None);
         let outcome = match (&suspended.inodes()[..], properties.shortcut) {
+            // A successor finds the outcome of a write by its stamp, so the write needs a request of its own.
             (&[inode], Shortcut::Log(file))
                 if write.is_none()
                     && self.delegations.performs_mutations_locally()
@@ -262,7 +271,7 @@ impl Router {
             }
             _ => match self.store_log_before(properties.follows).await {
                 Ok(()) => {
-                    _sent = deadline.map(|deadline| self.late_changes.begin(suspended.inodes(), deadline));
+                    _sent = deadline.map(|deadline| self.sent.enter(suspended.inodes(), deadline));
                     self.shared.backend.submit(request, mutation.clone(), suspended.clone()).await
                 }
                 Err(error) => Err(error),

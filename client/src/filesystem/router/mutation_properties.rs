@@ -3,7 +3,7 @@
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Mutation;
 
-use crate::calls::detached_call::check_deadline;
+use crate::calls::context::check_deadline;
 use crate::cluster::ClientError;
 
 /// The routing properties of one kind of mutation.

@@ -11,8 +11,7 @@ use cairn_proto::protocol::metadata::{Covered, Mutation, OpenMode, Query, QueryR
 use parking_lot::Mutex;
 
 use crate::backend::Backend;
-use crate::calls::detached_call::Deadline;
-use crate::calls::on_behalf_of::user;
+use crate::calls::context::{Deadline, user};
 use crate::cluster::{Changed, ClientError, LeaseTime, SenderMemory};
 use crate::filesystem::shared::Shared;
 use crate::handover::{Outcome, WatchedWrite};

@@ -25,15 +25,15 @@ fn acl(permissions: [u8; 5], is_minimal: bool) -> Bytes {
 
 async fn set_default(client: &Filesystem, directory: InodeId, acl: Option<Bytes>) {
     let groups = std::future::ready(CallerGroups::default());
-    client.set_acl(caller(), directory, AclKind::Default, acl, groups).await.expect("setfacl");
+    client.updates.set_acl(caller(), directory, AclKind::Default, acl, groups).await.expect("setfacl");
 }
 
 /// Returns the mode, the group, the flags of the ACLs, and the ACLs.
 async fn permissions(client: &Filesystem, inode: InodeId) -> impl PartialEq + std::fmt::Debug + use<> {
-    let Attributes { mode, gid, xattrs, .. } = client.attributes(caller().request, inode).await.expect("stat");
+    let Attributes { mode, gid, xattrs, .. } = client.reader.attributes(caller().request, inode).await.expect("stat");
     let mut acls = Vec::new();
     for kind in AclKind::ALL {
-        acls.push(match client.xattr(caller(), inode, kind.xattr_name().into()).await {
+        acls.push(match client.lookups.xattr(caller(), inode, kind.xattr_name().into()).await {
             Ok(value) => Some(value),
             Err(ClientError::Fs(FsError::NoAttribute)) => None,
             Err(error) => panic!("{error}"),
@@ -57,14 +57,15 @@ async fn a_tree_under_a_default_acl_takes_as_few_requests_as_a_plain_tree() {
         for number in 0..files {
             let text = name(&number.to_string());
             if number % 50 == 49 {
-                let made = client.make_node(caller(), directory, text, NewNode::Directory, 0o777).await;
+                let made = client.names.make_node(caller(), directory, text, NewNode::Directory, 0o777).await;
                 directory = made.expect("mkdir").inode;
                 continue;
             }
-            let (file, handle) = client.create(caller(), directory, text, 0o666, read_write()).await.expect("create");
+            let (file, handle) =
+                client.handles.create(caller(), directory, text, 0o666, read_write()).await.expect("create");
             write(&client, handle, 0, b"x").await;
-            client.release(handle);
-            let access = client.xattr(caller(), file.inode, AclKind::Access.xattr_name().into()).await;
+            client.handles.release(handle);
+            let access = client.lookups.xattr(caller(), file.inode, AclKind::Access.xattr_name().into()).await;
             assert_eq!(access.ok(), default.as_ref().map(|_| acl([6, 5, 7, 6, 4], false)));
         }
         requests.push(cluster.requests() - before);
@@ -97,7 +98,7 @@ async fn the_leader_stores_what_the_client_has_computed() {
         };
         let who = Caller { gid: dice.random_range(0..3), umask: dice.random_range(0..0o1000), ..caller() };
         let (before, mode) = (cluster.requests(), dice.random_range(0..0o10000));
-        let made = client.make_node(who, directory, name(&number.to_string()), node, mode).await.expect("create");
+        let made = client.names.make_node(who, directory, name(&number.to_string()), node, mode).await.expect("create");
         let seen = permissions(&client, made.inode).await;
         local += usize::from(made.xattrs.any() && cluster.requests() == before);
         // A directory that receives entries is not compared, because its default ACL may change later.

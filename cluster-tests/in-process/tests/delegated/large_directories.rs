@@ -49,7 +49,7 @@ impl Setup {
     }
 
     async fn make(&self, client: &Filesystem, text: &str) -> Result<InodeId, ClientError> {
-        Ok(client.make_node(caller(), self.directory, name(text), NewNode::File, 0o644).await?.inode)
+        Ok(client.names.make_node(caller(), self.directory, name(text), NewNode::File, 0o644).await?.inode)
     }
 
     /// Looks up and creates each name, as the kernel does. Returns the number of requests.
@@ -60,7 +60,7 @@ impl Setup {
             assert_eq!(self.find(&self.creator, &text).await, None);
             self.make(&self.creator, &text).await.expect("create");
         }
-        self.creator.sync_directory(caller()).await.expect("fsync");
+        self.creator.writeback.sync_directory(caller()).await.expect("fsync");
         self.cluster.requests() - before
     }
 
@@ -80,9 +80,9 @@ impl Setup {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             assert_eq!(self.find(client, &text).await, Some(inode));
-            client.unlink(caller(), self.directory, name(&text)).await.expect("unlink");
+            client.names.unlink(caller(), self.directory, name(&text)).await.expect("unlink");
         }
-        client.remove_directory(caller(), InodeId::ROOT, name("large")).await.expect("rmdir");
+        client.names.remove_directory(caller(), InodeId::ROOT, name("large")).await.expect("rmdir");
         assert_eq!(self.cluster.find(self.directory), None);
         self.cluster.requests() - before
     }
@@ -193,7 +193,7 @@ async fn ranges_and_dropped_names_agree_with_a_model() {
         for step in 0..800 {
             let client = if step % 200 == 50 { &other } else { &setup.creator };
             let [text, target] = [(); 2].map(|()| counted(dice.random_range(0..120)));
-            let (place, made) = ((setup.directory, name(&text)), client.log_position().made);
+            let (place, made) = ((setup.directory, name(&text)), client.delegations.log_position().made);
             if dice.random_bool(0.7) {
                 assert_eq!(setup.find(client, &text).await, model.get(&text).copied(), "{text}");
             }
@@ -203,10 +203,14 @@ async fn ranges_and_dropped_names_agree_with_a_model() {
                     Err(error) => assert!(model.contains_key(&text), "{text}: {error}"),
                 },
                 24..35 => {
-                    assert_eq!(client.unlink(caller(), place.0, place.1).await.is_ok(), model.remove(&text).is_some())
+                    assert_eq!(
+                        client.names.unlink(caller(), place.0, place.1).await.is_ok(),
+                        model.remove(&text).is_some()
+                    )
                 }
                 35..39 => {
-                    let renamed = client.rename(caller(), place, (setup.directory, name(&target)), RenameMode::Replace);
+                    let renamed =
+                        client.names.rename(caller(), place, (setup.directory, name(&target)), RenameMode::Replace);
                     assert_eq!(renamed.await.is_ok(), model.contains_key(&text));
                     if let Some(inode) = model.remove(&text) {
                         model.insert(target, inode);
@@ -214,7 +218,7 @@ async fn ranges_and_dropped_names_agree_with_a_model() {
                 }
                 _ => assert_eq!(setup.list(client).await.len(), model.len()),
             }
-            local += client.log_position().made - made;
+            local += client.delegations.log_position().made - made;
             if step % 200 == 50 {
                 tokio::time::sleep(QUIET).await;
             }

@@ -129,8 +129,8 @@ impl Scene {
         let client = Client::start(&cluster, flush_interval).await;
         let other = Client::start(&cluster, SECOND).await.core();
         let core = client.core();
-        let made = core.make_node(caller(), InodeId::ROOT, name("job"), NewNode::Directory, 0o755).await;
-        until("the client has inode numbers", || core.performs_mutations_locally()).await;
+        let made = core.names.make_node(caller(), InodeId::ROOT, name("job"), NewNode::Directory, 0o755).await;
+        until("the client has inode numbers", || core.delegations.performs_mutations_locally()).await;
         Self { client, other, directory: made.expect("mkdir").inode }
     }
 
@@ -141,27 +141,28 @@ impl Scene {
     /// Creates a file or opens it, and writes to its start.
     pub(super) async fn put(&self, core: &Arc<Filesystem>, text: &str, data: &[u8]) -> (InodeId, u64) {
         let (made, handle) =
-            core.create(caller(), self.directory, name(text), 0o644, read_write()).await.expect("create");
+            core.handles.create(caller(), self.directory, name(text), 0o644, read_write()).await.expect("create");
         write(core, handle, 0, data).await;
         (made.inode, handle)
     }
 
     pub(super) async fn rename(&self, from: &str, to: &str) -> Result<(), ClientError> {
         let [from, to] = [from, to].map(|text| (self.directory, name(text)));
-        self.client.core().rename(caller(), from, to, RenameMode::Replace).await
+        self.client.core().names.rename(caller(), from, to, RenameMode::Replace).await
     }
 
     /// Returns the files of the directory as the second client sees them.
     pub(super) async fn files(&self) -> BTreeMap<String, Vec<u8>> {
         let (other, mut files) = (&self.other, BTreeMap::new());
-        let listing = other.open_directory(self.directory);
+        let listing = other.directories.open_directory(self.directory);
         for text in list(other, listing, &mut 0, usize::MAX).await.into_iter().filter(|text| !text.starts_with('.')) {
             let handle =
-                open(other, other.lookup(caller(), self.directory, name(&text)).await.expect("lookup").inode).await;
+                open(other, other.lookups.lookup(caller(), self.directory, name(&text)).await.expect("lookup").inode)
+                    .await;
             files.insert(text, read(other, handle).await);
-            other.release(handle);
+            other.handles.release(handle);
         }
-        other.release_directory(listing);
+        other.directories.release_directory(listing);
         files
     }
 }

@@ -23,12 +23,14 @@ async fn a_busy_reader_sends_one_batch_per_delay() {
     // The file is read again while each batch is in flight.
     cluster.jitter_ms.store(50, Ordering::SeqCst);
     let (mut stored, begun) = (BTreeSet::from([cluster.attributes(inode).atime]), tokio::time::Instant::now());
-    let mut shown = filesystem.attributes(RequestId::random(), inode).await.expect("stat");
+    let mut shown = filesystem.reader.attributes(RequestId::random(), inode).await.expect("stat");
     while begun.elapsed() < 3 * strict().access_time_delay {
         tokio::time::sleep(PAUSE).await;
         read(&filesystem, handle).await;
-        let before =
-            std::mem::replace(&mut shown, filesystem.attributes(RequestId::random(), inode).await.expect("stat"));
+        let before = std::mem::replace(
+            &mut shown,
+            filesystem.reader.attributes(RequestId::random(), inode).await.expect("stat"),
+        );
         assert!(shown.atime > before.atime, "{before:?}, then {shown:?}");
         stored.insert(cluster.attributes(inode).atime);
     }

@@ -26,42 +26,47 @@ async fn changes_and_locks_survive_a_client_that_only_reads() {
         let mut scene = Scene::lazy().await;
         let (core, large) = (scene.client.core(), vec![7; 100_000]);
         let (config, handle) = scene.put(&core, "config", b"old").await;
-        core.release(scene.put(&core, "obsolete", b"old").await.1);
-        core.sync_directory(caller()).await.expect("fsync");
+        core.handles.release(scene.put(&core, "obsolete", b"old").await.1);
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         write(&core, handle, 0, b"new").await;
-        core.set_attributes(caller(), config, AttributeChanges { mode: Some(0o666), ..Default::default() })
+        core.updates
+            .set_attributes(caller(), config, AttributeChanges { mode: Some(0o666), ..Default::default() })
             .await
             .expect("chmod");
         core.lock(REQUEST, handle, lock(config, 7, 0)).await.expect("a free range");
-        core.release(scene.put(&core, "large", &large).await.1);
-        core.release(scene.put(&core, "draft", b"text").await.1);
+        core.handles.release(scene.put(&core, "large", &large).await.1);
+        core.handles.release(scene.put(&core, "draft", b"text").await.1);
         scene.rename("draft", "final").await.expect("rename");
-        core.unlink(caller(), scene.directory, name("obsolete")).await.expect("unlink");
-        assert!(core.unsent_operations() > 0);
+        core.names.unlink(caller(), scene.directory, name("obsolete")).await.expect("unlink");
+        assert!(core.delegations.unsent_operations() > 0);
 
         scene.client.leave(absence).await;
         assert_eq!(scene.files().await, files([("config", b"old"), ("obsolete", b"old")]), "{absence:?}");
-        scene.other.release(scene.put(&scene.other, "theirs", b"unrelated").await.1);
+        scene.other.handles.release(scene.put(&scene.other, "theirs", b"unrelated").await.1);
         scene.client.come_back(absence).await;
 
         let now = scene.client.core();
         assert!(absence != Absence::Pause || Arc::ptr_eq(&now, &core), "a revocation does not end the session");
-        assert_eq!((now.sync_directory(caller()).await, sync(&now, handle).await), (Ok(()), Ok(())), "{absence:?}");
+        assert_eq!(
+            (now.writeback.sync_directory(caller()).await, sync(&now, handle).await),
+            (Ok(()), Ok(())),
+            "{absence:?}"
+        );
         let expected = files([("config", b"new"), ("final", b"text"), ("large", &large), ("theirs", b"unrelated")]);
         assert_eq!(scene.files().await, expected, "{absence:?}");
-        assert_eq!(scene.other.attributes(REQUEST, config).await.expect("stat").mode, 0o666);
-        let theirs = scene.other.open(caller(), config, read_write()).await.expect("open");
+        assert_eq!(scene.other.reader.attributes(REQUEST, config).await.expect("stat").mode, 0o666);
+        let theirs = scene.other.handles.open(caller(), config, read_write()).await.expect("open");
         assert_eq!(
             scene.other.lock(REQUEST, theirs, lock(config, 8, 0)).await,
             Err(FsError::Locked.into()),
             "{absence:?}"
         );
-        now.close_locks(REQUEST, config, 7).await;
+        now.locks.close_locks(REQUEST, config, 7).await;
         scene.other.lock(REQUEST, theirs, lock(config, 8, 0)).await.expect("the restored lock is released");
-        now.release(handle);
+        now.handles.release(handle);
         // The releases of idle files wait in the operation log, which this client stores only when it must.
         sleep(10 * SECOND).await;
-        now.sync_directory(caller()).await.expect("fsync");
+        now.writeback.sync_directory(caller()).await.expect("fsync");
         assert_eq!(scene.client.cluster.open_files(scene.client.mount.session), 0, "{absence:?}");
     }
 }
@@ -73,32 +78,34 @@ async fn data_that_conflicts_is_saved_and_nothing_builds_on_it() {
         let core = scene.client.core();
         let (shared, handle) = scene.put(&core, "shared", b"the first version").await;
         let (_, own) = scene.put(&core, "own", b"old").await;
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         write(&core, handle, 0, b"buffered and lost").await;
         write(&core, own, 0, b"new").await;
 
         scene.client.leave(absence).await;
-        scene.other.release(scene.put(&scene.other, "shared", b"the other version").await.1);
+        scene.other.handles.release(scene.put(&scene.other, "shared", b"the other version").await.1);
         scene.client.come_back(absence).await;
 
         let now = scene.client.core();
         assert!(scene.client.has_recovered(b"buffered and lost"), "{absence:?}");
-        let reopened = now.open(caller(), shared, read_write()).await.expect("open");
+        let reopened = now.handles.open(caller(), shared, read_write()).await.expect("open");
         for number in [handle, reopened] {
-            let written =
-                now.write(caller(), &now.handle(number).expect("a handle"), 20, Bytes::from_static(b"x")).await;
+            let written = now
+                .writer
+                .write(caller(), &now.handles.handle(number).expect("a handle"), 20, Bytes::from_static(b"x"))
+                .await;
             written.expect_err("the write would follow lost data");
         }
         scene.rename("shared", "published").await.expect_err("the name would present lost data");
-        now.link(caller(), shared, scene.directory, name("linked")).await.expect_err("so would a link");
-        now.sync_directory(caller()).await.expect_err("an fsync of any directory reports the loss");
+        now.names.link(caller(), shared, scene.directory, name("linked")).await.expect_err("so would a link");
+        now.writeback.sync_directory(caller()).await.expect_err("an fsync of any directory reports the loss");
         sync(&now, reopened).await.expect_err("so does an fsync of the file");
         sync(&now, handle).await.expect_err("and one of each handle that was open");
         assert_eq!(
             [sync(&now, handle).await, sync(&now, reopened).await, sync(&now, own).await],
             [Ok(()), Ok(()), Ok(())]
         );
-        now.sync_directory(caller()).await.expect("a loss is reported once");
+        now.writeback.sync_directory(caller()).await.expect("a loss is reported once");
         scene.rename("shared", "published").await.expect("the loss has been reported");
         assert_eq!(scene.files().await, files([("own", b"new"), ("published", b"the other version")]), "{absence:?}");
     }
@@ -109,12 +116,12 @@ async fn a_returning_client_never_shows_lost_data_on_top_of_newer_data() {
     let mut scene = Scene::lazy().await;
     let core = scene.client.core();
     let (inode, handle) = scene.put(&core, "shared", b"old").await;
-    core.sync_directory(caller()).await.expect("fsync");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
     write(&core, handle, 2, b"buffered and lost").await;
     scene.client.leave(Absence::Pause).await;
-    scene.other.release(scene.put(&scene.other, "shared", b"theirs").await.1);
+    scene.other.handles.release(scene.put(&scene.other, "shared", b"theirs").await.1);
     scene.client.cluster.cut_off(scene.client.mount.session, false);
-    let (attributes, data) = tokio::join!(core.attributes(REQUEST, inode), read(&core, handle));
+    let (attributes, data) = tokio::join!(core.reader.attributes(REQUEST, inode), read(&core, handle));
     assert_eq!((attributes.expect("stat").size, &data[..]), (6, &b"theirs"[..]));
 }
 
@@ -124,26 +131,27 @@ async fn the_log_is_stored_up_to_its_first_conflict() {
         let mut scene = Scene::lazy().await;
         let core = scene.client.core();
         let (existing, handle) = scene.put(&core, "existing", b"old").await;
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         core.lock(REQUEST, handle, lock(existing, 7, 0)).await.expect("a free range");
         for (text, data) in [("before", "first"), ("same", "the second file"), ("after", "the third file")] {
-            core.release(scene.put(&core, text, data.as_bytes()).await.1);
+            core.handles.release(scene.put(&core, text, data.as_bytes()).await.1);
         }
         write(&core, handle, 0, b"new").await;
 
         scene.client.leave(absence).await;
-        scene.other.release(scene.put(&scene.other, "same", b"theirs").await.1);
+        scene.other.handles.release(scene.put(&scene.other, "same", b"theirs").await.1);
         scene.client.come_back(absence).await;
 
         let now = scene.client.core();
         assert!(scene.client.has_recovered(b"the second file") && scene.client.has_recovered(b"the third file"));
-        now.sync_directory(caller()).await.expect_err("operations are lost");
+        now.writeback.sync_directory(caller()).await.expect_err("operations are lost");
         sync(&now, handle).await.expect("this file has lost nothing");
         scene.rename("same", "published").await.expect_err("this is not the file that the application has written");
-        let same = open(&now, now.lookup(caller(), scene.directory, name("same")).await.expect("lookup").inode).await;
+        let same =
+            open(&now, now.lookups.lookup(caller(), scene.directory, name("same")).await.expect("lookup").inode).await;
         assert_eq!([sync(&now, same).await.is_err(), sync(&now, same).await.is_err()], [true, false], "{absence:?}");
-        now.release(scene.put(&now, "later", b"works").await.1);
-        now.sync_directory(caller()).await.expect("the conflict is over");
+        now.handles.release(scene.put(&now, "later", b"works").await.1);
+        now.writeback.sync_directory(caller()).await.expect("the conflict is over");
         let expected = files([("before", b"first"), ("existing", b"new"), ("later", b"works"), ("same", b"theirs")]);
         assert_eq!(scene.files().await, expected, "{absence:?}");
         assert_eq!(scene.client.cluster.held_locks(existing), 1, "{absence:?}");
@@ -156,12 +164,12 @@ async fn a_file_in_the_place_of_a_lost_one_is_found_however_its_lookup_is_interr
     for interruption in ["timeout", "crash", "eviction"] {
         let mut scene = Scene::lazy().await;
         let (core, other, cluster) = (scene.client.core(), scene.other.clone(), scene.client.cluster.clone());
-        core.release(scene.put(&core, "same", b"mine").await.1);
-        assert!(core.unsent_operations() > 0);
+        core.handles.release(scene.put(&core, "same", b"mine").await.1);
+        assert!(core.delegations.unsent_operations() > 0);
         cluster.end(scene.client.mount.session).await;
         sleep(8 * SECOND).await;
         let (theirs, handle) = scene.put(&other, "same", b"theirs").await;
-        other.sync_directory(caller()).await.expect("fsync");
+        other.writeback.sync_directory(caller()).await.expect("fsync");
         write(&other, handle, 0, b"buffered").await;
         cluster.cut_off(cluster.exclusive_holder(theirs).expect("the second client"), true);
 
@@ -194,15 +202,15 @@ async fn a_late_removal_spares_a_file_that_another_client_has_written() {
     for absence in ABSENCES {
         let mut scene = Scene::lazy().await;
         let core = scene.client.core();
-        core.release(scene.put(&core, "file", b"mine").await.1);
-        core.sync_directory(caller()).await.expect("fsync");
-        core.unlink(caller(), scene.directory, name("file")).await.expect("unlink");
-        assert!(core.unsent_operations() > 0);
+        core.handles.release(scene.put(&core, "file", b"mine").await.1);
+        core.writeback.sync_directory(caller()).await.expect("fsync");
+        core.names.unlink(caller(), scene.directory, name("file")).await.expect("unlink");
+        assert!(core.delegations.unsent_operations() > 0);
         scene.client.leave(absence).await;
-        scene.other.release(scene.put(&scene.other, "file", b"theirs").await.1);
+        scene.other.handles.release(scene.put(&scene.other, "file", b"theirs").await.1);
         sleep(3 * SECOND).await;
         scene.client.come_back(absence).await;
-        scene.client.core().sync_directory(caller()).await.expect_err("the removal is lost");
+        scene.client.core().writeback.sync_directory(caller()).await.expect_err("the removal is lost");
         assert_eq!(scene.files().await, files([("file", b"theirs")]), "{absence:?}");
     }
 }
@@ -213,19 +221,19 @@ async fn data_is_saved_if_another_client_has_replaced_or_removed_the_file() {
         let mut scene = Scene::lazy().await;
         let (core, other, directory) = (scene.client.core(), scene.other.clone(), scene.directory);
         let (_, handle) = scene.put(&core, "file", b"old").await;
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         write(&core, handle, 0, b"a buffered line").await;
         scene.client.leave(absence).await;
         if replaces {
-            other.release(scene.put(&other, "new", b"theirs").await.1);
+            other.handles.release(scene.put(&other, "new", b"theirs").await.1);
             let [from, to] = ["new", "file"].map(|text| (directory, name(text)));
-            other.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+            other.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
         } else {
-            other.unlink(caller(), directory, name("file")).await.expect("unlink");
+            other.names.unlink(caller(), directory, name("file")).await.expect("unlink");
         }
-        other.sync_directory(caller()).await.expect("fsync");
+        other.writeback.sync_directory(caller()).await.expect("fsync");
         scene.client.come_back(absence).await;
-        scene.client.core().sync_directory(caller()).await.expect_err("the line is in no file");
+        scene.client.core().writeback.sync_directory(caller()).await.expect_err("the line is in no file");
         assert!(scene.client.has_recovered(b"a buffered line"), "{absence:?}");
     }
 }
@@ -238,21 +246,21 @@ async fn a_database_gets_no_lock_after_its_commit_was_undone() {
         let (core, other, directory) = (scene.client.core(), scene.other.clone(), scene.directory);
         let [(database, handle), (unrelated, usable)] =
             [scene.put(&core, "database", b"new").await, scene.put(&core, "unrelated", b"new").await];
-        core.release(scene.put(&core, "journal", b"old").await.1);
-        core.sync_directory(caller()).await.expect("fsync");
-        core.unlink(caller(), directory, name("journal")).await.expect("unlink");
-        assert!(core.unsent_operations() > 0);
+        core.handles.release(scene.put(&core, "journal", b"old").await.1);
+        core.writeback.sync_directory(caller()).await.expect("fsync");
+        core.names.unlink(caller(), directory, name("journal")).await.expect("unlink");
+        assert!(core.delegations.unsent_operations() > 0);
         scene.client.leave(absence).await;
-        other.release(scene.put(&other, "database", b"old").await.1);
-        other.unlink(caller(), directory, name("journal")).await.expect("the journal still exists");
-        other.sync_directory(caller()).await.expect("fsync");
+        other.handles.release(scene.put(&other, "database", b"old").await.1);
+        other.names.unlink(caller(), directory, name("journal")).await.expect("the journal still exists");
+        other.writeback.sync_directory(caller()).await.expect("fsync");
         scene.client.come_back(absence).await;
 
         let now = scene.client.core();
         let refused = now.lock(REQUEST, handle, lock(database, 7, 0)).await;
         assert_eq!(refused, Err(FsError::Conflict.into()), "{absence:?}");
         now.lock(REQUEST, usable, lock(unrelated, 7, 0)).await.expect("nobody has changed this file");
-        let reopened = now.open(caller(), database, read_write()).await.expect("open");
+        let reopened = now.handles.open(caller(), database, read_write()).await.expect("open");
         now.lock(REQUEST, reopened, lock(database, 7, 0)).await.expect("a new connection has no cached pages");
     }
 }
@@ -262,14 +270,14 @@ async fn a_loss_during_the_wait_for_a_lock_refuses_the_lock() {
     let scene = Scene::lazy().await;
     let (core, other) = (scene.client.core(), &scene.other);
     let (inode, handle) = scene.put(&core, "database", b"old").await;
-    core.sync_directory(caller()).await.expect("fsync");
-    let theirs = other.open(caller(), inode, read_write()).await.expect("open");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
+    let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
     other.lock(REQUEST, theirs, lock(inode, 8, 0)).await.expect("a free range");
     let waiting = core.lock_waiting(REQUEST, handle, lock(inode, 7, 0), std::future::pending());
     let (refused, ()) = tokio::join!(waiting, async {
         sleep(3 * SECOND).await;
-        core.handle(handle).expect("a handle").file().lock().record_failure(FsError::Conflict.into());
-        other.close_locks(REQUEST, inode, 8).await;
+        core.handles.handle(handle).expect("a handle").file().lock().record_failure(FsError::Conflict.into());
+        other.locks.close_locks(REQUEST, inode, 8).await;
     });
     assert_eq!(refused, Err(FsError::Conflict.into()));
     other.lock(REQUEST, theirs, lock(inode, 8, 0)).await.expect("the refused lock is not held");
@@ -279,13 +287,13 @@ async fn a_loss_during_the_wait_for_a_lock_refuses_the_lock() {
 async fn a_lost_rename_of_a_directory_can_be_repeated() {
     let mut scene = Scene::lazy().await;
     let core = scene.client.core();
-    core.make_node(caller(), scene.directory, name("old"), NewNode::Directory, 0o755).await.expect("mkdir");
-    core.sync_directory(caller()).await.expect("fsync");
+    core.names.make_node(caller(), scene.directory, name("old"), NewNode::Directory, 0o755).await.expect("mkdir");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
     scene.rename("old", "new").await.expect("rename");
-    assert!(core.unsent_operations() > 0);
+    assert!(core.delegations.unsent_operations() > 0);
     scene.client.cluster.end(scene.client.mount.session).await;
     scene.client.come_back(Absence::Expiry).await;
-    scene.client.core().sync_directory(caller()).await.expect_err("the rename is lost");
+    scene.client.core().writeback.sync_directory(caller()).await.expect_err("the rename is lost");
     scene.rename("old", "new").await.expect("no fsync could report a loss of this directory alone");
 }
 
@@ -296,24 +304,24 @@ async fn only_the_lock_that_another_client_has_taken_is_lost() {
         let core = scene.client.core();
         let [(taken, stale), (kept, handle)] =
             [scene.put(&core, "taken", b"old").await, scene.put(&core, "kept", b"old").await];
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         for (inode, number) in [(taken, stale), (kept, handle)] {
             core.lock(REQUEST, number, lock(inode, 7, 0)).await.expect("a free range");
             write(&core, number, 0, b"written under the lock").await;
         }
         scene.client.leave(absence).await;
-        let theirs = scene.other.open(caller(), taken, read_write()).await.expect("open");
+        let theirs = scene.other.handles.open(caller(), taken, read_write()).await.expect("open");
         if absence != Absence::Expiry {
             let early = scene.other.lock(REQUEST, theirs, lock(taken, 8, 0)).await;
             assert_eq!(early, Err(FsError::Locked.into()), "a local lock lasts as long as any other");
         }
         let late = scene.other.lock_waiting(REQUEST, theirs, lock(taken, 8, 0), std::future::pending()).await;
         assert_eq!(late, Ok(Locked::Granted), "{absence:?}");
-        scene.other.close_locks(REQUEST, taken, 8).await;
+        scene.other.locks.close_locks(REQUEST, taken, 8).await;
         scene.client.come_back(absence).await;
 
         let now = scene.client.core();
-        assert!(is_stale(&now.handle(stale)), "{absence:?}");
+        assert!(is_stale(&now.handles.handle(stale)), "{absence:?}");
         sync(&now, handle).await.expect("nothing of this file is lost");
         assert_eq!(scene.files().await, files([("kept", b"written under the lock"), ("taken", b"old")]), "{absence:?}");
         assert_eq!([taken, kept].map(|inode| scene.client.cluster.held_locks(inode)), [0, 1], "{absence:?}");
@@ -328,14 +336,14 @@ async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() 
         let mut scene = Scene::lazy().await;
         let core = scene.client.core();
         let (inode, handle) = scene.put(&core, "mapped", b"old").await;
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         if !is_leased {
-            scene.other.attributes(REQUEST, inode).await.expect("stat");
-            core.read_pages(REQUEST, &core.handle(handle).expect("open"), 0, 4096).await.expect("read");
+            scene.other.reader.attributes(REQUEST, inode).await.expect("stat");
+            core.reader.read_pages(REQUEST, &core.handles.handle(handle).expect("open"), 0, 4096).await.expect("read");
         }
         scene.client.leave(absence).await;
         if is_changed {
-            scene.other.release(scene.put(&scene.other, "mapped", b"theirs").await.1);
+            scene.other.handles.release(scene.put(&scene.other, "mapped", b"theirs").await.1);
         }
         scene.client.cluster.cut_off(scene.client.mount.session, false);
         sleep(8 * SECOND).await;
@@ -353,7 +361,8 @@ async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() 
             Absence::Crash => now.recover(&remains, &SnapshotTree::default()).await,
             _ => now.inherit(&core).await,
         };
-        let page = now.write_for_kernel(caller(), mapped_write(inode, handle), Bytes::from_static(b"the mapped page"));
+        let page =
+            now.kernel_writes.write(caller(), mapped_write(inode, handle), Bytes::from_static(b"the mapped page"));
         page.await.expect("no application waits for the reply");
         drop(locked);
         now.drop_leftovers(leftovers.expect("a session")).await;
@@ -369,10 +378,10 @@ async fn an_evicted_client_replays_nothing_and_reports_closed_files() {
     let mut scene = Scene::lazy().await;
     let core = scene.client.core();
     let (inode, handle) = scene.put(&core, "file", b"old").await;
-    core.sync_directory(caller()).await.expect("fsync");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
     write(&core, handle, 0, b"closed and lost").await;
-    core.release(handle);
-    core.release(scene.put(&core, "new", b"never created").await.1);
+    core.handles.release(handle);
+    core.handles.release(scene.put(&core, "new", b"never created").await.1);
     scene.client.cluster.end(scene.client.mount.session).await;
     scene.client.come_back(Absence::Expiry).await;
     assert!(scene.client.has_recovered(b"closed and lost") && scene.client.has_recovered(b"never created"));
@@ -380,9 +389,10 @@ async fn an_evicted_client_replays_nothing_and_reports_closed_files() {
     scene.client.leave(Absence::Crash).await;
     scene.client.come_back(Absence::Crash).await;
     let now = scene.client.core();
-    now.sync_directory(caller()).await.expect_err("a crash does not hide the loss");
+    now.writeback.sync_directory(caller()).await.expect_err("a crash does not hide the loss");
     scene.rename("file", "published").await.expect_err("the file is incomplete");
-    now.set_attributes(caller(), inode, AttributeChanges { size: Some(0), ..Default::default() })
+    now.updates
+        .set_attributes(caller(), inode, AttributeChanges { size: Some(0), ..Default::default() })
         .await
         .expect("truncate");
     scene.rename("file", "published").await.expect("an emptied file builds on nothing");
@@ -399,15 +409,16 @@ async fn crashes_at_any_moment_lose_nothing_and_repeat_nothing() {
     let mut model: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for round in 0..40 {
         let core = scene.client.core();
-        let made = core.make_node(caller(), InodeId::ROOT, name(&format!("{round}")), NewNode::Directory, 0o755).await;
+        let made =
+            core.names.make_node(caller(), InodeId::ROOT, name(&format!("{round}")), NewNode::Directory, 0o755).await;
         scene.directory = made.expect("mkdir").inode;
-        until("the client buffers", || core.performs_mutations_locally() && core.granted_bytes() > 0).await;
+        until("the client buffers", || core.delegations.performs_mutations_locally() && core.granted_bytes() > 0).await;
         model.clear();
         for step in 0..dice.random_range(1..60_u8) {
             let [text, other] = [(); 2].map(|()| format!("file{}", dice.random_range(0..4)));
             match (dice.random_range(0..10), model.contains_key(&text)) {
                 (0, true) => {
-                    core.unlink(caller(), scene.directory, name(&text)).await.expect("unlink");
+                    core.names.unlink(caller(), scene.directory, name(&text)).await.expect("unlink");
                     model.remove(&text);
                 }
                 (1..3, true) => {
@@ -416,9 +427,10 @@ async fn crashes_at_any_moment_lose_nothing_and_repeat_nothing() {
                     model.insert(other, moved);
                 }
                 (3, true) => {
-                    let inode = core.lookup(caller(), scene.directory, name(&text)).await.expect("lookup").inode;
+                    let inode =
+                        core.lookups.lookup(caller(), scene.directory, name(&text)).await.expect("lookup").inode;
                     let changes = AttributeChanges { size: Some(50), ..Default::default() };
-                    core.set_attributes(caller(), inode, changes).await.expect("truncate");
+                    core.updates.set_attributes(caller(), inode, changes).await.expect("truncate");
                     model.entry(text).or_default().resize(50, 0);
                 }
                 (4, _) => sleep(Duration::from_millis(dice.random_range(0..120))).await,
@@ -429,7 +441,7 @@ async fn crashes_at_any_moment_lose_nothing_and_repeat_nothing() {
                     if choice == 5 {
                         sync(&core, handle).await.expect("fsync");
                     }
-                    core.release(handle);
+                    core.handles.release(handle);
                     let bytes = model.entry(text).or_default();
                     bytes.resize(bytes.len().max(offset + length), 0);
                     bytes[0] = step;
@@ -447,7 +459,7 @@ async fn crashes_at_any_moment_lose_nothing_and_repeat_nothing() {
                 break;
             }
         }
-        assert_eq!(scene.client.core().sync_directory(caller()).await, Ok(()), "round {round}");
+        assert_eq!(scene.client.core().writeback.sync_directory(caller()).await, Ok(()), "round {round}");
         assert!(scene.files().await == model, "round {round}");
     }
 }

@@ -21,18 +21,18 @@ fn user(uid: u32) -> Caller {
 }
 
 async fn admits(core: &Filesystem, uid: u32, need: Need) -> bool {
-    core.admit(&Access { user: Some(uid), need }).await.is_ok()
+    core.gate.admit(&Access { user: Some(uid), need }).await.is_ok()
 }
 
 async fn mkdir(core: &Filesystem, uid: u32, parent: InodeId, text: &str) -> InodeId {
-    core.make_node(user(uid), parent, name(text), NewNode::Directory, 0o777).await.expect("mkdir").inode
+    core.names.make_node(user(uid), parent, name(text), NewNode::Directory, 0o777).await.expect("mkdir").inode
 }
 
 /// Returns whether an fsync succeeds, through the given handle or a new one.
 async fn syncs(core: &Arc<Filesystem>, uid: u32, directory: InodeId, handle: Option<u64>) -> bool {
-    let handle = handle.unwrap_or_else(|| core.open_directory(directory));
-    let synced = core.sync_open_directory(user(uid), Some((directory, handle))).await.expect("a session");
-    synced.inspect_err(|_| core.note_reported_losses()).is_ok()
+    let handle = handle.unwrap_or_else(|| core.directories.open_directory(directory));
+    let synced = core.writeback.sync_open_directory(user(uid), Some((directory, handle))).await.expect("a session");
+    synced.inspect_err(|_| core.writeback.note_reported_losses()).is_ok()
 }
 
 /// Loses a user's `mkdir` in `staging`, behind another one that conflicts. Returns `staging` with a handle that was open
@@ -44,13 +44,13 @@ async fn lose_names(scene: &mut Scene, absence: Absence) -> (InodeId, u64, Inode
         mkdir(&core, 0, top, "staging").await,
         mkdir(&core, 0, top, "unaffected").await,
     ];
-    core.sync_directory(caller()).await.expect("fsync");
-    let handle = core.open_directory(staging);
+    core.writeback.sync_directory(caller()).await.expect("fsync");
+    let handle = core.directories.open_directory(staging);
     mkdir(&core, AFFECTED, contested, "lock.d").await;
     mkdir(&core, AFFECTED, staging, "part").await;
     scene.client.leave(absence).await;
     mkdir(&scene.other, 0, contested, "lock.d").await;
-    scene.other.sync_directory(caller()).await.expect("fsync");
+    scene.other.writeback.sync_directory(caller()).await.expect("fsync");
     scene.client.come_back(absence).await;
     (staging, handle, unaffected)
 }
@@ -89,7 +89,7 @@ async fn a_barrier_outlasts_a_crash_and_root_can_clear_it() {
     scene.client.leave(Absence::Crash).await;
     scene.client.come_back(Absence::Crash).await;
     assert!(!admits(&scene.client.core(), AFFECTED, Need::Change(staging)).await);
-    scene.client.core().clear_losses();
+    scene.client.core().gate.clear_losses();
     scene.client.leave(Absence::Crash).await;
     scene.client.come_back(Absence::Crash).await;
     let core = scene.client.core();
@@ -104,18 +104,18 @@ async fn a_lost_exclusive_lock_stops_its_user_until_the_owner_gives_it_up() {
         let mut opened = Vec::new();
         for text in ["lock", "data"] {
             let (made, handle) =
-                core.create(user(AFFECTED), top, name(text), 0o666, read_write()).await.expect("create");
+                core.handles.create(user(AFFECTED), top, name(text), 0o666, read_write()).await.expect("create");
             opened.push((made.inode, handle));
         }
         let [(locked, holding), (data, handle)] = opened[..] else { unreachable!() };
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         let wanted = LockRequest { write, ..lock(locked, 7, 0) };
         core.lock(REQUEST, holding, wanted).await.expect("a free range");
         if ending == "eviction" {
             scene.client.cluster.end(scene.client.mount.session).await;
         } else {
             scene.client.leave(Absence::Expiry).await;
-            let theirs = scene.other.open(caller(), locked, read_write()).await.expect("open");
+            let theirs = scene.other.handles.open(caller(), locked, read_write()).await.expect("open");
             scene.other.lock(REQUEST, theirs, lock(locked, 8, 0)).await.expect("the holder has expired");
         }
         scene.client.come_back(Absence::Expiry).await;
@@ -124,8 +124,8 @@ async fn a_lost_exclusive_lock_stops_its_user_until_the_owner_gives_it_up() {
 
         let core = scene.client.core();
         let emptying = Access { user: Some(AFFECTED), need: Need::Emptying(locked, Some(holding)) };
-        assert!(is_stale(&core.admit(&emptying).await), "{ending}");
-        let later = core.open(user(AFFECTED), data, read_write()).await.expect("open");
+        assert!(is_stale(&core.gate.admit(&emptying).await), "{ending}");
+        let later = core.handles.open(user(AFFECTED), data, read_write()).await.expect("open");
         let changes = [Need::Change(top), Need::Emptying(data, None), Need::Data(data, Some(later))];
         for need in changes.clone() {
             assert_eq!(admits(&core, AFFECTED, need.clone()).await, !write, "{ending}: {need:?}");
@@ -135,15 +135,15 @@ async fn a_lost_exclusive_lock_stops_its_user_until_the_owner_gives_it_up() {
         );
         if write && ending == "close" {
             let page =
-                core.write_for_kernel(caller(), mapped_write(data, handle), Bytes::from_static(b"a mapped page"));
+                core.kernel_writes.write(caller(), mapped_write(data, handle), Bytes::from_static(b"a mapped page"));
             page.await.expect("no application waits for the reply");
             assert!(scene.client.has_recovered(b"a mapped page") && scene.client.cluster.contents(data).is_empty());
             sync(&core, later).await.expect_err("the page is lost");
         }
         match ending {
-            "close" => core.close_locks(REQUEST, locked, 7).await,
-            "clear" => core.clear_losses(),
-            _ => core.release(holding),
+            "close" => core.locks.close_locks(REQUEST, locked, 7).await,
+            "clear" => core.gate.clear_losses(),
+            _ => core.handles.release(holding),
         }
         for need in changes {
             assert!(admits(&core, AFFECTED, need.clone()).await, "{ending}: {need:?}");
@@ -156,7 +156,7 @@ async fn the_pages_of_a_file_are_dropped_with_its_lock() {
     let scene = Scene::lazy().await;
     let (Client { cluster, mount, .. }, core) = (&scene.client, scene.client.core());
     let (inode, handle) = scene.put(&core, "mapped", b"old").await;
-    core.sync_directory(caller()).await.expect("fsync");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
     core.lock(REQUEST, handle, lock(inode, 7, 0)).await.expect("a free range");
     cluster.end(mount.session).await;
     until("the client notices", || core.has_lost_its_session()).await;

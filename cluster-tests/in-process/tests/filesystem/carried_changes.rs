@@ -24,11 +24,11 @@ impl Counter {
         let scene = Scene::lazy().await;
         let core = scene.client.core();
         let (locked, data) = (scene.put(&core, "lock", b"-").await, scene.put(&core, "counter", b"old").await);
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         if !is_local {
-            let theirs = scene.other.open(caller(), locked.0, read_write()).await.expect("open");
+            let theirs = scene.other.handles.open(caller(), locked.0, read_write()).await.expect("open");
             scene.other.lock(REQUEST, theirs, lock(locked.0, 9, 100)).await.expect("a free range");
-            scene.client.core().attributes(REQUEST, locked.0).await.expect("stat");
+            scene.client.core().reader.attributes(REQUEST, locked.0).await.expect("stat");
         }
         Self { scene, locked, data }
     }
@@ -37,7 +37,7 @@ impl Counter {
         let (core, (inode, handle)) = (self.scene.client.core(), self.locked);
         core.lock(REQUEST, handle, lock(inode, 7, 0)).await.expect("a free range");
         write(&core, self.data.1, 0, data).await;
-        core.close_locks(REQUEST, inode, 7).await;
+        core.locks.close_locks(REQUEST, inode, 7).await;
     }
 
     fn stored(&self) -> Vec<u8> {
@@ -52,7 +52,7 @@ async fn a_request_that_does_not_wait_gets_the_lock_after_the_changes_are_stored
         let (other, inode) = (&counter.scene.other, counter.locked.0);
         counter.update(b"new").await;
         assert_eq!(counter.stored(), b"old", "the unlock stores nothing");
-        let theirs = other.open(caller(), inode, read_write()).await.expect("open");
+        let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
         other.lock(REQUEST, theirs, lock(inode, 8, 0)).await.expect("no application holds the lock");
         assert_eq!(counter.stored(), b"new", "local: {is_local}");
     }
@@ -70,7 +70,7 @@ async fn a_lock_that_nobody_else_wants_costs_no_further_request() {
             sleep(SECOND / 10).await;
         }
         assert_eq!((cluster.lock_changes() - before, &counter.stored()[..]), (requests, &b"old"[..]));
-        counter.scene.client.core().sync_directory(caller()).await.expect("fsync");
+        counter.scene.client.core().writeback.sync_directory(caller()).await.expect("fsync");
         sleep(SECOND).await;
         assert_eq!(cluster.held_locks(counter.locked.0), usize::from(!is_local), "the lock is not retained any longer");
     }
@@ -82,7 +82,7 @@ async fn the_lock_passes_on_and_the_loss_is_reported_if_the_changes_cannot_be_st
     let (Scene { client, other, .. }, inode) = (&counter.scene, counter.locked.0);
     counter.update(&[7; 100_000]).await;
     client.cluster.refused_puts.store(u32::MAX, Ordering::SeqCst);
-    let theirs = other.open(caller(), inode, read_write()).await.expect("open");
+    let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
     other.lock(REQUEST, theirs, lock(inode, 8, 0)).await.expect("no application holds the lock");
     sync(&client.core(), counter.data.1).await.expect_err("the update is lost");
     assert!(client.has_recovered(&[7; 100_000]) && counter.stored() == b"old");
@@ -95,7 +95,7 @@ async fn an_update_under_a_lock_that_was_taken_away_conflicts_with_a_read() {
         let (other, inode) = (counter.scene.other.clone(), counter.locked.0);
         counter.update(b"new").await;
         counter.scene.client.leave(Absence::Pause).await;
-        let theirs = other.open(caller(), inode, read_write()).await.expect("open");
+        let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
         let granted = other.lock_waiting(REQUEST, theirs, lock(inode, 8, 0), std::future::pending()).await;
         assert_eq!(granted, Ok(Locked::Granted));
         if is_read {

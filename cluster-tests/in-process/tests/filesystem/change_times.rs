@@ -27,32 +27,32 @@ enum Call {
 }
 
 async fn ctime(filesystem: &Arc<Filesystem>, inode: InodeId) -> Timestamp {
-    filesystem.attributes(RequestId::random(), inode).await.unwrap().ctime
+    filesystem.reader.attributes(RequestId::random(), inode).await.unwrap().ctime
 }
 
 async fn buffer_a_change(filesystem: &Arc<Filesystem>, inode: InodeId) {
     let changes = AttributeChanges { mtime: Some(TimeChange::Now), ..AttributeChanges::default() };
-    filesystem.set_attributes(caller(), inode, changes).await.unwrap();
+    filesystem.updates.set_attributes(caller(), inode, changes).await.unwrap();
 }
 
 async fn set_xattr(filesystem: &Arc<Filesystem>, inode: InodeId) {
-    filesystem.set_xattr(caller(), inode, XATTR, Bytes::from_static(b"value"), XattrMode::Any).await.unwrap();
+    filesystem.updates.set_xattr(caller(), inode, XATTR, Bytes::from_static(b"value"), XattrMode::Any).await.unwrap();
 }
 
 /// Returns whether the cluster stores the ctime that applications saw after the call.
 async fn ctime_stays_after(call: Call, delays_names: bool) -> bool {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount_with(&cluster, delays_names).await.filesystem;
-    let made = filesystem.make_node(caller(), InodeId::ROOT, name("directory"), NewNode::Directory, 0o755).await;
+    let made = filesystem.names.make_node(caller(), InodeId::ROOT, name("directory"), NewNode::Directory, 0o755).await;
     let parent = made.unwrap().inode;
-    until("inode numbers are reserved", || filesystem.performs_mutations_locally() == delays_names).await;
+    until("inode numbers are reserved", || filesystem.delegations.performs_mutations_locally() == delays_names).await;
     let (file, other) = (|| (parent, name("file")), || (parent, name("other")));
-    let (made, handle) = filesystem.create(caller(), parent, name("file"), 0o644, read_write()).await.unwrap();
+    let (made, handle) = filesystem.handles.create(caller(), parent, name("file"), 0o644, read_write()).await.unwrap();
     let inode = made.inode;
     match call {
         Call::RemoveXattr => set_xattr(&filesystem, inode).await,
         Call::Replace => {
-            filesystem.make_node(caller(), parent, name("other"), NewNode::File, 0o644).await.unwrap();
+            filesystem.names.make_node(caller(), parent, name("other"), NewNode::File, 0o644).await.unwrap();
         }
         _ => {}
     }
@@ -62,11 +62,11 @@ async fn ctime_stays_after(call: Call, delays_names: bool) -> bool {
     let before = ctime(&filesystem, inode).await;
     match call {
         Call::SetXattr => set_xattr(&filesystem, inode).await,
-        Call::RemoveXattr => filesystem.remove_xattr(caller(), inode, XATTR).await.unwrap(),
-        Call::Link => filesystem.link(caller(), inode, parent, name("other")).await.map(drop).unwrap(),
-        Call::Rename => filesystem.rename(caller(), file(), other(), RenameMode::Replace).await.unwrap(),
-        Call::Unlink => filesystem.unlink(caller(), parent, name("file")).await.unwrap(),
-        Call::Replace => filesystem.rename(caller(), other(), file(), RenameMode::Replace).await.unwrap(),
+        Call::RemoveXattr => filesystem.updates.remove_xattr(caller(), inode, XATTR).await.unwrap(),
+        Call::Link => filesystem.names.link(caller(), inode, parent, name("other")).await.map(drop).unwrap(),
+        Call::Rename => filesystem.names.rename(caller(), file(), other(), RenameMode::Replace).await.unwrap(),
+        Call::Unlink => filesystem.names.unlink(caller(), parent, name("file")).await.unwrap(),
+        Call::Replace => filesystem.names.rename(caller(), other(), file(), RenameMode::Replace).await.unwrap(),
     }
     let seen = ctime(&filesystem, inode).await;
     assert!(seen > before, "{call:?} changes the ctime");

@@ -41,13 +41,17 @@ impl Fragmented {
             for number in 0..pieces {
                 write(&writer, written, number * STRIDE + shift, &number.to_be_bytes()).await;
             }
-            writer.flush(RequestId::random(), &writer.handle(written).expect("open")).await.expect("close");
+            writer
+                .writeback
+                .flush(RequestId::random(), &writer.handles.handle(written).expect("open"))
+                .await
+                .expect("close");
             sync(&writer, written).await.expect("fsync");
         }
-        writer.release(written);
+        writer.handles.release(written);
         assert_eq!(writer.shut_down().await, Ok(()));
         let filesystem = mount(&cluster).await.filesystem;
-        let handle = filesystem.open(caller(), inode, read_only()).await.expect("open");
+        let handle = filesystem.handles.open(caller(), inode, read_only()).await.expect("open");
         Self { cluster, filesystem, inode, handle }
     }
 
@@ -61,8 +65,8 @@ impl Fragmented {
     }
 
     async fn seek(&self, offset: u64, data: bool) -> u64 {
-        let handle = self.filesystem.handle(self.handle).expect("open");
-        self.filesystem.seek(RequestId::random(), &handle, offset, data).await.expect("seek")
+        let handle = self.filesystem.handles.handle(self.handle).expect("open");
+        self.filesystem.reader.seek(RequestId::random(), &handle, offset, data).await.expect("seek")
     }
 
     /// Seeks to the start and to the end of each piece.
@@ -75,10 +79,11 @@ impl Fragmented {
 
     /// Reads `count` pieces in each call, beginning at each of `firsts`.
     async fn read(&self, firsts: impl IntoIterator<Item = u64>, count: u64) {
-        let handle = self.filesystem.handle(self.handle).expect("open");
+        let handle = self.filesystem.handles.handle(self.handle).expect("open");
         for first in firsts {
             let length = (count * STRIDE - 8) as u32;
-            let bytes = self.filesystem.read(RequestId::random(), &handle, first * STRIDE, length).await.expect("read");
+            let bytes =
+                self.filesystem.reader.read(RequestId::random(), &handle, first * STRIDE, length).await.expect("read");
             let expected = (first..first + count).flat_map(|number| [number.to_be_bytes(), [0; 8]]).flatten();
             assert!(bytes.into_iter().eq(expected.take(length as usize)), "the pieces at {first} differ");
         }
@@ -136,9 +141,9 @@ async fn seeks_for_a_distant_hole_walk_the_file_once_and_see_a_new_hole() {
     assert!((PIECES..3 * PIECES).contains(&cost.extents), "{cost:?}");
 
     let other = mount(&file.cluster).await.filesystem;
-    let handle = other.open(caller(), file.inode, read_write()).await.expect("open");
-    let (handle, last) = (other.handle(handle).expect("open"), (PIECES - 1) * STRIDE);
-    other.allocate(caller(), &handle, (last, 1), AllocateMode::Punch, true).await.expect("fallocate");
+    let handle = other.handles.open(caller(), file.inode, read_write()).await.expect("open");
+    let (handle, last) = (other.handles.handle(handle).expect("open"), (PIECES - 1) * STRIDE);
+    other.updates.allocate(caller(), &handle, (last, 1), AllocateMode::Punch, true).await.expect("fallocate");
     assert_eq!(file.seek(last - 100, false).await, last);
 }
 

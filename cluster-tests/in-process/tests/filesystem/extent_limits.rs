@@ -46,7 +46,7 @@ impl Step<'_> {
     }
 
     async fn change(&mut self, dice: &mut StdRng) {
-        let (filesystem, file) = (self.filesystem, self.filesystem.handle(self.handle).expect("open"));
+        let (filesystem, file) = (self.filesystem, self.filesystem.handles.handle(self.handle).expect("open"));
         let (offset, length) = (dice.random_range(0..SPAN), dice.random_range(1..SPAN / 4));
         match dice.random_range(0..10) {
             0..3 => self.write(offset, &vec![dice.random_range(1..=255); dice.random_range(1..2000)]).await,
@@ -61,14 +61,15 @@ impl Step<'_> {
             }
             7 => {
                 let mode = [AllocateMode::Punch, AllocateMode::Zero, AllocateMode::Fill][dice.random_range(0..3)];
-                filesystem.allocate(caller(), &file, (offset, length), mode, true).await.expect("fallocate");
+                filesystem.updates.allocate(caller(), &file, (offset, length), mode, true).await.expect("fallocate");
                 if mode != AllocateMode::Fill {
                     self.model.iter_mut().skip(offset as usize).take(length as usize).for_each(|byte| *byte = 0);
                 }
             }
             _ => {
                 let to = (offset + SPAN / 2) % SPAN;
-                let copied = filesystem.copy_range(caller(), (&file, offset), (&file, to), length).await.expect("copy");
+                let copied =
+                    filesystem.updates.copy_range(caller(), (&file, offset), (&file, to), length).await.expect("copy");
                 assert_eq!(copied == 0, offset as usize >= self.model.len(), "a copy makes progress up to the end");
                 if copied > 0 {
                     let bytes = self.model[offset as usize..][..copied as usize].to_vec();
@@ -85,23 +86,25 @@ impl Step<'_> {
 /// Reads the file in pieces through a new handle, and checks that SEEK_DATA skips no data and that SEEK_HOLE stops
 /// at no data.
 async fn compare(filesystem: &Arc<Filesystem>, inode: InodeId, model: &[u8], piece: usize) {
-    let handle = filesystem.open(caller(), inode, read_only()).await.expect("open");
-    let file = filesystem.handle(handle).expect("open");
+    let handle = filesystem.handles.open(caller(), inode, read_only()).await.expect("open");
+    let file = filesystem.handles.handle(handle).expect("open");
     for offset in (0..=model.len()).step_by(piece) {
-        let bytes = filesystem.read(RequestId::random(), &file, offset as u64, piece as u32).await.expect("read");
+        let bytes =
+            filesystem.reader.read(RequestId::random(), &file, offset as u64, piece as u32).await.expect("read");
         assert!(bytes == model[offset..model.len().min(offset + piece)], "{piece} bytes at {offset} differ");
-        let data = match filesystem.seek(RequestId::random(), &file, offset as u64, true).await {
+        let data = match filesystem.reader.seek(RequestId::random(), &file, offset as u64, true).await {
             Err(ClientError::Fs(FsError::NoSuchOffset)) => model.len(),
             found => found.expect("seek") as usize,
         };
         assert!(model[offset..data].iter().all(|byte| *byte == 0), "there is data between {offset} and {data}");
         if offset < model.len() {
-            let hole = filesystem.seek(RequestId::random(), &file, offset as u64, false).await.expect("seek") as usize;
+            let hole =
+                filesystem.reader.seek(RequestId::random(), &file, offset as u64, false).await.expect("seek") as usize;
             assert!(hole == model.len() || model[hole] == 0, "there is data at {hole}");
             assert_ne!(hole == offset, data == offset, "{offset} is either data or a hole");
         }
     }
-    filesystem.release(handle);
+    filesystem.handles.release(handle);
 }
 
 #[tokio::test]
@@ -113,14 +116,18 @@ async fn two_clients_see_the_same_bytes_as_a_model() {
         let (cluster, mut dice) = (MemoryCluster::start().await, Seed(seed).rng(0));
         let clients = [mount(&cluster).await.filesystem, mount(&cluster).await.filesystem];
         let (inode, created) = create(&clients[0], "file").await;
-        clients[0].release(created);
+        clients[0].handles.release(created);
         let mut model = Vec::new();
         for _ in 0..STEPS {
             let filesystem = &clients[usize::from(dice.random_bool(0.2))];
-            let handle = filesystem.open(caller(), inode, read_write()).await.expect("open");
+            let handle = filesystem.handles.open(caller(), inode, read_write()).await.expect("open");
             Step { filesystem, inode, handle, model: &mut model }.change(&mut dice).await;
-            filesystem.flush(RequestId::random(), &filesystem.handle(handle).expect("open")).await.expect("close");
-            filesystem.release(handle);
+            filesystem
+                .writeback
+                .flush(RequestId::random(), &filesystem.handles.handle(handle).expect("open"))
+                .await
+                .expect("close");
+            filesystem.handles.release(handle);
             if dice.random_bool(0.3) {
                 compare(&clients[dice.random_range(0..2)], inode, &model, dice.random_range(1000..20_000)).await;
             }
@@ -189,7 +196,7 @@ async fn a_read_beside_a_truncation_returns_no_zeros() {
     cluster.no_leases.store(true, Ordering::SeqCst);
     let (writer, reader) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
     let (inode, written) = create_written(&writer, "file", &[1; 3000]).await;
-    let handle = reader.open(caller(), inode, read_only()).await.expect("open");
+    let handle = reader.handles.open(caller(), inode, read_only()).await.expect("open");
     // The extents that came with the open are out of date after this.
     write(&writer, written, 0, &[2; 3000]).await;
     let (answers, queries) = (cluster.answers.lock().await, cluster.queries());
@@ -206,7 +213,7 @@ async fn a_read_returns_no_zeros_if_a_truncated_file_has_grown_again() {
     cluster.no_leases.store(true, Ordering::SeqCst);
     let (writer, reader) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
     let (inode, written) = create_written(&writer, "file", &[1; 3000]).await;
-    let handle = reader.open(caller(), inode, read_only()).await.expect("open");
+    let handle = reader.handles.open(caller(), inode, read_only()).await.expect("open");
     write(&writer, written, 0, &[2; 3000]).await;
     // The slow read gets the length from before the truncation, and the extents from after it.
     let mut slow = pin!(read(&reader, handle));
@@ -231,7 +238,7 @@ async fn calls_that_wait_for_a_slot_fail_when_the_session_has_ended() {
     let client = mount(&cluster).await;
     cluster.end(client.session).await;
     let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
-    let calls = join_all((0..5).map(|_| client.filesystem.set_attributes(caller(), InodeId::ROOT, changes)));
+    let calls = join_all((0..5).map(|_| client.filesystem.updates.set_attributes(caller(), InodeId::ROOT, changes)));
     for result in tokio::time::timeout(Duration::from_secs(20), calls).await.expect("every call ends") {
         assert!(matches!(result, Err(ClientError::SessionFenced { .. })), "{result:?}");
     }

@@ -42,12 +42,12 @@ pub(super) async fn hand_over(old: &Mount) -> Mount {
 }
 
 async fn make_directory(filesystem: &Filesystem, parent: InodeId, text: &str) -> InodeId {
-    filesystem.make_node(caller(), parent, name(text), NewNode::Directory, 0o755).await.expect("mkdir").inode
+    filesystem.names.make_node(caller(), parent, name(text), NewNode::Directory, 0o755).await.expect("mkdir").inode
 }
 
 async fn change_mode(filesystem: &Filesystem, inode: InodeId, mode: u32) {
     let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-    filesystem.set_attributes(caller(), inode, changes).await.expect("chmod");
+    filesystem.updates.set_attributes(caller(), inode, changes).await.expect("chmod");
 }
 
 #[tokio::test(start_paused = true)]
@@ -56,11 +56,12 @@ async fn a_suspension_stores_everything_and_leaves_no_exclusive_lease() {
     let old = lazy_mount(&cluster).await;
     let before = &old.filesystem;
     let top = make_directory(before, ROOT, "top").await;
-    until("the log is on", || before.performs_mutations_locally()).await;
+    until("the log is on", || before.delegations.performs_mutations_locally()).await;
     let held = make_directory(before, top, "held").await;
-    let (file, handle) = before.create(caller(), held, name("file"), 0o644, read_write()).await.expect("create");
+    let (file, handle) =
+        before.handles.create(caller(), held, name("file"), 0o644, read_write()).await.expect("create");
     write(before, handle, 0, &[7; 100_000]).await;
-    assert!(before.unsent_operations() > 0 && before.dirty_bytes() > 0);
+    assert!(before.delegations.unsent_operations() > 0 && before.dirty_bytes() > 0);
 
     let begun = Instant::now();
     let record = before.suspend(&SnapshotTree::default(), SECOND).await.expect("a suspension");
@@ -84,13 +85,15 @@ async fn open_files_of_every_kind_outlast_many_handovers() {
     let mut current = lazy_mount(&cluster).await;
     let first = current.filesystem.clone();
     let (inode, writer) = create(&first, "log").await;
-    let (reader, appender) = (open(&first, inode).await, first.open(caller(), inode, append()).await.expect("open"));
+    let (reader, appender) =
+        (open(&first, inode).await, first.handles.open(caller(), inode, append()).await.expect("open"));
     let (removed, orphan) = stored(&first, "removed", b"orphan").await;
-    first.unlink(caller(), ROOT, name("removed")).await.expect("unlink");
-    let (unnamed, temporary) = first.create_unnamed(caller(), ROOT, 0o600, read_write()).await.expect("O_TMPFILE");
+    first.names.unlink(caller(), ROOT, name("removed")).await.expect("unlink");
+    let (unnamed, temporary) =
+        first.handles.create_unnamed(caller(), ROOT, 0o600, read_write()).await.expect("O_TMPFILE");
     write(&first, temporary, 0, b"unnamed").await;
     let (_, closed) = create(&first, "closed").await;
-    first.release(closed);
+    first.handles.release(closed);
 
     for round in 0..10 {
         write(&current.filesystem, appender, 0, &[round]).await;
@@ -102,14 +105,14 @@ async fn open_files_of_every_kind_outlast_many_handovers() {
     sync(last, writer).await.expect("nothing was lost");
     assert_eq!(cluster.contents(inode)[..3], *b"ab\x02");
     assert_eq!((read(last, orphan).await, read(last, temporary).await), (b"orphan".to_vec(), b"unnamed".to_vec()));
-    last.link(caller(), unnamed.inode, ROOT, name("named")).await.expect("linkat");
-    assert!(is_stale(&last.handle(closed)));
+    last.names.link(caller(), unnamed.inode, ROOT, name("named")).await.expect("linkat");
+    assert!(is_stale(&last.handles.handle(closed)));
     let newest = open(last, inode).await;
     assert!(newest > closed, "no number is assigned twice");
-    [writer, reader, appender, orphan, temporary, newest].into_iter().for_each(|handle| last.release(handle));
-    last.sync_directory(caller()).await.expect("fsync");
+    [writer, reader, appender, orphan, temporary, newest].into_iter().for_each(|handle| last.handles.release(handle));
+    last.writeback.sync_directory(caller()).await.expect("fsync");
     sleep(SECOND).await;
-    last.sync_directory(caller()).await.expect("fsync");
+    last.writeback.sync_directory(caller()).await.expect("fsync");
     assert_eq!((cluster.open_files(current.session), cluster.find(removed)), (0, None), "no registration is left");
 }
 
@@ -118,13 +121,13 @@ async fn a_listing_continues_and_a_removed_directory_keeps_its_attributes() {
     let cluster = MemoryCluster::start().await;
     let (old, other) = (mount(&cluster).await, mount(&cluster).await.filesystem);
     let own = make_directory(&old.filesystem, ROOT, "own").await;
-    old.filesystem.remove_directory(caller(), ROOT, name("own")).await.expect("rmdir");
+    old.filesystem.names.remove_directory(caller(), ROOT, name("own")).await.expect("rmdir");
     for number in 0..8 {
         create(&other, &format!("file {number}")).await;
     }
     let foreign = make_directory(&other, ROOT, "foreign").await;
-    old.filesystem.attributes(REQUEST, foreign).await.expect("stat");
-    let (handle, mut offset) = (old.filesystem.open_directory(ROOT), 0);
+    old.filesystem.reader.attributes(REQUEST, foreign).await.expect("stat");
+    let (handle, mut offset) = (old.filesystem.directories.open_directory(ROOT), 0);
     let mut names = list(&old.filesystem, handle, &mut offset, 4).await;
 
     let new = hand_over(&old).await.filesystem;
@@ -132,10 +135,10 @@ async fn a_listing_continues_and_a_removed_directory_keeps_its_attributes() {
     names.sort();
     let files = (0..8).map(|number| format!("file {number}"));
     assert_eq!(names, Vec::from_iter([".".into(), "..".into()].into_iter().chain(files).chain(["foreign".into()])));
-    assert!(new.open_directory(ROOT) > handle);
-    other.remove_directory(caller(), ROOT, name("foreign")).await.expect("rmdir");
+    assert!(new.directories.open_directory(ROOT) > handle);
+    other.names.remove_directory(caller(), ROOT, name("foreign")).await.expect("rmdir");
     for directory in [own, foreign] {
-        assert_eq!(new.attributes(REQUEST, directory).await.expect("fstat").links, 0);
+        assert_eq!(new.reader.attributes(REQUEST, directory).await.expect("fstat").links, 0);
     }
 }
 
@@ -147,8 +150,8 @@ async fn locks_are_kept_and_end_as_usual() {
     make_directory(before, ROOT, "starts the log").await;
     let (inode, handle) = create(before, "locked").await;
     before.lock(REQUEST, handle, lock(inode, 7, 0)).await.expect("a free range");
-    before.close_locks(REQUEST, inode, 7).await;
-    until("the log is on", || before.performs_mutations_locally()).await;
+    before.locks.close_locks(REQUEST, inode, 7).await;
+    until("the log is on", || before.delegations.performs_mutations_locally()).await;
     let owner = LockOwner { kind: LockKind::Flock, id: handle };
     let flock = LockRequest { owner, range: LockRange::WHOLE, ..lock(inode, 0, 0) };
     for wanted in [lock(inode, 7, 0), lock(inode, 7, 20), flock] {
@@ -159,12 +162,12 @@ async fn locks_are_kept_and_end_as_usual() {
     let new = hand_over(&hand_over(&old).await).await.filesystem;
     assert_eq!(cluster.held_locks(inode), 3);
     assert_eq!(new.lock(REQUEST, handle, lock(inode, 8, 5)).await, LOCKED, "another process of this machine");
-    let theirs = other.open(caller(), inode, read_write()).await.expect("open");
+    let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
     assert_eq!(other.lock(REQUEST, theirs, lock(inode, 7, 25)).await, LOCKED);
-    assert!(new.closes_locks(inode, 7));
-    new.close_locks(REQUEST, inode, 7).await;
+    assert!(new.locks.closes_locks(inode, 7));
+    new.locks.close_locks(REQUEST, inode, 7).await;
     assert_eq!(cluster.held_locks(inode), 1);
-    new.release(handle);
+    new.handles.release(handle);
     until("the last close ends the flock", || cluster.held_locks(inode) == 0).await;
 }
 
@@ -173,7 +176,7 @@ async fn a_wait_that_a_handover_has_ended_delays_no_other_waiter() {
     let cluster = MemoryCluster::start().await;
     let (old, other) = (lazy_mount(&cluster).await, mount(&cluster).await.filesystem);
     let (inode, theirs) = create(&other, "locked").await;
-    let handle = old.filesystem.open(caller(), inode, read_write()).await.expect("open");
+    let handle = old.filesystem.handles.open(caller(), inode, read_write()).await.expect("open");
     other.lock(REQUEST, theirs, lock(inode, 7, 0)).await.expect("a free range");
     let suspended = tokio::time::sleep(SECOND / 2);
     let ended = old.filesystem.lock_waiting(REQUEST, handle, lock(inode, 8, 0), suspended).await;
@@ -181,7 +184,7 @@ async fn a_wait_that_a_handover_has_ended_delays_no_other_waiter() {
     let _new = hand_over(&old).await;
     // The poll of the ended wait runs out meanwhile.
     tokio::time::sleep(SECOND).await;
-    other.close_locks(REQUEST, inode, 7).await;
+    other.locks.close_locks(REQUEST, inode, 7).await;
     let next = other.lock_waiting(REQUEST, theirs, lock(inode, 9, 0), std::future::pending());
     tokio::time::timeout(SECOND / 2, next).await.expect("nobody is ahead").expect("a free range");
 }
@@ -191,7 +194,7 @@ async fn each_handle_reports_lost_data_once() {
     let cluster = MemoryCluster::start().await;
     let old = lazy_mount(&cluster).await;
     let (inode, informed) = create(&old.filesystem, "file").await;
-    let uninformed = old.filesystem.open(caller(), inode, read_write()).await.expect("open");
+    let uninformed = old.filesystem.handles.open(caller(), inode, read_write()).await.expect("open");
     write(&old.filesystem, informed, 0, &[1; 100_000]).await;
     cluster.refused_puts.store(1, Ordering::SeqCst);
     let refusal = sync(&old.filesystem, informed).await.expect_err("the block is refused");
@@ -263,7 +266,7 @@ async fn only_pages_of_the_current_version_are_kept() {
     let (written, handle) = stored(&old.filesystem, "written here", b"old").await;
     let (changed, mapped) = stored(&old.filesystem, "changed meanwhile", b"old").await;
     let (leased, theirs) = stored(&other, "read here", b"old").await;
-    other.release(theirs);
+    other.handles.release(theirs);
     open(&old.filesystem, leased).await;
     let (unleased, _) = stored(&other, "read without a lease", b"old").await;
     open(&old.filesystem, unleased).await;
@@ -283,7 +286,8 @@ async fn only_pages_of_the_current_version_are_kept() {
     assert!(!new.answer_drops_pages(written) && !new.answer_drops_pages(leased));
     assert_eq!(read(&new, mapped).await, b"new");
     for (inode, handle) in [(written, handle), (changed, mapped)] {
-        let writeback = new.write_for_kernel(caller(), mapped_write(inode, handle), Bytes::from_static(b"map")).await;
+        let writeback =
+            new.kernel_writes.write(caller(), mapped_write(inode, handle), Bytes::from_static(b"map")).await;
         assert_eq!(writeback, Ok(3), "changes in a mapping are not lost");
     }
 }
@@ -308,8 +312,8 @@ async fn a_successor_drops_the_acls_that_the_kernel_has_from_its_predecessor() {
     let cluster = MemoryCluster::start().await;
     let (old, other) = (mount(&cluster).await, mount(&cluster).await.filesystem);
     let directory = make_directory(&old.filesystem, ROOT, "directory").await;
-    old.filesystem.attributes(REQUEST, directory).await.expect("stat");
-    assert!(old.filesystem.let_kernel_cache_acl(directory, AclKind::Access.xattr_name().as_bytes(), None));
+    old.filesystem.reader.attributes(REQUEST, directory).await.expect("stat");
+    assert!(old.filesystem.cache.let_kernel_cache_acl(directory, AclKind::Access.xattr_name().as_bytes(), None));
     let kernel = Arc::new(RecordingKernel::default());
     let _new = old.resume(&suspend(&old).await, kernel.clone(), &SnapshotTree::default()).await.expect("a session");
     change_mode(&other, directory, 0o700).await;
@@ -339,7 +343,7 @@ async fn a_file_that_is_removed_before_the_successor_starts_stays_open() {
         let cluster = MemoryCluster::start().await;
         let (old, other) = (mount(&cluster).await, mount(&cluster).await.filesystem);
         let (inode, theirs) = stored(&other, "file", b"bytes").await;
-        other.release(theirs);
+        other.handles.release(theirs);
         until("the writer has closed it", || cluster.all_open_files() == 0).await;
         let reader = open(&old.filesystem, inode).await;
         assert_eq!(cluster.all_open_files(), 0);
@@ -347,11 +351,11 @@ async fn a_file_that_is_removed_before_the_successor_starts_stays_open() {
         if changes_leader {
             cluster.change_leader().await;
         }
-        other.unlink(caller(), ROOT, name("file")).await.expect("unlink");
+        other.names.unlink(caller(), ROOT, name("file")).await.expect("unlink");
         let new = resume(&old, &record).await;
         sleep(SECOND).await;
         assert_eq!(read(&new.filesystem, reader).await, b"bytes");
-        new.filesystem.release(reader);
+        new.filesystem.handles.release(reader);
         until("the last close deletes the file", || cluster.find(inode).is_none()).await;
     }
 }
@@ -365,9 +369,9 @@ async fn a_successor_returns_the_leases_of_its_predecessor() {
     for round in 0..4 {
         for number in 0..4 {
             let (inode, theirs) = stored(&other, &format!("{round} {number}"), b"bytes").await;
-            other.release(theirs);
-            current.filesystem.attributes(REQUEST, inode).await.expect("stat");
-            assert!(current.filesystem.try_attributes(inode).is_some(), "no lease in round {round}");
+            other.handles.release(theirs);
+            current.filesystem.reader.attributes(REQUEST, inode).await.expect("stat");
+            assert!(current.filesystem.cache.try_attributes(inode).is_some(), "no lease in round {round}");
         }
         current = hand_over(&current).await;
         sleep(SECOND).await;

@@ -73,18 +73,18 @@ async fn synced_data_stays_and_only_lost_data_is_reported() {
     // This write is stored inline, and stays in the client's buffer afterwards.
     write(before, synced, 0, b"inline").await;
     sync(before, synced).await.expect("fsync");
-    let appender = before.open(caller(), inode, append()).await.expect("open");
+    let appender = before.handles.open(caller(), inode, append()).await.expect("open");
     let (_, flushed) = create(before, "flushed").await;
     write(before, flushed, 0, b"flushed").await;
-    before.sync_directory(caller()).await.expect("fsync");
+    before.writeback.sync_directory(caller()).await.expect("fsync");
     let (_, dirty) = stored(before, "dirty", b"kept").await;
     write(before, dirty, 4, b" and lost").await;
     let (_, orphan) = stored(before, "removed", b"orphan").await;
-    before.unlink(caller(), InodeId::ROOT, name("removed")).await.expect("unlink");
-    let (listing, mut offset) = (before.open_directory(InodeId::ROOT), 0);
+    before.names.unlink(caller(), InodeId::ROOT, name("removed")).await.expect("unlink");
+    let (listing, mut offset) = (before.directories.open_directory(InodeId::ROOT), 0);
     let mut names = list(before, listing, &mut offset, 3).await;
     let closed = open(before, inode).await;
-    before.release(closed);
+    before.handles.release(closed);
     sync(before, orphan).await.expect("fsync");
 
     let begun = Instant::now();
@@ -96,7 +96,7 @@ async fn synced_data_stays_and_only_lost_data_is_reported() {
     let bytes = read(now, synced).await;
     assert!(bytes.len() == 100_003 && bytes.starts_with(b"inline\x01") && bytes.ends_with(b"\x01end"));
     assert_eq!(read(now, dirty).await, b"kept");
-    assert!(is_stale(&now.handle(orphan)) && is_stale(&now.handle(closed)));
+    assert!(is_stale(&now.handles.handle(orphan)) && is_stale(&now.handles.handle(closed)));
     names.extend(list(now, listing, &mut offset, usize::MAX).await);
     names.sort();
     assert_eq!(names, [".", "..", "dirty", "flushed", "synced"]);
@@ -113,7 +113,7 @@ async fn a_failure_that_was_not_reported_outlasts_the_crash() {
     let cluster = MemoryCluster::start().await;
     let old = Client::start(&cluster).await;
     let (inode, informed) = create(&old.mount.filesystem, "file").await;
-    let uninformed = old.mount.filesystem.open(caller(), inode, read_write()).await.expect("open");
+    let uninformed = old.mount.filesystem.handles.open(caller(), inode, read_write()).await.expect("open");
     write(&old.mount.filesystem, informed, 0, &[1; 100_000]).await;
     cluster.refused_puts.store(1, Ordering::SeqCst);
     sync(&old.mount.filesystem, informed).await.expect_err("the block is refused");
@@ -127,11 +127,11 @@ async fn a_failure_outlasts_a_crash_between_an_fsync_and_its_reply() {
         let old = Client::start(&cluster).await;
         let before = &old.mount.filesystem;
         let (_, number) = create(before, "file").await;
-        before.sync_directory(caller()).await.expect("fsync");
+        before.writeback.sync_directory(caller()).await.expect("fsync");
         write(before, number, 0, &[1; 100_000]).await;
         cluster.refused_puts.store(1, Ordering::SeqCst);
-        let handle = before.handle(number).expect("an open file");
-        let synced = before.sync_with_scope(REQUEST, &handle, SyncScope::Everything).await;
+        let handle = before.handles.handle(number).expect("an open file");
+        let synced = before.writeback.sync_with_scope(REQUEST, &handle, SyncScope::Everything).await;
         synced.expect("the session continues").expect_err("the block is refused");
         if has_replied {
             handle.note_reported_failures();
@@ -150,14 +150,14 @@ async fn only_a_file_that_is_locked_at_the_crash_becomes_stale() {
         before.lock(REQUEST, handle, lock(inode, 7, 0)).await.expect("a free range");
     }
     let [(inode, locked), (unlocked_inode, unlocked)] = files;
-    before.close_locks(REQUEST, unlocked_inode, 7).await;
-    let theirs = other.open(caller(), inode, read_write()).await.expect("open");
+    before.locks.close_locks(REQUEST, unlocked_inode, 7).await;
+    let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
 
     let new = old.crash(&cluster).await;
-    assert!(is_stale(&new.mount.filesystem.handle(locked)));
+    assert!(is_stale(&new.mount.filesystem.handles.handle(locked)));
     assert_eq!(read(&new.mount.filesystem, unlocked).await, b"bytes");
     other.lock(REQUEST, theirs, lock(inode, 7, 0)).await.expect("the lock has ended with the session");
-    assert!(is_stale(&new.crash(&cluster).await.mount.filesystem.handle(locked)), "the handle stays stale");
+    assert!(is_stale(&new.crash(&cluster).await.mount.filesystem.handles.handle(locked)), "the handle stays stale");
 }
 
 #[tokio::test(start_paused = true)]
@@ -167,12 +167,12 @@ async fn pages_from_before_the_crash_are_dropped_and_never_stored() {
     let (inode, handle) = stored(&old.mount.filesystem, "mapped", b"bytes").await;
     let (locked, stale) = stored(&old.mount.filesystem, "locked", b"bytes").await;
     old.mount.filesystem.lock(REQUEST, stale, lock(locked, 7, 0)).await.expect("a free range");
-    old.mount.filesystem.open_directory(InodeId::ROOT);
+    old.mount.filesystem.directories.open_directory(InodeId::ROOT);
 
     let (new, leftovers) = old.crash_and_recover(&cluster).await;
     let (now, kernel) = (&new.mount.filesystem, Arc::new(RecordingKernel::default()));
     now.set_kernel(kernel.clone());
-    let store = || now.write_for_kernel(caller(), mapped_write(inode, handle), Bytes::from_static(b"map"));
+    let store = || now.kernel_writes.write(caller(), mapped_write(inode, handle), Bytes::from_static(b"map"));
     assert_eq!(store().await, Ok(3), "no application waits for the reply");
     assert!(reports_loss(&sync(now, handle).await));
     assert_eq!(read(now, handle).await, b"bytes");

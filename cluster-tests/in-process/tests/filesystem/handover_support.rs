@@ -95,7 +95,7 @@ pub(super) async fn stored(filesystem: &Arc<Filesystem>, text: &str, data: &[u8]
 }
 
 pub(super) async fn open(filesystem: &Filesystem, inode: InodeId) -> u64 {
-    filesystem.open(caller(), inode, read_only()).await.expect("open")
+    filesystem.handles.open(caller(), inode, read_only()).await.expect("open")
 }
 
 pub(super) fn is_stale<T>(result: &Result<T, ClientError>) -> bool {
@@ -127,7 +127,7 @@ pub(super) async fn list(filesystem: &Filesystem, handle: u64, offset: &mut u64,
             }
             fits
         };
-        filesystem.list(caller(), handle, after, false, take).await.expect("readdir");
+        filesystem.directories.list(caller(), handle, after, false, take).await.expect("readdir");
         if *offset == after {
             return names;
         }

@@ -40,21 +40,21 @@ async fn woken(client: &Mount) -> Arc<Filesystem> {
 
 /// Opens, reads and closes a file. Also returns what happens to the kernel's pages.
 async fn contents(filesystem: &Arc<Filesystem>, file: InodeId) -> (Vec<u8>, KernelPages) {
-    let handle = filesystem.open(caller(), file, read_only()).await.expect("open");
-    let found = (read(filesystem, handle).await, filesystem.handle(handle).expect("a handle").pages);
-    filesystem.release(handle);
+    let handle = filesystem.handles.open(caller(), file, read_only()).await.expect("open");
+    let found = (read(filesystem, handle).await, filesystem.handles.handle(handle).expect("a handle").pages);
+    filesystem.handles.release(handle);
     found
 }
 
 async fn overwrite(filesystem: &Arc<Filesystem>, file: InodeId, data: &[u8]) {
-    let handle = filesystem.open(caller(), file, read_write()).await.expect("open");
+    let handle = filesystem.handles.open(caller(), file, read_write()).await.expect("open");
     write(filesystem, handle, 0, data).await;
     sync(filesystem, handle).await.expect("fsync");
-    filesystem.release(handle);
+    filesystem.handles.release(handle);
 }
 
 async fn mode(filesystem: &Filesystem, file: InodeId) -> u32 {
-    filesystem.attributes(REQUEST, file).await.expect("stat").mode
+    filesystem.reader.attributes(REQUEST, file).await.expect("stat").mode
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,8 +63,8 @@ async fn the_kernel_keeps_no_acl_while_the_client_is_idle() {
     let (client, kernel) = (mount(&cluster).await, Arc::new(RecordingKernel::default()));
     client.filesystem.set_kernel(kernel.clone());
     sleep(SECOND).await;
-    client.filesystem.attributes(REQUEST, ROOT).await.expect("stat");
-    assert!(client.filesystem.let_kernel_cache_acl(ROOT, b"system.posix_acl_access", None));
+    client.filesystem.reader.attributes(REQUEST, ROOT).await.expect("stat");
+    assert!(client.filesystem.cache.let_kernel_cache_acl(ROOT, b"system.posix_acl_access", None));
     kernel.acls.lock().clear();
     rest(&client).await;
     assert_eq!(*kernel.acls.lock(), [ROOT]);
@@ -94,11 +94,11 @@ async fn an_idle_client_sends_one_request_every_five_seconds_and_keeps_its_sessi
     let before = cluster.requests();
     sleep(2 * SESSION_TIMEOUT).await;
     assert_eq!(cluster.requests() - before, 2 * (2 * SESSION_TIMEOUT).as_secs() / 5, "both clients are idle");
-    assert!(reader.filesystem.try_attributes(files[0]).is_none(), "the lease has run out");
+    assert!(reader.filesystem.cache.try_attributes(files[0]).is_none(), "the lease has run out");
 
     let queries = cluster.queries();
     let filesystem = woken(&reader).await;
-    assert!(filesystem.try_attributes(files[0]).is_some());
+    assert!(filesystem.cache.try_attributes(files[0]).is_some());
     assert_eq!(contents(&filesystem, files[0]).await, (b"old".to_vec(), KernelPages::Keep));
     assert_eq!(cluster.queries(), queries);
     assert!(filesystem.granted_bytes() > 0);
@@ -123,7 +123,7 @@ async fn changes_do_not_wait_for_an_idle_client_which_sees_them_and_keeps_the_pa
         assert!(is_idle(&reader));
 
         let filesystem = woken(&reader).await;
-        assert_eq!(filesystem.try_attributes(untouched).is_some(), !has_new_leader);
+        assert_eq!(filesystem.cache.try_attributes(untouched).is_some(), !has_new_leader);
         assert_eq!(look_up(&filesystem, ROOT, "new").await, Some(created));
         assert_eq!(mode(&filesystem, with_new_mode).await, 0o600);
         assert_eq!(contents(&filesystem, untouched).await, (b"old".to_vec(), KernelPages::Keep));
@@ -138,15 +138,15 @@ async fn a_client_with_an_open_file_or_a_lock_or_the_option_stays_awake() {
     let never = mount_as(&cluster, MountSettings { idle_after: None, ..MountSettings::default() }).await;
     let (reading, locking) = (mount(&cluster).await, mount(&cluster).await);
     let file = store_file(&never.filesystem, ROOT, "file", 0o644, b"data").await;
-    let read_handle = reading.filesystem.open(caller(), file, read_only()).await.expect("open");
+    let read_handle = reading.filesystem.handles.open(caller(), file, read_only()).await.expect("open");
     let lock_handle = open(&locking.filesystem, file).await;
     locking.filesystem.lock(REQUEST, lock_handle, lock(file, 1, 0)).await.expect("lock");
     sleep(5 * IDLE_AFTER).await;
     assert_eq!([&never, &reading, &locking].map(is_idle), [false; 3]);
 
-    never.filesystem.unlink(caller(), ROOT, name("file")).await.expect("unlink");
+    never.filesystem.names.unlink(caller(), ROOT, name("file")).await.expect("unlink");
     assert_eq!(read(&reading.filesystem, read_handle).await, b"data");
-    reading.filesystem.release(read_handle);
+    reading.filesystem.handles.release(read_handle);
     rest(&reading).await;
 }
 
@@ -157,7 +157,7 @@ async fn a_client_stores_its_changes_and_releases_its_delegations_before_it_rest
     let directory = own_directory(&client.filesystem, "own", 0o755).await;
     let (file, handle) = create_in(&client.filesystem, directory, "file", 0o644).await;
     write(&client.filesystem, handle, 0, b"data").await;
-    client.filesystem.release(handle);
+    client.filesystem.handles.release(handle);
     sleep(IDLE_AFTER + 2 * SECOND).await;
     rest(&client).await;
     assert_eq!((cluster.exclusive_holder(directory), cluster.exclusive_holder(file)), (None, None));
@@ -170,7 +170,7 @@ async fn an_idle_client_learns_that_its_session_has_ended() {
     let (reader, _other, files) = idle_reader(&cluster).await;
     cluster.end(reader.session).await;
     until("the client knows", || reader.filesystem.has_lost_its_session()).await;
-    assert!(reader.filesystem.try_attributes(files[0]).is_none());
+    assert!(reader.filesystem.cache.try_attributes(files[0]).is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,7 +195,7 @@ async fn a_client_that_rests_all_the_time_is_never_stale() {
             }
             _ => {
                 idle_reads += usize::from(is_idle(&reader));
-                let cached = reader.filesystem.try_attributes(*file);
+                let cached = reader.filesystem.cache.try_attributes(*file);
                 assert!(cached.is_none_or(|cached| cached.mode == *expected), "round {round}");
                 assert_eq!(mode(&*woken(&reader).await, *file).await, *expected, "round {round}");
             }

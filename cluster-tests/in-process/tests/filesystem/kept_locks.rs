@@ -53,9 +53,9 @@ async fn two_mounts_lock_as_one_table_would() {
     let cluster = MemoryCluster::start().await;
     let mounts = [mount(&cluster).await, mount(&cluster).await];
     let (file, first) =
-        mounts[0].filesystem.create(caller(), InodeId::ROOT, name("f"), 0o644, read_write()).await.unwrap();
+        mounts[0].filesystem.handles.create(caller(), InodeId::ROOT, name("f"), 0o644, read_write()).await.unwrap();
     let inode = file.inode;
-    let second = mounts[1].filesystem.open(caller(), inode, read_write()).await.unwrap();
+    let second = mounts[1].filesystem.handles.open(caller(), inode, read_write()).await.unwrap();
     let handles = [first, second];
     let (mut model, mut at) = (Model::default(), 0);
     for step in 0..1500 {
@@ -82,7 +82,7 @@ async fn two_mounts_lock_as_one_table_would() {
             };
             assert_eq!(given, model.lock(*session, &lock), "step {step}: {lock:?} of mount {at}, held: {:?}", model.0);
         } else {
-            filesystem.unlock(RequestId::random(), inode, owner, range).await.unwrap();
+            filesystem.locks.unlock(RequestId::random(), inode, owner, range).await.unwrap();
             model.unlock(*session, owner, range);
         }
     }
@@ -93,20 +93,21 @@ async fn two_mounts_lock_as_one_table_would() {
 async fn locks_are_told_when_another_mount_comes() {
     let cluster = MemoryCluster::start().await;
     let (one, two) = (mount(&cluster).await, mount(&cluster).await);
-    let (file, handle) = one.filesystem.create(caller(), InodeId::ROOT, name("f"), 0o644, read_write()).await.unwrap();
+    let (file, handle) =
+        one.filesystem.handles.create(caller(), InodeId::ROOT, name("f"), 0o644, read_write()).await.unwrap();
     let owner = LockOwner { kind: LockKind::Posix, id: 1 };
     let lock = LockRequest { inode: file.inode, owner, range: LockRange::WHOLE, write: true, pid: 1 };
     let mut quiet = 0;
     while quiet < 100 {
         let before = cluster.lock_changes();
         one.filesystem.lock(RequestId::random(), handle, lock).await.unwrap();
-        one.filesystem.unlock(RequestId::random(), file.inode, owner, LockRange::WHOLE).await.unwrap();
+        one.filesystem.locks.unlock(RequestId::random(), file.inode, owner, LockRange::WHOLE).await.unwrap();
         quiet = if cluster.lock_changes() == before { quiet + 1 } else { 0 };
     }
     one.filesystem.lock(RequestId::random(), handle, lock).await.unwrap();
-    let other = two.filesystem.open(caller(), file.inode, read_write()).await.unwrap();
+    let other = two.filesystem.handles.open(caller(), file.inode, read_write()).await.unwrap();
     let refused = two.filesystem.lock(RequestId::random(), other, lock).await;
     assert!(matches!(refused, Err(ClientError::Fs(FsError::Locked))), "{refused:?}");
-    one.filesystem.release(handle);
+    one.filesystem.handles.release(handle);
     while two.filesystem.lock(RequestId::random(), other, lock).await.is_err() {}
 }

@@ -38,7 +38,7 @@ impl Served {
         }
         let model = store_file(&maker, ROOT, "model", 0o644, b"weights").await;
         sleep(5 * SECOND).await;
-        let handle = server.open(caller(), model, read_only()).await.expect("open");
+        let handle = server.handles.open(caller(), model, read_only()).await.expect("open");
         Self { cluster, server, other, kernel, model, handle }
     }
 
@@ -48,27 +48,27 @@ impl Served {
             "chmod" => chmod(other, *model, 0o600).await,
             "xattr" => {
                 let (key, value) = (Bytes::from("user.a"), Bytes::from("b"));
-                other.set_xattr(caller(), *model, key, value, XattrMode::Any).await.expect("setxattr");
+                other.updates.set_xattr(caller(), *model, key, value, XattrMode::Any).await.expect("setxattr");
             }
-            "link" => drop(other.link(caller(), *model, ROOT, name("link")).await.expect("link")),
+            "link" => drop(other.names.link(caller(), *model, ROOT, name("link")).await.expect("link")),
             "rename" => {
                 let (from, to) = ((ROOT, name("model")), (ROOT, name("moved")));
-                other.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+                other.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
             }
-            "open to write" => drop(other.open(caller(), *model, read_write()).await.expect("open")),
+            "open to write" => drop(other.handles.open(caller(), *model, read_write()).await.expect("open")),
             "remove siblings" => {
                 for number in 0..8 {
-                    other.unlink(caller(), ROOT, name(&number.to_string())).await.expect("unlink");
+                    other.names.unlink(caller(), ROOT, name(&number.to_string())).await.expect("unlink");
                     sleep(SECOND / 10).await;
                 }
             }
-            _ => other.unlink(caller(), ROOT, name("model")).await.expect("unlink"),
+            _ => other.names.unlink(caller(), ROOT, name("model")).await.expect("unlink"),
         }
     }
 
     async fn pages_of_new_handle(&self) -> KernelPages {
-        let number = self.server.open(caller(), self.model, read_only()).await.expect("open");
-        self.server.handle(number).expect("a handle").pages
+        let number = self.server.handles.open(caller(), self.model, read_only()).await.expect("open");
+        self.server.handles.handle(number).expect("a handle").pages
     }
 
     fn dropped(&self) -> bool {
@@ -89,7 +89,7 @@ async fn an_open_file_keeps_its_pages_until_its_data_changes() {
             continue;
         }
         // The server has sent no query since the recall, so only its page lease can cause the next one.
-        let handle = served.other.open(caller(), served.model, read_write()).await.expect("open");
+        let handle = served.other.handles.open(caller(), served.model, read_write()).await.expect("open");
         assert!(!served.dropped(), "an open after {what}");
         write(&served.other, handle, 0, b"W").await;
         assert!(served.dropped(), "a write after {what}");
@@ -103,8 +103,8 @@ async fn the_attributes_are_recalled_and_a_truncation_drops_the_pages() {
     let served = Served::new().await;
     for mode in [0o600, 0o640] {
         chmod(&served.other, served.model, mode).await;
-        assert_eq!(served.server.try_attributes(served.model), None);
-        assert_eq!(served.server.attributes(REQUEST, served.model).await.expect("stat").mode & 0o777, mode);
+        assert_eq!(served.server.cache.try_attributes(served.model), None);
+        assert_eq!(served.server.reader.attributes(REQUEST, served.model).await.expect("stat").mode & 0o777, mode);
     }
     chmod(&served.other, served.model, 0o644).await;
     assert!(!served.dropped());
@@ -119,7 +119,7 @@ async fn the_next_open_keeps_the_pages_of_unchanged_data() {
     {
         let served = Served::new().await;
         if is_closed {
-            served.server.release(served.handle);
+            served.server.handles.release(served.handle);
         }
         if what == "failover" {
             served.cluster.change_leader().await;
@@ -130,7 +130,7 @@ async fn the_next_open_keeps_the_pages_of_unchanged_data() {
         assert_eq!(served.pages_of_new_handle().await, KernelPages::Keep, "{what}, closed: {is_closed}");
     }
     let served = Served::new().await;
-    served.server.release(served.handle);
+    served.server.handles.release(served.handle);
     served.call("chmod").await;
     truncate(&served.other, served.model, 1).await;
     sleep(5 * SECOND).await;
@@ -140,8 +140,8 @@ async fn the_next_open_keeps_the_pages_of_unchanged_data() {
 #[tokio::test(start_paused = true)]
 async fn a_client_keeps_its_own_pages_when_it_opens_a_shared_file_to_write() {
     let served = Served::new().await;
-    served.other.open(caller(), served.model, read_only()).await.expect("open");
-    let number = served.other.open(caller(), served.model, read_write()).await.expect("open");
-    assert_eq!(served.other.handle(number).expect("a handle").pages, KernelPages::Keep);
+    served.other.handles.open(caller(), served.model, read_only()).await.expect("open");
+    let number = served.other.handles.open(caller(), served.model, read_write()).await.expect("open");
+    assert_eq!(served.other.handles.handle(number).expect("a handle").pages, KernelPages::Keep);
     assert_eq!(served.cluster.exclusive_holder(served.model), None);
 }

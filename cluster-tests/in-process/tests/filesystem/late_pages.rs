@@ -41,11 +41,11 @@ impl Mapped {
         let kernel = Arc::new(RecordingKernel::default());
         client.set_kernel(kernel.clone());
         let (inode, handle) = create_synced(&client, "file", &vec![b'.'; length]).await;
-        other.attributes(REQUEST, inode).await.expect("stat");
+        other.reader.attributes(REQUEST, inode).await.expect("stat");
         sleep(5 * SECOND).await;
         let mut mapped = Self { cluster, mount, client, kernel, inode, handle, other, theirs: 0 };
         mapped.fault().await;
-        mapped.theirs = mapped.other.open(caller(), inode, read_write()).await.expect("open");
+        mapped.theirs = mapped.other.handles.open(caller(), inode, read_write()).await.expect("open");
         mapped.kernel.pages.lock().clear();
         mapped
     }
@@ -59,15 +59,15 @@ impl Mapped {
 
     async fn fault(&self) -> Vec<u8> {
         self.client.reads_into_pages(self.inode);
-        let handle = self.client.handle(self.handle).expect("open");
-        self.client.read_pages(REQUEST, &handle, 0, 4096).await.expect("read").to_vec()
+        let handle = self.client.handles.handle(self.handle).expect("open");
+        self.client.reader.read_pages(REQUEST, &handle, 0, 4096).await.expect("read").to_vec()
     }
 
     /// Sends a WRITE as the adapter does.
     async fn write(&self, write: KernelWrite, data: &str) {
-        let written = match self.client.try_write_for_kernel(caller(), &write, data.as_bytes()) {
+        let written = match self.client.kernel_writes.try_write(caller(), &write, data.as_bytes()) {
             Some(written) => written,
-            None => self.client.write_for_kernel(caller(), write, Bytes::from(data.to_owned())).await,
+            None => self.client.kernel_writes.write(caller(), write, Bytes::from(data.to_owned())).await,
         };
         assert_eq!(written, Ok(data.len() as u32));
     }
@@ -239,7 +239,7 @@ async fn a_page_that_is_filled_again_during_a_direct_write_may_get_its_old_bytes
 #[tokio::test(start_paused = true)]
 async fn an_append_drops_the_last_page_however_old_it_is_and_hides_its_size_until_then() {
     let mapped = Mapped::new(8).await;
-    let handle = mapped.client.open(caller(), mapped.inode, append()).await.expect("open");
+    let handle = mapped.client.handles.open(caller(), mapped.inode, append()).await.expect("open");
     let appends = KernelWrite { handle, append: true, ..mapped.past_pages(8) };
     sleep(200 * SECOND).await;
     let locked = mapped.kernel.locked_page.lock().await;
@@ -288,7 +288,7 @@ async fn a_page_that_arrives_after_a_revocation_undoes_nothing() {
     mapped.cluster.cut_off(mapped.mount.session, true);
     mapped.other_writes(4, "B").await;
     mapped.cluster.cut_off(mapped.mount.session, false);
-    mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat");
+    mapped.client.reader.attributes(REQUEST, mapped.inode).await.expect("stat");
     sleep(5 * SECOND).await;
     mapped.write_back("A......C").await;
     assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A...B..C"));
@@ -298,9 +298,9 @@ async fn a_page_that_arrives_after_a_revocation_undoes_nothing() {
 async fn a_store_into_a_range_that_its_own_client_has_zeroed_is_kept() {
     for page in ["....\0\0..", "..AA\0\0.."] {
         let mapped = Mapped::new(8).await;
-        let handle = mapped.client.handle(mapped.handle).expect("open");
+        let handle = mapped.client.handles.handle(mapped.handle).expect("open");
         sleep(100 * SECOND).await;
-        mapped.client.allocate(caller(), &handle, (2, 4), AllocateMode::Punch, true).await.expect("fallocate");
+        mapped.client.updates.allocate(caller(), &handle, (2, 4), AllocateMode::Punch, true).await.expect("fallocate");
         assert_eq!(*mapped.kernel.ranges.lock(), [(2, 4)], "Linux would zero a part of the page in place");
         mapped.fault().await;
         mapped.write_back(page).await;
@@ -327,7 +327,7 @@ async fn a_successor_knows_that_a_page_is_late() {
     let kernel = mapped.kernel.clone();
     let _locked = kernel.locked_page.lock().await;
     mapped.other_writes(4, "B").await;
-    mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat");
+    mapped.client.reader.attributes(REQUEST, mapped.inode).await.expect("stat");
     mapped.hand_over().await;
     mapped.write_back("A.......").await;
     assert_eq!(sync(&mapped.client, mapped.handle).await, Err(ClientError::Fs(FsError::Conflict)));
@@ -338,12 +338,12 @@ async fn a_successor_knows_that_a_page_is_late() {
 async fn a_page_does_not_end_before_a_size_that_was_reported_while_it_was_read() {
     let mapped = Mapped::new(8).await;
     mapped.other_writes(0, &"B".repeat(100_000)).await;
-    let handle = mapped.client.handle(mapped.handle).expect("open");
-    let mut reading = std::pin::pin!(mapped.client.read_pages(REQUEST, &handle, 98_304, 4096));
-    mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat");
+    let handle = mapped.client.handles.handle(mapped.handle).expect("open");
+    let mut reading = std::pin::pin!(mapped.client.reader.read_pages(REQUEST, &handle, 98_304, 4096));
+    mapped.client.reader.attributes(REQUEST, mapped.inode).await.expect("stat");
     assert!(futures::poll!(&mut reading).is_pending());
     mapped.other_writes(100_000, "appended").await;
-    assert_eq!(mapped.client.attributes(REQUEST, mapped.inode).await.expect("stat").size, 100_008);
+    assert_eq!(mapped.client.reader.attributes(REQUEST, mapped.inode).await.expect("stat").size, 100_008);
     assert!(reading.await.expect("read").ends_with(b"Bappended"));
 }
 
@@ -351,11 +351,11 @@ async fn a_page_does_not_end_before_a_size_that_was_reported_while_it_was_read()
 async fn a_late_page_is_stored_after_changes_of_ranges_under_the_lease() {
     let mapped = Mapped::new(8).await;
     mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(7) }, "C").await;
-    let handle = mapped.client.handle(mapped.handle).expect("open");
-    mapped.client.allocate(caller(), &handle, (1, 1), AllocateMode::Zero, true).await.expect("fallocate");
+    let handle = mapped.client.handles.handle(mapped.handle).expect("open");
+    mapped.client.updates.allocate(caller(), &handle, (1, 1), AllocateMode::Zero, true).await.expect("fallocate");
     mapped.fault().await;
     truncate(&mapped.client, mapped.inode, 7).await;
-    mapped.client.allocate(caller(), &handle, (0, 8), AllocateMode::Fill, false).await.expect("fallocate");
+    mapped.client.updates.allocate(caller(), &handle, (0, 8), AllocateMode::Fill, false).await.expect("fallocate");
     let _locked = mapped.kernel.locked_page.lock().await;
     mapped.other_writes(4, "B").await;
     mapped.write_back("A\0.....A").await;
@@ -371,12 +371,12 @@ async fn a_late_page_is_stored_after_a_recall_has_committed_beside_a_change_of_a
         sync(&mapped.client, mapped.handle).await.expect("fsync");
         mapped.kernel.pages.lock().clear();
         mapped.cluster.jitter_ms.store(20, Ordering::SeqCst);
-        let handle = mapped.client.handle(mapped.handle).expect("open");
+        let handle = mapped.client.handles.handle(mapped.handle).expect("open");
         let second_half = KernelWrite { offset: 4, ..mapped_write(mapped.inode, mapped.handle) };
         let locked = mapped.kernel.locked_page.lock().await;
         let ((), _locked) = tokio::join!(mapped.other_writes(6, "B"), async {
             until("the invalidation", || !mapped.kernel.pages.lock().is_empty()).await;
-            let punch = mapped.client.allocate(caller(), &handle, (1, 1), AllocateMode::Punch, true);
+            let punch = mapped.client.updates.allocate(caller(), &handle, (1, 1), AllocateMode::Punch, true);
             let (punched, locked) = tokio::join!(biased; punch, async {
                 mapped.write(second_half, "A..C").await;
                 assert!(mapped.fault().await.ends_with(b"A..C"));
@@ -417,8 +417,8 @@ async fn a_late_page_is_stored_after_a_copy_into_another_page_under_the_lease() 
     let mapped = Mapped::new(8).await;
     mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(7) }, "C").await;
     mapped.fault().await;
-    let handle = mapped.client.handle(mapped.handle).expect("open");
-    assert_eq!(mapped.client.copy_range(caller(), (&handle, 7), (&handle, 6), 1).await, Ok(1));
+    let handle = mapped.client.handles.handle(mapped.handle).expect("open");
+    assert_eq!(mapped.client.updates.copy_range(caller(), (&handle, 7), (&handle, 6), 1).await, Ok(1));
     let _locked = mapped.kernel.locked_page.lock().await;
     mapped.other_writes(2, "B").await;
     mapped.write_back("A...").await;
@@ -430,6 +430,6 @@ async fn only_the_pages_of_a_file_that_is_read_and_written_can_have_raced() {
     let mapped = Mapped::new(8).await;
     let (unread, _) = create_synced(&mapped.client, "unread", b"data").await;
     assert!(mapped.client.may_have_raced_pages(mapped.inode) && !mapped.client.may_have_raced_pages(unread));
-    mapped.client.release(mapped.handle);
+    mapped.client.handles.release(mapped.handle);
     assert!(!mapped.client.may_have_raced_pages(mapped.inode));
 }

@@ -28,7 +28,7 @@ type Files = BTreeMap<InodeId, Model>;
 async fn change(files: &mut Files, client: &Mount, lock: LockRequest, unlocks: bool) -> bool {
     let (Mount { filesystem, session, .. }, request) = (client, RequestId::random());
     let result = match unlocks {
-        true => filesystem.unlock(request, lock.inode, lock.owner, lock.range).await,
+        true => filesystem.locks.unlock(request, lock.inode, lock.owner, lock.range).await,
         false => filesystem.lock(request, 0, lock).await,
     };
     let model = files.entry(lock.inode).or_default();
@@ -67,7 +67,7 @@ async fn run(seed: Seed) -> usize {
         let owner = LockOwner { kind: LockKind::Posix, id: 1 };
         let lock = LockRequest { inode: *inode, owner, range: LockRange { start: 0, end: 0 }, write: true, pid: 1 };
         change(&mut model, client, lock, false).await;
-        until("the client may grant locks", || client.filesystem.performs_mutations_locally()).await;
+        until("the client may grant locks", || client.filesystem.delegations.performs_mutations_locally()).await;
     }
     let mut at_limit = 0;
     for _ in 0..STEPS {
@@ -83,7 +83,7 @@ async fn run(seed: Seed) -> usize {
     // A further client, which has room for a lock, tries to take every locked byte.
     let last = mount(&cluster).await;
     for (inode, held) in Vec::from_iter(model.iter().map(|(inode, held)| (*inode, held.0.clone()))) {
-        last.filesystem.open(caller(), inode, read_only()).await.expect("the file exists");
+        last.filesystem.handles.open(caller(), inode, read_only()).await.expect("the file exists");
         for HeldLock { owner, range, .. } in held {
             change(&mut model, &last, LockRequest { inode, owner, range, write: true, pid: 1 }, false).await;
         }

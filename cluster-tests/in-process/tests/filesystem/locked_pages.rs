@@ -59,9 +59,9 @@ impl LockingKernel {
             synchronous: false,
         };
         let data = piece(number);
-        let written = match filesystem.try_write_for_kernel(caller(), &write, &data) {
+        let written = match filesystem.kernel_writes.try_write(caller(), &write, &data) {
             Some(written) => written,
-            None => filesystem.write_for_kernel(caller(), write, Bytes::from(data)).await,
+            None => filesystem.kernel_writes.write(caller(), write, Bytes::from(data)).await,
         };
         assert_eq!(written, Ok(PIECE_BYTES as u32));
     }
@@ -114,23 +114,23 @@ async fn writers_with_locked_pages_do_not_deadlock() {
     let expected: Vec<u8> = (0..CLIENTS * PIECES).flat_map(piece).collect();
     for round in 0..size(40, 200, 2000) {
         let (inode, created) = create(&clients[0].0, &round.to_string()).await;
-        clients[0].0.release(created);
+        clients[0].0.handles.release(created);
         let mut handles = Vec::new();
         for (filesystem, _) in &clients {
-            handles.push(filesystem.open(caller(), inode, read_write()).await.expect("open"));
+            handles.push(filesystem.handles.open(caller(), inode, read_write()).await.expect("open"));
         }
         let parts = clients.iter().zip(handles).enumerate().map(async |(client, ((filesystem, kernel), handle))| {
             for number in client * PIECES..(client + 1) * PIECES {
                 kernel.write(filesystem, (inode, handle), number).await;
             }
             sync(filesystem, handle).await.expect("fsync");
-            filesystem.release(handle);
+            filesystem.handles.release(handle);
         });
         // A query recalls the lease again while the recall for the next writer's turn is still running.
         let stats = async {
             loop {
                 sleep(Duration::from_millis(dice.random_range(0..1000))).await;
-                reader.attributes(RequestId::random(), inode).await.expect("stat");
+                reader.reader.attributes(RequestId::random(), inode).await.expect("stat");
             }
         };
         tokio::select! {
@@ -146,10 +146,10 @@ async fn writers_with_locked_pages_do_not_deadlock() {
 async fn second_of_two_recalls(first_ms: u64, second_ms: u64) -> Duration {
     let (_cluster, holder, other) = two_mounts().await;
     let (inode, handle) = create(&holder, "file").await;
-    other.lookup(caller(), InodeId::ROOT, name("file")).await.expect("lookup");
-    holder.release(handle);
+    other.lookups.lookup(caller(), InodeId::ROOT, name("file")).await.expect("lookup");
+    holder.handles.release(handle);
     sleep(Duration::from_secs(5)).await;
-    let handle = holder.open(caller(), inode, read_write()).await.expect("open");
+    let handle = holder.handles.open(caller(), inode, read_write()).await.expect("open");
     write(&holder, handle, 0, b"buffered").await;
     let kernel = LockingKernel::of(&holder, Seed(0).rng(0));
     *kernel.durations.lock() = [second_ms, first_ms].map(Duration::from_millis).into();
@@ -157,10 +157,10 @@ async fn second_of_two_recalls(first_ms: u64, second_ms: u64) -> Duration {
     let removal = async {
         sleep(Duration::from_millis(10)).await;
         let begun = Instant::now();
-        other.unlink(caller(), InodeId::ROOT, name("file")).await.expect("unlink");
+        other.names.unlink(caller(), InodeId::ROOT, name("file")).await.expect("unlink");
         begun.elapsed()
     };
-    let (attributes, took) = tokio::join!(other.attributes(RequestId::random(), inode), removal);
+    let (attributes, took) = tokio::join!(other.reader.attributes(RequestId::random(), inode), removal);
     assert_eq!(attributes.expect("stat").size, 8);
     assert!(kernel.durations.lock().is_empty(), "both recalls have invalidated the pages");
     sync(&holder, handle).await.expect("the session has survived");

@@ -41,17 +41,17 @@ async fn take(filesystem: &Arc<Filesystem>, handle: u64, lock: LockRequest) {
 async fn what_is_not_held_costs_nothing() {
     let (cluster, one, _, inode, handle) = two_mounts().await;
     let filesystem = &one.filesystem;
-    filesystem.close_locks(request(), inode, PROCESS).await;
-    filesystem.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap();
+    filesystem.locks.close_locks(request(), inode, PROCESS).await;
+    filesystem.locks.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap();
     assert_eq!(cluster.lock_changes(), 0);
     take(filesystem, handle, lock(inode, process(PROCESS), 0, 9)).await;
-    assert!(filesystem.closes_locks(inode, PROCESS) && !filesystem.closes_locks(inode, PROCESS + 1));
-    filesystem.unlock(request(), inode, process(PROCESS), LockRange { start: 10, end: 99 }).await.unwrap();
-    filesystem.close_locks(request(), inode, PROCESS + 1).await;
+    assert!(filesystem.locks.closes_locks(inode, PROCESS) && !filesystem.locks.closes_locks(inode, PROCESS + 1));
+    filesystem.locks.unlock(request(), inode, process(PROCESS), LockRange { start: 10, end: 99 }).await.unwrap();
+    filesystem.locks.close_locks(request(), inode, PROCESS + 1).await;
     assert_eq!((cluster.lock_changes(), cluster.held_locks(inode)), (1, 1));
-    filesystem.close_locks(request(), inode, PROCESS).await;
+    filesystem.locks.close_locks(request(), inode, PROCESS).await;
     assert_eq!((cluster.lock_changes(), cluster.held_locks(inode)), (2, 0));
-    assert!(!filesystem.concerns_locks(inode));
+    assert!(!filesystem.locks.concerns_locks(inode));
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,9 +63,9 @@ async fn an_open_file_takes_its_own_locks_along() {
         take(&one.filesystem, through, lock(inode, LockOwner { kind, id }, at, at + 9)).await;
     }
     assert_eq!(cluster.held_locks(inode), 3);
-    one.filesystem.release(handle);
+    one.filesystem.handles.release(handle);
     until("they are gone", || cluster.held_locks(inode) == 1).await;
-    one.filesystem.release(other);
+    one.filesystem.handles.release(other);
     until("all are gone", || cluster.held_locks(inode) == 0).await;
 }
 
@@ -73,20 +73,20 @@ async fn an_open_file_takes_its_own_locks_along() {
 #[tokio::test(start_paused = true)]
 async fn a_release_that_is_under_way_causes_no_refusal() {
     let (cluster, one, two, inode, handle) = two_mounts().await;
-    one.filesystem.release(handle);
+    one.filesystem.handles.release(handle);
     cluster.jitter_ms.store(3, Ordering::SeqCst);
     let clients = [&one.filesystem, &one.filesystem, &two.filesystem];
     let mut handles = Vec::new();
     for filesystem in clients.into_iter().cycle().take(60) {
-        handles.push((filesystem, filesystem.open(caller(), inode, read_only()).await.unwrap()));
+        handles.push((filesystem, filesystem.handles.open(caller(), inode, read_only()).await.unwrap()));
     }
     for (round, (filesystem, handle)) in handles.into_iter().enumerate() {
         let wanted = lock(inode, LockOwner { kind: LockKind::Ofd, id: handle }, 0, 9);
         if round % 2 == 0 {
-            assert_eq!(filesystem.lock_in_the_way(request(), wanted).await, Ok(None), "round {round}");
+            assert_eq!(filesystem.locks.lock_in_the_way(request(), wanted).await, Ok(None), "round {round}");
         }
         assert_eq!(filesystem.lock(request(), handle, wanted).await, Ok(()), "round {round}");
-        filesystem.release(handle);
+        filesystem.handles.release(handle);
     }
 }
 
@@ -112,7 +112,7 @@ async fn a_lock_that_comes_too_late_is_given_back() {
     cluster.cut_off(one.session, false);
     until("it was carried out", || cluster.lock_changes() == 2).await;
     assert_eq!(cluster.held_locks(inode), 0);
-    until("nothing is remembered", || !one.filesystem.concerns_locks(inode)).await;
+    until("nothing is remembered", || !one.filesystem.locks.concerns_locks(inode)).await;
     take(&two.filesystem, 0, lock(inode, process(PROCESS), 0, 9)).await;
 }
 
@@ -130,7 +130,7 @@ async fn an_upgrade_that_comes_too_late_leaves_the_read_lock() {
     cluster.cut_off(one.session, false);
     // This waits for the owner's earlier change and for its undoing.
     let elsewhere = LockRange { start: 99, end: 99 };
-    one.filesystem.unlock(request(), inode, process(PROCESS), elsewhere).await.unwrap();
+    one.filesystem.locks.unlock(request(), inode, process(PROCESS), elsewhere).await.unwrap();
     let refused = two.filesystem.lock(request(), 0, lock(inode, process(PROCESS), 0, 9)).await;
     assert_eq!(refused, Err(ClientError::Fs(FsError::Locked)));
     take(&two.filesystem, 0, read(0, 9)).await;
@@ -146,9 +146,9 @@ async fn an_upgrade_that_comes_after_the_close_leaves_no_lock() {
     cluster.cut_off(one.session, true);
     let upgrade = one.filesystem.lock(request(), handle, lock(inode, process(PROCESS), 0, 19));
     assert!(tokio::time::timeout(Duration::from_millis(100), upgrade).await.is_err(), "the cluster cannot be reached");
-    one.filesystem.release(handle);
+    one.filesystem.handles.release(handle);
     cluster.cut_off(one.session, false);
-    until("the release", || !one.filesystem.concerns_locks(inode)).await;
+    until("the release", || !one.filesystem.locks.concerns_locks(inode)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,15 +160,15 @@ async fn a_wait_ends_with_the_lock_or_by_an_interruption() {
     assert_eq!(refused, Err(ClientError::Fs(FsError::Locked)));
     let soon = tokio::time::sleep(Duration::from_millis(30));
     assert_eq!(two.filesystem.lock_waiting(request(), 0, wanted, soon).await, Ok(Locked::Interrupted));
-    assert!(!two.filesystem.concerns_locks(inode), "it has nothing to release");
+    assert!(!two.filesystem.locks.concerns_locks(inode), "it has nothing to release");
     let never = std::future::pending();
     let unlock = async {
         tokio::time::sleep(Duration::from_millis(30)).await;
-        one.filesystem.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap();
+        one.filesystem.locks.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap();
     };
     let (waited, ()) = tokio::join!(two.filesystem.lock_waiting(request(), 0, wanted, never), unlock);
     assert_eq!(waited, Ok(Locked::Granted));
-    assert!(two.filesystem.concerns_locks(inode));
+    assert!(two.filesystem.locks.concerns_locks(inode));
 }
 
 /// Another mount may have the lock by then: nothing is pretended.
@@ -181,12 +181,12 @@ async fn a_mount_that_lost_its_session_fails_every_call_about_locks() {
     let filesystem = &one.filesystem;
     let fenced = |error: ClientError| assert!(matches!(error, ClientError::SessionFenced { .. }), "{error}");
     fenced(filesystem.lock(request(), handle, wanted).await.unwrap_err());
-    fenced(filesystem.lock_in_the_way(request(), wanted).await.unwrap_err());
+    fenced(filesystem.locks.lock_in_the_way(request(), wanted).await.unwrap_err());
     let never = std::future::pending();
     fenced(filesystem.lock_waiting(request(), handle, wanted, never).await.unwrap_err());
-    fenced(filesystem.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap_err());
-    filesystem.close_locks(request(), inode, PROCESS).await;
-    assert!(!filesystem.concerns_locks(inode), "what is lost is forgotten");
+    fenced(filesystem.locks.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap_err());
+    filesystem.locks.close_locks(request(), inode, PROCESS).await;
+    assert!(!filesystem.locks.concerns_locks(inode), "what is lost is forgotten");
 }
 
 /// The kernel may give the ID of a closed file to a new one before the locks of the closed file are released.
@@ -197,7 +197,7 @@ async fn an_owner_with_a_reused_id_neither_inherits_nor_loses_a_lock() {
     let (inode, closed) = create(&one, "file").await;
     let (new, theirs) = (create(&one, "file").await.1, create(&two, "file").await.1);
     one.lock(request(), closed, lock(inode, 7, 0)).await.expect("a free range");
-    one.release(closed);
+    one.handles.release(closed);
     one.lock(request(), new, lock(inode, 7, 20)).await.expect("a free range");
     tokio::time::sleep(SECOND).await;
     assert_eq!(two.lock(request(), theirs, lock(inode, 8, 20)).await, Err(FsError::Locked.into()));

@@ -30,7 +30,7 @@ async fn make(
     text: &str,
     node: NewNode,
 ) -> Result<Attributes, ClientError> {
-    filesystem.make_node(caller(), parent, name(text), node, 0o755).await
+    filesystem.names.make_node(caller(), parent, name(text), node, 0o755).await
 }
 
 /// What programs do, right or wrong; what it refers to may be gone.
@@ -46,25 +46,25 @@ async fn step(
     let inode = inodes[dice.random_range(0..inodes.len())];
     let who = Caller { uid: dice.random_range(0..3), gid: 7, umask: 0o022, ..caller() };
     let made = match dice.random_range(0..13) {
-        0..3 => match filesystem.create(who, from, one, 0o2664, read_write()).await {
+        0..3 => match filesystem.handles.create(who, from, one, 0o2664, read_write()).await {
             Ok((made, handle)) => {
                 if dice.random_bool(0.5) {
                     write(filesystem, handle, 0, &vec![b'x'; dice.random_range(1..6000)]).await;
                 }
-                filesystem.release(handle);
+                filesystem.handles.release(handle);
                 Ok(made)
             }
             Err(error) => Err(error),
         },
-        3..5 => filesystem.make_node(who, from, one, NewNode::Directory, 0o2775).await,
-        5 => filesystem.make_node(who, from, one, NewNode::Symlink("target".into()), 0o777).await,
-        6 => filesystem.unlink(who, from, one).await.and(Err(FsError::NotFound.into())),
-        7 => filesystem.remove_directory(who, from, one).await.and(Err(FsError::NotFound.into())),
+        3..5 => filesystem.names.make_node(who, from, one, NewNode::Directory, 0o2775).await,
+        5 => filesystem.names.make_node(who, from, one, NewNode::Symlink("target".into()), 0o777).await,
+        6 => filesystem.names.unlink(who, from, one).await.and(Err(FsError::NotFound.into())),
+        7 => filesystem.names.remove_directory(who, from, one).await.and(Err(FsError::NotFound.into())),
         8..10 => {
             let mode = if dice.random_bool(0.2) { RenameMode::NoReplace } else { RenameMode::Replace };
-            filesystem.rename(who, (from, one), (to, other), mode).await.and(Err(FsError::NotFound.into()))
+            filesystem.names.rename(who, (from, one), (to, other), mode).await.and(Err(FsError::NotFound.into()))
         }
-        10 => filesystem.link(who, inode, from, one).await,
+        10 => filesystem.names.link(who, inode, from, one).await,
         _ => {
             let time = TimeChange::At(Timestamp { seconds: dice.random_range(0..2_000_000_000), nanos: 5 });
             let changes = AttributeChanges {
@@ -73,7 +73,7 @@ async fn step(
                 mtime: dice.random_bool(0.5).then_some(time),
                 ..AttributeChanges::default()
             };
-            filesystem.set_attributes(who, inode, changes).await
+            filesystem.updates.set_attributes(who, inode, changes).await
         }
     };
     match made {
@@ -90,7 +90,7 @@ async fn step(
 
 /// What programs see of an inode; None if it has no name any more.
 async fn shown(filesystem: &Arc<Filesystem>, inode: InodeId) -> Option<Attributes> {
-    match filesystem.attributes(caller().request, inode).await {
+    match filesystem.reader.attributes(caller().request, inode).await {
         Ok(attributes) if attributes.links > 0 => Some(attributes),
         Ok(_) | Err(ClientError::Fs(FsError::Stale)) => None,
         Err(error) => panic!("{error}"),
@@ -128,7 +128,7 @@ async fn the_cluster_comes_to_what_programs_have_seen() {
         let mut unsent = 0;
         for _ in 0..300 {
             step(&mount.filesystem, &mut directories, &mut inodes, &mut dice).await;
-            unsent = unsent.max(mount.filesystem.unsent_operations());
+            unsent = unsent.max(mount.filesystem.delegations.unsent_operations());
         }
         assert!(unsent > 2, "at most {unsent} operations waited: nothing was made here");
         inodes.sort_unstable();
@@ -137,9 +137,9 @@ async fn the_cluster_comes_to_what_programs_have_seen() {
         for inode in &inodes {
             before.push(shown(&mount.filesystem, *inode).await);
         }
-        mount.filesystem.sync_directory(caller()).await.expect("fsync");
+        mount.filesystem.writeback.sync_directory(caller()).await.expect("fsync");
         // A file that was closed just now may be told of behind it.
-        until("the cluster knows all", || mount.filesystem.unsent_operations() == 0).await;
+        until("the cluster knows all", || mount.filesystem.delegations.unsent_operations() == 0).await;
         for (inode, before) in inodes.iter().zip(before) {
             let there = cluster.find(*inode).filter(|there| there.links > 0);
             assert_eq!(before.map(comparable), there.map(comparable), "inode {inode}");
@@ -171,9 +171,9 @@ async fn names_that_another_mount_has_made_can_be_removed_at_once() {
     for number in 0..20 {
         let text = format!("folder{number}");
         make(&maker.filesystem, root, &text, NewNode::Directory).await.expect("mkdir");
-        other.remove_directory(caller(), root, name(&text)).await.expect("it was made before");
+        other.names.remove_directory(caller(), root, name(&text)).await.expect("it was made before");
         make(&other, root, &text, NewNode::File).await.expect("it was removed before");
-        maker.filesystem.unlink(caller(), root, name(&text)).await.expect("it was made before");
+        maker.filesystem.names.unlink(caller(), root, name(&text)).await.expect("it was made before");
     }
 }
 
@@ -189,16 +189,16 @@ async fn another_mount_sees_at_once_what_was_made_here() {
         if depth == 0 {
             assert_eq!(cluster.find(made.inode), None, "the cluster was told at once");
             // A program there may pass a number on, as file servers do in their handles.
-            let seen = looker.attributes(caller().request, made.inode).await.expect("it was made before");
+            let seen = looker.reader.attributes(caller().request, made.inode).await.expect("it was made before");
             assert_eq!(seen.inode, made.inode);
         }
     }
     let begun = Instant::now();
     let mut at = root;
     for _ in 0..300 {
-        let file = looker.lookup(caller(), at, name("file")).await.expect("it was made before");
+        let file = looker.lookups.lookup(caller(), at, name("file")).await.expect("it was made before");
         assert_eq!(file.kind, NodeKind::File);
-        at = looker.lookup(caller(), at, name("folder")).await.expect("it was made before").inode;
+        at = looker.lookups.lookup(caller(), at, name("folder")).await.expect("it was made before").inode;
     }
     assert!(begun.elapsed() < Duration::from_secs(5), "each directory was recalled separately: {:?}", begun.elapsed());
 }
@@ -210,7 +210,8 @@ async fn names_that_a_file_gets_while_it_is_flushed_count() {
     let mount = mount_with(&cluster, true).await;
     let root = own_directory(&mount.filesystem, "work", 0o755).await;
     let filesystem = mount.filesystem;
-    let (made, handle) = filesystem.create(caller(), root, name("file"), 0o644, read_write()).await.expect("create");
+    let (made, handle) =
+        filesystem.handles.create(caller(), root, name("file"), 0o644, read_write()).await.expect("create");
     let written = cairn_runtime::task::spawn({
         let filesystem = filesystem.clone();
         async move {
@@ -221,13 +222,13 @@ async fn names_that_a_file_gets_while_it_is_flushed_count() {
         }
     });
     while !written.is_finished() {
-        let linked = filesystem.link(caller(), made.inode, root, name("link")).await.expect("link");
+        let linked = filesystem.names.link(caller(), made.inode, root, name("link")).await.expect("link");
         assert_eq!(linked.links, 2);
         for _ in 0..5 {
             tokio::task::yield_now().await;
             assert_eq!(shown(&filesystem, made.inode).await.expect("it has names").links, 2);
         }
-        filesystem.unlink(caller(), root, name("link")).await.expect("unlink");
+        filesystem.names.unlink(caller(), root, name("link")).await.expect("unlink");
         assert_eq!(shown(&filesystem, made.inode).await.expect("it has a name").links, 1);
     }
     written.await.expect("the writer");
@@ -242,23 +243,24 @@ async fn files_that_get_their_names_when_they_are_written_need_no_cluster() {
     let (mut told, mut made) = (0, Vec::new());
     for number in 0..40 {
         let (file, handle) =
-            filesystem.create(caller(), root, name("temporary"), 0o644, read_write()).await.expect("create");
+            filesystem.handles.create(caller(), root, name("temporary"), 0o644, read_write()).await.expect("create");
         write(&filesystem, handle, 0, &vec![number; 300 * usize::from(number)]).await;
-        filesystem.release(handle);
+        filesystem.handles.release(handle);
         let text = format!("file{number}");
         if number % 2 == 0 {
-            filesystem.link(caller(), file.inode, root, name(&text)).await.expect("link");
-            filesystem.unlink(caller(), root, name("temporary")).await.expect("unlink");
+            filesystem.names.link(caller(), file.inode, root, name(&text)).await.expect("link");
+            filesystem.names.unlink(caller(), root, name("temporary")).await.expect("unlink");
         } else {
             let (from, to) = ((root, name("temporary")), (root, name(&text)));
-            filesystem.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+            filesystem.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
         }
         told += usize::from(cluster.find(file.inode).is_some());
         made.push((file.inode, vec![number; 300 * usize::from(number)]));
     }
     assert!(told < made.len() / 2, "the cluster was told of {told} files at once");
     for (number, (inode, bytes)) in made.into_iter().enumerate() {
-        let found = looker.lookup(caller(), root, name(&format!("file{number}"))).await.expect("it has its name");
+        let found =
+            looker.lookups.lookup(caller(), root, name(&format!("file{number}"))).await.expect("it has its name");
         assert_eq!((found.inode, found.size, found.links), (inode, bytes.len() as u64, 1));
         assert!(cluster.contents(inode) == bytes, "the cluster has other bytes in file {number}");
     }
@@ -270,12 +272,13 @@ async fn a_mode_that_was_set_between_two_writes_changes_no_time_when_it_is_store
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
     let (root, filesystem) = (own_directory(&mount.filesystem, "work", 0o755).await, mount.filesystem);
-    let (file, handle) = filesystem.create(caller(), root, name("file"), 0o600, read_write()).await.expect("create");
+    let (file, handle) =
+        filesystem.handles.create(caller(), root, name("file"), 0o600, read_write()).await.expect("create");
     write(&filesystem, handle, 0, b"bytes").await;
     chmod(&filesystem, file.inode, 0o644).await;
     write(&filesystem, handle, 5, b"more").await;
     let seen = shown(&filesystem, file.inode).await.expect("it has a name");
-    filesystem.sync_directory(caller()).await.expect("fsync");
+    filesystem.writeback.sync_directory(caller()).await.expect("fsync");
     assert_eq!(comparable(cluster.attributes(file.inode)), comparable(seen));
 }
 
@@ -294,36 +297,37 @@ async fn many_names_that_were_there_before_are_changed_here() {
         made.push(make(&other, root, &text, NewNode::File).await.expect("create").inode);
     }
     // What the other one has open stays there for it.
-    let open = other.open(caller(), made[FILES - 1], read_only()).await.expect("open");
+    let open = other.handles.open(caller(), made[FILES - 1], read_only()).await.expect("open");
     tokio::time::sleep(Duration::from_secs(4)).await;
     let mut told = 0;
     for (number, inode) in made.iter().enumerate() {
         let text = format!("file{number}");
-        filesystem.lookup(caller(), root, name(&text)).await.expect("it was made before");
+        filesystem.lookups.lookup(caller(), root, name(&text)).await.expect("it was made before");
         if number % 2 == 0 {
-            filesystem.unlink(caller(), root, name(&text)).await.expect("unlink");
+            filesystem.names.unlink(caller(), root, name(&text)).await.expect("unlink");
             told += usize::from(cluster.find(*inode).is_none());
         } else {
             let (from, to) = ((root, name(&text)), (root, name(&format!("moved{number}"))));
-            filesystem.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+            filesystem.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
         }
         if number % 100 == 99 {
             // It has known these names, and looks again.
-            let seen = other.lookup(caller(), root, name(&text)).await;
+            let seen = other.lookups.lookup(caller(), root, name(&text)).await;
             assert!(matches!(seen, Err(ClientError::Fs(FsError::NotFound))), "{seen:?} after a rename");
-            let seen = other.attributes(caller().request, made[number - 1]).await;
+            let seen = other.reader.attributes(caller().request, made[number - 1]).await;
             assert!(seen.is_err() || seen.is_ok_and(|seen| seen.links == 0), "it is there after an unlink");
             tokio::time::sleep(Duration::from_secs(4)).await;
         }
     }
     assert!(told < FILES / 4, "the cluster was asked for {told} of {} files", FILES / 2);
-    filesystem.unlink(caller(), root, name(&format!("moved{}", FILES - 1))).await.expect("unlink");
-    assert_eq!(other.attributes(caller().request, made[FILES - 1]).await.expect("it is open").links, 0);
-    other.release(open);
+    filesystem.names.unlink(caller(), root, name(&format!("moved{}", FILES - 1))).await.expect("unlink");
+    assert_eq!(other.reader.attributes(caller().request, made[FILES - 1]).await.expect("it is open").links, 0);
+    other.handles.release(open);
     let removed: Vec<InodeId> = made.iter().copied().step_by(2).chain([made[FILES - 1]]).collect();
     until("what is removed is gone", || removed.iter().all(|inode| cluster.find(*inode).is_none())).await;
     for number in (1..FILES - 1).step_by(2) {
-        let found = other.lookup(caller(), root, name(&format!("moved{number}"))).await.expect("it has its new name");
+        let found =
+            other.lookups.lookup(caller(), root, name(&format!("moved{number}"))).await.expect("it has its new name");
         assert_eq!((found.inode, found.links), (made[number], 1));
     }
 }
@@ -339,18 +343,19 @@ async fn a_lease_that_is_going_back_is_not_used_by_an_open() {
     let folder = make(&theirs, InodeId::ROOT, "theirs", NewNode::Directory).await.expect("mkdir").inode;
     make(&theirs, folder, "first", NewNode::File).await.expect("create");
     let file = make(&theirs, folder, "second", NewNode::File).await.expect("create").inode;
-    filesystem.lookup(caller(), folder, name("first")).await.expect("lookup");
-    filesystem.unlink(caller(), folder, name("first")).await.expect("unlink");
+    filesystem.lookups.lookup(caller(), folder, name("first")).await.expect("lookup");
+    filesystem.names.unlink(caller(), folder, name("first")).await.expect("unlink");
     assert!(cluster.exclusive_holder(file).is_some(), "what comes next is held");
 
     let delay = cluster.giving_up.lock().await;
-    let looking = cairn_runtime::task::spawn(async move { theirs.lookup(caller(), folder, name("first")).await });
-    until("the recall has stored the log", || filesystem.unsent_operations() == 0).await;
-    let handle = filesystem.open(caller(), file, read_write()).await.expect("open");
+    let looking =
+        cairn_runtime::task::spawn(async move { theirs.lookups.lookup(caller(), folder, name("first")).await });
+    until("the recall has stored the log", || filesystem.delegations.unsent_operations() == 0).await;
+    let handle = filesystem.handles.open(caller(), file, read_write()).await.expect("open");
     drop(delay);
     assert!(looking.await.expect("no panic").is_err());
     write(filesystem, handle, 0, b"new").await;
-    assert_eq!(other.filesystem.attributes(caller().request, file).await.expect("stat").size, 3);
+    assert_eq!(other.filesystem.reader.attributes(caller().request, file).await.expect("stat").size, 3);
 }
 
 #[tokio::test(start_paused = true)]
@@ -362,10 +367,11 @@ async fn a_file_that_has_left_a_held_directory_is_changed_for_all_to_see() {
         let file = make(filesystem, own, text, NewNode::File).await.expect("create").inode;
         let (from, to) = ((own, name(text)), (InodeId::ROOT, name(text)));
         match text {
-            "moved" => filesystem.rename(caller(), from, to, RenameMode::Replace).await.expect("rename"),
-            _ => drop(filesystem.link(caller(), file, to.0, to.1).await.expect("link")),
+            "moved" => filesystem.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename"),
+            _ => drop(filesystem.names.link(caller(), file, to.0, to.1).await.expect("link")),
         }
-        let mode = async || other.filesystem.lookup(caller(), InodeId::ROOT, name(text)).await.expect("lookup").mode;
+        let mode =
+            async || other.filesystem.lookups.lookup(caller(), InodeId::ROOT, name(text)).await.expect("lookup").mode;
         assert_ne!(mode().await, 0o600);
         chmod(filesystem, file, 0o600).await;
         assert_eq!(mode().await, 0o600, "{text}");
@@ -377,7 +383,8 @@ async fn fsync_stores_a_new_file_without_bytes() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
     let (own, filesystem) = (own_directory(&mount.filesystem, "own", 0o755).await, &mount.filesystem);
-    let (made, handle) = filesystem.create(caller(), own, name("done"), 0o644, read_write()).await.expect("create");
+    let (made, handle) =
+        filesystem.handles.create(caller(), own, name("done"), 0o644, read_write()).await.expect("create");
     sync(filesystem, handle).await.expect("fsync");
     assert!(cluster.find(made.inode).is_some());
 }
@@ -389,9 +396,11 @@ async fn a_rename_reaches_the_cluster_behind_the_bytes_of_its_file() {
     let mount = mount_with(&cluster, true).await;
     let (own, filesystem) = (own_directory(&mount.filesystem, "own", 0o755).await, &mount.filesystem);
     for length in [100, 4096, 4097, 16_384, 16_385, 300_000] {
-        let (file, handle) = filesystem.create(caller(), own, name("new"), 0o644, read_write()).await.expect("create");
+        let (file, handle) =
+            filesystem.handles.create(caller(), own, name("new"), 0o644, read_write()).await.expect("create");
         write(filesystem, handle, 0, &vec![7; length]).await;
         filesystem
+            .names
             .rename(caller(), (own, name("new")), (own, name("file")), RenameMode::Replace)
             .await
             .expect("rename");
@@ -399,7 +408,7 @@ async fn a_rename_reaches_the_cluster_behind_the_bytes_of_its_file() {
         let (_, other) = create_in(filesystem, own, &length.to_string(), 0o644).await;
         sync(filesystem, other).await.expect("fsync");
         assert!(cluster.contents(file.inode) == vec![7; length], "the name is there without its {length} bytes");
-        filesystem.release(handle);
+        filesystem.handles.release(handle);
     }
 }
 
@@ -408,12 +417,13 @@ async fn a_name_that_the_cluster_makes_waits_for_earlier_names_and_not_for_other
     let cluster = MemoryCluster::start().await;
     let mount = mount_as(&cluster, MountSettings { flush_interval: Duration::from_secs(600), ..impatient(true) }).await;
     let (own, filesystem) = (own_directory(&mount.filesystem, "own", 0o755).await, &mount.filesystem);
-    let (_, handle) = filesystem.create(caller(), own, name("closed"), 0o644, read_write()).await.expect("create");
+    let (_, handle) =
+        filesystem.handles.create(caller(), own, name("closed"), 0o644, read_write()).await.expect("create");
     sync(filesystem, handle).await.expect("fsync");
-    filesystem.release(handle);
-    until("its release is in the log", || filesystem.unsent_operations() == 1).await;
+    filesystem.handles.release(handle);
+    until("its release is in the log", || filesystem.delegations.unsent_operations() == 1).await;
     make(filesystem, InodeId::ROOT, "first", NewNode::File).await.expect("create");
-    assert_eq!(filesystem.unsent_operations(), 1);
+    assert_eq!(filesystem.delegations.unsent_operations(), 1);
 
     let earlier = make(filesystem, own, "earlier", NewNode::File).await.expect("create").inode;
     assert!(cluster.find(earlier).is_none());

@@ -20,12 +20,12 @@ use crate::memory_cluster::{
 const SMALL: usize = 16 << 10;
 
 async fn append_and_sync(core: &Arc<Filesystem>, file: InodeId, lengths: &[usize]) {
-    let handle = core.open(caller(), file, append()).await.expect("open");
+    let handle = core.handles.open(caller(), file, append()).await.expect("open");
     for length in lengths {
         write(core, handle, 0, &vec![7; *length]).await;
     }
     sync(core, handle).await.expect("fsync");
-    core.release(handle);
+    core.handles.release(handle);
 }
 
 /// Stores the files `0` to `2`, and makes a lone write to the first. Returns the other two.
@@ -66,7 +66,7 @@ async fn a_file_that_returns_soon_is_locked_or_can_be_mapped_gets_its_lease() {
             sleep(core.settings().write_release_delay).await;
         }
         let options = OpenOptions { write_only: case != "readable", ..append() };
-        let handle = core.open(caller(), file, options).await.expect("open");
+        let handle = core.handles.open(caller(), file, options).await.expect("open");
         if case == "locked" {
             core.lock(REQUEST, handle, lock(file, 1, 0)).await.expect("a lock");
         }
@@ -90,21 +90,21 @@ async fn an_unregistered_writer_keeps_its_file_until_it_closes_it() {
     for case in ["own removal", "removal", "failover", "handover"] {
         let (scene, mut core, [file, _]) = start(b"old").await;
         let (cluster, before) = (&scene.client.cluster, scene.client.cluster.opens());
-        let handle = core.open(caller(), file, append()).await.expect("open");
+        let handle = core.handles.open(caller(), file, append()).await.expect("open");
         match case {
             "failover" => cluster.change_leader().await,
             "handover" => core = hand_over(&scene.client.mount).await.filesystem,
             _ => {}
         }
         let remover = if case == "own removal" { &core } else { &scene.other };
-        remover.unlink(caller(), scene.directory, name("1")).await.expect("unlink");
+        remover.names.unlink(caller(), scene.directory, name("1")).await.expect("unlink");
         sleep(5 * SECOND).await;
         assert_eq!(cluster.opens() - before, u64::from(case == "handover"), "{case}");
         write(&core, handle, 0, b" new").await;
         write(&core, handle, 0, b" more").await;
         sync(&core, handle).await.expect("fsync");
         assert_eq!(cluster.contents(file), b"old new more", "{case}");
-        core.release(handle);
+        core.handles.release(handle);
         until("the file is deleted", || cluster.find(file).is_none()).await;
     }
 }
@@ -113,7 +113,7 @@ async fn an_unregistered_writer_keeps_its_file_until_it_closes_it() {
 async fn a_lone_append_follows_the_data_of_another_client_and_is_seen_at_once() {
     for absence in ABSENCES.map(Some).into_iter().chain([None]) {
         let (mut scene, core, [file, _]) = start(b"old").await;
-        let handle = core.open(caller(), file, append()).await.expect("open");
+        let handle = core.handles.open(caller(), file, append()).await.expect("open");
         if let Some(absence) = absence {
             scene.client.leave(absence).await;
             scene.client.come_back(absence).await;
@@ -128,13 +128,13 @@ async fn a_lone_append_follows_the_data_of_another_client_and_is_seen_at_once() 
 #[tokio::test(start_paused = true)]
 async fn the_immutable_flag_refuses_the_open_or_the_write() {
     let (scene, core, [file, closed]) = start(b"old").await;
-    let handle = core.open(caller(), file, append()).await.expect("open");
+    let handle = core.handles.open(caller(), file, append()).await.expect("open");
     for inode in [file, closed] {
         let flags = InodeFlags { immutable: true, ..InodeFlags::default() };
-        scene.other.set_flags(REQUEST, inode, flags).await.expect("chattr");
+        scene.other.flags.set_flags(REQUEST, inode, flags).await.expect("chattr");
     }
     look_up(&core, scene.directory, "2").await;
-    core.open(caller(), closed, append()).await.expect_err("the file is immutable");
+    core.handles.open(caller(), closed, append()).await.expect_err("the file is immutable");
     try_write(&core, handle, 0, b"new").await.expect_err("the file is immutable");
 }
 
@@ -155,11 +155,11 @@ async fn a_client_with_a_limited_grant_registers_every_writer() {
 async fn two_suspensions_do_not_wait_for_each_other() {
     let (scene, core, files) = start(b"old").await;
     let other = &scene.other;
-    let first = other.lookup(caller(), scene.directory, name("0")).await.expect("lookup").inode;
+    let first = other.lookups.lookup(caller(), scene.directory, name("0")).await.expect("lookup").inode;
     append_and_sync(other, first, &[1]).await;
     for (lone, holder, file, text) in [(&core, other, files[0], "1"), (other, &core, files[1], "2")] {
         look_up(lone, scene.directory, text).await;
-        lone.open(caller(), file, append()).await.expect("open");
+        lone.handles.open(caller(), file, append()).await.expect("open");
         scene.put(holder, text, b"new").await;
         assert_eq!(scene.client.cluster.exclusive_holder(file), Some(holder.backend().session()));
     }
@@ -171,15 +171,15 @@ async fn two_suspensions_do_not_wait_for_each_other() {
 #[tokio::test(start_paused = true)]
 async fn a_recovery_does_not_wait_for_the_holder_of_a_lone_file_and_keeps_the_file() {
     let (mut scene, core, [file, _]) = start(b"old").await;
-    let handle = core.open(caller(), file, append()).await.expect("open");
+    let handle = core.handles.open(caller(), file, append()).await.expect("open");
     let (_, theirs) = scene.put(&scene.other, "1", b"theirs").await;
     scene.client.leave(Absence::Crash).await;
     scene.client.cluster.cut_off(scene.other.backend().session(), true);
     tokio::time::timeout(2 * SECOND, scene.client.recover()).await.expect("the recovery needs no other client");
     scene.client.cluster.cut_off(scene.other.backend().session(), false);
     sync(&scene.other, theirs).await.expect("fsync");
-    scene.other.release(theirs);
-    scene.other.unlink(caller(), scene.directory, name("1")).await.expect("unlink");
+    scene.other.handles.release(theirs);
+    scene.other.names.unlink(caller(), scene.directory, name("1")).await.expect("unlink");
     sleep(15 * SECOND).await;
     write(&scene.client.core(), handle, 0, b" mine").await;
     sync(&scene.client.core(), handle).await.expect("fsync");

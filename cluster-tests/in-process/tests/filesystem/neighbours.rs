@@ -22,7 +22,7 @@ async fn look_at_all(cluster: &MemoryCluster, filesystem: &Arc<Filesystem>, file
     let (begun, mut asked) = (cluster.queries(), Vec::new());
     for number in 0..files {
         let before = cluster.queries();
-        filesystem.lookup(caller(), InodeId::ROOT, name(&text(number))).await.expect("lookup");
+        filesystem.lookups.lookup(caller(), InodeId::ROOT, name(&text(number))).await.expect("lookup");
         if cluster.queries() > before {
             asked.push(number);
         }
@@ -36,11 +36,15 @@ async fn names_are_looked_up_by_the_page() {
     cluster.listed_at_once.store(u32::MAX, Ordering::SeqCst);
     let maker = mount(&cluster).await.filesystem;
     for number in 0..FILES {
-        maker.make_node(caller(), InodeId::ROOT, name(&text(number)), NewNode::File, 0o644).await.expect("create");
+        maker
+            .names
+            .make_node(caller(), InodeId::ROOT, name(&text(number)), NewNode::File, 0o644)
+            .await
+            .expect("create");
     }
     // As ls -l does it in a directory that is longer than a page.
     let lists = mount(&cluster).await.filesystem;
-    let listing = lists.open_directory(InodeId::ROOT);
+    let listing = lists.directories.open_directory(InodeId::ROOT);
     let (mut last, mut before) = (0, u64::MAX);
     while before != last {
         before = last;
@@ -48,7 +52,7 @@ async fn names_are_looked_up_by_the_page() {
             last = entry.cookie;
             true
         };
-        lists.list(caller(), listing, before, before == 0, take).await.expect("list");
+        lists.directories.list(caller(), listing, before, before == 0, take).await.expect("list");
     }
     let (requests, asked) = look_at_all(&cluster, &lists, FILES).await;
     assert!(requests <= REQUESTS_MAX, "{requests} requests for {FILES} names that were listed: {asked:?}");

@@ -14,7 +14,7 @@ use crate::memory_cluster::{caller, chmod, name, read, sync};
 impl Scene {
     async fn closed(&self, text: &str, data: &[u8]) -> InodeId {
         let (inode, handle) = self.put(&self.client.core(), text, data).await;
-        self.client.core().release(handle);
+        self.client.core().handles.release(handle);
         inode
     }
 
@@ -27,7 +27,7 @@ impl Scene {
     async fn overwrite(&self, text: &str) {
         let (_, handle) = self.put(&self.other, text, b"theirs").await;
         sync(&self.other, handle).await.expect("fsync");
-        self.other.release(handle);
+        self.other.handles.release(handle);
     }
 }
 
@@ -52,11 +52,11 @@ async fn the_cluster_stores_the_attributes_that_applications_have_seen() {
         for data in [&b""[..], b"data"] {
             let scene = Scene::lazy().await;
             let (core, cluster, file) = (scene.client.core(), &scene.client.cluster, scene.closed("a", data).await);
-            let mut seen = core.set_attributes(caller(), file, changes).await.expect("setattr");
+            let mut seen = core.updates.set_attributes(caller(), file, changes).await.expect("setattr");
             let queries = cluster.queries();
             scene.send_log().await;
             seen.data_version.0 += u64::from(!data.is_empty());
-            assert_eq!([cluster.attributes(file), core.try_attributes(file).expect("a lease")], [seen; 2]);
+            assert_eq!([cluster.attributes(file), core.cache.try_attributes(file).expect("a lease")], [seen; 2]);
             assert_eq!((read(&core, open(&core, file).await).await, cluster.queries()), (data.to_vec(), queries));
         }
     }
@@ -69,12 +69,12 @@ async fn the_log_takes_contents_in_groups_and_up_to_three_batches() {
     let held_back = cluster.batches.lock().await;
     for number in 1..=500 {
         made.push(scene.closed(&number.to_string(), &[7; 4096]).await);
-        assert_eq!(core.unsent_operations() > number, number > 48);
+        assert_eq!(core.delegations.unsent_operations() > number, number > 48);
     }
     drop(held_back);
     scene.send_log().await;
     assert_eq!(made.iter().position(|file| cluster.attributes(*file).size == 0), Some(3 * 128));
-    core.sync_directory(caller()).await.expect("fsync");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
     assert!(made.iter().all(|file| cluster.contents(*file) == [7; 4096]));
 }
 
@@ -95,12 +95,12 @@ async fn logged_contents_are_stored_or_saved_as_their_create_is() {
         let core = scene.client.core();
         let made = [scene.closed("first", b"before").await, scene.closed("taken", b"the only copy").await];
         for file in made {
-            core.link(caller(), file, scene.directory, name(&file.to_string())).await.expect("link");
+            core.names.link(caller(), file, scene.directory, name(&file.to_string())).await.expect("link");
         }
         scene.client.leave(absence).await;
         scene.overwrite("taken").await;
         scene.client.come_back(absence).await;
-        scene.client.core().sync_directory(caller()).await.expect_err("a file is lost");
+        scene.client.core().writeback.sync_directory(caller()).await.expect_err("a file is lost");
         assert_eq!(scene.files().await, files([("first", b"before"), ("taken", b"theirs")]), "{absence:?}");
         assert!(scene.client.has_recovered(b"the only copy"), "{absence:?}");
     }
@@ -127,7 +127,7 @@ async fn contents_are_not_written_again_if_the_client_dies_before_the_response()
         assert_eq!((cluster.contents(first), cluster.exclusive_holder(first)), (b"mine".to_vec(), None));
         scene.overwrite("first").await;
         scene.client.recover().await;
-        assert_eq!(scene.client.core().sync_directory(caller()).await.is_err(), has_conflict);
+        assert_eq!(scene.client.core().writeback.sync_directory(caller()).await.is_err(), has_conflict);
         assert_eq!(cluster.contents(first), b"theirs");
     }
 }

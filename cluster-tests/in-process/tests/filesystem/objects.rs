@@ -34,7 +34,7 @@ async fn publish(
 ) -> Result<Attributes, ClientError> {
     let (name, xattrs, label) = (name(text), vec![("user.a".into(), "b".into())], "label".into());
     let new = Publication { parent, name, content, condition, mode: 0o644, umask: 0, uid: 0, gid: 0, xattrs, label };
-    core.publish(caller(), new).await
+    core.objects.publish(caller(), new).await
 }
 
 fn inline(data: &'static str) -> Content {
@@ -47,18 +47,18 @@ async fn a_buffered_write_ends_the_label_and_violates_the_condition() {
         let (cluster, gateway, mount) = start().await;
         let Attributes { inode, data_version, .. } =
             publish(&gateway, (ROOT, "a"), inline("old"), Condition::Any).await.unwrap();
-        assert_eq!(gateway.xattr_names(caller(), inode, true).await.unwrap(), "user.a\0");
-        assert_eq!(gateway.label(caller(), inode).await.unwrap().1, "label", "although it is not listed");
-        let handle = mount.open(caller(), inode, read_write()).await.unwrap();
+        assert_eq!(gateway.lookups.xattr_names(caller(), inode, true).await.unwrap(), "user.a\0");
+        assert_eq!(gateway.objects.label(caller(), inode).await.unwrap().1, "label", "although it is not listed");
+        let handle = mount.handles.open(caller(), inode, read_write()).await.unwrap();
         write(&mount, handle, 0, b"new").await;
         assert!(mount.dirty_bytes() > 0);
         let condition = Condition::Unchanged { inode, data_version };
         let result = match removes {
-            true => gateway.remove_if(caller(), ROOT, name("a"), condition).await,
+            true => gateway.objects.remove_if(caller(), ROOT, name("a"), condition).await,
             false => publish(&gateway, (ROOT, "a"), inline("lost"), condition).await.map(drop),
         };
         assert_eq!(result, Err(FsError::Stale.into()));
-        assert_eq!(gateway.label(caller(), inode).await.unwrap().1, "");
+        assert_eq!(gateway.objects.label(caller(), inode).await.unwrap().1, "");
         assert_eq!(cluster.contents(inode), b"new");
     }
 }
@@ -68,10 +68,10 @@ async fn logged_names_and_buffered_sizes_count_at_once() {
     let (_cluster, gateway, mount) = start().await;
     own_directory(&mount, "first", 0o755).await;
     for text in ["published", "listed", "removed"] {
-        let parent = mount.make_node(caller(), ROOT, name(text), NewNode::Directory, 0o755).await.unwrap().inode;
-        let (_, handle) = mount.create(caller(), parent, name("a"), 0o644, read_write()).await.unwrap();
+        let parent = mount.names.make_node(caller(), ROOT, name(text), NewNode::Directory, 0o755).await.unwrap().inode;
+        let (_, handle) = mount.handles.create(caller(), parent, name("a"), 0o644, read_write()).await.unwrap();
         write(&mount, handle, 0, b"12345").await;
-        assert!(mount.unsent_operations() > 0 && mount.dirty_bytes() > 0);
+        assert!(mount.delegations.unsent_operations() > 0 && mount.dirty_bytes() > 0);
         match text {
             "published" => {
                 let result = publish(&gateway, (parent, "a"), inline("x"), Condition::Absent).await;
@@ -82,7 +82,7 @@ async fn logged_names_and_buffered_sizes_count_at_once() {
                 assert_eq!((Vec::from_iter(entries.iter().map(|entry| entry.attributes.size)), end), (vec![5], true));
             }
             _ => {
-                let result = gateway.remove_if(caller(), ROOT, name(text), Condition::Any).await;
+                let result = gateway.objects.remove_if(caller(), ROOT, name(text), Condition::Any).await;
                 assert_eq!(result, Err(FsError::NotEmpty.into()));
             }
         }
@@ -95,18 +95,18 @@ async fn every_client_sees_a_replacement_at_once_and_readers_keep_the_old_file()
     let old = publish(&gateway, (ROOT, "a"), inline("old"), Condition::Any).await.unwrap().inode;
     let mut readers = Vec::new();
     for core in [&gateway, &mount] {
-        assert_eq!(core.lookup(caller(), ROOT, name("a")).await.unwrap().inode, old);
-        readers.push((core, core.open(caller(), old, read_only()).await.unwrap()));
+        assert_eq!(core.lookups.lookup(caller(), ROOT, name("a")).await.unwrap().inode, old);
+        readers.push((core, core.handles.open(caller(), old, read_only()).await.unwrap()));
     }
-    let (new, handle) = gateway.create_unnamed(caller(), ROOT, 0o644, read_write()).await.unwrap();
+    let (new, handle) = gateway.handles.create_unnamed(caller(), ROOT, 0o644, read_write()).await.unwrap();
     write(&gateway, handle, 0, &[7; 100_000]).await;
     publish(&gateway, (ROOT, "a"), Content::Unnamed(new.inode), Condition::Any).await.unwrap();
     assert_eq!(gateway.dirty_bytes(), 0);
     for (core, reader) in readers {
-        let found = core.lookup(caller(), ROOT, name("a")).await.unwrap();
+        let found = core.lookups.lookup(caller(), ROOT, name("a")).await.unwrap();
         assert_eq!((found.inode, found.size, found.links), (new.inode, 100_000, 1));
-        assert_eq!(core.label(caller(), new.inode).await.unwrap(), (found, "label".into()));
-        assert_eq!(core.xattr(caller(), new.inode, "user.a".into()).await.unwrap(), "b");
+        assert_eq!(core.objects.label(caller(), new.inode).await.unwrap(), (found, "label".into()));
+        assert_eq!(core.lookups.xattr(caller(), new.inode, "user.a".into()).await.unwrap(), "b");
         assert_eq!(read(core, reader).await, b"old");
     }
 }
@@ -114,11 +114,11 @@ async fn every_client_sees_a_replacement_at_once_and_readers_keep_the_old_file()
 #[tokio::test(start_paused = true)]
 async fn a_file_that_has_lost_data_is_not_published() {
     let (cluster, gateway, _mount) = start().await;
-    let (new, handle) = gateway.create_unnamed(caller(), ROOT, 0o644, read_write()).await.unwrap();
+    let (new, handle) = gateway.handles.create_unnamed(caller(), ROOT, 0o644, read_write()).await.unwrap();
     write(&gateway, handle, 0, &[7; 100_000]).await;
     cluster.refused_puts.store(1, Ordering::SeqCst);
     sync(&gateway, handle).await.expect_err("the data is lost");
     write(&gateway, handle, 100_000, &[8; 100_000]).await;
     publish(&gateway, (ROOT, "a"), Content::Unnamed(new.inode), Condition::Any).await.expect_err("it has a hole");
-    assert_eq!(gateway.lookup(caller(), ROOT, name("a")).await, Err(FsError::NotFound.into()));
+    assert_eq!(gateway.lookups.lookup(caller(), ROOT, name("a")).await, Err(FsError::NotFound.into()));
 }

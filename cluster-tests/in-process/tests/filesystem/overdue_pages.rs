@@ -21,7 +21,7 @@ async fn pages_are_overdue_a_second_after_the_last_attempt_to_drop_them() {
     let kernel = Arc::new(RecordingKernel::default());
     reader.set_kernel(kernel.clone());
     let (inode, written) = create_synced(&writer, "file", &[1; 20_000]).await;
-    let handle = reader.open(caller(), inode, read_only()).await.expect("open");
+    let handle = reader.handles.open(caller(), inode, read_only()).await.expect("open");
     // The file changes while the read is waiting for its block.
     let stalled = cluster.block_reads.lock().await;
     write(&writer, written, 0, b"a").await;
@@ -51,9 +51,9 @@ async fn pages_are_overdue_a_second_after_the_last_attempt_to_drop_them() {
 async fn a_read_that_obtains_a_lease_leaves_no_overdue_pages() {
     let (_cluster, writer, reader) = two_mounts().await;
     let (inode, written) = create_synced(&writer, "file", b"old").await;
-    let handle = reader.open(caller(), inode, read_only()).await.expect("open");
+    let handle = reader.handles.open(caller(), inode, read_only()).await.expect("open");
     write(&writer, written, 0, b"new").await;
-    writer.release(written);
+    writer.handles.release(written);
     sleep(10 * SECOND).await;
     fill_pages(&reader, inode, handle).await;
     sleep(2 * SECOND).await;

@@ -62,11 +62,11 @@ async fn start() -> (Arc<MemoryCluster>, [Arc<Filesystem>; 2]) {
 async fn walk(client: &Filesystem, top: InodeId) -> (u64, u64) {
     let (mut found, mut pending) = (BTreeMap::new(), vec![top]);
     while let Some(inode) = pending.pop() {
-        let attributes = client.attributes(caller().request, inode).await.expect("stat");
+        let attributes = client.reader.attributes(caller().request, inode).await.expect("stat");
         let mut bytes = attributes.allocated.next_multiple_of(512);
-        let names = client.xattr_names(caller(), inode, true).await.expect("listxattr");
+        let names = client.lookups.xattr_names(caller(), inode, true).await.expect("listxattr");
         for text in names.split(|byte| *byte == 0).filter(|text| !text.is_empty()) {
-            let value = client.xattr(caller(), inode, names.slice_ref(text)).await.expect("getxattr");
+            let value = client.lookups.xattr(caller(), inode, names.slice_ref(text)).await.expect("getxattr");
             bytes += (text.len() + value.len()) as u64;
         }
         if attributes.kind == NodeKind::Directory {
@@ -125,20 +125,21 @@ impl Programs {
 
     async fn create(&mut self, parent: InodeId) -> Result<(), ClientError> {
         let text = self.new_name();
-        let (made, handle) = self.client.create(user(), parent, name(&text), 0o644, read_write()).await?;
+        let (made, handle) = self.client.handles.create(user(), parent, name(&text), 0o644, read_write()).await?;
         self.files.push(Entry { parent, text, inode: made.inode });
         self.handles.push(handle);
         self.write(handle).await
     }
 
     async fn write(&mut self, handle: u64) -> Result<(), ClientError> {
-        let (handle, offset) = (self.client.handle(handle).expect("a handle"), self.dice.random_range(0..1 << 30));
-        self.client.write(user(), &handle, offset * 512, vec![1; WRITE_BYTES].into()).await.map(drop)
+        let (handle, offset) =
+            (self.client.handles.handle(handle).expect("a handle"), self.dice.random_range(0..1 << 30));
+        self.client.writer.write(user(), &handle, offset * 512, vec![1; WRITE_BYTES].into()).await.map(drop)
     }
 
     async fn link(&mut self, inode: InodeId) -> Result<(), ClientError> {
         let (parent, text) = (self.directory(0.7), self.new_name());
-        self.client.link(user(), inode, parent, name(&text)).await?;
+        self.client.names.link(user(), inode, parent, name(&text)).await?;
         self.files.push(Entry { parent, text, inode });
         Ok(())
     }
@@ -147,14 +148,14 @@ impl Programs {
     async fn rename(&mut self, entry: Entry) -> Result<Entry, ClientError> {
         let (parent, text) = (self.directory(0.8), self.new_name());
         let from = (entry.parent, name(&entry.text));
-        self.client.rename(user(), from, (parent, name(&text)), RenameMode::Replace).await?;
+        self.client.names.rename(user(), from, (parent, name(&text)), RenameMode::Replace).await?;
         Ok(Entry { parent, text, ..entry })
     }
 
     /// Makes a directory with a new file, and often moves it while the file's data is still buffered.
     async fn make_tree(&mut self) -> Result<(), ClientError> {
         let (parent, text) = (self.directory(0.2), self.new_name());
-        let inode = self.client.make_node(user(), parent, name(&text), NewNode::Directory, 0o755).await?.inode;
+        let inode = self.client.names.make_node(user(), parent, name(&text), NewNode::Directory, 0o755).await?.inode;
         let (entry, index) = (Entry { parent, text, inode }, self.directories.len());
         self.directories.push(entry.clone());
         self.create(inode).await?;
@@ -173,19 +174,19 @@ impl Programs {
             3..6 => self.link(file.inode).await?,
             6 => {
                 self.link(file.inode).await?;
-                client.unlink(user(), from.0, from.1).await?;
+                client.names.unlink(user(), from.0, from.1).await?;
                 self.files.remove(index);
             }
             7 => {
-                client.unlink(user(), to.0, to.1).await?;
+                client.names.unlink(user(), to.0, to.1).await?;
                 self.files.remove(other);
             }
             8 => {
-                client.rename(user(), from, to, RenameMode::Exchange).await?;
+                client.names.rename(user(), from, to, RenameMode::Exchange).await?;
                 (self.files[index].inode, self.files[other].inode) = (target.inode, file.inode);
             }
             9 if file.inode != target.inode => {
-                client.rename(user(), from, to, RenameMode::Replace).await?;
+                client.names.rename(user(), from, to, RenameMode::Replace).await?;
                 self.files[other].inode = file.inode;
                 self.files.remove(index);
             }
@@ -205,7 +206,7 @@ impl Programs {
         }
         let index = self.recent(self.handles.len());
         let (number, source) = (self.handles[index], *self.handles.choose(&mut self.dice).expect("a handle"));
-        let [handle, source] = [number, source].map(|number| client.handle(number).expect("a handle"));
+        let [handle, source] = [number, source].map(|number| client.handles.handle(number).expect("a handle"));
         let range = (self.dice.random_range(0..1 << 20) * 512, 64 << 10);
         match self.dice.random_range(0..24) {
             0..3 => self.create(parent).await,
@@ -216,21 +217,21 @@ impl Programs {
                 }
                 Ok(())
             }
-            9 | 10 => client.allocate(user(), &handle, range, AllocateMode::Fill, false).await,
+            9 | 10 => client.updates.allocate(user(), &handle, range, AllocateMode::Fill, false).await,
             11 if handle.file().inode != source.file().inode => {
-                client.copy_range(user(), (&source, 0), (&handle, 0), 1 << 40).await.map(drop)
+                client.updates.copy_range(user(), (&source, 0), (&handle, 0), 1 << 40).await.map(drop)
             }
             12 | 13 => {
                 let inode = if self.dice.random() { self.directory(0.8) } else { handle.file().inode };
                 let text = format!("user.{}", self.new_name());
-                client.set_xattr(user(), inode, text.into(), vec![2; 60_000].into(), XattrMode::Any).await
+                client.updates.set_xattr(user(), inode, text.into(), vec![2; 60_000].into(), XattrMode::Any).await
             }
             14 => {
                 let (parent, target) = (self.directory(0.8), NewNode::Symlink(vec![b'x'; 4000].into()));
-                client.make_node(user(), parent, name(&self.new_name()), target, 0o777).await.map(drop)
+                client.names.make_node(user(), parent, name(&self.new_name()), target, 0o777).await.map(drop)
             }
             15 => {
-                let (made, handle) = client.create_unnamed(user(), parent, 0o644, read_write()).await?;
+                let (made, handle) = client.handles.create_unnamed(user(), parent, 0o644, read_write()).await?;
                 self.handles.push(handle);
                 self.write(handle).await?;
                 self.link(made.inode).await
@@ -318,9 +319,9 @@ async fn a_fast_writer_cannot_fill_its_buffer_again_once_the_quota_is_full() {
     let top = make_directory(&client, ROOT, "q", 0o777).await;
     store_all(&client).await;
     set_quota(&cluster, "/q", Some(1 << 20), None).await;
-    let (_, number) = client.create(user(), top, name("file"), 0o644, read_write()).await.expect("create");
-    let (handle, mut written) = (client.handle(number).expect("a handle"), 0);
-    while client.write(user(), &handle, written, vec![1; WRITE_BYTES].into()).await.is_ok() {
+    let (_, number) = client.handles.create(user(), top, name("file"), 0o644, read_write()).await.expect("create");
+    let (handle, mut written) = (client.handles.handle(number).expect("a handle"), 0);
+    while client.writer.write(user(), &handle, written, vec![1; WRITE_BYTES].into()).await.is_ok() {
         written += WRITE_BYTES as u64;
         assert!(written <= (1 << 20) + DATA_BUFFER, "{written} bytes were accepted");
     }

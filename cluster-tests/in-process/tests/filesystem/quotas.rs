@@ -57,11 +57,11 @@ async fn file(client: &Arc<Filesystem>, parent: InodeId, text: &str, bytes: usiz
 }
 
 async fn try_move(client: &Filesystem, from: InodeId, to: InodeId, text: &str) -> Option<ClientError> {
-    client.rename(caller(), (from, name(text)), (to, name(text)), RenameMode::Replace).await.err()
+    client.names.rename(caller(), (from, name(text)), (to, name(text)), RenameMode::Replace).await.err()
 }
 
 pub(super) async fn store_all(client: &Filesystem) {
-    client.sync_directory(caller()).await.expect("everything is stored");
+    client.writeback.sync_directory(caller()).await.expect("everything is stored");
 }
 
 /// A directory `/q` whose byte quota is filled exactly by one open file. The leader has withdrawn all exclusive leases.
@@ -101,7 +101,7 @@ async fn logged_names_and_buffered_bytes_are_stored_beyond_the_quota() {
     for number in 0..10 {
         files.push(file(&client, inner, &format!("f{number}"), PIECE).await);
     }
-    assert!(client.unsent_operations() >= 10 && client.dirty_bytes() == 10 * PIECE as u64);
+    assert!(client.delegations.unsent_operations() >= 10 && client.dirty_bytes() == 10 * PIECE as u64);
     drop((batches, commits));
 
     // The first file fills the quota, so the leader recalls the leases while the other files are still buffered.
@@ -113,7 +113,7 @@ async fn logged_names_and_buffered_bytes_are_stored_beyond_the_quota() {
     }
     assert_eq!(usage(&cluster, "/q").await.used, Usage { bytes: 10 * PIECE as u64, inodes: 11 });
     until("the delegation is withdrawn", || cluster.exclusive_holder(inner).is_none()).await;
-    assert_eq!(client.create(caller(), inner, name("more"), 0o644, read_write()).await.err(), EXCEEDED);
+    assert_eq!(client.handles.create(caller(), inner, name("more"), 0o644, read_write()).await.err(), EXCEEDED);
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,7 +124,7 @@ async fn a_refused_write_fails_alone_and_leaves_nothing_behind() {
         assert_eq!(try_write(&client, handle, PIECE as u64 / 2, &[byte; PIECE]).await.err(), EXCEEDED);
     }
     assert_eq!(try_write(&client, handle, PIECE as u64, &[2]).await.err(), EXCEEDED);
-    assert_eq!(client.attributes(caller().request, inode).await.expect("stat").size, PIECE as u64);
+    assert_eq!(client.reader.attributes(caller().request, inode).await.expect("stat").size, PIECE as u64);
     assert!(read(&client, handle).await == [1; PIECE] && client.dirty_bytes() == 0);
     sync(&client, handle).await.expect("the error is not reported again");
     until("the blocks are reported as garbage", || cluster.discards.load(Ordering::SeqCst) == 41).await;
@@ -143,29 +143,40 @@ async fn a_refused_write_fails_alone_and_leaves_nothing_behind() {
 async fn every_call_that_adds_to_a_full_directory_fails_until_a_file_is_removed() {
     let Full { cluster, client, directory, inode, handle } = Full::new(Some(1)).await;
     let (_, outside) = file(&client, ROOT, "outside", PIECE).await;
-    let (source, target) = (client.handle(outside).expect("a handle"), client.handle(handle).expect("a handle"));
+    let (source, target) =
+        (client.handles.handle(outside).expect("a handle"), client.handles.handle(handle).expect("a handle"));
     let size = PIECE as u64;
     // The second length also exceeds the free space of the cluster.
     for length in [2 * size, 1 << 50] {
-        assert_eq!(client.allocate(caller(), &target, (0, length), AllocateMode::Fill, false).await.err(), EXCEEDED);
+        assert_eq!(
+            client.updates.allocate(caller(), &target, (0, length), AllocateMode::Fill, false).await.err(),
+            EXCEEDED
+        );
     }
-    let too_large = client.allocate(caller(), &source, (0, 1 << 50), AllocateMode::Fill, false).await;
+    let too_large = client.updates.allocate(caller(), &source, (0, 1 << 50), AllocateMode::Fill, false).await;
     assert!(matches!(too_large, Err(ClientError::NoSpace { .. })), "{too_large:?}");
-    client.allocate(caller(), &target, (0, size), AllocateMode::Fill, false).await.expect("the range is allocated");
-    assert_eq!(client.copy_range(caller(), (&source, 0), (&target, size), size).await.err(), EXCEEDED);
-    assert_eq!(client.create(caller(), directory, name("new"), 0o644, read_write()).await.err(), EXCEEDED);
-    assert_eq!(client.create_unnamed(caller(), directory, 0o644, read_write()).await.err(), EXCEEDED);
-    assert_eq!(client.make_node(caller(), directory, name("new"), NewNode::Directory, 0o755).await.err(), EXCEEDED);
+    client
+        .updates
+        .allocate(caller(), &target, (0, size), AllocateMode::Fill, false)
+        .await
+        .expect("the range is allocated");
+    assert_eq!(client.updates.copy_range(caller(), (&source, 0), (&target, size), size).await.err(), EXCEEDED);
+    assert_eq!(client.handles.create(caller(), directory, name("new"), 0o644, read_write()).await.err(), EXCEEDED);
+    assert_eq!(client.handles.create_unnamed(caller(), directory, 0o644, read_write()).await.err(), EXCEEDED);
+    assert_eq!(
+        client.names.make_node(caller(), directory, name("new"), NewNode::Directory, 0o755).await.err(),
+        EXCEEDED
+    );
     assert_eq!(try_move(&client, ROOT, directory, "outside").await, EXCEEDED);
 
     for (parent, text, exists) in [(directory, "new", false), (directory, "outside", false), (ROOT, "outside", true)] {
-        assert_eq!(client.lookup(caller(), parent, name(text)).await.is_ok(), exists, "{text}");
+        assert_eq!(client.lookups.lookup(caller(), parent, name(text)).await.is_ok(), exists, "{text}");
     }
     assert!(read(&client, handle).await == [1; PIECE]);
     assert_eq!(usage(&cluster, "/q").await.used, Usage { bytes: size, inodes: 1 });
     drop(target);
-    client.release(handle);
-    client.unlink(caller(), directory, name("file")).await.expect("unlink");
+    client.handles.release(handle);
+    client.names.unlink(caller(), directory, name("file")).await.expect("unlink");
     until("the file is deleted", || cluster.find(inode).is_none()).await;
     assert_eq!(try_move(&client, ROOT, directory, "outside").await, None);
 }
@@ -179,11 +190,15 @@ async fn the_room_of_a_file_that_was_closed_and_removed_can_be_used_at_once() {
     set_quota(&cluster, "/q", Some(PIECE * 3 / 2), None).await;
     for remover in [&client, &client, &other, &client] {
         let (_, number) = create_in(&client, top, "file", 0o644).await;
-        let handle = client.handle(number).expect("a handle");
-        client.allocate(caller(), &handle, (0, PIECE as u64), AllocateMode::Fill, false).await.expect("fallocate");
+        let handle = client.handles.handle(number).expect("a handle");
+        client
+            .updates
+            .allocate(caller(), &handle, (0, PIECE as u64), AllocateMode::Fill, false)
+            .await
+            .expect("fallocate");
         drop(handle);
-        client.release(number);
-        remover.unlink(caller(), top, name("file")).await.expect("unlink");
+        client.handles.release(number);
+        remover.names.unlink(caller(), top, name("file")).await.expect("unlink");
     }
 }
 
@@ -198,12 +213,12 @@ async fn the_room_of_more_removed_files_than_one_release_takes_can_be_used_at_on
         set_quota(&cluster, "/q", Some(count * PIECE + 1), None).await;
         for (index, pieces) in std::iter::repeat_n(1, count).chain([count]).enumerate() {
             let (_, number) = create_in(&client, top, "file", 0o644).await;
-            let (handle, length) = (client.handle(number).expect("a handle"), (pieces * PIECE) as u64);
-            let allocated = client.allocate(caller(), &handle, (0, length), AllocateMode::Fill, false).await;
+            let (handle, length) = (client.handles.handle(number).expect("a handle"), (pieces * PIECE) as u64);
+            let allocated = client.updates.allocate(caller(), &handle, (0, length), AllocateMode::Fill, false).await;
             assert_eq!(allocated.err(), None, "after {index} files");
             drop(handle);
-            client.release(number);
-            client.unlink(caller(), top, name("file")).await.expect("unlink");
+            client.handles.release(number);
+            client.names.unlink(caller(), top, name("file")).await.expect("unlink");
         }
     }
 }
@@ -214,8 +229,12 @@ async fn a_client_does_not_keep_asking_for_leases_that_are_denied() {
     let before = cluster.requests();
     for number in 0..100 {
         write(&client, handle, 0, b"overwritten").await;
-        client.make_node(caller(), directory, name(&format!("n{number}")), NewNode::Fifo, 0o644).await.expect("mknod");
-        client.unlink(caller(), directory, name(&format!("n{number}"))).await.expect("unlink");
+        client
+            .names
+            .make_node(caller(), directory, name(&format!("n{number}")), NewNode::Fifo, 0o644)
+            .await
+            .expect("mknod");
+        client.names.unlink(caller(), directory, name(&format!("n{number}"))).await.expect("unlink");
     }
     let sent = cluster.requests() - before;
     assert!((300..450).contains(&sent), "300 calls took {sent} requests");
@@ -247,12 +266,12 @@ async fn only_small_files_move_between_delegated_directories_without_the_leader(
     for text in ["large", "buffered", "tree"] {
         assert_eq!(try_move(&client, from, to, text).await, EXCEEDED, "{text}");
     }
-    let before = client.unsent_operations();
+    let before = client.delegations.unsent_operations();
     assert_eq!(try_move(&client, from, to, "small").await, None);
-    assert_eq!(client.unsent_operations(), before + 1);
+    assert_eq!(client.delegations.unsent_operations(), before + 1);
     assert_eq!(try_move(&client, from, to, "second").await, EXCEEDED, "the log has no room for another byte");
     store_all(&client).await;
-    assert_eq!(client.lookup(caller(), to, name("small")).await.expect("lookup").inode, small);
+    assert_eq!(client.lookups.lookup(caller(), to, name("small")).await.expect("lookup").inode, small);
     assert_eq!(usage(&cluster, "/q").await.used, Usage { bytes: largest as u64, inodes: 2 });
 }
 
@@ -271,7 +290,7 @@ async fn renames_between_directories_without_a_quota_stay_in_the_log() {
         for number in 0..20 {
             assert_eq!(try_move(&client, from, to, &number.to_string()).await, None);
         }
-        assert_eq!(client.unsent_operations(), 20);
+        assert_eq!(client.delegations.unsent_operations(), 20);
     }
 }
 
@@ -282,7 +301,8 @@ async fn fill(client: &Arc<Filesystem>, top: InodeId, own: &str, mut dice: StdRn
         assert!(step < 3000, "the quota is not enforced");
         let error = if files.is_empty() || dice.random_bool(0.15) {
             let parent = if dice.random_bool(0.7) { own } else { top };
-            let made = client.create(caller(), parent, name(&format!("{own}-{step}")), 0o644, read_write()).await;
+            let made =
+                client.handles.create(caller(), parent, name(&format!("{own}-{step}")), 0o644, read_write()).await;
             made.map(|(made, handle)| files.push((made.inode, handle, Vec::new()))).err()
         } else {
             let chosen = dice.random_range(0..files.len());
@@ -339,7 +359,7 @@ async fn statfs_shows_the_tightest_limits_and_attributes_show_the_usage() {
     set_quota(&cluster, "/outer", Some(3 * PIECE), Some(100)).await;
     set_quota(&cluster, "/outer/inner", Some(9 * PIECE), Some(10)).await;
     let shown = async |inode| {
-        let space = client.space(caller(), inode).await.expect("statfs");
+        let space = client.lookups.space(caller(), inode).await.expect("statfs");
         [space.total_bytes, space.available_bytes, space.total_inodes, space.free_inodes]
     };
     let (size, unlimited) = (PIECE as u64, shown(ROOT).await[0]);
@@ -347,19 +367,19 @@ async fn statfs_shows_the_tightest_limits_and_attributes_show_the_usage() {
     assert_eq!(shown(outer).await, [3 * size, 2 * size, 100, 98]);
     assert_eq!(shown(inode).await, [3 * size, 2 * size, 10, 9]);
 
-    let attribute = async |inode, text| client.xattr(caller(), inode, Bytes::from_static(text)).await;
+    let attribute = async |inode, text| client.lookups.xattr(caller(), inode, Bytes::from_static(text)).await;
     assert_eq!(attribute(outer, b"cairn.rbytes").await, Ok(size.to_string().into()));
     assert_eq!(attribute(outer, b"cairn.rinodes").await, Ok("2".into()));
     assert_eq!(attribute(inode, b"cairn.rbytes").await, Err(FsError::NoAttribute.into()));
-    assert_eq!(client.xattr_names(caller(), outer, true).await, Ok(Bytes::new()));
-    let set = client.set_xattr(caller(), outer, "cairn.rbytes".into(), "0".into(), XattrMode::Create).await;
+    assert_eq!(client.lookups.xattr_names(caller(), outer, true).await, Ok(Bytes::new()));
+    let set = client.updates.set_xattr(caller(), outer, "cairn.rbytes".into(), "0".into(), XattrMode::Create).await;
     assert_eq!(set, Err(FsError::NotSupported.into()));
 
     let held = make_directory(&client, inner, "held", 0o755).await;
     let logged = make_directory(&client, held, "logged", 0o755).await;
     assert!(cluster.find(logged).is_none());
     assert_eq!(shown(logged).await, [3 * size, 2 * size, 10, 7]);
-    client.remove_directory(caller(), held, name("logged")).await.expect("rmdir");
+    client.names.remove_directory(caller(), held, name("logged")).await.expect("rmdir");
     store_all(&client).await;
     assert_eq!(shown(logged).await[0], unlimited, "a removed directory");
 

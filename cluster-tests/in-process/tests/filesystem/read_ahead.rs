@@ -41,7 +41,7 @@ impl Library {
                 write(&writer, handle, at, &contents(inode, at..(at + MIB).min(*size))).await;
             }
             sync(&writer, handle).await.expect("fsync");
-            writer.release(handle);
+            writer.handles.release(handle);
             files.push(inode);
         }
         sleep(Duration::from_secs(5)).await;
@@ -51,21 +51,21 @@ impl Library {
 
     /// Opens a file and queries all its extents.
     async fn open(&self, file: usize) -> u64 {
-        let number = self.reader.open(caller(), self.files[file], read_only()).await.expect("open");
-        let handle = self.reader.handle(number).expect("a handle");
-        self.reader.seek(RequestId::random(), &handle, 0, false).await.expect("SEEK_HOLE");
+        let number = self.reader.handles.open(caller(), self.files[file], read_only()).await.expect("open");
+        let handle = self.reader.handles.handle(number).expect("a handle");
+        self.reader.reader.seek(RequestId::random(), &handle, 0, false).await.expect("SEEK_HOLE");
         number
     }
 
     /// Reads a range in pieces, as the FUSE adapter does. Returns how many pieces were not in memory.
     async fn read(&self, number: u64, range: Range<u64>, piece: u64) -> usize {
-        let (handle, mut waits) = (self.reader.handle(number).expect("a handle"), 0);
+        let (handle, mut waits) = (self.reader.handles.handle(number).expect("a handle"), 0);
         for at in range.step_by(piece as usize) {
             let data = match self.reader.try_read_of(number, at, piece as u32) {
                 Some(data) => data.to_vec(),
                 None => {
                     waits += 1;
-                    self.reader.read(RequestId::random(), &handle, at, piece as u32).await.expect("read")
+                    self.reader.reader.read(RequestId::random(), &handle, at, piece as u32).await.expect("read")
                 }
             };
             assert!(data == contents(handle.file().inode, at..at + piece), "wrong data at {at}");
@@ -109,7 +109,7 @@ async fn paged_stream() -> (Library, u64) {
     .install();
     let library = Library::of(&[8 * MIB], 96 * MIB).await;
     library.cluster.extents_at_once.store(u32::MAX, Ordering::SeqCst);
-    let handle = library.reader.open(caller(), library.files[0], read_only()).await.expect("open");
+    let handle = library.reader.handles.open(caller(), library.files[0], read_only()).await.expect("open");
     library.read(handle, 0..2 * MIB, 64 * KIB).await;
     (library, handle)
 }
@@ -136,7 +136,7 @@ async fn a_stream_in_a_snapshot_does_not_wait_for_its_extents() {
     let (library, _) = paged_stream().await;
     let (reader, inode) = (library.reader.snapshots(), library.files[0]);
     let snapshot = library.cluster.create_snapshot("/", "s").await;
-    let written = library.reader.open(caller(), inode, read_write()).await.expect("open");
+    let written = library.reader.handles.open(caller(), inode, read_write()).await.expect("open");
     write(&library.reader, written, 4 * MIB, b"new").await;
     sync(&library.reader, written).await.expect("fsync");
     let file = SnapshotFile::open(reader, RequestId::random(), snapshot, inode).await.expect("open");
@@ -162,12 +162,12 @@ async fn a_page_of_extents_that_was_queried_ahead_hides_no_later_write() {
         assert_eq!(at, 3 * MIB - 3 * 256 * KIB + 64 * KIB, "a page is queried less than three windows ahead");
         let other = mount_as(&library.cluster, impatient(false)).await.filesystem;
         let writer = if is_own { &library.reader } else { &other };
-        let written = writer.open(caller(), library.files[0], read_write()).await.expect("open");
+        let written = writer.handles.open(caller(), library.files[0], read_write()).await.expect("open");
         write(writer, written, 4 * MIB, b"new").await;
         sync(writer, written).await.expect("fsync");
         library.read(handle, at..4 * MIB, 64 * KIB).await;
-        let handle = library.reader.handle(handle).expect("a handle");
-        assert_eq!(library.reader.read(RequestId::random(), &handle, 4 * MIB, 3).await.expect("read"), b"new");
+        let handle = library.reader.handles.handle(handle).expect("a handle");
+        assert_eq!(library.reader.reader.read(RequestId::random(), &handle, 4 * MIB, 3).await.expect("read"), b"new");
     }
 }
 
@@ -249,10 +249,10 @@ async fn prefetched_data_is_copied_only_for_a_read_that_spans_blocks() {
     let library = Library::of(&[16 * MIB], 96 * MIB).await;
     let number = library.open(0).await;
     library.read(number, 0..8 * MIB - 8 * KIB, 8 * KIB).await;
-    let handle = library.reader.handle(number).expect("a handle");
+    let handle = library.reader.handles.handle(number).expect("a handle");
     for (at, is_shared) in [(8 * MIB - 8 * KIB, true), (8 * MIB - 8 * KIB + 1, false), (8 * MIB + 1, true)] {
-        let awaited = library.reader.read_pages(RequestId::random(), &handle, at, 8 << 10).await.expect("read");
-        let cached = library.reader.try_read_pages(&handle, at, 8 << 10).expect("in memory");
+        let awaited = library.reader.reader.read_pages(RequestId::random(), &handle, at, 8 << 10).await.expect("read");
+        let cached = library.reader.reader.try_read_pages(&handle, at, 8 << 10).expect("in memory");
         let expected = contents(library.files[0], at / KIB * KIB..at / KIB * KIB + 9 * KIB);
         assert!(awaited == cached && cached == expected[(at % KIB) as usize..][..8 << 10], "wrong data at {at}");
         assert_eq!(awaited.as_ptr() == cached.as_ptr(), is_shared, "at {at}");

@@ -14,17 +14,17 @@ const MODE: u32 = 0o751;
 
 /// Creates a directory through `maker`, and looks it up through `user`.
 async fn directory(maker: &Mount, user: &Mount, text: &str) -> InodeId {
-    maker.filesystem.make_node(caller(), ROOT, name(text), NewNode::Directory, MODE).await.unwrap();
-    user.filesystem.lookup(caller(), ROOT, name(text)).await.unwrap().inode
+    maker.filesystem.names.make_node(caller(), ROOT, name(text), NewNode::Directory, MODE).await.unwrap();
+    user.filesystem.lookups.lookup(caller(), ROOT, name(text)).await.unwrap().inode
 }
 
 async fn remove(remover: &Mount, text: &str) {
-    remover.filesystem.remove_directory(caller(), ROOT, name(text)).await.unwrap();
-    remover.filesystem.sync_directory(caller()).await.unwrap();
+    remover.filesystem.names.remove_directory(caller(), ROOT, name(text)).await.unwrap();
+    remover.filesystem.writeback.sync_directory(caller()).await.unwrap();
 }
 
 async fn assert_is_removed(user: &Mount, inode: InodeId) {
-    let found = user.filesystem.attributes(RequestId::random(), inode).await.expect("the last attributes");
+    let found = user.filesystem.reader.attributes(RequestId::random(), inode).await.expect("the last attributes");
     assert_eq!((found.kind, found.mode, found.links), (NodeKind::Directory, MODE, 0));
 }
 

@@ -17,17 +17,17 @@ async fn the_leases_of_another_client_are_no_conflict() {
     let mut scene = Scene::lazy().await;
     let (core, other) = (scene.client.core(), scene.other.clone());
     let (inode, handle) = scene.put(&core, "log", b"old").await;
-    core.sync_directory(caller()).await.expect("fsync");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
     write(&core, handle, 0, b"new").await;
-    core.release(scene.put(&core, "mine", b"mine").await.1);
+    core.handles.release(scene.put(&core, "mine", b"mine").await.1);
     scene.client.leave(Absence::Expiry).await;
-    other.open(caller(), inode, read_write()).await.expect("open");
+    other.handles.open(caller(), inode, read_write()).await.expect("open");
     for number in 0..12 {
-        other.release(scene.put(&other, &format!("theirs{number}"), b"theirs").await.1);
+        other.handles.release(scene.put(&other, &format!("theirs{number}"), b"theirs").await.1);
     }
     assert!(scene.client.cluster.exclusive_holder(inode).is_some(), "the open has taken the lease");
     scene.client.come_back(Absence::Expiry).await;
-    scene.client.core().sync_directory(caller()).await.expect("nothing is lost");
+    scene.client.core().writeback.sync_directory(caller()).await.expect("nothing is lost");
     let found = scene.files().await;
     assert_eq!((&found["log"][..], &found["mine"][..], found.len()), (&b"new"[..], &b"mine"[..], 14));
 }
@@ -37,13 +37,13 @@ async fn the_data_of_a_file_that_the_client_has_replaced_is_no_loss() {
     let mut scene = Scene::lazy().await;
     let core = scene.client.core();
     let [(_, old), (_, new)] = [scene.put(&core, "file", b"old").await, scene.put(&core, "draft", b"new").await];
-    core.sync_directory(caller()).await.expect("fsync");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
     write(&core, old, 0, b"obsolete").await;
-    [old, new].into_iter().for_each(|handle| core.release(handle));
+    [old, new].into_iter().for_each(|handle| core.handles.release(handle));
     scene.rename("draft", "file").await.expect("rename");
     scene.client.leave(Absence::Expiry).await;
     scene.client.come_back(Absence::Expiry).await;
-    scene.client.core().sync_directory(caller()).await.expect("nothing is lost");
+    scene.client.core().writeback.sync_directory(caller()).await.expect("nothing is lost");
     assert_eq!(scene.files().await, files([("file", b"new")]));
 }
 
@@ -64,19 +64,24 @@ async fn an_append_outlasts_the_append_only_flag_but_no_write_beyond_the_end_doe
         let mut scene = Scene::lazy().await;
         let core = scene.client.core();
         let (inode, handle) = scene.put(&core, "log", &[1; 9000]).await;
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         write(&core, handle, 9000, b"synced").await;
         sync(&core, handle).await.expect("fsync");
         write(&core, handle, 9006, b"buffered").await;
         scene.client.leave(absence).await;
         let flags = InodeFlags { append_only: true, ..InodeFlags::default() };
-        scene.other.set_flags(REQUEST, inode, flags).await.expect("chattr");
+        scene.other.flags.set_flags(REQUEST, inode, flags).await.expect("chattr");
         scene.client.come_back(absence).await;
         sync(&scene.client.core(), handle).await.expect("the flag allows an append");
         assert_eq!(scene.client.cluster.contents(inode)[9000..], *b"syncedbuffered", "{absence:?}");
-        let theirs = scene.other.open(caller(), inode, append()).await.expect("open");
+        let theirs = scene.other.handles.open(caller(), inode, append()).await.expect("open");
         let far = KernelWrite { offset: 1 << 40, stores_mapping: false, ..mapped_write(inode, theirs) };
-        scene.other.write_for_kernel(caller(), far, Bytes::from_static(b"far")).await.expect_err("this is no append");
+        scene
+            .other
+            .kernel_writes
+            .write(caller(), far, Bytes::from_static(b"far"))
+            .await
+            .expect_err("this is no append");
     }
 }
 
@@ -85,11 +90,11 @@ async fn refused_data_stays_in_the_journal_until_it_is_saved() {
     let mut scene = Scene::lazy().await;
     let (core, recovery) = (scene.client.core(), scene.client.recovery.path().to_owned());
     let (_, handle) = scene.put(&core, "shared", b"old").await;
-    core.sync_directory(caller()).await.expect("fsync");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
     write(&core, handle, 0, b"the only copy").await;
     std::fs::remove_dir(&recovery).and_then(|()| std::fs::write(&recovery, "no directory")).expect("an obstacle");
     scene.client.leave(Absence::Pause).await;
-    scene.other.release(scene.put(&scene.other, "shared", b"theirs").await.1);
+    scene.other.handles.release(scene.put(&scene.other, "shared", b"theirs").await.1);
     scene.client.come_back(Absence::Pause).await;
     sync(&core, handle).await.expect_err("the write is lost");
     scene.client.leave(Absence::Crash).await;

@@ -48,7 +48,7 @@ impl Database {
         for _ in 0..2 {
             let client = mount_under(&cluster, certificate, MountSettings::default()).await;
             assert_eq!(look_up(&client.filesystem, directory, "db").await, Some(inode));
-            let handle = client.filesystem.open(caller(), inode, read_write()).await.expect("open");
+            let handle = client.filesystem.handles.open(caller(), inode, read_write()).await.expect("open");
             clients.push((client, handle));
         }
         let mut database = Self { cluster, directory, inode, clients, inserts: 0 };
@@ -63,7 +63,7 @@ impl Database {
 
     async fn unlock(&self, client: usize, range: LockRange) {
         let owner = lock(self.inode, 1, 0).owner;
-        self.clients[client].0.filesystem.unlock(REQUEST, self.inode, owner, range).await.expect("unlock");
+        self.clients[client].0.filesystem.locks.unlock(REQUEST, self.inode, owner, range).await.expect("unlock");
     }
 
     /// Performs an insert up to the fsync of the database.
@@ -84,13 +84,13 @@ impl Database {
             self.lock(client, range, true).await.expect("a write lock");
         }
         sync(filesystem, journal).await.expect("fsync");
-        filesystem.sync_directory(caller()).await.expect("fsync");
+        filesystem.writeback.sync_directory(caller()).await.expect("fsync");
         write(filesystem, journal, 0, &[1; 12]).await;
         sync(filesystem, journal).await.expect("fsync");
         for offset in [0, PAGE as u64] {
             write(filesystem, handle, offset, &[self.inserts + 1; PAGE]).await;
         }
-        filesystem.release(journal);
+        filesystem.handles.release(journal);
     }
 
     #[boxed]
@@ -99,7 +99,7 @@ impl Database {
         let (filesystem, handle) = (&self.clients[client].0.filesystem, self.clients[client].1);
         sync(filesystem, handle).await.expect("fsync");
         assert!(self.cluster.contents(self.inode) == [self.inserts; 2 * PAGE], "insert {}", self.inserts);
-        filesystem.unlink(caller(), self.directory, name("journal")).await.expect("unlink");
+        filesystem.names.unlink(caller(), self.directory, name("journal")).await.expect("unlink");
         self.lock(client, SHARED, false).await.expect("a downgrade");
         self.unlock(client, LockRange { end: RESERVED.end, ..PENDING }).await;
         self.unlock(client, LockRange::WHOLE).await;
@@ -201,8 +201,8 @@ async fn a_reader_on_another_client_keeps_all_data_of_a_removed_journal() {
         if is_synced {
             sync(writer, handle).await.expect("fsync");
         }
-        writer.release(handle);
-        writer.unlink(caller(), directory, name("journal")).await.expect("unlink");
+        writer.handles.release(handle);
+        writer.names.unlink(caller(), directory, name("journal")).await.expect("unlink");
         sleep(3 * SECOND).await;
         assert_eq!(writer.dirty_bytes(), 0);
         assert!(read(reader, reading).await == [7; 3 * PAGE]);

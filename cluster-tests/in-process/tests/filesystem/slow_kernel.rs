@@ -114,7 +114,7 @@ async fn exclusive_recall(delay: Duration) -> (u128, bool) {
     let (cluster, holder, other) = two_mounts().await;
     let (inode, handle) = create_written(&holder, "file", b"buffered").await;
     let kernel = SlowKernel::of(&holder, delay);
-    let stat = async { assert_eq!(other.attributes(RequestId::random(), inode).await.expect("stat").size, 8) };
+    let stat = async { assert_eq!(other.reader.attributes(RequestId::random(), inode).await.expect("stat").size, 8) };
     let took = milliseconds_of(stat).await;
     assert_eq!(cluster.contents(inode), b"buffered");
     sync(&holder, handle).await.expect("nothing was lost");
@@ -136,8 +136,8 @@ async fn shared_recall(delay: Duration) -> (u128, bool) {
     let cluster = MemoryCluster::start().await;
     let (reader, other) = (mount(&cluster).await, mount(&cluster).await.filesystem);
     let (inode, handle) = create(&other, "file").await;
-    other.release(handle);
-    reader.filesystem.open(caller(), inode, read_only()).await.expect("open");
+    other.handles.release(handle);
+    reader.filesystem.handles.open(caller(), inode, read_only()).await.expect("open");
     SlowKernel::of(&reader.filesystem, delay);
     let epoch = reader.leases.read().generation;
     let took = milliseconds_of(truncate(&other, inode, 1)).await;
@@ -161,12 +161,12 @@ async fn every_read_drops_the_pages_until_the_invalidation_has_finished() {
     SlowKernel::of(&holder, Duration::from_secs(5));
     chmod(&other, inode, 0o600).await;
     sleep(Duration::from_secs(1)).await;
-    holder.attributes(RequestId::random(), inode).await.expect("stat");
+    holder.reader.attributes(RequestId::random(), inode).await.expect("stat");
     assert_eq!([(); 4].map(|()| holder.answer_drops_pages(inode)), [true; 4]);
-    assert_eq!(holder.attribute_ttl(inode), Duration::ZERO);
+    assert_eq!(holder.cache.attribute_ttl(inode), Duration::ZERO);
     sleep(Duration::from_secs(5)).await;
     assert_eq!([(); 3].map(|()| holder.answer_drops_pages(inode)), [true, true, false]);
-    assert!(holder.attribute_ttl(inode) > Duration::ZERO);
+    assert!(holder.cache.attribute_ttl(inode) > Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,7 +176,7 @@ async fn a_new_epoch_has_one_time_limit_for_all_files() {
     let mut files = Vec::new();
     for number in 0..100 {
         let (inode, handle) = create(&writer, &number.to_string()).await;
-        reader.filesystem.open(caller(), inode, read_only()).await.expect("open");
+        reader.filesystem.handles.open(caller(), inode, read_only()).await.expect("open");
         files.push((inode, handle));
     }
     SlowKernel::of(&reader.filesystem, NEVER);
@@ -211,9 +211,9 @@ async fn clients_swap_their_files_although_no_invalidation_finishes() {
         write(client, *handle, 0, b"first ").await;
     }
     let take_over = clients.iter().zip(files.iter().rev()).map(async |(client, (inode, _))| {
-        let open = async { client.open(caller(), *inode, read_write()).await.expect("open") };
+        let open = async { client.handles.open(caller(), *inode, read_write()).await.expect("open") };
         let begun = Instant::now();
-        let (handle, attributes) = tokio::join!(open, third.attributes(RequestId::random(), *inode));
+        let (handle, attributes) = tokio::join!(open, third.reader.attributes(RequestId::random(), *inode));
         assert!(attributes.expect("stat").size >= 6);
         assert!(begun.elapsed() < Duration::from_millis(2100), "{:?}", begun.elapsed());
         write(client, handle, 6, b"second").await;
@@ -234,12 +234,12 @@ async fn a_release_that_waits_like_an_applications_call_is_reported() {
     let (own, handle) = create(&client, "own").await;
     let (foreign, _) = create(&other, "foreign").await;
     write(&client, handle, 0, b"buffered").await;
-    other.attributes(RequestId::random(), own).await.expect("stat");
+    other.reader.attributes(RequestId::random(), own).await.expect("stat");
     assert_eq!(forbidden.take(), "", "calls and recalls keep the rules");
 
-    as_release(client.attributes(RequestId::random(), foreign)).await.expect("stat");
+    as_release(client.reader.attributes(RequestId::random(), foreign)).await.expect("stat");
     assert!(forbidden.take().contains("a query"));
-    as_release(client.open(caller(), foreign, read_write())).await.expect("open");
+    as_release(client.handles.open(caller(), foreign, read_write())).await.expect("open");
     let waits = forbidden.take();
     assert!(waits.contains("the registration of a file") && waits.contains("an unreserved request slot"), "{waits}");
     let (_, handle) = create_written(&client, "synced", b"buffered").await;
@@ -252,16 +252,16 @@ async fn a_release_that_waits_like_an_applications_call_is_reported() {
 async fn every_close_reports_a_rejected_writeback_until_an_fsync_has() {
     let (_cluster, client) = one_mount().await;
     let (inode, number) = create(&client, "mapped").await;
-    let handle = client.handle(number).expect("a handle");
+    let handle = client.handles.handle(number).expect("a handle");
     let beyond_the_limit = KernelWrite { offset: u64::MAX - 1, ..mapped_write(inode, number) };
-    let reply = client.write_for_kernel(caller(), beyond_the_limit, Bytes::from_static(b"map")).await;
+    let reply = client.kernel_writes.write(caller(), beyond_the_limit, Bytes::from_static(b"map")).await;
     assert_eq!(reply, Ok(3), "the kernel must not report the failure a second time");
     for _ in 0..2 {
-        client.flush(RequestId::random(), &handle).await.expect_err("close");
+        client.writeback.flush(RequestId::random(), &handle).await.expect_err("close");
     }
     sync(&client, number).await.expect_err("fsync");
     sync(&client, number).await.expect("the failure has been reported");
-    client.flush(RequestId::random(), &handle).await.expect("close");
+    client.writeback.flush(RequestId::random(), &handle).await.expect("close");
 }
 
 /// Returns the sizes that the kernel is told of while concurrent writes of two bytes bypass the pages of eight bytes.
@@ -269,16 +269,16 @@ async fn every_close_reports_a_rejected_writeback_until_an_fsync_has() {
 async fn raised_sizes(has_reader: bool, delay: Duration, writes: &[(u64, bool)]) -> Vec<u64> {
     let (_cluster, filesystem) = one_mount().await;
     let (inode, handle) = create_written(&filesystem, "file", b"buffered").await;
-    let reader = filesystem.open(caller(), inode, read_only()).await.expect("open");
+    let reader = filesystem.handles.open(caller(), inode, read_only()).await.expect("open");
     if !has_reader {
-        filesystem.release(reader);
+        filesystem.handles.release(reader);
     }
     let kernel = SlowKernel::of(&filesystem, delay);
     let write = async |&(offset, direct): &(u64, bool)| {
         let write = KernelWrite { offset, past_pages: true, stores_mapping: false, ..mapped_write(inode, handle) };
         let write = KernelWrite { direct, synchronous: direct, ..write };
-        if filesystem.try_write_for_kernel(caller(), &write, b"..").is_none() {
-            filesystem.write_for_kernel(caller(), write, Bytes::from("..")).await.expect("write");
+        if filesystem.kernel_writes.try_write(caller(), &write, b"..").is_none() {
+            filesystem.kernel_writes.write(caller(), write, Bytes::from("..")).await.expect("write");
         }
     };
     assert!(milliseconds_of(async { drop(join_all(writes.iter().map(write)).await) }).await < 2100);

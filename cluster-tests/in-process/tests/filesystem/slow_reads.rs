@@ -15,7 +15,7 @@ async fn read_during_an_overwrite(delay: Duration) -> Vec<u8> {
     let (cluster, writer, reader) = two_mounts().await;
     let (inode, written) = create_synced(&writer, "file", &OLD).await;
     let stalled = cluster.block_reads.lock().await;
-    let handle = reader.open(caller(), inode, read_only()).await.expect("open");
+    let handle = reader.handles.open(caller(), inode, read_only()).await.expect("open");
     let end = Instant::now() + delay;
     let overwrite = async {
         sleep(Duration::from_millis(200)).await;

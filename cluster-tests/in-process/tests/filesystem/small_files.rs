@@ -38,7 +38,7 @@ impl Listed {
             let name = format!("{:04}", number * 7 % count);
             let (_, handle) = create_in(&writer, directory, &name, 0o644).await;
             write(&writer, handle, 0, &contents(&name, size)).await;
-            writer.release(handle);
+            writer.handles.release(handle);
         }
         sleep(Duration::from_secs(5)).await;
         let reader = mount(&cluster).await.filesystem;
@@ -47,13 +47,13 @@ impl Listed {
 
     /// Reads a file as the FUSE adapter does. Also returns whether the read had to wait.
     async fn read(&self, inode: InodeId) -> (Vec<u8>, bool) {
-        let number = self.reader.open(caller(), inode, read_only()).await.expect("open");
-        let (handle, length) = (self.reader.handle(number).expect("a handle"), self.size as u32);
+        let number = self.reader.handles.open(caller(), inode, read_only()).await.expect("open");
+        let (handle, length) = (self.reader.handles.handle(number).expect("a handle"), self.size as u32);
         let result = match self.reader.try_read_of(number, 0, length) {
             Some(data) => (data.to_vec(), false),
-            None => (self.reader.read(RequestId::random(), &handle, 0, length).await.expect("read"), true),
+            None => (self.reader.reader.read(RequestId::random(), &handle, 0, length).await.expect("read"), true),
         };
-        self.reader.release(number);
+        self.reader.handles.release(number);
         sleep(Duration::from_millis(5)).await;
         result
     }
@@ -112,7 +112,7 @@ async fn a_prefetched_file_that_changes_is_read_new_and_a_writer_is_not_disturbe
     for size in [INLINE, BLOCK] {
         let listed = Listed::new(20, size).await;
         let rewrite = async |inode| {
-            let handle = listed.writer.open(caller(), inode, read_write()).await.expect("open");
+            let handle = listed.writer.handles.open(caller(), inode, read_write()).await.expect("open");
             write(&listed.writer, handle, 0, &contents("new", size)).await;
         };
         let (before, after) = (listed.files[5].0, listed.files[6].0);
@@ -157,19 +157,19 @@ async fn an_application_that_reads_headers_or_ends_fetches_no_long_files() {
         // Every fourth file is long, and the others are inline.
         let listed = Listed::new(40, INLINE).await;
         for (inode, name) in listed.files.iter().step_by(4) {
-            let handle = listed.writer.open(caller(), *inode, read_write()).await.expect("open");
+            let handle = listed.writer.handles.open(caller(), *inode, read_write()).await.expect("open");
             write(&listed.writer, handle, 0, &contents(name, LONG as usize)).await;
-            listed.writer.release(handle);
+            listed.writer.handles.release(handle);
         }
         sleep(Duration::from_secs(10)).await;
         for (number, (inode, _)) in listed.files.iter().enumerate() {
             if number == 16 {
                 listed.cluster.got_bytes.store(0, Ordering::SeqCst);
             }
-            let handle = listed.reader.open(caller(), *inode, read_only()).await.expect("open");
+            let handle = listed.reader.handles.open(caller(), *inode, read_only()).await.expect("open");
             let (handle, at) =
-                (listed.reader.handle(handle).expect("a handle"), if number % 4 == 0 { offset } else { 0 });
-            listed.reader.read(RequestId::random(), &handle, at, length as u32).await.expect("read");
+                (listed.reader.handles.handle(handle).expect("a handle"), if number % 4 == 0 { offset } else { 0 });
+            listed.reader.reader.read(RequestId::random(), &handle, at, length as u32).await.expect("read");
             sleep(Duration::from_millis(5)).await;
         }
         // An application that reads whole files has had most of the remaining ones prefetched.

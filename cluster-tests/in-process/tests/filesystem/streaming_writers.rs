@@ -39,7 +39,7 @@ impl SharedFile {
         let mut writers = vec![(first, handle)];
         for _ in 1..clients {
             let other = mount(&cluster).await.filesystem;
-            let handle = other.open(caller(), inode, read_write()).await.expect("open");
+            let handle = other.handles.open(caller(), inode, read_write()).await.expect("open");
             writers.push((other, handle));
         }
         cluster.jitter_ms.store(2, Ordering::SeqCst);
@@ -113,7 +113,7 @@ async fn a_reader_does_not_wait_for_a_turn_to_end() {
         for _ in 0..8 {
             sleep(Duration::from_millis(400)).await;
             let begun = Instant::now();
-            reader.attributes(RequestId::random(), file.inode).await.expect("stat");
+            reader.reader.attributes(RequestId::random(), file.inode).await.expect("stat");
             assert!(begun.elapsed() < Duration::from_millis(100), "stat took {:?}", begun.elapsed());
         }
     };

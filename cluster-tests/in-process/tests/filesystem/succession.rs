@@ -29,7 +29,7 @@ fn is_stale<T>(result: &Result<T, ClientError>) -> bool {
 }
 
 async fn open(filesystem: &Arc<Filesystem>, inode: InodeId) -> u64 {
-    filesystem.open(caller(), inode, read_only()).await.expect("open")
+    filesystem.handles.open(caller(), inode, read_only()).await.expect("open")
 }
 
 #[tokio::test(start_paused = true)]
@@ -41,13 +41,13 @@ async fn what_programs_have_open_goes_on() {
     write(before, synced, 0, b"0123456789").await;
     sync(before, synced).await.expect("fsync");
     let reader = open(before, inode).await;
-    let appending = before.open(caller(), inode, append()).await.expect("open");
+    let appending = before.handles.open(caller(), inode, append()).await.expect("open");
     let (gone, orphan) = create(before, "gone").await;
     write(before, orphan, 0, b"removed while it is open").await;
     sync(before, orphan).await.expect("fsync");
-    before.unlink(caller(), InodeId::ROOT, name("gone")).await.expect("unlink");
+    before.names.unlink(caller(), InodeId::ROOT, name("gone")).await.expect("unlink");
     let (_, dirty) = create(before, "dirty").await;
-    let listing = before.open_directory(InodeId::ROOT);
+    let listing = before.directories.open_directory(InodeId::ROOT);
     let closed = open(before, inode).await;
     let commits = cluster.commits.lock().await;
     write(before, dirty, 0, b"lost").await;
@@ -70,9 +70,9 @@ async fn what_programs_have_open_goes_on() {
     write(&now, appending, 0, b"cd").await;
     sync(&now, synced).await.expect("nothing of it was lost");
     assert_eq!(read(&now, reader).await, b"0123456789abcd");
-    assert_eq!(other.attributes(RequestId::random(), inode).await.expect("stat").size, 14);
-    assert!(is_stale(&now.handle(orphan)), "file {gone} went with the session");
-    assert!(is_stale(&now.handle(closed)), "it was closed meanwhile");
+    assert_eq!(other.reader.attributes(RequestId::random(), inode).await.expect("stat").size, 14);
+    assert!(is_stale(&now.handles.handle(orphan)), "file {gone} went with the session");
+    assert!(is_stale(&now.handles.handle(closed)), "it was closed meanwhile");
     assert!(matches!(sync(&now, dirty).await, Err(ClientError::SessionFenced { .. })), "it is said once");
     sync(&now, dirty).await.expect("and only once");
     let mut names = 0;
@@ -80,7 +80,7 @@ async fn what_programs_have_open_goes_on() {
         names += 1;
         true
     };
-    now.list(caller(), listing, 0, false, count).await.expect("readdir");
+    now.directories.list(caller(), listing, 0, false, count).await.expect("readdir");
     assert_eq!(names, 4, "., .., synced and dirty");
     assert_ne!(open(&now, inode).await, closed, "no number is given out twice");
 }
@@ -96,7 +96,7 @@ async fn a_file_whose_lock_was_lost_does_not_go_on() {
     end_session(&cluster, &lost).await;
     let successor = mount(&cluster).await.filesystem;
     successor.inherit(&lost.filesystem).await.expect("a new session");
-    assert!(is_stale(&successor.handle(handle)), "another mount may have had the lock");
+    assert!(is_stale(&successor.handles.handle(handle)), "another mount may have had the lock");
     let (_, again) = create(&successor, "locked").await;
     successor.lock(RequestId::random(), again, lock).await.expect("it is free");
 }
@@ -120,14 +120,14 @@ async fn pages_of_a_mapping_from_before_are_not_stored() {
         direct: false,
         synchronous: false,
     };
-    let stored = successor.write_for_kernel(caller(), write, Bytes::from_static(b"past")).await;
+    let stored = successor.kernel_writes.write(caller(), write, Bytes::from_static(b"past")).await;
     assert_eq!(stored, Ok(4), "no application waits for the reply");
     assert!(matches!(sync(&successor, handle).await, Err(ClientError::SessionFenced { .. })), "fsync reports it");
     assert_eq!(read(&successor, handle).await, b"");
     let through_pages = KernelWrite { stores_mapping: false, ..write };
-    successor.write_for_kernel(caller(), through_pages, Bytes::from_static(b"now!")).await.expect("write");
+    successor.kernel_writes.write(caller(), through_pages, Bytes::from_static(b"now!")).await.expect("write");
     successor.drop_leftovers(leftovers).await;
-    successor.write_for_kernel(caller(), write, Bytes::from_static(b"new!")).await.expect("pages of today");
+    successor.kernel_writes.write(caller(), write, Bytes::from_static(b"new!")).await.expect("pages of today");
 }
 
 /// A machine that slept finds out with its first call, which must not fail for that.
@@ -140,7 +140,7 @@ async fn calls_wait_for_the_new_session() {
     let calling = serving.clone();
     let call = cairn_runtime::task::spawn(async move {
         let core = calling.ready().await.expect("a session");
-        core.make_node(caller(), InodeId::ROOT, name("made"), NewNode::Directory, 0o755).await
+        core.names.make_node(caller(), InodeId::ROOT, name("made"), NewNode::Directory, 0o755).await
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!call.is_finished());

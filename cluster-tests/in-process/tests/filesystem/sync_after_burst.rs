@@ -58,7 +58,7 @@ impl Client {
     /// Creates empty files without opening them, which takes one operation each.
     async fn make(&self, numbers: std::ops::Range<usize>) {
         for text in numbers.map(|number| name(&number.to_string())) {
-            self.filesystem.make_node(caller(), self.directory, text, NewNode::File, 0o644).await.expect("mknod");
+            self.filesystem.names.make_node(caller(), self.directory, text, NewNode::File, 0o644).await.expect("mknod");
         }
     }
 
@@ -75,7 +75,11 @@ async fn background_flushes_fill_at_most_one_batch() {
         let held_back = client.cluster.batches.lock().await;
         let files = client.create("file", count, &vec![7; bytes]).await;
         tokio::time::sleep(ALL_DUE).await;
-        assert_eq!(client.filesystem.unsent_operations(), count as u64 + admitted, "{count} files of {bytes} bytes");
+        assert_eq!(
+            client.filesystem.delegations.unsent_operations(),
+            count as u64 + admitted,
+            "{count} files of {bytes} bytes"
+        );
         drop(held_back);
         until("every file is flushed", || client.stored(&files) == count).await;
     }
@@ -139,7 +143,7 @@ async fn young_names_are_sent_once_there_are_enough_of_them() {
     for (numbers, unsent) in [(0..due - 1, due - 1), (due - 1..due, 0)] {
         client.make(numbers).await;
         tokio::time::sleep(ALL_DUE).await;
-        assert_eq!(client.filesystem.unsent_operations(), unsent as u64);
+        assert_eq!(client.filesystem.delegations.unsent_operations(), unsent as u64);
     }
 }
 
@@ -150,7 +154,7 @@ async fn an_fsync_at_any_time_of_a_burst_finds_few_unsent_names() {
         client.make(first..first + 4).await;
         tokio::time::sleep(Duration::from_millis(1)).await;
         // The client checks its log every 20 ms, during which 80 more names arrive.
-        let unsent = client.filesystem.unsent_operations();
+        let unsent = client.filesystem.delegations.unsent_operations();
         assert!(unsent <= 400, "{unsent} of {first} names are unsent");
     }
 }
@@ -162,7 +166,7 @@ async fn the_background_commits_of_closed_files_share_batches() {
         let client = Client::with(MountSettings { uploads_at_once: 1, write_release_delay, ..impatient(true) }).await;
         client.cluster.put_ms.store(4, Ordering::SeqCst);
         let (files, before) = (client.create("file", 64, &[7; 8192]).await, client.cluster.raft_entries());
-        files.iter().filter(|_| closes).for_each(|(_, handle)| client.filesystem.release(*handle));
+        files.iter().filter(|_| closes).for_each(|(_, handle)| client.filesystem.handles.release(*handle));
         until("every file is flushed", || client.stored(&files) == files.len()).await;
         let used = client.cluster.raft_entries() - before;
         assert!(entries.contains(&used), "{used} entries");

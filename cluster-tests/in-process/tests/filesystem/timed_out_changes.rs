@@ -28,12 +28,12 @@ pub(super) async fn time_out<T: Send + 'static>(call: impl Future<Output = Resul
 
 async fn unlink_too_slow(filesystem: &Arc<Filesystem>, parent: InodeId, text: &'static str) {
     let filesystem = filesystem.clone();
-    time_out(async move { filesystem.unlink(caller(), parent, name(text)).await }).await;
+    time_out(async move { filesystem.names.unlink(caller(), parent, name(text)).await }).await;
 }
 
 async fn truncate_too_slow(filesystem: &Arc<Filesystem>, file: InodeId) {
     let (filesystem, changes) = (filesystem.clone(), AttributeChanges { size: Some(0), ..AttributeChanges::default() });
-    time_out(async move { filesystem.set_attributes(caller(), file, changes).await }).await;
+    time_out(async move { filesystem.updates.set_attributes(caller(), file, changes).await }).await;
 }
 
 /// Returns a mount that sends each change to the leader, and has stored `/old` and `/new`.
@@ -50,7 +50,7 @@ async fn a_late_removal_spares_the_file_that_took_the_name_afterwards() {
     let (cluster, filesystem, new) = two_files().await;
     let late = cluster.removals_to_come.lock().await;
     unlink_too_slow(&filesystem, ROOT, "old").await;
-    let rename = filesystem.rename(caller(), (ROOT, name("new")), (ROOT, name("old")), RenameMode::Replace);
+    let rename = filesystem.names.rename(caller(), (ROOT, name("new")), (ROOT, name("old")), RenameMode::Replace);
     let (renamed, ()) = tokio::join!(rename, async {
         sleep(MOMENT).await;
         drop(late);
@@ -78,7 +78,8 @@ async fn a_call_that_waits_too_long_for_a_late_change_fails_and_changes_nothing(
     let (cluster, filesystem, new) = two_files().await;
     let late = cluster.removals_to_come.lock().await;
     unlink_too_slow(&filesystem, ROOT, "old").await;
-    let renamed = filesystem.rename(caller(), (ROOT, name("new")), (ROOT, name("other")), RenameMode::Replace).await;
+    let renamed =
+        filesystem.names.rename(caller(), (ROOT, name("new")), (ROOT, name("other")), RenameMode::Replace).await;
     assert!(matches!(renamed, Err(ClientError::TimedOut { .. })), "{renamed:?}");
     drop(late);
     sleep(LONG).await;
@@ -128,7 +129,7 @@ async fn a_removal_that_times_out_while_it_acquires_leases_is_not_performed() {
 async fn a_change_that_times_out_while_it_waits_for_another_client_is_not_sent_again() {
     let (cluster, filesystem, new) = two_files().await;
     let holder = mount(&cluster).await;
-    holder.filesystem.open(caller(), new, read_write()).await.unwrap();
+    holder.filesystem.handles.open(caller(), new, read_write()).await.unwrap();
     assert_eq!(cluster.exclusive_holder(new), Some(holder.session));
     cluster.cut_off(holder.session, true);
     unlink_too_slow(&filesystem, ROOT, "new").await;
@@ -139,7 +140,7 @@ async fn a_change_that_times_out_while_it_waits_for_another_client_is_not_sent_a
 #[tokio::test(start_paused = true)]
 async fn an_append_follows_a_late_truncation() {
     let (cluster, filesystem, new) = two_files().await;
-    let handle = filesystem.open(caller(), new, append()).await.unwrap();
+    let handle = filesystem.handles.open(caller(), new, append()).await.unwrap();
     write(&filesystem, handle, 0, b"er").await;
     sync(&filesystem, handle).await.unwrap();
     cluster.latency_ms.store(2 * MOMENT.as_millis() as u32, Ordering::SeqCst);

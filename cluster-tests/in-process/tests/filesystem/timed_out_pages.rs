@@ -27,10 +27,12 @@ async fn hold(
 ) -> impl FnOnce(&Arc<Filesystem>) + use<> {
     let (client, (go, next)) = (client.clone(), oneshot::channel::<Arc<Filesystem>>());
     time_out(async move {
-        let (mut held, write) = (client.hold_pages(inode), mapped_write(inode, handle));
+        let (mut held, write) = (client.kernel_writes.hold_pages(inode), mapped_write(inode, handle));
         let next = next.await.expect("a file system");
         loop {
-            if let Some(result) = next.write_held_pages(&mut held, caller(), write, Bytes::from(page)).await {
+            if let Some(result) =
+                next.kernel_writes.write_held_pages(&mut held, caller(), write, Bytes::from(page)).await
+            {
                 return result;
             }
         }
@@ -95,11 +97,11 @@ async fn later_requests_for_the_file_wait() {
     assert!(client.try_read_of(handle, 0, 8).is_some());
     let go = mapped.hold("A......!").await;
     assert!(client.try_read_of(handle, 0, 8).is_none());
-    assert!(client.try_write_for_kernel(caller(), &mapped_write(inode, handle), b"B......!").is_none());
+    assert!(client.kernel_writes.try_write(caller(), &mapped_write(inode, handle), b"B......!").is_none());
     for need in [Need::Handle(handle), Need::Change(inode), Need::Data(inode, None), Need::Emptying(inode, None)] {
-        assert!(timeout(SECOND, client.admit(&Access { user: None, need })).await.is_err());
+        assert!(timeout(SECOND, client.gate.admit(&Access { user: None, need })).await.is_err());
     }
-    client.admit(&Access { user: None, need: Need::Change(InodeId::ROOT) }).await.expect("another inode");
+    client.gate.admit(&Access { user: None, need: Need::Change(InodeId::ROOT) }).await.expect("another inode");
     let (written, ()) = tokio::join!(try_write(client, handle, 0, b"W"), async {
         sleep(SECOND).await;
         go(client);
@@ -113,8 +115,8 @@ async fn a_page_is_saved_and_reported_after_its_third_timeout() {
         let scene = Scene::lazy().await;
         let (core, cluster) = (scene.client.core(), &scene.client.cluster);
         let (inode, theirs) = scene.put(&scene.other, "mapped", &[b'.'; 100_000]).await;
-        let handle = core.open(caller(), inode, read_write()).await.expect("open");
-        core.read_pages(REQUEST, &core.handle(handle).expect("open"), 0, 4096).await.expect("read");
+        let handle = core.handles.open(caller(), inode, read_write()).await.expect("open");
+        core.reader.read_pages(REQUEST, &core.handles.handle(handle).expect("open"), 0, 4096).await.expect("read");
         let go = hold(&core, (inode, handle), "the mapped page").await;
         // The page is then outdated, so each attempt must read this new block.
         try_write(&scene.other, theirs, 0, &[b'.'; 100_001]).await.expect("write");
@@ -137,12 +139,12 @@ async fn a_page_is_saved_if_its_session_or_its_lock_is_gone() {
         let core = scene.client.core();
         let (inode, handle) = scene.put(&core, "mapped", b"old").await;
         core.lock(REQUEST, handle, lock(inode, 1, 0)).await.expect("lock");
-        core.sync_directory(caller()).await.expect("fsync");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
         let go = hold(&core, (inode, handle), "the mapped page").await;
         scene.client.leave(absence).await;
         if absence == Absence::Pause {
             sleep(30 * SECOND).await;
-            let theirs = scene.other.open(caller(), inode, read_write()).await.expect("open");
+            let theirs = scene.other.handles.open(caller(), inode, read_write()).await.expect("open");
             while scene.other.lock(REQUEST, theirs, lock(inode, 2, 0)).await.is_err() {
                 sleep(SECOND).await;
             }
@@ -162,11 +164,13 @@ async fn an_unlock_a_copy_and_a_create_that_truncates_wait() {
     let (locked, (_, copy)) = (lock(inode, 1, 0), create(client, "copy").await);
     client.lock(REQUEST, handle, locked).await.expect("lock");
     let _go = mapped.hold("A.......").await;
-    assert!(timeout(SECOND, client.unlock(REQUEST, inode, locked.owner, locked.range)).await.is_err());
-    let [from, to] = [handle, copy].map(|number| client.handle(number).expect("open"));
-    assert!(timeout(SECOND, client.copy_range(caller(), (&from, 0), (&to, 0), 8)).await.is_err());
+    assert!(timeout(SECOND, client.locks.unlock(REQUEST, inode, locked.owner, locked.range)).await.is_err());
+    let [from, to] = [handle, copy].map(|number| client.handles.handle(number).expect("open"));
+    assert!(timeout(SECOND, client.updates.copy_range(caller(), (&from, 0), (&to, 0), 8)).await.is_err());
     let options = OpenOptions { truncate: true, ..read_write() };
-    assert!(timeout(SECOND, client.create(caller(), InodeId::ROOT, name("file"), 0o644, options)).await.is_err());
+    assert!(
+        timeout(SECOND, client.handles.create(caller(), InodeId::ROOT, name("file"), 0o644, options)).await.is_err()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,7 +182,7 @@ async fn an_earlier_direct_write_leaves_the_origin_of_a_late_page() {
         KernelWrite { offset: 7, past_pages: true, stores_mapping: false, ..mapped_write(mapped.inode, mapped.handle) };
     let slow = mapped.kernel.locked_page.lock().await;
     let (client, page) = (mapped.client.clone(), Bytes::from("D"));
-    let writing = tokio::spawn(async move { client.write_for_kernel(caller(), direct, page).await });
+    let writing = tokio::spawn(async move { client.kernel_writes.write(caller(), direct, page).await });
     sleep(SECOND / 10).await;
     let go = mapped.hold("A......").await;
     drop(slow);

@@ -42,19 +42,20 @@ impl SharedFile {
         let cluster = MemoryCluster::start().await;
         let creator = mount(&cluster).await.filesystem;
         let (inode, handle) = create(&creator, "shared").await;
-        creator.release(handle);
+        creator.handles.release(handle);
         let mut file = Self { cluster, inode, clients: Vec::new() };
         for _ in 0..clients {
             let client = mount_as(&file.cluster, MountSettings { call_timeout: 20 * RUN, ..impatient(true) }).await;
             let options = if appends { append() } else { read_write() };
-            let handle = client.filesystem.open(caller(), inode, options).await.expect("open");
+            let handle = client.filesystem.handles.open(caller(), inode, options).await.expect("open");
             file.clients.push((client, handle));
         }
         // A client grants locks only once it knows that the servers support that, and its first lock finds out.
         for client in 0..clients {
             file.lock(client, file.request(0, LockRange::WHOLE)).await;
             file.unlock(client, file.request(0, LockRange::WHOLE)).await;
-            until("the client may grant locks", || file.client(client).0.performs_mutations_locally()).await;
+            until("the client may grant locks", || file.client(client).0.delegations.performs_mutations_locally())
+                .await;
         }
         sleep(Duration::from_secs(2)).await;
         file.cluster.jitter_ms.store(1, Ordering::SeqCst);
@@ -75,7 +76,12 @@ impl SharedFile {
     }
 
     async fn unlock(&self, client: usize, lock: LockRequest) {
-        self.client(client).0.unlock(RequestId::random(), self.inode, lock.owner, lock.range).await.expect("unlock");
+        self.client(client)
+            .0
+            .locks
+            .unlock(RequestId::random(), self.inode, lock.owner, lock.range)
+            .await
+            .expect("unlock");
     }
 
     async fn write(&self, client: usize, offset: u64, data: &[u8]) {
@@ -176,7 +182,7 @@ async fn a_locked_counter_returns_to_turns_after_readers_and_a_new_leader() {
     let disturb = async {
         let end = Instant::now() + RUN / 10;
         while Instant::now() < end {
-            reader.attributes(RequestId::random(), file.inode).await.expect("stat");
+            reader.reader.attributes(RequestId::random(), file.inode).await.expect("stat");
             sleep(MILLISECOND).await;
         }
         sleep(RUN / 2).await;
@@ -300,14 +306,14 @@ async fn a_signal_ends_the_wait_for_a_silent_holder_and_leaves_no_lock() {
         let ((waiter, handle), begun) = (file.client(1), Instant::now());
         let (wanted, signal) = (LockRequest { write, ..lock }, sleep(100 * MILLISECOND));
         assert_eq!(waiter.lock_waiting(RequestId::random(), handle, wanted, signal).await, Ok(Locked::Interrupted));
-        waiter.close_locks(RequestId::random(), file.inode, 0).await;
+        waiter.locks.close_locks(RequestId::random(), file.inode, 0).await;
         assert!((1000..1100).contains(&begun.elapsed().as_millis()), "the wait took {:?}", begun.elapsed());
 
         if is_unlocked_meanwhile {
             tokio::time::timeout(RUN, file.unlock(0, lock)).await.expect("a local lock is released locally");
         }
         file.cluster.cut_off(holder, false);
-        until("the attempt ends", || !waiter.concerns_locks(file.inode)).await;
+        until("the attempt ends", || !waiter.locks.concerns_locks(file.inode)).await;
         file.unlock(0, lock).await;
         let begun = Instant::now();
         file.lock(2, lock).await;

@@ -104,9 +104,9 @@ async fn apply(
             let found = look_up(filesystem, InodeId::ROOT, &name_of(file)).await;
             assert_eq!(found.is_some(), model.contains_key(&file), "{at}");
             if let Some(inode) = found {
-                let handle = filesystem.open(caller(), inode, read_only()).await.expect("open");
+                let handle = filesystem.handles.open(caller(), inode, read_only()).await.expect("open");
                 let bytes = read(filesystem, handle).await;
-                filesystem.release(handle);
+                filesystem.handles.release(handle);
                 assert!(bytes == model[&file].bytes, "{at}: the bytes differ");
             }
         }
@@ -114,7 +114,7 @@ async fn apply(
             let found = look_up(filesystem, InodeId::ROOT, &name_of(file)).await;
             assert_eq!(found.is_some(), model.contains_key(&file), "{at}");
             if let Some(inode) = found {
-                let attributes = filesystem.attributes(RequestId::random(), inode).await.expect("stat");
+                let attributes = filesystem.reader.attributes(RequestId::random(), inode).await.expect("stat");
                 let expected = &model[&file];
                 assert_eq!((attributes.size as usize, attributes.mode), (expected.bytes.len(), expected.mode), "{at}");
             }
@@ -132,12 +132,12 @@ async fn apply(
             }
         }
         Step::Unlink { file } => {
-            let result = filesystem.unlink(caller(), InodeId::ROOT, name(&name_of(file))).await;
+            let result = filesystem.names.unlink(caller(), InodeId::ROOT, name(&name_of(file))).await;
             assert_eq!(result.is_ok(), model.remove(&file).is_some(), "{at}: {result:?}");
         }
         Step::Rename { from, to } if from != to => {
             let (old, new) = ((InodeId::ROOT, name(&name_of(from))), (InodeId::ROOT, name(&name_of(to))));
-            let result = filesystem.rename(caller(), old, new, RenameMode::Replace).await;
+            let result = filesystem.names.rename(caller(), old, new, RenameMode::Replace).await;
             let moved = model.remove(&from);
             assert_eq!(result.is_ok(), moved.is_some(), "{at}: {result:?}");
             if let Some(moved) = moved {
@@ -163,19 +163,19 @@ async fn open_or_create(
 ) -> u64 {
     let options = if append_only { append() } else { read_write() };
     match look_up(filesystem, InodeId::ROOT, &name_of(file)).await {
-        Some(inode) => filesystem.open(caller(), inode, options).await.expect("open"),
+        Some(inode) => filesystem.handles.open(caller(), inode, options).await.expect("open"),
         None => {
             assert!(model.insert(file, Model { bytes: Vec::new(), mode: 0o644 }).is_none(), "{file} is there");
-            let made = filesystem.create(caller(), InodeId::ROOT, name(&name_of(file)), 0o644, options).await;
+            let made = filesystem.handles.create(caller(), InodeId::ROOT, name(&name_of(file)), 0o644, options).await;
             made.expect("create").1
         }
     }
 }
 
 async fn close(filesystem: &Arc<Filesystem>, handle: u64) {
-    let opened = filesystem.handle(handle).expect("open");
-    filesystem.flush(RequestId::random(), &opened).await.expect("close");
-    filesystem.release(handle);
+    let opened = filesystem.handles.handle(handle).expect("open");
+    filesystem.writeback.flush(RequestId::random(), &opened).await.expect("close");
+    filesystem.handles.release(handle);
 }
 
 /// A runtime whose threads, like the caller's, have the small limits of a seed.

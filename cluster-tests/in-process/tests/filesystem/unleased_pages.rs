@@ -24,7 +24,7 @@ fn ask(kernel: &Kernel, inode: InodeId, flags: u32) -> ((u64, u32), Duration) {
 async fn pages_without_a_lease_fall_with_the_answer_that_a_read_waits_for() {
     let (_cluster, a, b) = two_mounts().await;
     let (inode, handle) = create(&a, "file").await;
-    let other = b.open(caller(), inode, read_write()).await.unwrap();
+    let other = b.handles.open(caller(), inode, read_write()).await.unwrap();
     // From here on no lease of the first mount covers the file.
     write(&b, other, 0, b"bytes").await;
     let kernel = Kernel::mount(a);

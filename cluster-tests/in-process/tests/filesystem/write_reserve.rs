@@ -25,12 +25,12 @@ async fn a_refused_write_changes_nothing() {
     write(&filesystem, handle, 0, &contents).await;
     assert_eq!((filesystem.dirty_bytes(), cluster.contents(inode)), (0, contents.clone()), "committed when it returns");
     cluster.disks_are_full.store(true, Ordering::SeqCst);
-    let before = filesystem.attributes(RequestId::random(), inode).await.unwrap();
-    let appending = filesystem.open(caller(), inode, append()).await.unwrap();
+    let before = filesystem.reader.attributes(RequestId::random(), inode).await.unwrap();
+    let appending = filesystem.handles.open(caller(), inode, append()).await.unwrap();
     assert!(is_full(&try_write(&filesystem, handle, 5000, &[2; 10_000]).await));
     assert!(is_full(&try_write(&filesystem, handle, 100, &[2; 10]).await));
     assert!(is_full(&try_write(&filesystem, appending, 0, &[2; 10_000]).await));
-    assert_eq!(filesystem.attributes(RequestId::random(), inode).await.unwrap(), before);
+    assert_eq!(filesystem.reader.attributes(RequestId::random(), inode).await.unwrap(), before);
     assert_eq!(cluster.contents(inode), contents);
     assert_eq!(cluster.reserve_bytes.load(Ordering::SeqCst), 0);
     sync(&filesystem, handle).await.expect("nothing is pending and nothing was lost");

@@ -81,11 +81,11 @@ async fn patiently<T, F: Future<Output = Result<T, ClientError>>>(mut call: impl
 }
 
 async fn read(filesystem: &Arc<Filesystem>, handle: u64, offset: u64, length: u32) -> Vec<u8> {
-    let handle = filesystem.handle(handle).unwrap();
+    let handle = filesystem.handles.handle(handle).unwrap();
     patiently(|| async {
         // What the kernel does before a cached read.
-        filesystem.attributes(RequestId::random(), handle.file().inode).await?;
-        filesystem.read(RequestId::random(), &handle, offset, length).await
+        filesystem.reader.attributes(RequestId::random(), handle.file().inode).await?;
+        filesystem.reader.read(RequestId::random(), &handle, offset, length).await
     })
     .await
 }
@@ -102,12 +102,12 @@ async fn run(steps: Vec<Step>) {
             Step::Write { file, offset, length, seed } => {
                 let (_, handle, model) = &mut files[file];
                 let data: Vec<u8> = (0..length).map(|n| (n as u8).wrapping_mul(31) ^ seed ^ (n >> 12) as u8).collect();
-                let handle = filesystem.handle(*handle).unwrap();
+                let handle = filesystem.handles.handle(*handle).unwrap();
                 // As the kernel: at most 1 MiB a request.
                 for (piece, chunk) in data.chunks(1 << 20).enumerate() {
                     let at = offset + ((piece as u64) << 20);
                     let bytes = Bytes::copy_from_slice(chunk);
-                    let written = patiently(|| filesystem.write(caller(), &handle, at, bytes.clone())).await;
+                    let written = patiently(|| filesystem.writer.write(caller(), &handle, at, bytes.clone())).await;
                     assert_eq!(written as usize, chunk.len());
                 }
                 let end = offset as usize + length;
@@ -126,14 +126,14 @@ async fn run(steps: Vec<Step>) {
             Step::Truncate { file, size } => {
                 let (inode, _, model) = &mut files[file];
                 let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
-                let attributes = patiently(|| filesystem.set_attributes(caller(), *inode, changes)).await;
+                let attributes = patiently(|| filesystem.updates.set_attributes(caller(), *inode, changes)).await;
                 assert_eq!(attributes.size, size, "step {number}");
                 model.resize(size as usize, 0);
             }
             Step::Allocate { file, offset, length, mode } => {
                 let (_, handle, model) = &mut files[file];
-                let handle = filesystem.handle(*handle).unwrap();
-                patiently(|| filesystem.allocate(caller(), &handle, (offset, length), mode, false)).await;
+                let handle = filesystem.handles.handle(*handle).unwrap();
+                patiently(|| filesystem.updates.allocate(caller(), &handle, (offset, length), mode, false)).await;
                 let end = (offset + length) as usize;
                 if mode != AllocateMode::Punch && model.len() < end {
                     model.resize(end, 0);
@@ -144,12 +144,13 @@ async fn run(steps: Vec<Step>) {
                 }
             }
             Step::Copy { from, offset, file, to, length } => {
-                let handles = [from, file].map(|file| filesystem.handle(files[file].1).unwrap());
+                let handles = [from, file].map(|file| filesystem.handles.handle(files[file].1).unwrap());
                 if from == file && offset.abs_diff(to) < length {
                     continue;
                 }
-                let copied =
-                    patiently(|| filesystem.copy_range(caller(), (&handles[0], offset), (&handles[1], to), length));
+                let copied = patiently(|| {
+                    filesystem.updates.copy_range(caller(), (&handles[0], offset), (&handles[1], to), length)
+                });
                 let copied = copied.await as usize;
                 let source = &files[from].2;
                 let begin = (offset as usize).min(source.len());
@@ -166,21 +167,21 @@ async fn run(steps: Vec<Step>) {
             }
             Step::Sync { file } => {
                 let (inode, handle, model) = &files[file];
-                let handle = filesystem.handle(*handle).unwrap();
-                patiently(|| filesystem.sync(RequestId::random(), &handle)).await;
+                let handle = filesystem.handles.handle(*handle).unwrap();
+                patiently(|| filesystem.writeback.sync(RequestId::random(), &handle)).await;
                 assert!(cluster.contents(*inode) == *model, "step {number}: not all was committed");
             }
             Step::Reopen { file } => {
                 let (inode, handle, _) = &mut files[file];
-                let old = filesystem.handle(*handle).unwrap();
-                patiently(|| filesystem.flush(RequestId::random(), &old)).await;
+                let old = filesystem.handles.handle(*handle).unwrap();
+                patiently(|| filesystem.writeback.flush(RequestId::random(), &old)).await;
                 drop(old);
-                filesystem.release(*handle);
-                *handle = filesystem.open(caller(), *inode, read_write()).await.unwrap();
+                filesystem.handles.release(*handle);
+                *handle = filesystem.handles.open(caller(), *inode, read_write()).await.unwrap();
             }
             Step::Size { file } => {
                 let (inode, _, model) = &files[file];
-                let attributes = patiently(|| filesystem.attributes(RequestId::random(), *inode)).await;
+                let attributes = patiently(|| filesystem.reader.attributes(RequestId::random(), *inode)).await;
                 assert_eq!(attributes.size as usize, model.len(), "step {number}");
             }
             Step::FailPuts { times } => cluster.failing_puts.store(times, Ordering::SeqCst),
@@ -195,7 +196,7 @@ async fn run(steps: Vec<Step>) {
     let second = mount(&cluster).await.filesystem;
     for (inode, _, model) in &files {
         assert!(cluster.contents(*inode) == *model, "the cluster differs from the model at the end");
-        let handle = second.open(caller(), *inode, read_write()).await.unwrap();
+        let handle = second.handles.open(caller(), *inode, read_write()).await.unwrap();
         let found = read(&second, handle, 0, u32::MAX).await;
         assert!(found == *model, "a second mount differs from the model");
     }
@@ -238,7 +239,7 @@ async fn appends_of_two_mounts_never_overwrite_each_other() {
     let mut tasks = Vec::new();
     for (filesystem, byte) in [(first, b'a'), (second, b'b')] {
         tasks.push(cairn_runtime::task::spawn(async move {
-            let handle = filesystem.open(caller(), inode, append()).await.unwrap();
+            let handle = filesystem.handles.open(caller(), inode, append()).await.unwrap();
             for length in [1, 100, 5000, 3] {
                 write(&filesystem, handle, 0, &vec![byte; length]).await;
             }
@@ -257,8 +258,8 @@ async fn appends_of_two_mounts_never_overwrite_each_other() {
 async fn lost_data_is_reported_until_an_fsync_of_each_handle_has_returned_it() {
     let (cluster, filesystem) = one_mount().await;
     let (inode, first) = create(&filesystem, "full").await;
-    let second = filesystem.open(caller(), inode, read_write()).await.unwrap();
-    let third = filesystem.open(caller(), inode, read_write()).await.unwrap();
+    let second = filesystem.handles.open(caller(), inode, read_write()).await.unwrap();
+    let third = filesystem.handles.open(caller(), inode, read_write()).await.unwrap();
     cluster.refused_puts.store(1, Ordering::SeqCst);
     write(&filesystem, first, 0, &[1; 10_000]).await;
     // The flusher is refused in the background.
@@ -270,14 +271,14 @@ async fn lost_data_is_reported_until_an_fsync_of_each_handle_has_returned_it() {
     let lost = |result: Result<(), ClientError>| matches!(result, Err(ClientError::Refused { .. }));
     assert!(lost(sync(&filesystem, first).await), "the first handle reports it");
     assert!(sync(&filesystem, first).await.is_ok(), "once");
-    let handle = filesystem.handle(second).unwrap();
+    let handle = filesystem.handles.handle(second).unwrap();
     // A child process closes its copy of the descriptor when it starts a program, and ignores the result.
     for _ in 0..2 {
-        assert!(lost(filesystem.flush(RequestId::random(), &handle).await), "each close reports it");
+        assert!(lost(filesystem.writeback.flush(RequestId::random(), &handle).await), "each close reports it");
     }
     assert!(lost(sync(&filesystem, second).await), "a close does not hide it from fsync");
     assert!(sync(&filesystem, second).await.is_ok());
-    assert!(filesystem.flush(RequestId::random(), &handle).await.is_ok());
+    assert!(filesystem.writeback.flush(RequestId::random(), &handle).await.is_ok());
 
     let late = (cluster.commits.lock().await, cluster.batches.lock().await);
     // The third handle cannot write until it has reported the loss.
@@ -313,7 +314,7 @@ async fn a_truncation_that_was_given_up_does_not_begin() {
     let late = cluster.commits.lock().await;
     let truncating = filesystem.clone();
     let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
-    let truncate = async move { truncating.set_attributes(caller(), inode, changes).await };
+    let truncate = async move { truncating.updates.set_attributes(caller(), inode, changes).await };
     let given_up = run_detached(Duration::from_millis(50), "truncate", truncate, keep).await;
     assert!(matches!(given_up, Err(ClientError::TimedOut { .. })), "{given_up:?}");
     write(&filesystem, handle, 3, b" and new").await;
@@ -333,7 +334,7 @@ async fn a_time_that_a_program_sets_outlasts_older_bytes() {
     write(&filesystem, handle, 5, b" last").await;
     let set = Timestamp { seconds: 1, nanos: 2 };
     let changes = AttributeChanges { mtime: Some(TimeChange::At(set)), ..AttributeChanges::default() };
-    assert_eq!(filesystem.set_attributes(caller(), inode, changes).await.unwrap().mtime, set);
+    assert_eq!(filesystem.updates.set_attributes(caller(), inode, changes).await.unwrap().mtime, set);
     drop(late);
     until("the first flush", || cluster.attributes(inode).mtime == set).await;
     sync(&filesystem, handle).await.unwrap();
@@ -355,9 +356,9 @@ async fn a_chown_before_a_write_costs_a_request_only_if_it_changes_the_owner() {
         tokio::time::sleep(Duration::from_millis(5)).await;
         let (before, changes) =
             (cluster.requests(), AttributeChanges { uid: Some(uid), ..AttributeChanges::default() });
-        let changed = filesystem.set_attributes(caller(), inode, changes).await.unwrap();
+        let changed = filesystem.updates.set_attributes(caller(), inode, changes).await.unwrap();
         write(&filesystem, handle, 0, b"later").await;
-        let shown = filesystem.attributes(RequestId::random(), inode).await.unwrap();
+        let shown = filesystem.reader.attributes(RequestId::random(), inode).await.unwrap();
         // The cluster stores no ctime that is ahead of its own clock.
         tokio::time::sleep(Duration::from_millis(1)).await;
         sync(&filesystem, handle).await.unwrap();
@@ -426,16 +427,16 @@ async fn a_few_synced_bytes_are_one_commit_and_become_a_block_later() {
 async fn reopening_within_the_delay_is_free() {
     let (cluster, filesystem) = one_mount().await;
     let (inode, handle) = create(&filesystem, "reopened").await;
-    filesystem.release(handle);
+    filesystem.handles.release(handle);
     for _ in 0..5 {
-        let handle = filesystem.open(caller(), inode, read_write()).await.unwrap();
-        filesystem.release(handle);
+        let handle = filesystem.handles.open(caller(), inode, read_write()).await.unwrap();
+        filesystem.handles.release(handle);
     }
     assert_eq!(cluster.opens(), 0, "the registration of the create lasts");
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let handle = filesystem.open(caller(), inode, read_write()).await.unwrap();
+    let handle = filesystem.handles.open(caller(), inode, read_write()).await.unwrap();
     assert_eq!(cluster.opens(), 1, "it was released meanwhile");
-    filesystem.release(handle);
+    filesystem.handles.release(handle);
 }
 
 /// Else two copies of a file would have different blocks.

@@ -39,10 +39,11 @@ async fn a_forbidden_change_fails_in_its_call_and_costs_nothing_else() {
     let (guest, none) = (guest.filesystem, AttributeChanges::default());
     let shared = make_directory(&owner, team, "shared", 0o2777).await;
     let foreign = store_file(&owner, team, "foreign", 0o666, b"foreign").await;
-    let (made, handle) = guest.create(caller(), shared, name("new"), 0o600, read_write()).await.expect("create");
+    let (made, handle) =
+        guest.handles.create(caller(), shared, name("new"), 0o600, read_write()).await.expect("create");
     write(&guest, handle, 0, b"work").await;
     // Both files are held exclusively, so the client could keep these changes in memory.
-    guest.open(caller(), foreign, read_write()).await.expect("everybody may write");
+    guest.handles.open(caller(), foreign, read_write()).await.expect("everybody may write");
     let forbidden = [
         (made.inode, AttributeChanges { gid: Some(0), ..none }),
         (made.inode, AttributeChanges { uid: Some(0), ..none }),
@@ -51,11 +52,11 @@ async fn a_forbidden_change_fails_in_its_call_and_costs_nothing_else() {
         (foreign, AttributeChanges { mtime: Some(TimeChange::At(Timestamp::default())), ..none }),
     ];
     for (inode, changes) in forbidden {
-        assert!(is_refused(&guest.set_attributes(caller(), inode, changes).await), "{changes:?}");
+        assert!(is_refused(&guest.updates.set_attributes(caller(), inode, changes).await), "{changes:?}");
     }
     let set_mode = async |mode| {
         let changes = AttributeChanges { mode: Some(mode), ..none };
-        guest.set_attributes(caller(), made.inode, changes).await.expect("it owns the file").mode
+        guest.updates.set_attributes(caller(), made.inode, changes).await.expect("it owns the file").mode
     };
     assert_eq!(set_mode(0o644).await, 0o644);
     assert_eq!(cluster.attributes(made.inode).mode, 0o600, "an allowed change still waits in memory");
@@ -74,15 +75,15 @@ async fn what_cannot_be_read_cannot_be_opened() {
         store_file(&owner, ROOT, "private", 0o600, b"private").await,
         store_file(&owner, ROOT, "public", 0o644, b"public").await,
     );
-    assert!(is_refused(&guest.open(caller(), private, read_only()).await));
+    assert!(is_refused(&guest.handles.open(caller(), private, read_only()).await));
     let opens = cluster.opens();
-    let handle = guest.open(caller(), public, read_only()).await.expect("everybody may read");
+    let handle = guest.handles.open(caller(), public, read_only()).await.expect("everybody may read");
     assert_eq!((read(&guest, handle).await, cluster.opens()), (b"public".to_vec(), opens), "a lease is enough");
     for (text, mode, is_allowed) in [("closed", 0o711, false), ("open", 0o755, true)] {
         let inode = make_directory(&owner, ROOT, text, mode).await;
-        guest.attributes(RequestId::random(), inode).await.expect("stat");
-        assert_eq!(guest.may_list(inode), is_allowed);
-        assert_eq!(is_refused(&guest.check_listing(RequestId::random(), inode).await), !is_allowed);
+        guest.reader.attributes(RequestId::random(), inode).await.expect("stat");
+        assert_eq!(guest.cache.may_list(inode), is_allowed);
+        assert_eq!(is_refused(&guest.directories.check_listing(RequestId::random(), inode).await), !is_allowed);
     }
 }
 
@@ -92,24 +93,28 @@ async fn an_open_file_stays_open_when_it_is_moved_out_of_the_folder() {
     let guest = &lost.filesystem;
     let deep = make_directory(&owner, team, "deep", 0o755).await;
     let closed = store_file(&owner, deep, "closed", 0o644, b"closed").await;
-    guest.attributes(RequestId::random(), closed).await.expect("stat");
+    guest.reader.attributes(RequestId::random(), closed).await.expect("stat");
     let mut open = Vec::new();
     for (parent, text) in [(team, "direct"), (deep, "below")] {
         let inode = store_file(&owner, parent, text, 0o644, text.as_bytes()).await;
-        guest.lookup(caller(), if parent == team { ROOT } else { parent }, name(text)).await.expect("lookup");
-        open.push((inode, guest.open(caller(), inode, read_only()).await.expect("open"), text));
+        guest.lookups.lookup(caller(), if parent == team { ROOT } else { parent }, name(text)).await.expect("lookup");
+        open.push((inode, guest.handles.open(caller(), inode, read_only()).await.expect("open"), text));
     }
     for text in ["direct", "deep"] {
-        owner.rename(caller(), (team, name(text)), (ROOT, name(text)), RenameMode::Replace).await.expect("rename");
+        owner
+            .names
+            .rename(caller(), (team, name(text)), (ROOT, name(text)), RenameMode::Replace)
+            .await
+            .expect("rename");
     }
     cluster.change_leader().await;
     for (inode, handle, text) in &open {
-        let writer = owner.open(caller(), *inode, read_write()).await.expect("open");
+        let writer = owner.handles.open(caller(), *inode, read_write()).await.expect("open");
         write(&owner, writer, text.len() as u64, b"!").await;
         assert_eq!(read(guest, *handle).await, format!("{text}!").as_bytes());
-        assert!(is_refused(&guest.open(caller(), *inode, read_write()).await));
+        assert!(is_refused(&guest.handles.open(caller(), *inode, read_write()).await));
     }
-    assert!(is_refused(&guest.open(caller(), closed, read_only()).await), "it was only looked at");
+    assert!(is_refused(&guest.handles.open(caller(), closed, read_only()).await), "it was only looked at");
 
     // The next session cannot open them again, and must not wait for that.
     cluster.end(lost.session).await;
@@ -117,7 +122,7 @@ async fn an_open_file_stays_open_when_it_is_moved_out_of_the_folder() {
     let successor = mount_under(&cluster, "guest", impatient(true)).await.filesystem;
     let inherited = tokio::time::timeout(Duration::from_secs(60), successor.inherit(guest)).await;
     inherited.expect("it ends").expect("the session lasts");
-    assert_eq!(successor.open_handles(), 0);
+    assert_eq!(successor.handles.open_handles(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -126,13 +131,13 @@ async fn a_replaced_file_is_stale_so_that_linux_looks_its_name_up_again() {
     for is_open_elsewhere in [false, true] {
         let old = store_file(&owner, team, "current", 0o644, b"current").await;
         if is_open_elsewhere {
-            owner.open(caller(), old, read_write()).await.expect("open");
+            owner.handles.open(caller(), old, read_write()).await.expect("open");
         }
-        guest.filesystem.lookup(caller(), ROOT, name("current")).await.expect("lookup");
-        owner.unlink(caller(), team, name("current")).await.expect("unlink");
+        guest.filesystem.lookups.lookup(caller(), ROOT, name("current")).await.expect("lookup");
+        owner.names.unlink(caller(), team, name("current")).await.expect("unlink");
         until("only an open file stays", || cluster.find(old).is_some() == is_open_elsewhere).await;
         for options in [read_only(), read_write()] {
-            assert_eq!(guest.filesystem.open(caller(), old, options).await, Err(FsError::Stale.into()));
+            assert_eq!(guest.filesystem.handles.open(caller(), old, options).await, Err(FsError::Stale.into()));
         }
     }
 }
@@ -162,12 +167,13 @@ async fn a_mount_of_a_folder_logs_changes_of_what_it_has_just_created() {
     let guest = guest.filesystem;
     let top = own_directory(&guest, "top", 0o755).await;
     let inner = make_directory(&guest, top, "inner", 0o755).await;
-    let (made, handle) = guest.create(caller(), inner, name("file"), 0o644, read_write()).await.expect("create");
+    let (made, handle) =
+        guest.handles.create(caller(), inner, name("file"), 0o644, read_write()).await.expect("create");
     write(&guest, handle, 0, b"data").await;
-    guest.link(caller(), made.inode, inner, name("link")).await.expect("link");
-    guest.unlink(caller(), inner, name("file")).await.expect("unlink");
-    assert!(guest.unsent_operations() > 0);
-    guest.sync_directory(caller()).await.expect("fsync");
+    guest.names.link(caller(), made.inode, inner, name("link")).await.expect("link");
+    guest.names.unlink(caller(), inner, name("file")).await.expect("unlink");
+    assert!(guest.delegations.unsent_operations() > 0);
+    guest.writeback.sync_directory(caller()).await.expect("fsync");
     assert_eq!((cluster.contents(made.inode), cluster.attributes(made.inode).links), (b"data".to_vec(), 1));
 }
 

@@ -25,10 +25,14 @@ async fn a_grant_shows_only_the_past_of_its_directory() {
     let (of_all, of_other) = (cluster.create_snapshot("/", "all").await, cluster.create_snapshot("/other", "o").await);
     let of_team = cluster.create_snapshot("/team", "team").await;
     store_file(&owner, other, "moved", 0o644, b"public").await;
-    owner.rename(caller(), (other, name("moved")), (team, name("moved")), RenameMode::Replace).await.expect("rename");
+    owner
+        .names
+        .rename(caller(), (other, name("moved")), (team, name("moved")), RenameMode::Replace)
+        .await
+        .expect("rename");
     cluster.grant("guest", "/team", false, ALL_USERS).await;
     let guest = mount_under(&cluster, "guest", impatient(true)).await.filesystem;
-    guest.open(caller(), moved, read_write()).await.expect("the live file is in the granted directory");
+    guest.handles.open(caller(), moved, read_write()).await.expect("the live file is in the granted directory");
     let reader = guest.snapshots();
 
     let visible = reader.snapshots(REQUEST, ROOT, None).await.expect("list");
@@ -105,7 +109,7 @@ async fn a_comparison_shows_no_name_beyond_the_grant() {
     let (other, team) =
         (make_directory(&owner, ROOT, "other", 0o755).await, make_directory(&owner, ROOT, "team", 0o755).await);
     let shared = store_file(&owner, other, "outside", 0o644, b"old").await;
-    owner.link(caller(), shared, team, name("inside")).await.expect("link");
+    owner.names.link(caller(), shared, team, name("inside")).await.expect("link");
     let foreign = store_file(&owner, other, "foreign", 0o644, b"old").await;
     let older = cluster.create_snapshot("/", "older").await;
     store_file(&owner, other, "outside", 0o644, b"new").await;

@@ -28,7 +28,7 @@ fn waiter(
     let filesystem = mount.filesystem.clone();
     cairn_runtime::task::spawn(async move {
         let locked = filesystem.lock_waiting(RequestId::random(), 0, lock, interrupted).await.expect("lock");
-        filesystem.unlock(RequestId::random(), lock.inode, lock.owner, lock.range).await.expect("unlock");
+        filesystem.locks.unlock(RequestId::random(), lock.inode, lock.owner, lock.range).await.expect("unlock");
         locked
     })
 }
@@ -50,7 +50,7 @@ async fn assert_all_waiters_get_the_lock_at_once(is_first_interrupted: bool) {
     sleep(MOMENT).await;
     assert!(!waiters.iter().any(JoinHandle::is_finished), "the lock is still held");
     let begun = Instant::now();
-    holder.unlock(RequestId::random(), inode, held.owner, held.range).await.expect("unlock");
+    holder.locks.unlock(RequestId::random(), inode, held.owner, held.range).await.expect("unlock");
     for waiter in waiters {
         assert_eq!(waiter.await.expect("a waiter"), Locked::Granted);
     }

@@ -50,7 +50,8 @@ pub async fn create(filesystem: &Arc<Filesystem>, text: &str) -> (InodeId, u64) 
 /// Creates or opens a file. Returns its inode and its handle.
 #[boxed]
 pub async fn create_in(filesystem: &Arc<Filesystem>, parent: InodeId, text: &str, mode: u32) -> (InodeId, u64) {
-    let (made, handle) = filesystem.create(caller(), parent, name(text), mode, read_write()).await.expect("create");
+    let (made, handle) =
+        filesystem.handles.create(caller(), parent, name(text), mode, read_write()).await.expect("create");
     (made.inode, handle)
 }
 
@@ -76,28 +77,28 @@ pub async fn store_file(filesystem: &Arc<Filesystem>, parent: InodeId, text: &st
     let (inode, handle) = create_in(filesystem, parent, text, mode).await;
     write(filesystem, handle, 0, data).await;
     sync(filesystem, handle).await.expect("fsync");
-    filesystem.release(handle);
+    filesystem.handles.release(handle);
     inode
 }
 
 /// Creates a directory.
 #[boxed]
 pub async fn make_directory(filesystem: &Filesystem, parent: InodeId, text: &str, mode: u32) -> InodeId {
-    filesystem.make_node(caller(), parent, name(text), NewNode::Directory, mode).await.expect("mkdir").inode
+    filesystem.names.make_node(caller(), parent, name(text), NewNode::Directory, mode).await.expect("mkdir").inode
 }
 
 /// Creates a directory in the root, and waits until the mount performs mutations locally.
 #[boxed]
 pub async fn own_directory(filesystem: &Filesystem, text: &str, mode: u32) -> InodeId {
     let directory = make_directory(filesystem, InodeId::ROOT, text, mode).await;
-    until("inode numbers are reserved", || filesystem.performs_mutations_locally()).await;
+    until("inode numbers are reserved", || filesystem.delegations.performs_mutations_locally()).await;
     directory
 }
 
 /// Looks a name up. Returns `None` if it does not exist.
 #[boxed]
 pub async fn look_up(filesystem: &Filesystem, parent: InodeId, text: &str) -> Option<InodeId> {
-    match filesystem.lookup(caller(), parent, name(text)).await {
+    match filesystem.lookups.lookup(caller(), parent, name(text)).await {
         Ok(found) => Some(found.inode),
         Err(ClientError::Fs(FsError::NotFound)) => None,
         Err(error) => panic!("{error}"),
@@ -107,7 +108,7 @@ pub async fn look_up(filesystem: &Filesystem, parent: InodeId, text: &str) -> Op
 /// Lists a directory without `.` and `..`. `plus` asks for the attributes too, as READDIRPLUS does.
 #[boxed]
 pub async fn list_all(filesystem: &Filesystem, directory: InodeId, plus: bool) -> Vec<(InodeId, String)> {
-    let (handle, mut entries) = (filesystem.open_directory(directory), Vec::new());
+    let (handle, mut entries) = (filesystem.directories.open_directory(directory), Vec::new());
     let (mut offset, mut before) = (0, u64::MAX);
     while offset != before {
         before = offset;
@@ -116,9 +117,9 @@ pub async fn list_all(filesystem: &Filesystem, directory: InodeId, plus: bool) -
             offset = entry.cookie;
             true
         };
-        filesystem.list(caller(), handle, before, plus, take).await.expect("list");
+        filesystem.directories.list(caller(), handle, before, plus, take).await.expect("list");
     }
-    filesystem.release_directory(handle);
+    filesystem.directories.release_directory(handle);
     entries.split_off(2)
 }
 
@@ -126,21 +127,21 @@ pub async fn list_all(filesystem: &Filesystem, directory: InodeId, plus: bool) -
 #[boxed]
 pub async fn chmod(filesystem: &Filesystem, inode: InodeId, mode: u32) {
     let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-    filesystem.set_attributes(caller(), inode, changes).await.expect("chmod");
+    filesystem.updates.set_attributes(caller(), inode, changes).await.expect("chmod");
 }
 
 /// Changes the size of a file.
 #[boxed]
 pub async fn truncate(filesystem: &Filesystem, inode: InodeId, size: u64) {
     let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
-    filesystem.set_attributes(caller(), inode, changes).await.expect("truncate");
+    filesystem.updates.set_attributes(caller(), inode, changes).await.expect("truncate");
 }
 
 /// Writes through a handle, and returns the number of bytes written.
 #[boxed]
 pub async fn try_write(filesystem: &Filesystem, handle: u64, offset: u64, data: &[u8]) -> Result<u32, ClientError> {
-    let handle = filesystem.handle(handle).expect("the file is open");
-    filesystem.write(caller(), &handle, offset, Bytes::copy_from_slice(data)).await
+    let handle = filesystem.handles.handle(handle).expect("the file is open");
+    filesystem.writer.write(caller(), &handle, offset, Bytes::copy_from_slice(data)).await
 }
 
 /// Writes through a handle.
@@ -151,7 +152,7 @@ pub async fn write(filesystem: &Filesystem, handle: u64, offset: u64, data: &[u8
 /// All bytes of a small file.
 #[boxed]
 pub async fn read(filesystem: &Arc<Filesystem>, handle: u64) -> Vec<u8> {
-    filesystem.read(RequestId::random(), &filesystem.handle(handle).unwrap(), 0, 1 << 20).await.unwrap()
+    filesystem.reader.read(RequestId::random(), &filesystem.handles.handle(handle).unwrap(), 0, 1 << 20).await.unwrap()
 }
 
 /// fsync of a program that waits no longer than this. It is not done by then.
@@ -165,5 +166,5 @@ pub async fn sync_too_slow(filesystem: &Arc<Filesystem>, handle: u64, bound: Dur
 /// fsync.
 #[boxed]
 pub async fn sync(filesystem: &Arc<Filesystem>, handle: u64) -> Result<(), ClientError> {
-    filesystem.sync(RequestId::random(), &filesystem.handle(handle).unwrap()).await
+    filesystem.writeback.sync(RequestId::random(), &filesystem.handles.handle(handle).unwrap()).await
 }

@@ -21,7 +21,7 @@ async fn a_diff_takes_the_same_requests_in_a_larger_tree() {
         site.write(one, "2", 1, data(1, 5)).await;
         site.write(two, "new", 0, data(2, 5)).await;
         let [from, to] = ["one", "two"].map(|text| (source.inode(), name(text)));
-        site.user.rename(caller(), from, to, RenameMode::Exchange).await.expect("exchange");
+        site.user.names.rename(caller(), from, to, RenameMode::Exchange).await.expect("exchange");
         let new = site.snapshot(&source, "new").await;
         site.user.shut_down().await.expect("the user's client sends no further request");
         let before = site.cluster.requests();
@@ -44,7 +44,7 @@ async fn an_incremental_file_holds_only_the_changed_bytes() {
         site.write(source.inode(), "large", piece * 900_001, data(piece + 1, 10_000)).await;
     }
     let [from, to] = ["large", "moved"].map(|text| (source.inode(), name(text)));
-    site.user.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+    site.user.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
     let new = site.snapshot(&source, "new").await;
     let file = send_file(&source, &new, Some(&old)).await;
     assert!((100_000..102_000).contains(&file.len()), "{} bytes", file.len());
@@ -76,7 +76,7 @@ async fn frames_of_every_size_are_decoded() {
         let inode = site.write(source.inode(), text, 0, data(0, 1)).await;
         for number in 0..count {
             let (key, value) = (format!("user.{number}").into(), data(number, length));
-            site.user.set_xattr(caller(), inode, key, value, XattrMode::Any).await.expect("setxattr");
+            site.user.updates.set_xattr(caller(), inode, key, value, XattrMode::Any).await.expect("setxattr");
         }
     }
     let snapshot = site.snapshot(&source, "one").await;

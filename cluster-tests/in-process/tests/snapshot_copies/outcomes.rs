@@ -80,20 +80,20 @@ async fn a_hard_link_that_became_an_identical_file_is_a_change() {
     let (site, progress) = (Site::start().await, Progress::default());
     let (source, copy) = (site.directory("/source").await, site.directory("/copy").await);
     let file = site.write(source.inode(), "a", 0, data(1, 10)).await;
-    site.user.link(caller(), file, source.inode(), name("b")).await.expect("link");
+    site.user.names.link(caller(), file, source.inode(), name("b")).await.expect("link");
     let snapshot = site.snapshot(&source, "one").await;
     let expected = site.walk(&source, snapshot.id).await;
     send(&source, &snapshot, &copy, &site, &progress).await.expect("send");
     for replaced in [&["b"][..], &["a", "b"]] {
         let mut inodes = vec![(copy.inode(), &b"."[..])];
         for text in replaced {
-            site.user.unlink(caller(), copy.inode(), name(text)).await.expect("unlink");
+            site.user.names.unlink(caller(), copy.inode(), name(text)).await.expect("unlink");
             inodes.push((site.write(copy.inode(), text, 0, data(1, 10)).await, &b"a"[..]));
         }
         for (inode, path) in inodes {
             let mtime = Some(TimeChange::At(expected.0[path].attributes.mtime));
             let changes = AttributeChanges { mtime, ..AttributeChanges::default() };
-            site.user.set_attributes(caller(), inode, changes).await.expect("touch");
+            site.user.updates.set_attributes(caller(), inode, changes).await.expect("touch");
         }
         send(&source, &snapshot, &copy, &site, &progress).await.expect("send");
         site.walk_live(&copy).await.assert_same(&expected, "linked again");
@@ -139,7 +139,7 @@ async fn an_interrupted_rollback_is_completed_by_the_next_one() {
     let mut stranded = 0;
     for cut in 1.. {
         let [quiet, added] = ["quiet", "added"].map(|text| (top, name(text)));
-        site.user.rename(caller(), quiet, added, RenameMode::Exchange).await.expect("exchange");
+        site.user.names.rename(caller(), quiet, added, RenameMode::Exchange).await.expect("exchange");
         let mut polls = 0;
         let stops = || {
             polls += 1;

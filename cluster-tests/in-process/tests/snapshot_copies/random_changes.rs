@@ -47,7 +47,7 @@ impl RandomChanges {
 
     async fn make_one(&mut self, core: &Filesystem) -> Result<(), ClientError> {
         let ((parent, name), other) = (self.place(), self.place());
-        let Ok(found) = core.lookup(caller(), parent, name.clone()).await else {
+        let Ok(found) = core.lookups.lookup(caller(), parent, name.clone()).await else {
             // Most places are free, and there must be more changes than new files.
             return if self.rng.random_bool(0.3) { self.create(core, parent, name).await } else { Err(NOTHING) };
         };
@@ -55,21 +55,28 @@ impl RandomChanges {
         match self.rng.random_range(0..20) {
             0..4 => {
                 let mode = self.pick(&[RenameMode::Replace, RenameMode::Exchange]);
-                return core.rename(caller(), (parent, name), other, mode).await;
+                return core.names.rename(caller(), (parent, name), other, mode).await;
             }
-            4..6 => return core.link(caller(), inode, other.0, other.1).await.map(drop),
-            6..8 if found.kind == NodeKind::Directory => return core.remove_directory(caller(), parent, name).await,
-            6..8 => return core.unlink(caller(), parent, name).await,
+            4..6 => return core.names.link(caller(), inode, other.0, other.1).await.map(drop),
+            6..8 if found.kind == NodeKind::Directory => {
+                return core.names.remove_directory(caller(), parent, name).await;
+            }
+            6..8 => return core.names.unlink(caller(), parent, name).await,
             8 | 9 => {
                 let name = Bytes::from(self.pick(&["user.a", "trusted.b", "security.capability"]));
                 return match self.rng.random_bool(0.6) {
-                    true => core.set_xattr(caller(), inode, name, data(self.rng.random(), 20), XattrMode::Any).await,
-                    false => core.remove_xattr(caller(), inode, name).await,
+                    true => {
+                        core.updates.set_xattr(caller(), inode, name, data(self.rng.random(), 20), XattrMode::Any).await
+                    }
+                    false => core.updates.remove_xattr(caller(), inode, name).await,
                 };
             }
             10 | 11 => {
                 let (kind, list) = (self.pick(&AclKind::ALL), self.pick(&[None, Some(acl(1)), Some(acl(2))]));
-                return core.set_acl(caller(), inode, kind, list, std::future::ready(CallerGroups::default())).await;
+                return core
+                    .updates
+                    .set_acl(caller(), inode, kind, list, std::future::ready(CallerGroups::default()))
+                    .await;
             }
             12 if found.kind != NodeKind::Symlink => changes.mode = Some(self.rng.random_range(0..0o10000)),
             13 => (changes.uid, changes.gid) = (Some(self.rng.random_range(0..3)), Some(self.rng.random_range(0..3))),
@@ -81,7 +88,7 @@ impl RandomChanges {
             }
             _ => return Err(NOTHING),
         }
-        core.set_attributes(caller(), inode, changes).await.map(drop)
+        core.updates.set_attributes(caller(), inode, changes).await.map(drop)
     }
 
     async fn create(&mut self, core: &Filesystem, parent: InodeId, name: Name) -> Result<(), ClientError> {
@@ -95,7 +102,7 @@ impl RandomChanges {
             _ => NewNode::BlockDevice(0x801),
         };
         let owner = Caller { uid: self.rng.random_range(0..3), gid: self.rng.random_range(0..3), ..caller() };
-        let made = core.make_node(owner, parent, name, node, self.pick(&[0o644, 0o6755, 0o1777, 0])).await?;
+        let made = core.names.make_node(owner, parent, name, node, self.pick(&[0o644, 0o6755, 0o1777, 0])).await?;
         match made.kind {
             NodeKind::Directory => self.directories.push(made.inode),
             NodeKind::File => self.change_data(core, made.inode).await?,
@@ -105,25 +112,25 @@ impl RandomChanges {
     }
 
     async fn change_data(&mut self, core: &Filesystem, inode: InodeId) -> Result<(), ClientError> {
-        let handle = core.open(caller(), inode, read_write()).await?;
-        let (file, scale) = (core.handle(handle)?, self.pick(&[10, 3000, 40_000]));
+        let handle = core.handles.open(caller(), inode, read_write()).await?;
+        let (file, scale) = (core.handles.handle(handle)?, self.pick(&[10, 3000, 40_000]));
         for _ in 0..self.rng.random_range(1..4) {
             let (anywhere, length) = (self.rng.random_range(0..scale), self.rng.random_range(1..scale));
             let offset = self.pick(&[0, anywhere, anywhere]);
             match self.rng.random_range(0..8) {
                 0 => {
                     let changes = AttributeChanges { size: Some(offset), ..AttributeChanges::default() };
-                    core.set_attributes(caller(), inode, changes).await?;
+                    core.updates.set_attributes(caller(), inode, changes).await?;
                 }
                 1 | 2 => {
                     let mode = self.pick(&[AllocateMode::Punch, AllocateMode::Fill, AllocateMode::Zero]);
-                    core.allocate(caller(), &file, (offset, length), mode, false).await?;
+                    core.updates.allocate(caller(), &file, (offset, length), mode, false).await?;
                 }
-                _ => drop(core.write(caller(), &file, offset, data(self.rng.random(), length as usize)).await?),
+                _ => drop(core.writer.write(caller(), &file, offset, data(self.rng.random(), length as usize)).await?),
             }
         }
         drop(file);
-        core.release(handle);
+        core.handles.release(handle);
         Ok(())
     }
 }

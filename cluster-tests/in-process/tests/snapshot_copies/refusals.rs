@@ -37,7 +37,7 @@ impl Setup {
         for text in ["added", "twin"] {
             let inode = site.write(source.inode(), text, 0, data(4, file_bytes)).await;
             let changes = AttributeChanges { mtime: Some(TimeChange::At(old.created)), ..AttributeChanges::default() };
-            site.user.set_attributes(caller(), inode, changes).await.expect("touch");
+            site.user.updates.set_attributes(caller(), inode, changes).await.expect("touch");
         }
         Self { new: site.snapshot(&source, "new").await, site, source, old }
     }
@@ -68,10 +68,10 @@ pub(super) const TAMPERINGS: usize = 10;
 /// Changes the destination, and restores the modification time so that it does not show the change.
 pub(super) async fn tamper(site: &Site, top: InodeId, kind: usize) {
     let user = &site.user;
-    let find = async |parent, text| user.lookup(caller(), parent, name(text)).await.expect("lookup");
+    let find = async |parent, text| user.lookups.lookup(caller(), parent, name(text)).await.expect("lookup");
     let quiet = find(top, "quiet").await;
     let (kept, changed) = (find(quiet.inode, "kept").await, find(top, "changed").await);
-    let (added, root) = (find(top, "added").await, user.attributes(caller().request, top).await.expect("stat"));
+    let (added, root) = (find(top, "added").await, user.reader.attributes(caller().request, top).await.expect("stat"));
     match kind {
         0 => drop(site.write(quiet.inode, "kept", 5, data(9, 4)).await),
         1 => drop(site.write(top, "changed", 12, data(9, 4)).await),
@@ -80,16 +80,24 @@ pub(super) async fn tamper(site: &Site, top: InodeId, kind: usize) {
         4 => drop(site.write(top, "added", 50, data(9, 4)).await),
         5 => drop(site.mkdir(top, "extra", 0o755).await),
         6 => drop(site.mkdir(quiet.inode, "extra", 0o755).await),
-        7 => user.set_xattr(caller(), kept.inode, "user.a".into(), data(9, 1), XattrMode::Any).await.expect("setxattr"),
-        8 => user.rename(caller(), (top, name("quiet")), (top, name("other")), RenameMode::Replace).await.expect("mv"),
+        7 => user
+            .updates
+            .set_xattr(caller(), kept.inode, "user.a".into(), data(9, 1), XattrMode::Any)
+            .await
+            .expect("setxattr"),
+        8 => user
+            .names
+            .rename(caller(), (top, name("quiet")), (top, name("other")), RenameMode::Replace)
+            .await
+            .expect("mv"),
         _ => {
-            user.unlink(caller(), top, name("twin")).await.expect("unlink");
-            user.link(caller(), added.inode, top, name("twin")).await.expect("link");
+            user.names.unlink(caller(), top, name("twin")).await.expect("unlink");
+            user.names.link(caller(), added.inode, top, name("twin")).await.expect("link");
         }
     }
     for before in [quiet, kept, changed, added, root] {
         let changes = AttributeChanges { mtime: Some(TimeChange::At(before.mtime)), ..AttributeChanges::default() };
-        user.set_attributes(caller(), before.inode, changes).await.expect("touch");
+        user.updates.set_attributes(caller(), before.inode, changes).await.expect("touch");
     }
 }
 

@@ -29,20 +29,22 @@ fn spaced(count: u64, length: u64, distance: u64, mode: Option<AllocateMode>) ->
 }
 
 async fn edit(site: &Site, file: InodeId, edits: Vec<Edit>, seed: u64) {
-    let handle = site.user.open(caller(), file, read_write()).await.expect("open");
-    let open = site.user.handle(handle).expect("a handle");
+    let handle = site.user.handles.open(caller(), file, read_write()).await.expect("open");
+    let open = site.user.handles.handle(handle).expect("a handle");
     for (range, mode) in edits {
         let (offset, length) = (range.start, range.end - range.start);
         match mode {
-            Some(mode) => site.user.allocate(caller(), &open, (offset, length), mode, false).await.expect("fallocate"),
+            Some(mode) => {
+                site.user.updates.allocate(caller(), &open, (offset, length), mode, false).await.expect("fallocate")
+            }
             None => {
                 let bytes = data(seed << 40 | offset, length as usize);
-                site.user.write(caller(), &open, offset, bytes).await.expect("write");
+                site.user.writer.write(caller(), &open, offset, bytes).await.expect("write");
             }
         }
     }
     drop(open);
-    site.user.release(handle);
+    site.user.handles.release(handle);
 }
 
 /// A directory with the file `images/disk`, and its snapshots before and after some changes of the file.
@@ -94,8 +96,8 @@ async fn start() -> Site {
 }
 
 async fn disk_in(site: &Site, top: InodeId) -> InodeId {
-    let images = site.user.lookup(caller(), top, name("images")).await.expect("lookup");
-    site.user.lookup(caller(), images.inode, name("disk")).await.expect("lookup").inode
+    let images = site.user.lookups.lookup(caller(), top, name("images")).await.expect("lookup");
+    site.user.lookups.lookup(caller(), images.inode, name("disk")).await.expect("lookup").inode
 }
 
 /// Returns the number of requests that the metadata servers and the chunk servers have received.
@@ -254,12 +256,12 @@ impl SnapshotAdmin for Tampering<'_> {
     async fn create(&self, directory: InodeId, text: &str, uuid: SnapshotUuid) -> Result<SnapshotId, Error> {
         if text.starts_with("receiving-result") {
             let file = disk_in(self.site, directory).await;
-            let mtime = self.site.user.attributes(caller().request, file).await.expect("stat").mtime;
+            let mtime = self.site.user.reader.attributes(caller().request, file).await.expect("stat").mtime;
             let byte = vec![!self.site.cluster.contents(file)[self.offset as usize]];
-            let images = self.site.user.lookup(caller(), directory, name("images")).await.expect("lookup");
+            let images = self.site.user.lookups.lookup(caller(), directory, name("images")).await.expect("lookup");
             self.site.write(images.inode, "disk", self.offset, byte.into()).await;
             let changes = AttributeChanges { mtime: Some(TimeChange::At(mtime)), ..AttributeChanges::default() };
-            self.site.user.set_attributes(caller(), file, changes).await.expect("touch");
+            self.site.user.updates.set_attributes(caller(), file, changes).await.expect("touch");
         }
         self.site.create(directory, text, uuid).await
     }

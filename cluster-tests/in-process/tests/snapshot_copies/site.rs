@@ -40,22 +40,27 @@ impl Site {
     }
 
     pub(super) async fn mkdir(&self, parent: InodeId, text: &str, mode: u32) -> InodeId {
-        self.user.make_node(caller(), parent, name(text), NewNode::Directory, mode).await.expect("mkdir").inode
+        self.user.names.make_node(caller(), parent, name(text), NewNode::Directory, mode).await.expect("mkdir").inode
     }
 
     /// Creates a directory below the root that passes a group and an ACL on to its entries.
     pub(super) async fn mkdir_with_inheritance(&self, text: &str) {
         let owner = cairn_client::filesystem::Caller { gid: 77, ..caller() };
-        let made = self.user.make_node(owner, InodeId::ROOT, name(text), NewNode::Directory, 0o2775).await;
+        let made = self.user.names.make_node(owner, InodeId::ROOT, name(text), NewNode::Directory, 0o2775).await;
         let (inode, groups) = (made.expect("mkdir").inode, std::future::ready(CallerGroups::default()));
-        self.user.set_acl(caller(), inode, AclKind::Default, Some(acl(77)), groups).await.expect("setfacl");
+        self.user.updates.set_acl(caller(), inode, AclKind::Default, Some(acl(77)), groups).await.expect("setfacl");
     }
 
     /// Writes to a file, and creates it if necessary.
     pub(super) async fn write(&self, parent: InodeId, text: &str, offset: u64, data: Bytes) -> InodeId {
-        let (file, handle) = self.user.create(caller(), parent, name(text), 0o644, read_write()).await.expect("open");
-        self.user.write(caller(), &self.user.handle(handle).expect("open"), offset, data).await.expect("write");
-        self.user.release(handle);
+        let (file, handle) =
+            self.user.handles.create(caller(), parent, name(text), 0o644, read_write()).await.expect("open");
+        self.user
+            .writer
+            .write(caller(), &self.user.handles.handle(handle).expect("open"), offset, data)
+            .await
+            .expect("write");
+        self.user.handles.release(handle);
         file.inode
     }
 

@@ -78,7 +78,7 @@ async fn next(feed: &mut Feed<'_>) -> Vec<String> {
 
 async fn add(site: &Site, parent: InodeId, text: &str) -> InodeId {
     let inode = site.mkdir(parent, text, 0o755).await;
-    site.user.sync_directory(caller()).await.expect("fsync");
+    site.user.writeback.sync_directory(caller()).await.expect("fsync");
     inode
 }
 
@@ -153,8 +153,12 @@ async fn a_feed_ends_with_its_directory_or_its_snapshot() {
     for options in [administered(&site), Options::default()] {
         feeds.push(begin(&site.copier, "/tree/removed", options).await);
     }
-    site.user.rename(caller(), (tree, name("moved")), (ROOT, name("out")), RenameMode::Replace).await.expect("rename");
-    site.user.remove_directory(caller(), tree, name("removed")).await.expect("rmdir");
+    site.user
+        .names
+        .rename(caller(), (tree, name("moved")), (ROOT, name("out")), RenameMode::Replace)
+        .await
+        .expect("rename");
+    site.user.names.remove_directory(caller(), tree, name("removed")).await.expect("rmdir");
     add(&site, tree, "removed").await;
     for mut feed in feeds {
         let (polled, saved) = (feed.poll().await, Some(feed.position().clone()));
@@ -209,7 +213,7 @@ async fn uploads_and_the_snapshots_of_transfers_are_skipped_and_a_rollback_is_a_
     site.snapshot(&top, "two").await;
     assert_eq!(next(&mut feed).await, [">object"]);
     let (from, to) = ((uploads, name("object")), (top.inode(), name("object")));
-    site.user.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+    site.user.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
     site.snapshot(&top, "three").await;
     assert_eq!(next(&mut feed).await, ["object>", ">object"]);
     cairn_transfer::roll_back(&top, first, &site, &Progress::default()).await.expect("rollback");
@@ -227,7 +231,11 @@ async fn a_restored_tree_is_added_only_when_it_is_complete() {
     let tree = add(&site, staging, "tree").await;
     assert_eq!(next(&mut feed).await, [""; 0]);
     for (from, to, text) in [(staging, top, "tree"), (top, tree, "other")] {
-        site.user.rename(caller(), (from, name(text)), (to, name(text)), RenameMode::Replace).await.expect("rename");
+        site.user
+            .names
+            .rename(caller(), (from, name(text)), (to, name(text)), RenameMode::Replace)
+            .await
+            .expect("rename");
     }
     add(&site, tree, "a").await;
     assert_eq!(next(&mut feed).await, ["other>", "other/b>", ">tree", ">tree/a", ">tree/other", ">tree/other/b"]);

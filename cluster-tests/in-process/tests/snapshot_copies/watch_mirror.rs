@@ -110,7 +110,11 @@ async fn a_mirror_equals_the_directory_after_random_changes_and_crashes() {
         for (parent, name) in unwatched {
             let [old, new] =
                 [name, &format!("{round}{name}")].map(|name| Name::new(name.as_bytes().to_vec()).expect("a name"));
-            site.user.rename(caller(), (parent, old), (top.inode(), new), RenameMode::Replace).await.expect("rename");
+            site.user
+                .names
+                .rename(caller(), (parent, old), (top.inode(), new), RenameMode::Replace)
+                .await
+                .expect("rename");
         }
     }
     let expected = site.walk_live(&top).await;

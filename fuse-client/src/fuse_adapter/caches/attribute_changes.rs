@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::InodeId;
-use futures::FutureExt;
 use parking_lot::Mutex;
 
 use super::recent_replies::TAKES_EFFECT_WITHIN;
@@ -100,13 +99,6 @@ impl ChangeTracker {
 
     fn slot(&self, inode: InodeId) -> &Arc<Mutex<Slot>> {
         &self.slots[inode.0 as usize % SLOTS]
-    }
-}
-
-impl ChangeInProgress {
-    /// Ends the change when `work` ends, which may be after the kernel's request has timed out.
-    pub(crate) fn during<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
-        work.inspect(move |_| drop(self))
     }
 }
 

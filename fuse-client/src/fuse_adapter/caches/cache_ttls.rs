@@ -46,7 +46,7 @@ impl CacheTtls {
     /// Returns the TTL for attributes that are about to be sent.
     pub(crate) fn attributes(&self, shown: &Attributes) -> Duration {
         let since = Instant::now();
-        self.kernel.attribute_ttl(shown.inode, self.core().attribute_ttl_of(shown), since)
+        self.kernel.attribute_ttl(shown.inode, self.core().cache.attribute_ttl_of(shown), since)
     }
 
     /// Ensures that the kernel does not cache an ACL that no lease covers. Must be called before an ACL is sent to the
@@ -54,7 +54,7 @@ impl CacheTtls {
     /// invalidates it. Normally the client does that when the lease is recalled. If no lease covers the ACL, no recall
     /// will come, so this function sends an invalidation now. The kernel then does not cache the response.
     pub(crate) fn acl(&self, inode: InodeId, name: &[u8], value: Option<&Bytes>) {
-        if !self.core().let_kernel_cache_acl(inode, name, value) {
+        if !self.core().cache.let_kernel_cache_acl(inode, name, value) {
             self.kernel.invalidate_acls(inode);
         }
     }
@@ -62,7 +62,7 @@ impl CacheTtls {
     /// Returns the TTL for the entry of an inode that has just been created or linked.
     pub(crate) fn new_name(&self, place: (InodeId, &Name), inode: InodeId) -> Duration {
         let moment = self.kernel.moment();
-        let ttl = self.core().name_ttl(place.0, place.1, Some(inode));
+        let ttl = self.core().cache.name_ttl(place.0, place.1, Some(inode));
         let ttl = self.kernel.name_ttl(moment, place, Some(inode), Reader::HoldsDirectory, ttl);
         if ttl.is_zero() {
             self.kernel.take_name(place);
@@ -73,7 +73,7 @@ impl CacheTtls {
     /// Returns the TTL for the entry in the response to a thread's LOOKUP.
     pub(crate) fn found_name(&self, place: (InodeId, &Name), found: Option<&Attributes>, thread: u32) -> Duration {
         let moment = self.kernel.moment();
-        let ttl = self.core().name_ttl(place.0, place.1, found.map(|found| found.inode));
+        let ttl = self.core().cache.name_ttl(place.0, place.1, found.map(|found| found.inode));
         self.kernel.lookup_name_ttl(moment, place, found, thread, ttl)
     }
 }

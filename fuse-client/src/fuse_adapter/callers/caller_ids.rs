@@ -1,13 +1,12 @@
 //! Determines the user and the group behind a request. If ID-mapped mounts are allowed, the kernel sends only the owner
 //! of a new inode. For the few requests that depend on the caller, the client then reads the IDs from /proc.
 
-use cairn_client::calls::on_behalf_of::UNKNOWN_ID;
+use cairn_client::calls::context::UNKNOWN_ID;
 use cairn_client::filesystem::Caller;
 use cairn_proto::ids::RequestId;
 use fuser::{Owner, Request};
 
 use super::caller_task::CallerTask;
-use crate::fuse_adapter::FuseAdapter;
 
 /// Returns the caller as far as the request describes it.
 pub(crate) fn caller(request: &Request) -> Caller {
@@ -15,8 +14,13 @@ pub(crate) fn caller(request: &Request) -> Caller {
 }
 
 /// Returns the caller as /proc describes it. A caller that the client cannot see is unknown and has no privileges.
-pub(crate) fn process_of(request: &Request) -> Caller {
-    with_ids(CallerTask::of(request.pid()).status().and_then(|status| status.uid().zip(status.gid())))
+pub(crate) fn process_of(task: CallerTask) -> Caller {
+    with_ids(task.status().and_then(|status| status.uid().zip(status.gid())))
+}
+
+/// Returns the caller of a request that creates an inode. A mapped owner says nothing about privileges.
+pub(crate) fn creator(Owner { uid, gid }: Owner, umask: u32, maps_ids: bool) -> Caller {
+    Caller { umask, keeps_suid_sgid: uid == 0 && !maps_ids, ..with_ids(Some((uid, gid))) }
 }
 
 fn with_ids(ids: Option<(u32, u32)>) -> Caller {
@@ -24,17 +28,4 @@ fn with_ids(ids: Option<(u32, u32)>) -> Caller {
     // The kernel says whether the caller has CAP_FSETID only in write requests. For other requests, the client assumes
     // that root has that capability and that other users do not.
     Caller { request: RequestId::random(), uid, gid, umask: 0, keeps_suid_sgid: uid == 0 }
-}
-
-impl FuseAdapter {
-    /// Returns the caller of a request that is audited or depends on privileges. The IDs are those on this machine, so
-    /// the root user of a container is not mistaken for the real one.
-    pub(crate) fn identify(&self, request: &Request) -> Caller {
-        if self.maps_ids { process_of(request) } else { caller(request) }
-    }
-
-    /// Returns the caller of a request that creates an inode. A mapped owner says nothing about privileges.
-    pub(crate) fn creator(&self, Owner { uid, gid }: Owner, umask: u32) -> Caller {
-        Caller { umask, keeps_suid_sgid: uid == 0 && !self.maps_ids, ..with_ids(Some((uid, gid))) }
-    }
 }

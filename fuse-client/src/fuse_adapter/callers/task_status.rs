@@ -31,6 +31,11 @@ impl TaskStatus {
         ending.into_iter().any(|signal| (own | shared) & !blocked & (1_u64 << (signal - 1)) != 0)
     }
 
+    /// Returns whether a fatal signal is pending. Linux turns those that write no core dump into SIGKILL.
+    pub(crate) fn is_killed(&self) -> bool {
+        ["SigPnd:", "ShdPnd:"].iter().any(|name| self.mask(name).is_some_and(|it| it & (1 << (libc::SIGKILL - 1)) != 0))
+    }
+
     /// Returns the ID of the thread's process.
     pub(crate) fn process(&self) -> Option<u32> {
         self.numbers("Tgid:").next()

@@ -7,20 +7,19 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use cairn_client::kernel::kernel_caches::KernelCaches;
+use cairn_client::lifecycle::request::Admission;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
-use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, Request, StatxAttr};
+use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
 
+use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::convert::{file_attr, inode};
+use crate::fuse_adapter::dispatch::{Call, Core, query};
 use crate::fuse_adapter::mounting::unmounting::bounded_for_unmount;
-use crate::fuse_adapter::traffic::meters;
-use crate::fuse_adapter::{FuseAdapter, caller};
 
 /// A reply that contains only attributes.
 pub(crate) trait AttributesReply: Send + 'static {
-    /// The name of the request in metrics.
-    const OPERATION: &'static str;
     /// Sends the attributes, which the kernel may cache for `ttl`.
     fn send(self, ttl: Duration, attributes: &Attributes);
     /// Sends an error.
@@ -28,8 +27,6 @@ pub(crate) trait AttributesReply: Send + 'static {
 }
 
 impl AttributesReply for ReplyAttr {
-    const OPERATION: &'static str = "getattr";
-
     fn send(self, ttl: Duration, attributes: &Attributes) {
         self.attr(&ttl, &file_attr(attributes));
     }
@@ -40,8 +37,6 @@ impl AttributesReply for ReplyAttr {
 }
 
 impl AttributesReply for ReplyStatx {
-    const OPERATION: &'static str = "statx";
-
     fn send(self, ttl: Duration, attributes: &Attributes) {
         let btime = Some(attributes.btime.to_system());
         self.statx(&ttl, &StatxAttr { btime, ..file_attr(attributes).into() });
@@ -68,33 +63,32 @@ pub(crate) fn as_if_modified(attributes: Attributes) -> Attributes {
 impl FuseAdapter {
     /// Handles GETATTR and STATX. `reads` is true if the kernel needs the attributes to serve a read from its page
     /// cache.
-    pub(crate) fn reply_attributes<R: AttributesReply>(&self, request: &Request, ino: INodeNo, reads: bool, reply: R) {
-        let begun = self.begun(request);
+    pub(crate) fn reply_attributes<R: AttributesReply>(&self, call: Call, ino: INodeNo, reads: bool, reply: R) {
         let (for_read, invalidation) = reads.then(|| self.kernel.overdue_pages.begin_request(inode(ino))).unzip();
         let invalidation = invalidation.flatten();
-        let must_notify = reads && self.kernel.limits.is_some() && self.core().delay_keeps_stale_pages(inode(ino));
+        let must_notify =
+            reads && self.kernel.limits.is_some() && self.core().kernel_writes.delay_keeps_stale_pages(inode(ino));
         if invalidation.is_none()
             && !must_notify
-            && let Some((attributes, ttl)) = self.core().cached_attributes(inode(ino))
+            && let Some((attributes, ttl)) = self.core().cache.cached_attributes(inode(ino))
             && !self.kernel.must_see_requests(inode(ino))
             && !self.core().is_growing(inode(ino))
         {
-            meters::count(R::OPERATION, true, begun.elapsed());
+            call.served(true);
             if reads && self.core().answer_drops_pages(inode(ino)) {
                 return reply.send(Duration::ZERO, &as_if_modified(attributes));
             }
-            return reply.send(self.kernel.attribute_ttl(attributes.inode, ttl, begun), &attributes);
+            return reply.send(self.kernel.attribute_ttl(attributes.inode, ttl, call.begun), &attributes);
         }
         let in_progress = for_read.unwrap_or_else(|| self.kernel.overdue_pages.begin_request(inode(ino)).0);
-        let (serving, caller) = (self.serving.clone(), caller(request));
-        let (pid, is_root, ttls) = (request.pid(), ino == INodeNo::ROOT, self.cache_ttls());
+        let (request, pid, is_root, ttls) = (call.caller.request, call.thread, ino == INodeNo::ROOT, self.cache_ttls());
         let (kernel, guard) = (self.kernel.clone(), is_root.then(|| self.unmount_guard.clone()));
-        let attributes = self.query(move |core| async move {
-            let attributes = core.attributes(caller.request, inode(ino)).await;
+        let attributes = move |core: Core| async move {
+            let attributes = core.reader.attributes(request, inode(ino)).await;
             core.until_grown(inode(ino)).await;
             attributes
-        });
-        let work = async move {
+        };
+        let work = async move |admission: Admission| {
             if let Some(mut invalidation) = invalidation {
                 let _ = invalidation.changed().await;
             }
@@ -103,17 +97,18 @@ impl FuseAdapter {
             }
             kernel.names_forgotten(inode(ino)).await;
             kernel.follow_moves(pid, inode(ino)).await;
+            let attributes = query(&admission, &kernel.moved.calls, attributes);
             let Some(guard) = guard else { return attributes.await };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
             // `umount` normally sends a STATFS after this request, and the client stores its pending changes when that
             // STATFS arrives. If this request fails, `umount` sends no STATFS, so the client must store the changes
             // now.
-            if answer.is_err() && guard.applies(&serving.core(), pid) {
-                Box::pin(guard.store(&serving.core(), pid)).await?;
+            if answer.is_err() && guard.applies(&admission.current(), pid) {
+                Box::pin(guard.store(&admission.current(), pid)).await?;
             }
             answer
         };
-        self.run(R::OPERATION, caller.request, work, move |result| {
+        let respond = move |result: Result<Attributes, Errno>| {
             match result {
                 Ok(attributes) if reads && ttls.core().answer_drops_pages(attributes.inode) => {
                     reply.send(Duration::ZERO, &as_if_modified(attributes));
@@ -122,26 +117,26 @@ impl FuseAdapter {
                 Err(errno) => reply.refuse(errno),
             }
             drop(in_progress);
-        });
+        };
+        self.run(call, work, respond, drop);
     }
 
     /// Handles a lookup of `.` or `..`. If the inode of a file handle is no longer cached, the kernel resolves the
     /// handle by looking up `.`. It does so even if the inode is not a directory. The kernel looks up `..` to find the
     /// parent directory.
-    pub(crate) fn look_up_handle(&self, request: &Request, ino: INodeNo, dots: &OsStr, reply: ReplyEntry) {
-        let (serving, caller, ttls) = (self.serving.clone(), caller(request), self.cache_ttls());
-        let goes_up = dots == "..";
-        let work = async move {
-            let filesystem = serving.ready().await?;
-            let found = if goes_up { filesystem.parent(caller.request, inode(ino)).await? } else { inode(ino) };
-            filesystem.check_in_root(caller.request, found).await?;
-            let attributes = filesystem.attributes(caller.request, found).await?;
+    pub(crate) fn look_up_handle(&self, call: Call, ino: INodeNo, dots: &OsStr, reply: ReplyEntry) {
+        let (caller, ttls, goes_up) = (call.caller, self.cache_ttls(), dots == "..");
+        let work = async move |filesystem: Core| {
+            let found =
+                if goes_up { filesystem.directories.parent(caller.request, inode(ino)).await? } else { inode(ino) };
+            filesystem.directories.check_in_root(caller.request, found).await?;
+            let attributes = filesystem.reader.attributes(caller.request, found).await?;
             // An unlinked file is reported as stale. No application on this client can have the file open. The kernel
             // sends this lookup only for an inode that it has dropped from its cache, and it never drops the inode of
             // an open file.
             if attributes.links == 0 { Err(FsError::Stale.into()) } else { Ok(attributes) }
         };
-        self.run("lookup", caller.request, work, move |result| match result {
+        self.perform(call, work, move |result| match result {
             Ok(attributes) => {
                 let ttl = ttls.kernel.lookup_ttl(&attributes, ttls.attributes(&attributes));
                 reply.entry_with_ttls(&ttl, &Duration::ZERO, &file_attr(&attributes), Generation(0));

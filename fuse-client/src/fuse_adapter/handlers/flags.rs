@@ -1,17 +1,16 @@
 //! Handles the ioctls of `lsattr` and `chattr`.
 
-use cairn_client::calls::on_behalf_of::on_behalf_of;
-use cairn_client::cluster::ClientError;
 use cairn_client::snapshots::is_tagged;
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::protocol::FsError;
-use fuser::{Errno, ReplyIoctl, Request};
+use fuser::{Errno, ReplyIoctl};
 use rustix::ioctl::{Opcode, opcode};
 
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::callers::caller_task::CallerTask;
 use crate::fuse_adapter::callers::task_status::Capability;
+use crate::fuse_adapter::dispatch::{Call, Core};
+use crate::fuse_adapter::replies::checked;
 
 const GET_FLAGS: Opcode = opcode::read::<libc::c_long>(b'f', 1);
 const SET_FLAGS: Opcode = opcode::write::<libc::c_long>(b'f', 2);
@@ -59,43 +58,39 @@ pub(crate) fn sets_flags(command: u32) -> bool {
 
 impl FuseAdapter {
     /// Handles IOCTL.
-    pub(crate) fn control(&self, request: &Request, inode: InodeId, command: u32, input: &[u8], reply: ReplyIoctl) {
+    pub(crate) fn control(&self, call: Call, inode: InodeId, command: u32, input: &[u8], reply: ReplyIoctl) {
         match command as Opcode {
-            GET_FLAGS => self.get_flags(inode, WORD, reply),
-            GET_FSXATTR => self.get_flags(inode, FSXATTR, reply),
-            SET_FLAGS => self.set_flags(request, inode, WORD.decode(input), reply),
-            SET_FSXATTR => self.set_flags(request, inode, FSXATTR.decode(input), reply),
+            GET_FLAGS => self.get_flags(call, inode, WORD, reply),
+            GET_FSXATTR => self.get_flags(call, inode, FSXATTR, reply),
+            SET_FLAGS => self.set_flags(call, inode, WORD.decode(input), reply),
+            SET_FSXATTR => self.set_flags(call, inode, FSXATTR.decode(input), reply),
             // This is also the correct response to isatty(3).
             _ => reply.error(Errno::ENOTTY),
         }
     }
 
-    fn get_flags(&self, inode: InodeId, form: Form, reply: ReplyIoctl) {
-        let (tree, request) = (self.snapshots.clone(), RequestId::random());
-        let work = self.query(move |core| {
+    fn get_flags(&self, call: Call, inode: InodeId, form: Form, reply: ReplyIoctl) {
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
+        let work = move |core: Core| {
             let tree = tree.clone();
             async move {
                 match is_tagged(inode) {
                     true => tree.flags(core.snapshots(), request, inode).await,
-                    false => core.flags(request, inode).await,
+                    false => core.lookups.flags(request, inode).await,
                 }
             }
-        });
-        self.run("ioctl", request, work, move |result| match result {
+        };
+        self.query(call, work, move |result| match result {
             Ok(flags) => reply.ioctl(0, &form.encode(flags)),
             Err(errno) => reply.error(errno),
         });
     }
 
-    fn set_flags(&self, request: &Request, inode: InodeId, flags: Option<InodeFlags>, reply: ReplyIoctl) {
-        let (serving, caller, task) = (self.serving.clone(), self.identify(request), CallerTask::of(request.pid()));
-        let kernel_checks = self.abilities.checks_flags;
-        let work = on_behalf_of(caller.uid, async move {
-            if is_tagged(inode) {
-                return Err(ClientError::ReadOnly);
-            }
-            let (flags, core) = (flags.ok_or(FsError::NotSupported)?, serving.ready().await?);
-            if core.flags(caller.request, inode).await? == flags {
+    fn set_flags(&self, mut call: Call, inode: InodeId, flags: Option<InodeFlags>, reply: ReplyIoctl) {
+        let flags = checked!(if is_tagged(inode) { Err(Errno::EROFS) } else { flags.ok_or(Errno::EOPNOTSUPP) }, reply);
+        let (caller, task, kernel_checks) = (self.identify(&mut call), call.task(), self.abilities.checks_flags);
+        let work = async move |core: Core| {
+            if core.lookups.flags(caller.request, inode).await? == flags {
                 return Ok(());
             }
             // At best, Linux has checked the capability against flags that another client may have changed since.
@@ -104,12 +99,12 @@ impl FuseAdapter {
                 None => caller.uid == 0 && kernel_checks,
             };
             if is_privileged {
-                core.set_flags(caller.request, inode, flags).await
+                core.flags.set_flags(caller.request, inode, flags).await
             } else {
                 Err(FsError::NotPermitted.into())
             }
-        });
-        self.run("ioctl", caller.request, work, |result| match result {
+        };
+        self.perform(call, work, |result| match result {
             Ok(()) => reply.ioctl(0, &[]),
             Err(errno) => reply.error(errno),
         });

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
-use fuser::{FileAttr, Generation, INodeNo, ReplyDirectoryPlus};
+use fuser::{FileAttr, FileHandle, Generation, INodeNo, ReplyDirectoryPlus};
 use parking_lot::Mutex;
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::caches::kernel::Kernel;
 use crate::fuse_adapter::caches::name_ttls::{Moment, Reader};
-use crate::fuse_adapter::convert::{file_attr, no_attr};
-use cairn_client::filesystem::Caller;
+use crate::fuse_adapter::convert::{file_attr, inode, no_attr};
+use crate::fuse_adapter::dispatch::Call;
 use cairn_client::filesystem::directories::ListedEntry;
 
 /// The point at which the client checked the leases to compute the TTLs. It consists of the clock time and the number
@@ -24,9 +24,9 @@ type LeasesRead = (Instant, Moment);
 
 impl FuseAdapter {
     /// Responds with the entries after the cookie `after`.
-    pub(crate) fn list(&self, caller: Caller, directory: InodeId, handle: u64, after: u64, reply: ReplyDirectoryPlus) {
-        let kernel = self.kernel.clone();
-        self.run_listing(caller.request, reply, move |filesystem, mut reply| async move {
+    pub(crate) fn readdirplus(&self, call: Call, ino: INodeNo, fh: FileHandle, after: u64, reply: ReplyDirectoryPlus) {
+        let (kernel, caller, directory) = (self.kernel.clone(), call.caller, inode(ino));
+        self.run_listing(call, reply, move |filesystem, mut reply| async move {
             let now = || (Instant::now(), kernel.moment());
             let leases_read = Mutex::new(now());
             // This closure is called before the client checks the leases for the next entries.
@@ -35,7 +35,7 @@ impl FuseAdapter {
                     *leases_read.lock() = now();
                 }
             };
-            let listed = filesystem.list_for_kernel(caller, handle, after, counting, |entry| {
+            let listed = filesystem.directories.list_for_kernel(caller, fh.0, after, counting, |entry| {
                 let (attr, ttl) = entry_reply(&kernel, directory, entry, *leases_read.lock());
                 let name = OsStr::from_bytes(entry.name);
                 let fits = !reply.get().add(attr.ino, entry.cookie, name, &ttl, &attr, Generation(0));

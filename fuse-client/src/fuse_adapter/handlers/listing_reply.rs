@@ -2,23 +2,18 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
 
-use cairn_client::calls::detached_call::end_within;
-use cairn_client::calls::errno::errno;
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::Filesystem;
+use cairn_client::lifecycle::request::{Admission, Wait};
 use cairn_client::snapshots::SnapshotEntry;
-use cairn_proto::ids::RequestId;
 use fuser::{Errno, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::convert::{file_attr, file_type, no_attr};
+use crate::fuse_adapter::dispatch::{Call, Core, failure};
 
 /// The reply to READDIR or READDIRPLUS.
 pub(crate) trait ListingReply: Send + 'static {
-    /// The name of the request in metrics.
-    const OPERATION: &'static str;
     /// Adds an entry. Returns false if the entry does not fit.
     fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool;
     /// Sends the entries, or the error.
@@ -26,8 +21,6 @@ pub(crate) trait ListingReply: Send + 'static {
 }
 
 impl ListingReply for ReplyDirectory {
-    const OPERATION: &'static str = "readdir";
-
     fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool {
         !self.add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), OsStr::from_bytes(entry.name))
     }
@@ -41,8 +34,6 @@ impl ListingReply for ReplyDirectory {
 }
 
 impl ListingReply for ReplyDirectoryPlus {
-    const OPERATION: &'static str = "readdirplus";
-
     fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool {
         let (ino, name) = (INodeNo(entry.inode.0), OsStr::from_bytes(entry.name));
         let Some(node) = &entry.node else {
@@ -87,27 +78,23 @@ impl<R: ListingReply> Drop for Unsent<R> {
 
 impl FuseAdapter {
     /// Runs `fill` within the call timeout, as soon as a `Filesystem` is ready, and sends the reply that it returns.
-    pub(crate) fn run_listing<R, C, F>(&self, request: RequestId, reply: R, fill: C)
+    pub(crate) fn run_listing<R, C, F>(&self, call: Call, reply: R, fill: C)
     where
         R: ListingReply,
-        C: FnOnce(Arc<Filesystem>, Unsent<R>) -> F + Send + 'static,
+        C: FnOnce(Core, Unsent<R>) -> F + Send + 'static,
         F: Future<Output = (Result<(), ClientError>, Unsent<R>)> + Send + 'static,
     {
-        let (serving, reply) = (self.serving.clone(), Unsent(Some(reply)));
-        let work = end_within(self.bound.clone(), R::OPERATION, async move {
-            match serving.ready().await {
-                Ok(filesystem) => fill(filesystem, reply).await,
-                Err(error) => (Err(error), reply),
+        debug_assert_eq!(call.request.wait, Wait::Cancelable, "the work owns the reply");
+        let (operation, request, reply) = (call.operation, call.caller.request, Unsent(Some(reply)));
+        let work = async move |admission: Admission| match admission.core().await {
+            Ok(core) => Ok(fill(core, reply).await),
+            Err(error) => Ok((Err(error), reply)),
+        };
+        let respond = move |result: Result<(Result<(), ClientError>, Unsent<R>), Errno>| {
+            if let Ok((listed, mut reply)) = result {
+                reply.send(listed.map_err(|error| failure(operation, request, &error)));
             }
-        });
-        self.run(R::OPERATION, request, work, move |result| {
-            let Ok((listed, mut reply)) = result else { return };
-            reply.send(listed.map_err(|error| {
-                if !matches!(error, ClientError::Fs(_)) {
-                    tracing::warn!(operation = R::OPERATION, %request, %error, "request failed");
-                }
-                Errno::from_i32(errno(&error))
-            }));
-        });
+        };
+        self.run(call, work, respond, drop);
     }
 }

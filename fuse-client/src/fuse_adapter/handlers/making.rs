@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
+use cairn_client::lifecycle::request::Admission;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode};
@@ -12,6 +13,7 @@ use fuser::{FileHandle, Generation, INodeNo, ReplyCreate, ReplyEntry};
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::convert::{file_attr, inode, name, open_options};
+use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::{checked, reply_made};
 use cairn_client::filesystem::Caller;
 
@@ -22,51 +24,63 @@ impl FuseAdapter {
     /// Handles MKNOD, MKDIR and SYMLINK.
     pub(crate) fn make(
         &self,
-        operation: &'static str,
+        call: Call,
         caller: Caller,
         (parent, child): Place<'_>,
         node: NewNode,
         mode: u32,
         reply: ReplyEntry,
     ) {
-        let serving = self.serving.clone();
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
-        let work = async move { serving.ready().await?.make_node(caller, parent, made, node, mode).await };
-        self.run(operation, caller.request, work, move |result| reply_made(reply, &ttls, parent, &child, result));
+        let work = async move |core: Core| core.names.make_node(caller, parent, made, node, mode).await;
+        self.perform(call, work, move |result| reply_made(reply, &ttls, parent, &child, result));
     }
 
     /// Handles CREATE.
-    pub(crate) fn make_file(&self, caller: Caller, place: Place<'_>, mode: u32, flags: i32, reply: ReplyCreate) {
-        let (serving, options) = (self.serving.clone(), open_options(flags));
-        let (parent, child) = (inode(place.0), checked!(name(place.1), reply));
+    pub(crate) fn make_file(
+        &self,
+        call: Call,
+        caller: Caller,
+        at: Place<'_>,
+        mode: u32,
+        flags: i32,
+        reply: ReplyCreate,
+    ) {
+        let (parent, child, options) = (inode(at.0), checked!(name(at.1), reply), open_options(flags));
         let place = Some((parent, child.clone()));
-        let work = async move { serving.ready().await?.create(caller, parent, child, mode, options).await };
-        self.make_and_open("create", caller, place, work, reply);
+        let work = async move |core: Core| core.handles.create(caller, parent, child, mode, options).await;
+        self.make_and_open(call, place, work, reply);
     }
 
     /// Handles TMPFILE.
-    pub(crate) fn make_unnamed(&self, caller: Caller, parent: INodeNo, mode: u32, flags: i32, reply: ReplyCreate) {
-        let (serving, options) = (self.serving.clone(), open_options(flags));
-        let work = async move { serving.ready().await?.create_unnamed(caller, inode(parent), mode, options).await };
-        self.make_and_open("tmpfile", caller, None, work, reply);
+    pub(crate) fn make_unnamed(
+        &self,
+        call: Call,
+        caller: Caller,
+        at: INodeNo,
+        mode: u32,
+        flags: i32,
+        reply: ReplyCreate,
+    ) {
+        let work =
+            async move |core: Core| core.handles.create_unnamed(caller, inode(at), mode, open_options(flags)).await;
+        self.make_and_open(call, None, work, reply);
     }
 
     /// `work` returns the attributes of the file and the number of its handle.
-    fn make_and_open(
+    fn make_and_open<F: Future<Output = Result<(Attributes, u64), ClientError>> + Send>(
         &self,
-        operation: &'static str,
-        caller: Caller,
+        call: Call,
         place: Option<(InodeId, Name)>,
-        work: impl Future<Output = Result<(Attributes, u64), ClientError>> + Send + 'static,
+        work: impl FnOnce(Core) -> F + Send + 'static,
         reply: ReplyCreate,
     ) {
-        let (serving, closing, abilities) = (self.serving.clone(), self.serving.clone(), self.abilities);
-        let work = async move {
-            let filesystem = serving.ready().await?;
-            let (attributes, number) = work.await?;
-            let handle = filesystem.handle(number)?;
-            Ok((attributes, number, abilities.fopen_flags(&handle)))
+        let (serving, abilities) = (self.serving.clone(), self.abilities);
+        let work = async move |admission: Admission| {
+            let core = admission.core().await?;
+            let (attributes, number) = work(core.clone()).await?;
+            Ok((attributes, number, abilities.fopen_flags(&*core.handles.handle(number)?)))
         };
         let kernel = self.kernel.clone();
         let reply = move |result| match result {
@@ -80,7 +94,6 @@ impl FuseAdapter {
             }
             Err(errno) => reply.error(errno),
         };
-        let close = move |(_, number, _)| async move { closing.release(number) };
-        self.run_or_undo(operation, caller.request, work, reply, close);
+        self.run(call, work, reply, move |(_, number, _)| serving.release(number));
     }
 }

@@ -1,6 +1,7 @@
 //! Handles the requests about live files and directories.
 
 pub(super) mod attributes;
+mod data;
 pub(super) mod flags;
 pub(super) mod listing;
 pub(super) mod listing_reply;

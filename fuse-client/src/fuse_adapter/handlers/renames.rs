@@ -2,6 +2,7 @@
 //! and keeps the entry's TTL. The kernel does so even though another client may have changed either name while the
 //! rename held the directory locks.
 
+use std::ffi::OsStr;
 use std::sync::Arc;
 
 use cairn_client::cluster::ClientError;
@@ -10,15 +11,16 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::RenameMode;
 use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
-use fuser::ReplyEmpty;
+use fuser::{Errno, INodeNo, Owner, RenameFlags, ReplyEmpty};
 use tokio::time::{sleep_until, timeout_at};
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::caches::cache_ttls::CacheTtls;
 use crate::fuse_adapter::caches::name_ttls::NameTtl;
-use crate::fuse_adapter::replies::reply_empty;
+use crate::fuse_adapter::convert::{inode, name};
+use crate::fuse_adapter::dispatch::{Call, Core};
+use crate::fuse_adapter::replies::{checked, reply_empty};
 use crate::fuse_adapter::snapshots::snapshot_names::check_is_live;
-use cairn_client::calls::on_behalf_of::on_behalf_of;
 use cairn_client::filesystem::{Caller, Filesystem};
 
 type Place = (InodeId, Name);
@@ -30,13 +32,33 @@ struct Uncovered {
 }
 
 impl FuseAdapter {
-    pub(crate) fn move_name(&self, caller: Caller, old: Place, new: Place, mode: RenameMode, reply: ReplyEmpty) {
-        let (serving, ttls, (from, to)) = (self.serving.clone(), self.cache_ttls(), (old.clone(), new.clone()));
-        let work = on_behalf_of(caller.uid, async move {
-            let filesystem = serving.ready().await?;
+    pub(crate) fn rename(
+        &self,
+        mut call: Call,
+        [old, new]: [(INodeNo, &OsStr); 2],
+        flags: RenameFlags,
+        owner: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let (old, new) = ((inode(old.0), checked!(name(old.1), reply)), (inode(new.0), checked!(name(new.1), reply)));
+        let mode = if flags.is_empty() {
+            if self.no_replace.contains(call.thread) { RenameMode::NoReplace } else { RenameMode::Replace }
+        } else if flags == RenameFlags::RENAME_NOREPLACE {
+            RenameMode::NoReplace
+        } else if flags == RenameFlags::RENAME_EXCHANGE {
+            RenameMode::Exchange
+        } else if let Some(Owner { uid, gid }) = owner
+            && flags - RenameFlags::RENAME_NOREPLACE == RenameFlags::RENAME_WHITEOUT
+        {
+            RenameMode::Whiteout { replaces: flags == RenameFlags::RENAME_WHITEOUT, uid, gid }
+        } else {
+            return reply.error(Errno::EINVAL);
+        };
+        let (caller, ttls, (from, to)) = (self.identify(&mut call), self.cache_ttls(), (old.clone(), new.clone()));
+        let work = async move |filesystem: Core| {
             check_is_live(&filesystem, caller, from.0, &from.1).await?;
             check_is_live(&filesystem, caller, to.0, &to.1).await?;
-            match (filesystem.rename(caller, from, to, mode).await, mode) {
+            match (filesystem.names.rename(caller, from, to, mode).await, mode) {
                 // Only EINVAL tells the caller that a flag is not supported.
                 (Err(error), RenameMode::Whiteout { .. })
                     if error.is_unsupported() || matches!(error, ClientError::Protocol { .. }) =>
@@ -46,23 +68,27 @@ impl FuseAdapter {
                 }
                 (result, _) => result,
             }
-        });
-        let in_flight = self.in_flight.clone();
-        self.run("rename", caller.request, self.kernel.moved.calls.during(work), move |result| {
-            // The kernel moves the entries only after a successful response.
-            let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));
-            match uncovered {
-                Ok(uncovered) if !uncovered.is_empty() => {
-                    cairn_runtime::task::spawn(in_flight.during(async move {
-                        for name in uncovered {
-                            name.wait_until_safe(ttls.core(), caller).await;
-                        }
-                        reply.ok();
-                    }));
+        };
+        let (in_flight, calls) = (self.in_flight.clone(), self.kernel.moved.calls.clone());
+        self.perform(
+            call,
+            move |core| calls.during(work(core)),
+            move |result| {
+                // The kernel moves the entries only after a successful response.
+                let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));
+                match uncovered {
+                    Ok(uncovered) if !uncovered.is_empty() => {
+                        cairn_runtime::task::spawn(in_flight.during(async move {
+                            for name in uncovered {
+                                name.wait_until_safe(ttls.core(), caller).await;
+                            }
+                            reply.ok();
+                        }));
+                    }
+                    other => reply_empty(reply, other.map(drop)),
                 }
-                other => reply_empty(reply, other.map(drop)),
-            }
-        });
+            },
+        );
     }
 }
 
@@ -82,7 +108,7 @@ fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<U
     for (cached, from, to) in [(moved, old.0, new), (replaced, new.0, old)] {
         let Some(cached) = cached else { continue };
         let moment = kernel.moment();
-        let is_covered = !ttls.core().name_ttl(to.0, to.1, cached.stands_for).is_zero();
+        let is_covered = !ttls.core().cache.name_ttl(to.0, to.1, cached.stands_for).is_zero();
         if !(is_covered && kernel.keeps_moved_name(moment, to, cached)) {
             kernel.forget_moved_name(cached, from, to);
             uncovered.push(Uncovered { place: (to.0, to.1.clone()), cached });
@@ -101,7 +127,7 @@ impl Uncovered {
         let until = cached.until.into();
         // The lookup runs in its own task, because the lookup may send the operation log, and sending must not be
         // canceled halfway.
-        let found = cairn_runtime::task::spawn(async move { core.lookup(caller, directory, name).await });
+        let found = cairn_runtime::task::spawn(async move { core.lookups.lookup(caller, directory, name).await });
         if let Ok(Ok(Ok(found))) = timeout_at(until, found).await
             && cached.stands_for == Some(found.inode)
         {

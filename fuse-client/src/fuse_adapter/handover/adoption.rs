@@ -64,8 +64,7 @@ pub(crate) fn resend_requests(device: BorrowedFd<'_>) -> io::Result<()> {
 
 /// Starts to record the outcome of a WRITE, or takes over what a dead client has recorded. Returns `None` if that client
 /// may or may not have performed the write.
-pub(crate) fn watch_write(journal: &Arc<Journal>, request: &Request) -> Option<WatchedWrite> {
-    let number = request.request_id().0;
+pub(crate) fn watch_write(journal: &Arc<Journal>, number: u64) -> Option<WatchedWrite> {
     WatchedWrite::begin(journal, number & !UNIQUE_RESEND, number & UNIQUE_RESEND != 0)
 }
 

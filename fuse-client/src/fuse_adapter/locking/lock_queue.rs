@@ -2,22 +2,24 @@
 //! time, so a handover cannot wait for it. The handover suspends the wait instead, and the successor begins it again
 //! and responds to the kernel's original request.
 
-use std::collections::HashMap;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::gate::{Access, Need};
 use cairn_client::filesystem::locks::Locked;
+use cairn_client::lifecycle::request::{Admission, Request, Wait};
 use cairn_client::lifecycle::serving::Serving;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::LockKind;
 use fuser::{Errno, ReplyEmpty};
+use futures::FutureExt;
 use futures::future::join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,7 +28,8 @@ use tokio::sync::watch;
 use super::lock_request::KernelLockRequest;
 use crate::fuse_adapter::caches::notifier::message;
 use crate::fuse_adapter::callers::caller_task::CallerTask;
-use crate::fuse_adapter::dispatch::finish;
+use crate::fuse_adapter::callers::interrupts::Interrupts;
+use crate::fuse_adapter::dispatch::failure;
 use crate::fuse_adapter::handover::in_flight::InFlight;
 use crate::fuse_adapter::replies::reply_empty;
 
@@ -52,24 +55,22 @@ pub(crate) struct LockQueue {
     device: OnceLock<OwnedFd>,
     is_suspended: watch::Sender<bool>,
     suspended: Mutex<Vec<WaitingLock>>,
-    /// Whether each request without a response has been interrupted, by the kernel's number.
-    interrupts: Mutex<HashMap<u64, watch::Sender<bool>>>,
+    interrupts: Arc<Interrupts>,
     /// Whether another process has served the mount before.
     pub(crate) is_adopted: AtomicBool,
 }
 
-/// The reason why a wait ends without the lock.
+/// How a wait has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+pub(crate) enum End {
+    Granted,
     Signal,
     Suspension,
-    Timeout,
 }
 
 impl LockQueue {
-    pub(crate) fn new(serving: Arc<Serving>, in_flight: InFlight) -> Self {
-        let (device, is_suspended, suspended) = (OnceLock::new(), watch::Sender::new(false), Mutex::default());
-        let (interrupts, is_adopted) = Default::default();
+    pub(crate) fn new(serving: Arc<Serving>, in_flight: InFlight, interrupts: Arc<Interrupts>) -> Self {
+        let (device, is_suspended, suspended, is_adopted) = Default::default();
         Self { serving, in_flight, device, is_suspended, suspended, interrupts, is_adopted }
     }
 
@@ -78,56 +79,54 @@ impl LockQueue {
         self.device.get_or_init(|| device);
     }
 
-    /// Waits for the lock and responds, unless the wait is suspended first. `reply` is `None` if the request was
-    /// suspended before.
-    ///
-    /// There is no overall timeout. The `Filesystem` applies a timeout to each attempt, and releases the lock if it is
-    /// granted after that timeout. A signal to the calling application ends the wait.
-    pub(crate) async fn wait(self: Arc<Self>, waiting: WaitingLock, reply: Option<ReplyEmpty>) {
-        let (request, begun, asked) = (RequestId::random(), Instant::now(), waiting.asked);
-        let mut interrupt = self.interrupts.lock().entry(waiting.unique).or_default().subscribe();
-        let (mut suspension, mut end) = (self.is_suspended.subscribe(), End::Signal);
+    /// Waits for the lock, a signal or a suspension. There is no overall timeout. The wait for a session has one, and so
+    /// has each attempt. The `Filesystem` releases a lock that is granted after the wait has ended.
+    pub(crate) async fn wait(
+        self: Arc<Self>,
+        admission: Admission,
+        request: RequestId,
+        waiting: WaitingLock,
+    ) -> Result<End, ClientError> {
+        let (mut suspension, mut end) = (self.is_suspended.subscribe(), Ok(End::Signal));
         let ended = async {
             end = tokio::select! {
-                _ = join(async { drop(interrupt.wait_for(|it| *it).await) }, tokio::time::sleep(SHORTEST_WAIT)) => End::Signal,
-                end = self.poll_for_signal(asked.task) => end,
-                _ = suspension.wait_for(|is_suspended| *is_suspended) => End::Suspension,
+                _ = join(self.interrupts.signaled(waiting.unique), tokio::time::sleep(SHORTEST_WAIT)) => Ok(End::Signal),
+                end = self.poll_for_signal(waiting.asked.task) => end,
+                _ = suspension.wait_for(|is_suspended| *is_suspended) => Ok(End::Suspension),
             }
         };
-        let result = match self.lock(request, waiting, ended).await {
-            Ok(Locked::Interrupted) if end == End::Suspension => {
-                // Dropping the reply object would respond with EIO.
-                let _unanswered = ManuallyDrop::new(reply);
-                return self.set_aside(waiting);
-            }
-            Ok(Locked::Interrupted) if end == End::Timeout => {
-                let tried = "the process that requested the lock is not visible to the client".to_owned();
-                Err(ClientError::TimedOut { what: "lock", waited: begun.elapsed(), tried })
-            }
-            result => result,
-        };
-        self.interrupts.lock().remove(&waiting.unique);
-        let result = finish("setlkw", request, begun, result)
-            .and_then(|locked| if locked == Locked::Granted { Ok(()) } else { Err(Errno::EINTR) });
-        match reply {
-            Some(reply) => reply_empty(reply, result),
-            None => {
-                if let Err(error) = self.respond(waiting.unique, result) {
-                    tracing::error!(%request, %error, "cannot respond to a lock request");
-                }
-            }
+        if Self::lock(&admission, request, waiting, ended).await? == Locked::Granted { Ok(End::Granted) } else { end }
+    }
+
+    /// Responds to a request, or sets it aside if its wait is suspended. `reply` is `None` if it was suspended before.
+    pub(crate) fn answer(self: &Arc<Self>, waiting: WaitingLock, end: Result<End, Errno>, reply: Option<ReplyEmpty>) {
+        if end == Ok(End::Suspension) {
+            // Dropping the reply object would respond with EIO.
+            let _unanswered = ManuallyDrop::new(reply);
+            return self.set_aside(waiting);
+        }
+        let result = end.and_then(|end| if end == End::Granted { Ok(()) } else { Err(Errno::EINTR) });
+        if let Some(reply) = reply {
+            reply_empty(reply, result);
+        } else if let Err(error) = self.respond(waiting.unique, result) {
+            tracing::error!(%error, "cannot respond to a lock request");
         }
     }
 
     /// Waits for the lock until `ended` completes.
     async fn lock(
-        &self,
+        admission: &Admission,
         request: RequestId,
         WaitingLock { asked, write, .. }: WaitingLock,
         ended: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
-        let filesystem = self.serving.ready().await?;
-        let (lock, mut ended) = (asked.lock(&filesystem, write).await?, pin!(ended));
+        let mut ended = pin!(ended);
+        let filesystem = tokio::select! {
+            biased;
+            core = admission.core() => core?,
+            () = &mut ended => return Ok(Locked::Interrupted),
+        };
+        let lock = asked.lock(&filesystem, write).await?;
         loop {
             let result = filesystem.lock_waiting(request, asked.handle, lock, &mut ended).await;
             // Linux reports no deadlock to an OFD lock, because another thread may still release the open file's locks.
@@ -142,22 +141,19 @@ impl LockQueue {
 
     /// Completes when the caller has a signal for which no interrupt may arrive. That is so only after a handover: the
     /// predecessor may have received the interrupt, or may have told the kernel to send none.
-    async fn poll_for_signal(&self, task: CallerTask) -> End {
+    async fn poll_for_signal(&self, task: CallerTask) -> Result<End, ClientError> {
         if !self.is_adopted.load(Ordering::Relaxed) {
             return std::future::pending().await;
         }
         if task.is_visible() {
             task.interrupted().await;
-            return End::Signal;
+            return Ok(End::Signal);
         }
         // Without a timeout, not even a fatal signal could end the caller's wait.
-        tokio::time::sleep(self.serving.core().settings().call_timeout).await;
-        End::Timeout
-    }
-
-    /// Ends the wait of a request whose caller has received a signal. Other requests are not interrupted.
-    pub(crate) fn interrupt(&self, unique: u64) {
-        self.interrupts.lock().get(&unique).into_iter().for_each(|interrupt| interrupt.send_modify(|it| *it = true));
+        let waited = self.serving.core().settings().call_timeout;
+        tokio::time::sleep(waited).await;
+        let tried = "the process that requested the lock is not visible to the client".to_owned();
+        Err(ClientError::TimedOut { what: "lock", waited, tried })
     }
 
     fn set_aside(self: &Arc<Self>, waiting: WaitingLock) {
@@ -196,6 +192,16 @@ impl LockQueue {
 
     /// Begins to wait for a request that this client or its predecessor has suspended.
     pub(crate) fn begin_again(self: &Arc<Self>, waiting: WaitingLock) {
-        cairn_runtime::task::spawn(self.in_flight.during(self.clone().wait(waiting, None)));
+        // The request's own user is not known any more.
+        let (handle, owner) = (waiting.asked.handle, waiting.asked.kernel_owner);
+        let access = Access { user: self.serving.core().user_of(handle), need: Need::Lock { handle, owner } };
+        let resumed = Request::arrive(&self.serving, waiting.asked.inode, access, Wait::ForLock);
+        let (queue, answering, request) = (self.clone(), self.clone(), RequestId::random());
+        let work = move |admission| queue.wait(admission, request, waiting).boxed();
+        let respond = move |end: Result<End, ClientError>| {
+            answering.answer(waiting, end.map_err(|error| failure("setlkw", request, &error)), None);
+        };
+        let wait = resumed.run(self.serving.clone(), ("setlkw", None), work, std::future::pending(), respond, drop);
+        cairn_runtime::task::spawn(self.in_flight.during(wait));
     }
 }

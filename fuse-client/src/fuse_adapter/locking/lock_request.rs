@@ -5,10 +5,11 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::locks::owners::{LockCall, LockOrigin};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::locks::{LockOwner, LockRange, LockRequest};
-use fuser::{FileHandle, INodeNo, Request};
+use fuser::{FileHandle, INodeNo};
 use serde::{Deserialize, Serialize};
 
 use crate::fuse_adapter::callers::caller_task::CallerTask;
+use crate::fuse_adapter::dispatch::Call;
 
 /// A request to acquire, release or test a lock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -29,24 +30,24 @@ pub(crate) struct KernelLockRequest {
 
 impl KernelLockRequest {
     pub(crate) fn fcntl(
-        request: &Request,
+        call: &Call,
         (ino, fh): (INodeNo, FileHandle),
         owner: fuser::LockOwner,
         (start, end): (u64, u64),
         pid: u32,
     ) -> Self {
-        let (task, range) = (CallerTask::of(request.pid()), LockRange { start, end });
+        let (task, range) = (call.task(), LockRange { start, end });
         Self { call: LockCall::Fcntl, task, inode: InodeId(ino.0), handle: fh.0, kernel_owner: owner.0, range, pid }
     }
 
-    pub(crate) fn flock(request: &Request, file: (INodeNo, FileHandle), owner: fuser::LockOwner, pid: u32) -> Self {
-        Self { call: LockCall::Flock, ..Self::fcntl(request, file, owner, (0, LockRange::LAST), pid) }
+    pub(crate) fn flock(call: &Call, file: (INodeNo, FileHandle), owner: fuser::LockOwner, pid: u32) -> Self {
+        Self { call: LockCall::Flock, ..Self::fcntl(call, file, owner, (0, LockRange::LAST), pid) }
     }
 
     /// Returns the owner. Fails with ESTALE if the open file was lost with an earlier session. The application would
     /// otherwise believe that it has held its lock throughout, and closing the file would not release a new lock.
     pub(crate) async fn owner(&self, filesystem: &Filesystem, unlocks: bool) -> Result<LockOwner, ClientError> {
-        filesystem.handle(self.handle)?;
+        filesystem.handles.handle(self.handle)?;
         Ok(filesystem.lock_owner(self.origin(unlocks), self.task.lock_kind()).await)
     }
 

@@ -1,66 +1,64 @@
 //! Handles the requests that acquire, release and test locks.
 
-use std::time::Instant;
-
-use cairn_client::filesystem::gate::Access;
-use cairn_proto::ids::RequestId;
-use fuser::{Errno, ReplyEmpty, ReplyLock, Request};
+use cairn_client::lifecycle::request::Wait;
+use fuser::{Errno, ReplyEmpty, ReplyLock};
 
 use super::lock_queue::WaitingLock;
 use super::lock_request::KernelLockRequest;
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::dispatch::finish;
+use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::reply_empty;
 
 impl FuseAdapter {
     /// Handles F_SETLK, F_SETLKW and flock. `kind` is F_RDLCK, F_WRLCK or F_UNLCK.
-    pub(crate) fn set_lock(&self, req: &Request, asked: KernelLockRequest, kind: i32, wait: bool, reply: ReplyEmpty) {
+    pub(crate) fn set_lock(&self, mut call: Call, asked: KernelLockRequest, kind: i32, reply: ReplyEmpty) {
+        call.operation = "setlk";
         let write = match kind {
             libc::F_RDLCK => false,
             libc::F_WRLCK => true,
-            libc::F_UNLCK => return self.unlock(asked, reply),
+            libc::F_UNLCK => return self.unlock(call, asked, reply),
             _ => return reply.error(Errno::EINVAL),
         };
-        if wait {
-            let waiting = WaitingLock { unique: req.request_id().0, asked, write };
-            return self.begin("setlk", Access::during(self.lock_queue.clone().wait(waiting, Some(reply))));
+        let request = call.caller.request;
+        if call.request.wait == Wait::ForLock {
+            call.operation = "setlkw";
+            let (waiting, queue) = (WaitingLock { unique: call.unique, asked, write }, self.lock_queue.clone());
+            let answering = queue.clone();
+            let respond = move |result| answering.answer(waiting, result, Some(reply));
+            return self.run(call, move |admission| queue.wait(admission, request, waiting), respond, drop);
         }
-        let (serving, request, begun) = (self.serving.clone(), RequestId::random(), Instant::now());
-        // The `Filesystem` applies the timeout, and releases the lock if it is granted after that timeout.
-        let locking = Access::during(async move {
-            let filesystem = serving.ready().await?;
-            filesystem.lock(request, asked.handle, asked.lock(&filesystem, write).await?).await
-        });
-        self.begin("setlk", async move { reply_empty(reply, finish("setlk", request, begun, locking.await)) });
+        // The `Filesystem` releases a lock that is granted after this work has been canceled.
+        self.perform(
+            call,
+            async move |core| core.lock(request, asked.handle, asked.lock(&core, write).await?).await,
+            |result| reply_empty(reply, result),
+        );
     }
 
-    fn unlock(&self, asked: KernelLockRequest, reply: ReplyEmpty) {
-        let core = self.core();
-        if !core.concerns_locks(asked.inode) && core.handle(asked.handle).is_ok() {
+    fn unlock(&self, call: Call, asked: KernelLockRequest, reply: ReplyEmpty) {
+        let (core, request) = (self.core(), call.caller.request);
+        if !core.locks.concerns_locks(asked.inode) && core.handles.handle(asked.handle).is_ok() {
             return reply.ok();
         }
-        let (serving, request) = (self.serving.clone(), RequestId::random());
-        let work = async move {
-            let filesystem = serving.eventually_ready().await;
-            filesystem.unlock_lost(asked.origin(true), asked.range);
-            filesystem.unlock(request, asked.inode, asked.owner(&filesystem, true).await?, asked.range).await
+        let work = async move |core: Core| {
+            core.locks.unlock_lost(asked.origin(true), asked.range);
+            core.locks.unlock(request, asked.inode, asked.owner(&core, true).await?, asked.range).await
         };
-        self.run("setlk", request, work, |result| reply_empty(reply, result));
+        self.perform(call, work, |result| reply_empty(reply, result));
     }
 
     /// Handles F_GETLK. Returns a conflicting lock. The result contains the holder's process ID if the holder is on
     /// this client, and 0 otherwise.
-    pub(crate) fn get_lock(&self, asked: KernelLockRequest, kind: i32, reply: ReplyLock) {
+    pub(crate) fn get_lock(&self, call: Call, asked: KernelLockRequest, kind: i32, reply: ReplyLock) {
         if kind == libc::F_UNLCK {
             // This asks for the caller's own OFD lock, which Linux itself refuses before 6.5.
             return reply.error(Errno::EINVAL);
         }
-        let (serving, request) = (self.serving.clone(), RequestId::random());
-        let work = async move {
-            let filesystem = serving.ready().await?;
-            filesystem.lock_in_the_way(request, asked.lock(&filesystem, kind == libc::F_WRLCK).await?).await
+        let request = call.caller.request;
+        let work = async move |core: Core| {
+            core.locks.lock_in_the_way(request, asked.lock(&core, kind == libc::F_WRLCK).await?).await
         };
-        self.run_on_runtime("getlk", request, work, move |result| match result {
+        self.perform(call.on_runtime(), work, move |result| match result {
             Ok(None) => reply.locked(asked.range.start, asked.range.end, libc::F_UNLCK, 0),
             Ok(Some((held, is_ours))) => {
                 let kind = if held.write { libc::F_WRLCK } else { libc::F_RDLCK };

@@ -35,7 +35,7 @@ async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
         if core.settings().relatime.set(!noatime && !read_only) {
             tracing::info!(read_only, noatime, "the file system is now mounted with other options");
             // Send the access times of the reads that happened before the remount.
-            core.send_accesses(Duration::ZERO).await;
+            core.access_times.send_accesses(Duration::ZERO).await;
         }
         drop(core);
         tokio::time::sleep(MIN_READ_INTERVAL).await;

@@ -48,7 +48,7 @@ impl UnmountGuard {
 
     /// Returns whether the client must call [`Self::store`] before it responds to this process.
     pub(crate) fn applies(&self, core: &Filesystem, pid: u32) -> bool {
-        (core.may_have_unstored() || self.is_holding()) && unmounts(pid) && !is_forced(pid)
+        (core.unstored.may_have_any() || self.is_holding()) && unmounts(pid) && !is_forced(pid)
     }
 
     /// Returns whether the client is keeping the mount busy, so that an unmount would fail.
@@ -59,7 +59,7 @@ impl UnmountGuard {
     /// Stores all changes. The client keeps the mount busy until the changes are stored or the process `pid` exits. A
     /// busy mount cannot be unmounted.
     pub(crate) async fn store(self: &Arc<Self>, core: &Arc<Filesystem>, pid: u32) -> Result<(), ClientError> {
-        if core.has_unstored() {
+        if core.unstored.has_any() {
             // One unmount sends several requests, and only the first request gets the long timeout.
             let timeout = if self.is_holding() { UNMOUNT_TIMEOUT } else { STORE_TIMEOUT };
             if let Err(error) = self.hold(pid) {

@@ -38,12 +38,12 @@ impl Privileges {
         if changes.uid.and(changes.gid).is_none() && changes.size.unwrap_or(0) == 0 {
             return Ok(None);
         }
-        let file = filesystem.attributes(caller.request, inode).await?;
+        let file = filesystem.reader.attributes(caller.request, inode).await?;
         let may_have_any = file.mode & (SETUID | SETGID) != 0 || file.xattrs.others;
         if file.links > 0 || !may_have_any {
             return Ok(None);
         }
-        let capabilities = match filesystem.xattr(caller, inode, CAPABILITY_XATTR.into()).await {
+        let capabilities = match filesystem.lookups.xattr(caller, inode, CAPABILITY_XATTR.into()).await {
             Err(ClientError::Fs(FsError::NoAttribute)) => None,
             found => Some(found?),
         };
@@ -59,12 +59,15 @@ impl Privileges {
         inode: InodeId,
     ) -> Result<Attributes, ClientError> {
         if let Some(value) = self.capabilities {
-            filesystem.set_xattr(caller, inode, CAPABILITY_XATTR.into(), value, XattrMode::Any).await?;
+            filesystem.updates.set_xattr(caller, inode, CAPABILITY_XATTR.into(), value, XattrMode::Any).await?;
         }
         if self.mode.is_none() {
-            return filesystem.attributes(caller.request, inode).await;
+            return filesystem.reader.attributes(caller.request, inode).await;
         }
-        filesystem.set_attributes(caller, inode, AttributeChanges { mode: self.mode, ..Default::default() }).await
+        filesystem
+            .updates
+            .set_attributes(caller, inode, AttributeChanges { mode: self.mode, ..Default::default() })
+            .await
     }
 }
 

@@ -16,7 +16,6 @@ use cairn_client::snapshots::is_tagged;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::NodeKind;
-use fuser::Request;
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::caches::kernel::Kernel;
@@ -59,8 +58,8 @@ impl UpperLayers {
 impl FuseAdapter {
     /// Returns what must precede the response to a STATFS. While overlayfs is being mounted, it sends one for the top of
     /// each layer. Without cached entries, its first lookup of each file then brings the current attributes.
-    pub(crate) fn prepare_layer(&self, request: &Request, top: InodeId) -> impl Future<Output = ()> + Send + use<> {
-        let (kernel, task) = (self.kernel.clone(), CallerTask::of(request.pid()));
+    pub(crate) fn prepare_layer(&self, task: CallerTask, top: InodeId) -> impl Future<Output = ()> + Send + use<> {
+        let kernel = self.kernel.clone();
         async move {
             if task.system_call().await.is_some_and(|line| is_mount_call(&line)) && !is_tagged(top) {
                 kernel.invalidate_all_names().await;
@@ -83,13 +82,13 @@ pub(crate) async fn change_acl(
     (request, inode): (RequestId, InodeId),
     change: impl Future<Output = Result<(), ClientError>>,
 ) -> Result<(), ClientError> {
-    let before = filesystem.attributes(request, inode).await?;
+    let before = filesystem.reader.attributes(request, inode).await?;
     change.await?;
     // fuse-overlayfs does not announce itself. It reads the cached mode of a directory, but not that of a file.
     if !has_upper_layers && before.kind != NodeKind::Directory {
         return Ok(());
     }
-    let after = filesystem.attributes(request, inode).await?;
+    let after = filesystem.reader.attributes(request, inode).await?;
     let is_current = after.mode == before.mode || kernel.renew_attributes(inode).await;
     if is_current || !has_upper_layers || after.xattrs.access_acl { Ok(()) } else { Err(FsError::NotSupported.into()) }
 }

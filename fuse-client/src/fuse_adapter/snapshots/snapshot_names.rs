@@ -7,17 +7,18 @@ use cairn_client::calls::errno::errno;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::snapshots::{Node, SnapshotTree, TTL, is_tagged, owner_of_snapshots};
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
-use fuser::{Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyEntry, ReplyOpen, Request};
+use fuser::{Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyEntry, ReplyOpen};
 
+use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::convert::{file_attr, name};
+use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::handlers::listing_reply::ListingReply;
 use crate::fuse_adapter::replies::reply_lookup;
-use crate::fuse_adapter::{FuseAdapter, caller};
 
 /// What the name `.snapshots` refers to in a live directory.
 enum Found {
@@ -27,7 +28,7 @@ enum Found {
 }
 
 async fn find(filesystem: &Filesystem, caller: Caller, parent: InodeId, name: Name) -> Result<Found, ClientError> {
-    match filesystem.lookup(caller, parent, name).await {
+    match filesystem.lookups.lookup(caller, parent, name).await {
         Ok(attributes) => Ok(Found::Real(attributes)),
         Err(ClientError::Fs(FsError::NotFound)) => {
             match SnapshotTree::snapshots_directory(filesystem.snapshots(), caller.request, parent).await {
@@ -65,33 +66,30 @@ fn reply_node(reply: ReplyEntry, node: &Node) {
 
 impl FuseAdapter {
     /// Handles a LOOKUP of the name `.snapshots` in a live directory, or of any name in a tagged directory.
-    pub(crate) fn look_up_in_snapshots(&self, request: &Request, parent: INodeNo, child: &OsStr, reply: ReplyEntry) {
+    pub(crate) fn look_up_in_snapshots(&self, call: Call, parent: INodeNo, child: &OsStr, reply: ReplyEntry) {
         let (parent, goes_up) = (InodeId(parent.0), child == "..");
         if goes_up && let Some(live) = owner_of_snapshots(parent) {
-            return self.look_up_handle(request, INodeNo(live.0), OsStr::new("."), reply);
+            return self.look_up_handle(call, INodeNo(live.0), OsStr::new("."), reply);
         }
         // The kernel looks up `.` and `..` to resolve NFS file handles.
         let child = match (child != "." && !goes_up).then(|| name(child)).transpose() {
-            Ok(Some(child)) if !is_tagged(parent) => return self.look_up_snapshots(request, parent, child, reply),
+            Ok(Some(child)) if !is_tagged(parent) => return self.look_up_snapshots(call, parent, child, reply),
             Ok(child) => child,
             Err(errno) => return reply.error(errno),
         };
-        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
-        let work = async move {
-            let filesystem = serving.ready().await?;
-            match child {
-                Some(child) => tree.lookup(filesystem.snapshots(), request, parent, child).await,
-                None if goes_up => tree.parent(filesystem.snapshots(), request, parent).await,
-                None => {
-                    match owner_of_snapshots(parent) {
-                        Some(live) => filesystem.check_in_root(request, live).await?,
-                        None => tree.check_handle(filesystem.snapshots(), request, parent).await?,
-                    }
-                    tree.node(filesystem.snapshots(), request, parent).await
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
+        let work = async move |filesystem: Core| match child {
+            Some(child) => tree.lookup(filesystem.snapshots(), request, parent, child).await,
+            None if goes_up => tree.parent(filesystem.snapshots(), request, parent).await,
+            None => {
+                match owner_of_snapshots(parent) {
+                    Some(live) => filesystem.directories.check_in_root(request, live).await?,
+                    None => tree.check_handle(filesystem.snapshots(), request, parent).await?,
                 }
+                tree.node(filesystem.snapshots(), request, parent).await
             }
         };
-        self.run("lookup", request, work, |result| match result {
+        self.perform(call, work, |result| match result {
             Ok(node) => reply_node(reply, &node),
             Err(errno) => reply.error(errno),
         });
@@ -99,11 +97,10 @@ impl FuseAdapter {
 
     /// Handles a LOOKUP of the name `.snapshots` in a live directory. Creating a snapshot recalls no shared lease, so a
     /// lease proves only that there is no real entry.
-    fn look_up_snapshots(&self, request: &Request, parent: InodeId, child: Name, reply: ReplyEntry) {
-        let (serving, caller, ttls, thread) = (self.serving.clone(), caller(request), self.cache_ttls(), request.pid());
-        let wanted = child.clone();
-        let work = async move { find(&*serving.ready().await?, caller, parent, wanted).await };
-        self.run("lookup", caller.request, work, move |result| match result {
+    fn look_up_snapshots(&self, call: Call, parent: InodeId, child: Name, reply: ReplyEntry) {
+        let (caller, ttls, thread, wanted) = (call.caller, self.cache_ttls(), call.thread, child.clone());
+        let work = async move |core: Core| find(&core, caller, parent, wanted).await;
+        self.perform(call, work, move |result| match result {
             Ok(Found::Real(attributes)) => reply_lookup(reply, &ttls, (parent, &child), thread, Ok(attributes)),
             Ok(Found::Snapshots(node)) => {
                 ttls.kernel.directories.forget(parent, &child);
@@ -124,9 +121,9 @@ impl FuseAdapter {
         }
     }
 
-    pub(crate) fn list_in_snapshots<R: ListingReply>(&self, fh: FileHandle, offset: u64, reply: R) {
-        let (tree, request) = (self.snapshots.clone(), RequestId::random());
-        self.run_listing(request, reply, move |filesystem, mut reply| async move {
+    pub(crate) fn list_in_snapshots<R: ListingReply>(&self, call: Call, fh: FileHandle, offset: u64, reply: R) {
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
+        self.run_listing(call, reply, move |filesystem, mut reply| async move {
             let listed = tree.list(filesystem.snapshots(), request, fh.0, offset, |entry| reply.get().take(entry));
             (listed.await, reply)
         });

@@ -3,20 +3,20 @@
 use std::ffi::OsStr;
 
 use cairn_client::cluster::ClientError;
+use cairn_client::lifecycle::request::Admission;
 use cairn_client::snapshots::{Access, TTL};
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen, ReplyXattr,
-    Request,
 };
 
+use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::convert::{bytes, open_options};
+use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::handlers::attributes::AttributesReply;
 use crate::fuse_adapter::locking::release_barrier::Background;
 use crate::fuse_adapter::replies::{reply_data, reply_offset, reply_xattr};
-use crate::fuse_adapter::traffic::load;
-use crate::fuse_adapter::{FuseAdapter, caller};
 
 /// The kernel adds this flag (`__FMODE_EXEC`) when it opens a file to execute it.
 const OPENED_TO_EXECUTE: i32 = 0x20;
@@ -32,61 +32,64 @@ pub(crate) fn lock_in_snapshot(kind: i32, reply: ReplyEmpty) {
 }
 
 impl FuseAdapter {
-    pub(crate) fn snapshot_attributes<R: AttributesReply>(&self, request: &Request, ino: INodeNo, reply: R) {
-        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), caller(request).request);
-        let work = async move { tree.node(serving.ready().await?.snapshots(), request, InodeId(ino.0)).await };
-        self.run(R::OPERATION, request, work, |result| match result {
+    pub(crate) fn snapshot_attributes<R: AttributesReply>(&self, call: Call, ino: INodeNo, reply: R) {
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
+        let work = async move |core: Core| tree.node(core.snapshots(), request, InodeId(ino.0)).await;
+        self.perform(call, work, |result| match result {
             Ok(node) => reply.send(TTL, &node.attributes),
             Err(errno) => reply.refuse(errno),
         });
     }
 
-    pub(crate) fn read_snapshot_link(&self, ino: INodeNo, reply: ReplyData) {
-        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
-        let work = async move { tree.read_link(serving.ready().await?.snapshots(), request, InodeId(ino.0)).await };
-        self.run("readlink", request, work, |result| reply_data(reply, result));
+    pub(crate) fn read_snapshot_link(&self, call: Call, ino: INodeNo, reply: ReplyData) {
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
+        let work = async move |core: Core| tree.read_link(core.snapshots(), request, InodeId(ino.0)).await;
+        self.perform(call, work, |result| reply_data(reply, result));
     }
 
-    pub(crate) fn snapshot_xattr(&self, ino: INodeNo, key: &OsStr, size: u32, reply: ReplyXattr) {
-        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
+    pub(crate) fn snapshot_xattr(&self, call: Call, ino: INodeNo, key: &OsStr, size: u32, reply: ReplyXattr) {
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
         let key = bytes(key);
-        let work = async move { tree.xattr(serving.ready().await?.snapshots(), request, InodeId(ino.0), key).await };
-        self.run("getxattr", request, work, move |result| reply_xattr(reply, size, result));
+        let work = async move |core: Core| tree.xattr(core.snapshots(), request, InodeId(ino.0), key).await;
+        self.perform(call, work, move |result| reply_xattr(reply, size, result));
     }
 
-    pub(crate) fn snapshot_xattr_names(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let (serving, tree, caller) = (self.serving.clone(), self.snapshots.clone(), self.identify(request));
-        let work = async move {
-            tree.xattr_names(serving.ready().await?.snapshots(), caller.request, InodeId(ino.0), caller.uid == 0).await
+    pub(crate) fn snapshot_xattr_names(&self, mut call: Call, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let (tree, caller) = (self.snapshots.clone(), self.identify(&mut call));
+        let work = async move |core: Core| {
+            tree.xattr_names(core.snapshots(), caller.request, InodeId(ino.0), caller.uid == 0).await
         };
-        self.run("listxattr", caller.request, work, move |result| reply_xattr(reply, size, result));
+        self.perform(call, work, move |result| reply_xattr(reply, size, result));
     }
 
-    pub(crate) fn open_snapshot_file(&self, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    pub(crate) fn open_snapshot_file(&self, call: Call, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let access = match open_options(flags.0) {
             options if options.write || options.truncate => Access::Write,
             _ if flags.0 & OPENED_TO_EXECUTE != 0 => Access::Execute,
             _ => Access::Read,
         };
-        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
         let closing = tree.clone();
-        let work = async move { tree.open(serving.ready().await?.snapshots(), request, InodeId(ino.0), access).await };
+        let work = async move |admission: Admission| {
+            tree.open(admission.core().await?.snapshots(), request, InodeId(ino.0), access).await
+        };
         // The pages stay valid, because the inode number refers to the same bytes as long as the kernel has the inode.
         let reply = |result| match result {
             Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::FOPEN_KEEP_CACHE),
             Err(errno) => reply.error(errno),
         };
-        self.run_or_undo("open", request, work, reply, move |handle| async move { closing.release(handle) });
+        self.run(call, work, reply, move |handle| closing.release(handle));
     }
 
-    pub(crate) fn read_snapshot_file(&self, req: &Request, fh: FileHandle, offset: u64, size: u32, reply: ReplyData) {
+    pub(crate) fn read_snapshot_file(&self, mut call: Call, fh: FileHandle, offset: u64, size: u32, reply: ReplyData) {
         let rest = || self.snapshots.file(fh.0).map_or(0, |file| file.size().saturating_sub(offset));
-        let (_, settle) = self.limit_read(req, (fh, None), size, &rest);
-        let (serving, file, request) = (self.serving.clone(), self.snapshots.file(fh.0), RequestId::random());
-        let work = async move { file?.read(serving.ready().await?.snapshots(), request, offset, size).await };
+        let (_, settle) = self.limit_read(&mut call, (fh, None), size, &rest);
+        let (file, request) = (self.snapshots.file(fh.0), call.caller.request);
+        let work = async move |core: Core| file?.read(core.snapshots(), request, offset, size).await;
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.
-        let (pending, measured) = (self.kernel.releases.begin(Background::Read { handle: fh.0 }), load::take());
-        self.run("read", request, work, move |result| {
+        let (pending, measured) =
+            (self.kernel.releases.begin(Background::Read { handle: fh.0 }), std::mem::take(&mut call.measured));
+        self.perform(call, work, move |result| {
             let length = result.as_ref().map_or(0, Vec::len);
             measured.transferred(length, 0);
             settle(length);
@@ -95,16 +98,23 @@ impl FuseAdapter {
         });
     }
 
-    pub(crate) fn seek_in_snapshot_file(&self, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    pub(crate) fn seek_in_snapshot_file(
+        &self,
+        call: Call,
+        fh: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
         if whence != libc::SEEK_DATA && whence != libc::SEEK_HOLE {
             return reply.error(Errno::EINVAL);
         }
-        let (serving, file, request) = (self.serving.clone(), self.snapshots.file(fh.0), RequestId::random());
-        let work = async move {
+        let (file, request) = (self.snapshots.file(fh.0), call.caller.request);
+        let work = async move |core: Core| {
             let offset = u64::try_from(offset).map_err(|_| ClientError::Fs(FsError::NoSuchOffset))?;
-            file?.seek(serving.ready().await?.snapshots(), request, offset, whence == libc::SEEK_DATA).await
+            file?.seek(core.snapshots(), request, offset, whence == libc::SEEK_DATA).await
         };
-        self.run("lseek", request, work, |result| reply_offset(reply, result));
+        self.perform(call, work, |result| reply_offset(reply, result));
     }
 
     pub(crate) fn release_in_snapshot(&self, fh: FileHandle, reply: ReplyEmpty) {

@@ -1,40 +1,22 @@
 //! Charges the kernel's requests to the mount's rate limits. A request that exceeds one gets a delay, which
 //! [`FuseAdapter::run`] awaits before it starts the work and its timeout.
 
-use std::cell::Cell;
-
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_proto::ids::InodeId;
-use fuser::{FileHandle, Request};
+use fuser::FileHandle;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 
 use super::rate_limits::{Limit, Resource, Waiter};
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::callers::caller_task::CallerTask;
+use crate::fuse_adapter::dispatch::Call;
 use crate::fuse_adapter::handover::adoption::is_change;
 
-/// A wait for a rate limit. Its result says whether the request may start.
-pub(crate) type Delay = BoxFuture<'static, bool>;
-
-thread_local! {
-    /// The delay of the request that this thread is starting.
-    static CURRENT: Cell<Option<Delay>> = const { Cell::new(None) };
-}
-
 impl FuseAdapter {
-    /// Takes the delay of the current request.
-    pub(crate) fn take_delay(&self) -> Option<Delay> {
-        self.kernel.limits.as_ref().and_then(|_| CURRENT.take())
-    }
-
-    /// Begins any request, and charges it if it is a change other than a write.
-    pub(crate) fn limit_operation(&self, operation: &str, request: &Request, inode: InodeId) {
-        // The previous handler may have refused its request without starting any work.
-        drop(self.take_delay());
-        if self.kernel.limits.is_some() && is_change(operation) {
+    /// Charges a request if it is a change other than a write.
+    pub(crate) fn limit_operation(&self, call: &mut Call, inode: InodeId) {
+        if self.kernel.limits.is_some() && is_change(call.operation) {
             // The kernel writes no page back during a truncation.
-            self.charge(request, Limit::Operations, 1, &[Resource::Pages(inode)]);
+            self.charge(call, Limit::Operations, 1, &[Resource::Pages(inode)]);
         }
     }
 
@@ -43,7 +25,7 @@ impl FuseAdapter {
     /// does not cut a direct read.
     pub(crate) fn limit_read(
         &self,
-        request: &Request,
+        call: &mut Call,
         (handle, pages): (FileHandle, Option<InodeId>),
         size: u32,
         rest: &dyn Fn() -> u64,
@@ -57,12 +39,12 @@ impl FuseAdapter {
                 bucket.overdraw((length as u32).saturating_sub(size));
             }
         };
-        (self.charge(request, Limit::Read, size, blocks.as_slice().as_flattened()), settle)
+        (self.charge(call, Limit::Read, size, blocks.as_slice().as_flattened()), settle)
     }
 
     /// Charges a WRITE, and returns whether it is delayed. The writeback of a mapping never is, because recalls, unlocks
     /// and the kernel's memory reclaim wait for it.
-    pub(crate) fn limit_write(&self, request: &Request, write: &KernelWrite, size: u32) -> bool {
+    pub(crate) fn limit_write(&self, call: &mut Call, write: &KernelWrite, size: u32) -> bool {
         let Some(bucket) = self.kernel.limits.as_ref().and_then(|limits| limits.bucket(Limit::Write)) else {
             return false;
         };
@@ -71,16 +53,15 @@ impl FuseAdapter {
             return false;
         }
         let blocks = (!write.past_pages).then_some(Resource::Pages(write.inode));
-        self.charge(request, Limit::Write, size, blocks.as_slice())
+        self.charge(call, Limit::Write, size, blocks.as_slice())
     }
 
-    fn charge(&self, request: &Request, limit: Limit, amount: u32, blocks: &[Resource]) -> bool {
+    fn charge(&self, call: &mut Call, limit: Limit, amount: u32, blocks: &[Resource]) -> bool {
         let Some(limits) = &self.kernel.limits else { return false };
         let is_delayed = limits.bucket(limit).is_some_and(|bucket| !bucket.try_take(amount));
         if is_delayed {
-            let (unique, task) = (request.request_id().0, CallerTask::of(request.pid()));
-            let waiter = Waiter { unique, task, blocks: blocks.to_vec() };
-            CURRENT.set(Some(limits.clone().wait(limit, amount, waiter).boxed()));
+            let waiter = Waiter { unique: call.unique, task: call.task(), blocks: blocks.to_vec() };
+            call.delay = Some(limits.clone().wait(limit, amount, waiter).boxed());
         }
         is_delayed
     }

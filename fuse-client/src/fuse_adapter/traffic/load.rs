@@ -1,7 +1,5 @@
 //! Attributes the kernel's requests to processes and files, for `cairnctl top`.
 
-use std::cell::Cell;
-
 use cairn_client::cluster::Measured;
 use cairn_client::snapshots::is_tagged;
 use cairn_proto::ids::InodeId;
@@ -11,29 +9,18 @@ use fuser::Request;
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::callers::caller_task::CallerTask;
 
-thread_local! {
-    /// The request that this thread is starting.
-    static CURRENT: Cell<Measured> = Cell::default();
-}
-
-/// Takes the measurement of the current request. A handler that responds later keeps it until then.
-pub(crate) fn take() -> Measured {
-    CURRENT.take()
-}
-
 impl FuseAdapter {
-    /// Runs the handler of a request about an inode.
-    pub(crate) fn measure(&self, operation: &str, request: &Request, inode: InodeId, handler: impl FnOnce(&Self)) {
+    /// Begins to measure a request about an inode.
+    pub(crate) fn measure(&self, operation: &str, request: &Request, inode: InodeId) -> Measured {
         // The kernel sends these on its own, and no application waits for them.
-        if !matches!(operation, "forget" | "release" | "releasedir") {
-            let (thread, inode) = (request.pid(), (!is_tagged(inode)).then_some(inode));
-            let sender = request.uid().filter(|_| !self.maps_ids);
-            // overlayfs sends its requests as the user who has mounted it, so only the process reveals the caller.
-            let user = sender.filter(|_| thread == 0 || !self.upper_layers.exist());
-            CURRENT.set(self.serving.measure((thread, user), inode, || identify(thread)));
+        if matches!(operation, "forget" | "release" | "releasedir") {
+            return Measured::default();
         }
-        handler(self);
-        drop(take());
+        let (thread, inode) = (request.pid(), (!is_tagged(inode)).then_some(inode));
+        let sender = request.uid().filter(|_| !self.maps_ids);
+        // overlayfs sends its requests as the user who has mounted it, so only the process reveals the caller.
+        let user = sender.filter(|_| thread == 0 || !self.upper_layers.exist());
+        self.serving.measure((thread, user), inode, || identify(thread))
     }
 }
 

@@ -15,6 +15,7 @@ use cairn_client::calls::errno::errno;
 use cairn_client::cluster::ClientError;
 use cairn_client::disk_cache::{CacheError, CachedShare, Warmed};
 use cairn_client::filesystem::Filesystem;
+use cairn_client::lifecycle::request::Admission;
 use cairn_client::snapshots::{SnapshotTree, is_tagged, owner_of_snapshots};
 use cairn_client::xattrs::cache_attributes::{self, PART_BYTES, Part, STATE_BYTES};
 use cairn_proto::ids::{InodeId, RequestId};
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 
 use super::locations::parse_offset;
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::dispatch::{Call, query};
 use crate::fuse_adapter::replies::reply_xattr;
 
 /// How long a request waits for its job. It is shorter than the shortest call timeout.
@@ -99,7 +101,7 @@ impl CacheJobs {
 impl FuseAdapter {
     /// Handles GETXATTR. `name` is what follows the prefix. A request for the size of a value does no work and gets an
     /// upper bound, because the value could differ in the request that follows.
-    pub(crate) fn cache_attribute(&self, inode: InodeId, name: &[u8], size: u32, reply: ReplyXattr) {
+    pub(crate) fn cache_attribute(&self, call: Call, inode: InodeId, name: &[u8], size: u32, reply: ReplyXattr) {
         let Some(status) = self.core().disk_cache_status() else {
             return reply.error(Errno::from_i32(cache_attributes::NO_CACHE.raw_os_error()));
         };
@@ -114,16 +116,19 @@ impl FuseAdapter {
             Ok(job) => job,
             Err(error) => return reply.error(error),
         };
-        let (tree, request) = (self.snapshots.clone(), RequestId::random());
-        let work = self.query(move |core| job.perform(core, tree.clone(), request).boxed());
-        let work = run_detached(self.bound.clone(), "getxattr", work, keep);
-        let work = work.map(|result| result.unwrap_or_else(|error| Err(errno(&error))));
-        let jobs = self.cache_jobs.clone();
-        let attending = async move { Ok(jobs.attend(job, work).await) };
-        self.run_on_runtime("getxattr", request, attending, move |result: Result<Outcome, Errno>| {
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
+        let (jobs, queries) = (self.cache_jobs.clone(), self.kernel.moved.calls.clone());
+        let attending = async move |admission: Admission| {
+            let (bound, perform) =
+                (admission.current().bound(), move |core| job.perform(core, tree.clone(), request).boxed());
+            let work = run_detached(bound, "getxattr", async move { query(&admission, &queries, perform).await }, keep);
+            Ok(jobs.attend(job, work.map(|result| result.unwrap_or_else(|error| Err(errno(&error))))).await)
+        };
+        let respond = move |result: Result<Outcome, Errno>| {
             let part = result.and_then(|outcome| outcome.map_err(Errno::from_i32));
             reply_xattr(reply, size, part.map(|part| json(&part)));
-        });
+        };
+        self.run(call.on_runtime(), attending, respond, drop);
     }
 }
 
@@ -145,10 +150,12 @@ impl Job {
         let Self { inode, offset, warms } = self;
         let result = match (is_tagged(inode), warms) {
             _ if owner_of_snapshots(inode).is_some() => Err(ClientError::Fs(FsError::IsDirectory).into()),
-            (true, true) => core.warm_in_snapshot(request, tree.origin(inode)?, offset).await.map(warmed),
-            (true, false) => core.cached_share_in_snapshot(request, tree.origin(inode)?, offset).await.map(examined),
-            (false, true) => core.warm(request, inode, offset).await.map(warmed),
-            (false, false) => core.cached_share(request, inode, offset).await.map(examined),
+            (true, true) => core.warming.warm_in_snapshot(request, tree.origin(inode)?, offset).await.map(warmed),
+            (true, false) => {
+                core.warming.cached_share_in_snapshot(request, tree.origin(inode)?, offset).await.map(examined)
+            }
+            (false, true) => core.warming.warm(request, inode, offset).await.map(warmed),
+            (false, false) => core.warming.cached_share(request, inode, offset).await.map(examined),
         };
         let error = match result {
             Ok(part) => return Ok(Ok(part)),

@@ -6,37 +6,37 @@ use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::locations::Location;
 use cairn_client::snapshots::{is_tagged, owner_of_snapshots};
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
-use fuser::ReplyXattr;
+use fuser::{Errno, ReplyXattr};
 
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::replies::reply_xattr;
+use crate::fuse_adapter::dispatch::{Call, Core};
+use crate::fuse_adapter::replies::{checked, reply_xattr};
 
 /// The part of the name that precedes the offset.
 pub(crate) const PREFIX: &[u8] = b"user.cairn.locations.";
 
 impl FuseAdapter {
     /// Responds with the page that begins at `offset`, which is the end of the attribute's name.
-    pub(crate) fn show_locations(&self, inode: InodeId, offset: &[u8], size: u32, reply: ReplyXattr) {
-        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
-        let offset = parse_offset(offset);
-        let work = async move {
-            let (offset, core) = (offset.ok_or(FsError::Invalid)?, serving.ready().await?);
+    pub(crate) fn show_locations(&self, call: Call, inode: InodeId, offset: &[u8], size: u32, reply: ReplyXattr) {
+        let (tree, request) = (self.snapshots.clone(), call.caller.request);
+        let offset = checked!(parse_offset(offset).ok_or(Errno::EINVAL), reply);
+        let work = async move |core: Core| {
             let found = if owner_of_snapshots(inode).is_some() {
                 Err(FsError::IsDirectory.into())
             } else if is_tagged(inode) {
-                core.locations_in_snapshot(request, tree.origin(inode)?, offset).await
+                core.locations.locations_in_snapshot(request, tree.origin(inode)?, offset).await
             } else {
-                core.locations(request, inode, offset).await
+                core.locations.locations(request, inode, offset).await
             };
             match found {
                 Err(ClientError::Fs(FsError::IsDirectory)) => Err(FsError::NoAttribute.into()),
                 found => Ok(value(&found?)),
             }
         };
-        self.run_on_runtime("getxattr", request, work, move |result| reply_xattr(reply, size, result));
+        self.perform(call.on_runtime(), work, move |result| reply_xattr(reply, size, result));
     }
 }
 

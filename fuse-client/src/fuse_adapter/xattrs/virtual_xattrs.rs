@@ -6,11 +6,12 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use cairn_client::xattrs::cache_attributes;
-use cairn_proto::ids::{InodeId, RequestId};
-use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
+use cairn_proto::ids::InodeId;
+use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr};
 
 use super::{locations, no_replace};
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::{reply_empty, reply_xattr};
 
 /// The attribute whose removal clears the losses of the mount. The kernel allows that only with CAP_SYS_ADMIN.
@@ -26,20 +27,22 @@ pub(crate) fn is_virtual(name: &OsStr) -> bool {
 
 impl FuseAdapter {
     /// Handles the removal of [`LOSSES`].
-    pub(crate) fn clear_losses(&self, reply: ReplyEmpty) {
-        let serving = self.serving.clone();
-        let work = async move { serving.ready().await.map(|filesystem| filesystem.clear_losses()) };
-        self.run("removexattr", RequestId::random(), work, |result| reply_empty(reply, result));
+    pub(crate) fn clear_losses(&self, call: Call, reply: ReplyEmpty) {
+        let work = async |core: Core| {
+            core.gate.clear_losses();
+            Ok(())
+        };
+        self.perform(call, work, |result| reply_empty(reply, result));
     }
 
     /// Handles GETXATTR for a name for which [`is_virtual`] holds.
-    pub(crate) fn virtual_xattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+    pub(crate) fn virtual_xattr(&self, call: Call, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         if let Some(rest) = name.as_bytes().strip_prefix(cache_attributes::PREFIX.as_bytes()) {
-            return self.cache_attribute(InodeId(ino.0), rest, size, reply);
+            return self.cache_attribute(call, InodeId(ino.0), rest, size, reply);
         }
         match name.as_bytes().strip_prefix(locations::PREFIX) {
-            Some(offset) => self.show_locations(InodeId(ino.0), offset, size, reply),
-            None if self.no_replace.add(request.pid()) => reply_xattr(reply, size, Ok(Bytes::from_static(b"1"))),
+            Some(offset) => self.show_locations(call, InodeId(ino.0), offset, size, reply),
+            None if self.no_replace.add(call.thread) => reply_xattr(reply, size, Ok(Bytes::from_static(b"1"))),
             None => reply.error(Errno::EOPNOTSUPP),
         }
     }

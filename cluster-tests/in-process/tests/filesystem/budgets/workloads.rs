@@ -64,7 +64,7 @@ async fn extract(meter: &Meter, here: &Directory) -> Cost {
         let times = AttributeChanges { mtime: Some(time), ..AttributeChanges::default() };
         let owner = AttributeChanges { uid: Some(0), gid: Some(0), clear_suid_sgid: true, ..Default::default() };
         for changes in [times, owner] {
-            here.client.set_attributes(caller(), inode, changes).await.expect("setattr");
+            here.client.updates.set_attributes(caller(), inode, changes).await.expect("setattr");
         }
         chmod(&here.client, inode, 0o644).await;
         here.close(handle).await;
@@ -85,7 +85,7 @@ async fn synced_write(meter: &Meter, here: &Directory) -> Cost {
 async fn synced_append(meter: &Meter, here: &Directory) -> Cost {
     here.fill(meter.operations, 4096).await;
     let operation = async |number: usize| {
-        let handle = here.client.open(caller(), here.find(number).await, append()).await.expect("open");
+        let handle = here.client.handles.open(caller(), here.find(number).await, append()).await.expect("open");
         write(&here.client, handle, 4096, &data(number as u64, 16)).await;
         sync(&here.client, handle).await.expect("fsync");
         here.close(handle).await;
@@ -100,8 +100,8 @@ async fn safe_save(meter: &Meter, here: &Directory) -> Cost {
         here.close(handle).await;
         look_up(&here.client, here.inode, "state").await;
         let [from, to] = ["new", "state"].map(|text| (here.inode, name(text)));
-        here.client.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
-        here.client.sync_directory(caller()).await.expect("fsync");
+        here.client.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+        here.client.writeback.sync_directory(caller()).await.expect("fsync");
     };
     meter.measure(operation).await
 }
@@ -115,8 +115,8 @@ async fn git_add(meter: &Meter, here: &Directory) -> Cost {
         assert_eq!(look_up(&here.client, prefix.inode, &object).await, None);
         let (inode, handle) = prefix.create("temporary", 10_000).await;
         prefix.close(handle).await;
-        here.client.link(caller(), inode, prefix.inode, name(&object)).await.expect("link");
-        here.client.unlink(caller(), prefix.inode, name("temporary")).await.expect("unlink");
+        here.client.names.link(caller(), inode, prefix.inode, name(&object)).await.expect("link");
+        here.client.names.unlink(caller(), prefix.inode, name("temporary")).await.expect("unlink");
     };
     meter.measure(operation).await
 }
@@ -148,9 +148,9 @@ async fn remove_tree(meter: &Meter, here: &Directory) -> Cost {
     let operation = async |number: usize| {
         let directory = here.find(number).await;
         for (_, file) in list_all(&here.client, directory, true).await {
-            here.client.unlink(caller(), directory, name(&file)).await.expect("unlink");
+            here.client.names.unlink(caller(), directory, name(&file)).await.expect("unlink");
         }
-        here.client.remove_directory(caller(), here.inode, name(&number.to_string())).await.expect("rmdir");
+        here.client.names.remove_directory(caller(), here.inode, name(&number.to_string())).await.expect("rmdir");
     };
     meter.measure(operation).await
 }
@@ -183,26 +183,26 @@ impl Directory {
     /// Creates and writes a file. Returns its inode and its handle.
     #[boxed]
     async fn create(&self, text: &str, length: usize) -> (InodeId, u64) {
-        self.client.attributes(RequestId::random(), self.inode).await.expect("getattr");
+        self.client.reader.attributes(RequestId::random(), self.inode).await.expect("getattr");
         assert_eq!(look_up(&self.client, self.inode, text).await, None);
         let options = OpenOptions { write: true, truncate: true, ..OpenOptions::default() };
         let (file, handle) =
-            self.client.create(caller(), self.inode, name(text), 0o600, options).await.expect("create");
+            self.client.handles.create(caller(), self.inode, name(text), 0o600, options).await.expect("create");
         let capability = Bytes::from_static(b"security.capability");
-        self.client.xattr(caller(), file.inode, capability).await.expect_err("a new file has no capabilities");
+        self.client.lookups.xattr(caller(), file.inode, capability).await.expect_err("a new file has no capabilities");
         write(&self.client, handle, 0, &data(file.inode.0, length)).await;
         (file.inode, handle)
     }
 
     #[boxed]
     async fn close(&self, handle: u64) {
-        let file = self.client.handle(handle).expect("the file is open");
+        let file = self.client.handles.handle(handle).expect("the file is open");
         file.note_close();
         if file.writable {
-            self.client.flush(RequestId::random(), &file).await.expect("close");
+            self.client.writeback.flush(RequestId::random(), &file).await.expect("close");
         }
         drop(file);
-        self.client.release(handle);
+        self.client.handles.release(handle);
     }
 
     async fn store(&self, number: usize, length: usize) {
@@ -215,7 +215,7 @@ impl Directory {
         for number in 0..files {
             self.store(number, length).await;
         }
-        self.client.sync_directory(caller()).await.expect("fsync");
+        self.client.writeback.sync_directory(caller()).await.expect("fsync");
     }
 
     async fn find(&self, number: usize) -> InodeId {
@@ -225,13 +225,13 @@ impl Directory {
     #[boxed]
     async fn stat(&self, number: usize) {
         let inode = self.find(number).await;
-        self.client.attributes(RequestId::random(), inode).await.expect("getattr");
+        self.client.reader.attributes(RequestId::random(), inode).await.expect("getattr");
     }
 
     #[boxed]
     async fn read(&self, number: usize) {
         let inode = self.find(number).await;
-        let handle = self.client.open(caller(), inode, read_only()).await.expect("open");
+        let handle = self.client.handles.open(caller(), inode, read_only()).await.expect("open");
         assert!(!read(&self.client, handle).await.is_empty());
         self.close(handle).await;
     }

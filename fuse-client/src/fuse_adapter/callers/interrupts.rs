@@ -1,0 +1,45 @@
+//! Passes the kernel's interrupts to the requests that wait for them. The kernel sends one interrupt when a caller first
+//! gets a signal, and does not say which signal it is. The FUSE library repeats it until the request has its response.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::caller_task::CallerTask;
+
+/// The requests that wait for an interrupt, by the kernel's number.
+#[derive(Default)]
+pub(crate) struct Interrupts(Mutex<HashMap<u64, oneshot::Sender<()>>>);
+
+struct Waiting<'i>(&'i Interrupts, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().remove(&self.1);
+    }
+}
+
+impl Interrupts {
+    pub(crate) fn deliver(&self, unique: u64) {
+        self.0.lock().remove(&unique);
+    }
+
+    /// Completes when the caller of a request has any signal.
+    pub(crate) async fn signaled(&self, unique: u64) {
+        let (sender, delivered) = oneshot::channel();
+        self.0.lock().insert(unique, sender);
+        let _waiting = Waiting(self, unique);
+        let _ = delivered.await;
+    }
+
+    /// Completes when the caller has a fatal signal. Applications do not expect a file to fail at other signals, so this
+    /// never completes for a caller that is not visible.
+    pub(crate) async fn killed(self: Arc<Self>, unique: u64, task: CallerTask) {
+        self.signaled(unique).await;
+        while !task.status().is_some_and(|status| status.is_killed()) {
+            self.signaled(unique).await;
+        }
+    }
+}

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::cluster::{Answer, LeaseClock, LeaseTime};
-use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::Query;
+use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::protocol::metadata::{LeaseGrant, Query};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::lease::{CacheLimits, Fact, InFlightRequest, LeaseCache};
@@ -115,16 +115,15 @@ impl LeaseManager {
 
 impl InFlightQuery<'_> {
     /// Caches the contents of the response.
-    pub fn answered(mut self, query: &Query, answer: &Answer) {
-        if let Some(request) = self.request.take() {
-            let facts = Fact::of(query, &answer.result);
-            self.manager.lock().answered(request, answer.grant.as_ref(), answer.sequence, facts);
-        }
+    pub fn answered(self, query: &Query, answer: &Answer) {
+        self.cache(answer.grant.as_ref(), answer.sequence, Fact::of(query, &answer.result));
     }
 
-    /// Returns the underlying request, so that the caller can handle a response of another kind.
-    pub fn into_request(mut self) -> Option<InFlightRequest> {
-        self.request.take()
+    /// Caches those facts of the response that its grant covers.
+    pub fn cache(mut self, grant: Option<&LeaseGrant>, sequence: CommitSequence, facts: Vec<Fact>) {
+        if let Some(request) = self.request.take() {
+            self.manager.lock().answered(request, grant, sequence, facts);
+        }
     }
 }
 

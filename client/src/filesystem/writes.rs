@@ -31,6 +31,7 @@ use crate::blocks::upload::{Refusal, Upload};
 use crate::calls::context::check_deadline;
 use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::handover::WatchedWrite;
+use crate::lease::FileLease;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState};
 
@@ -100,12 +101,11 @@ pub(super) struct Followed(u64);
 
 type Result<T, E = ClientError> = std::result::Result<T, E>;
 
-/// A guard that prevents a file from buffering changes. The task that holds the guard also holds the file's `ordering`
-/// lock.
+/// A guard that prevents a file from buffering changes. It cannot outlive the guard of the file's `ordering` lock.
 struct DirectWrite<'f>(&'f FileState);
 
 impl<'f> DirectWrite<'f> {
-    fn begin(file: &'f FileState) -> Self {
+    fn begin(file: &'f FileState, _ordering: &'f tokio::sync::MutexGuard<'_, ()>) -> Self {
         file.lock().is_writing_directly = true;
         Self(file)
     }
@@ -226,14 +226,11 @@ impl Writer {
             // session, so the write returns that error instead of buffering the data.
             self.lookups.attributes(request, file.inode).await?;
         }
-        let wants_next_turn = || file.lock().turn.wants_next();
+        let wants_next_turn = || file.lock().exclusive_lease.turn().wants_next();
         // This client's turn with the lease may end while the write is waiting for buffer space. The write then makes a
         // second attempt.
         for _ in 0..2 {
-            // A client that has just released the lease does not request it again, so that the other client can use the
-            // file. The exception is a request for the next turn, which is harmless because the leader serves the other
-            // client first.
-            let may_ask = (!file.wait_while_ending().await || wants_next_turn()) && may_ask;
+            let may_ask = (!file.wait_while(FileLease::stops_writes).await || wants_next_turn()) && may_ask;
             let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
                 || (may_ask && self.registrations.acquire_exclusive(request, file).await?);
             if !leased {
@@ -318,7 +315,7 @@ impl Writer {
                 inner.kept.charge_overwritten(|| self.reservation.charge_acknowledged(overwritten));
             }
             inner.dirty_since.get_or_insert_with(Instant::now);
-            inner.turn.wrote(time.now);
+            inner.exclusive_lease.turn().wrote(time.now);
             inner.history.wrote(data.len());
             let now = self.shared.leases.clock().time_of_day();
             inner.written(now, caller.keeps_suid_sgid);
@@ -354,13 +351,13 @@ impl Writer {
         // Yield so that CPU-intensive work runs on the runtime.
         tokio::task::yield_now().await;
         self.store_pieces(request, file, &pieces).await?;
-        let _ordering = self.delegations.hurry(&file.ordering).await;
-        let _writing = DirectWrite::begin(file);
+        let ordering = self.delegations.hurry(&file.ordering).await;
+        let writing = DirectWrite::begin(file, &ordering);
         self.writeback.flush_for_other(request, file).await?;
         check_deadline("write")?;
         check_no_loss(file, failures)?;
-        self.commit_direct(Write { place, ..write }, &pieces).await?;
-        file.lock().turn.wrote(self.shared.leases.time().now);
+        self.commit_direct(Write { place, ..write }, &pieces, &writing).await?;
+        file.lock().exclusive_lease.turn().wrote(self.shared.leases.time().now);
         Ok(())
     }
 
@@ -369,8 +366,7 @@ impl Writer {
     }
 
     /// Commits an unbuffered write. An append is placed where the file ends when the metadata group applies the commit.
-    /// The caller holds the file's `ordering` lock.
-    async fn commit_direct(&self, write: Write<'_>, pieces: &[Piece]) -> Result<()> {
+    async fn commit_direct(&self, write: Write<'_>, pieces: &[Piece], _writing: &DirectWrite<'_>) -> Result<()> {
         let Write { caller, file, place, watched, .. } = write;
         let (request, clear_suid_sgid) = (caller.request, !caller.keeps_suid_sgid);
         let mtime = Some(self.shared.leases.clock().time_of_day());

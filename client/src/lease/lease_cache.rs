@@ -232,18 +232,6 @@ impl LeaseCache {
         self.requests.end(request);
     }
 
-    /// Caches the attributes of open files whose leases have been reclaimed.
-    pub fn reclaimed(
-        &mut self,
-        request: InFlightRequest,
-        epoch: LeaseGeneration,
-        sequence: CommitSequence,
-        held: Vec<Attributes>,
-    ) {
-        let grant = LeaseGrant { generation: epoch, refused: Vec::new() };
-        self.answered(request, Some(&grant), sequence, held.into_iter().map(Fact::Attributes).collect());
-    }
-
     fn install(&mut self, request: &InFlightRequest, sequence: CommitSequence, fact: Fact) {
         let inode = fact.inode();
         let is_mutating = match &fact {

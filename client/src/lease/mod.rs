@@ -8,8 +8,8 @@
 
 mod cached_inode;
 mod delegations;
-mod exclusive_lease;
 mod fact;
+mod file_lease;
 mod in_flight_mutations;
 mod in_flight_requests;
 mod kernel_records;
@@ -20,14 +20,16 @@ mod local_mutation;
 mod logged_mutation;
 mod name_ranges;
 #[cfg(test)]
+mod release_tests;
+#[cfg(test)]
 mod tests;
 mod turn;
 mod unsent_accesses;
 
 pub use cached_inode::KnownName;
 pub use delegations::DelegatedInodes;
-pub use exclusive_lease::{ExclusiveLease, LeaseOutcome};
 pub use fact::Fact;
+pub use file_lease::{FileLease, LeaseEvent, ReleasePhase};
 pub use in_flight_requests::InFlightRequest;
 pub use kernel_records::KernelCached;
 pub use last_attributes::LastAttributes;

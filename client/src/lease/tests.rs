@@ -418,35 +418,32 @@ fn a_lease_that_a_change_did_not_renew_is_given_back_some_day() {
 #[test]
 fn an_exclusive_lease_that_was_recalled_before_its_answer_is_given_up() {
     let mut cache = cache();
-    let mut lease = ExclusiveLease::default();
+    let mut lease = FileLease::default();
     let request = cache.begin_exclusive_request();
     cache.recall(FILE, true, Duration::ZERO);
     let recalled = cache.exclusive_answered(request, Some(FILE));
-    assert_eq!(lease.answered(true, recalled, Duration::ZERO), LeaseOutcome::GiveUp);
+    assert!(lease.answered(true, recalled, Duration::ZERO));
     assert!(!lease.may_buffer(&time()) && lease.may_ask(Duration::ZERO));
     let request = cache.begin_exclusive_request();
     cache.recall(FILE, false, Duration::ZERO);
     let recalled = cache.exclusive_answered(request, Some(FILE));
-    assert_eq!(lease.answered(true, recalled, Duration::ZERO), LeaseOutcome::Held);
+    assert!(!lease.answered(true, recalled, Duration::ZERO) && lease.is_held());
     assert!(lease.may_buffer(&time()));
     assert!(!lease.may_buffer(&LeaseTime { now: time().exclusive_expiry, ..time() }));
     assert!(lease.covers_pages(&time()));
-    lease.announce_recall();
+    lease.apply(LeaseEvent::Announced);
     assert!(lease.may_buffer(&time()) && !lease.covers_pages(&time()), "pages of from here on may be left");
-    assert!(lease.recalled() && !lease.may_buffer(&time()) && lease.may_answer(&time()));
-    lease.leave();
+    lease.apply(LeaseEvent::StopBuffering);
+    assert!(lease.is_ending() && !lease.may_buffer(&time()) && lease.may_answer(&time()));
+    lease.apply(LeaseEvent::Begin(ReleasePhase::Sending));
     assert!(lease.is_ending() && !lease.may_answer(&time()) && !lease.may_ask(Duration::from_secs(9)));
     let request = cache.begin_exclusive_request();
-    assert_eq!(lease.answered(true, false, Duration::ZERO), LeaseOutcome::None, "it may be over already");
+    assert!(!lease.answered(true, false, Duration::ZERO) && !lease.owns_memory(), "it may be over already");
     cache.gave_up(FILE);
-    lease.ended();
+    lease.apply(LeaseEvent::End(ReleasePhase::Sending));
     let recalled = cache.exclusive_answered(request, Some(FILE));
-    assert_eq!(
-        lease.answered(true, recalled, Duration::ZERO),
-        LeaseOutcome::GiveUp,
-        "requested before it was given up"
-    );
-    assert_eq!(lease.answered(false, false, Duration::ZERO), LeaseOutcome::None);
+    assert!(lease.answered(true, recalled, Duration::ZERO), "requested before it was given up");
+    assert!(!lease.answered(false, false, Duration::ZERO) && !lease.owns_memory());
     assert!(!lease.may_ask(Duration::from_millis(99)) && lease.may_ask(Duration::from_millis(100)));
 }
 

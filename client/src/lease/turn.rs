@@ -1,6 +1,6 @@
-//! Decides how long a client keeps a file's exclusive lease while another writer waits for it. A turn helps only if the
-//! applications keep writing or locking, so it ends when they pause. No guarantee depends on these decisions, because
-//! they only delay the handling of a recall.
+//! Decides how long a client keeps a file's exclusive lease while another writer waits for it, and when it requests the
+//! lease again. A turn helps only if the applications keep writing or locking, so it ends when they pause. No guarantee
+//! depends on these decisions, because they only delay a request or the handling of a recall.
 
 use std::time::Duration;
 
@@ -9,6 +9,8 @@ const PAUSE: Duration = Duration::from_millis(3);
 /// The time for which the owners of locks may pause, or continue after the end of the turn. The client then reports its
 /// local locks to the cluster.
 const UNLOCK_WITHIN: Duration = Duration::from_millis(60);
+/// The delay before a refused lease is requested again. A refusal usually means that the file is contended.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The locks that applications on this client hold or request on a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +24,7 @@ pub enum FileLocking {
 }
 
 /// The use that applications make of one file's exclusive lease.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Turn {
     /// The number of writes and lock requests in progress.
     calls: u32,
@@ -35,10 +37,8 @@ pub struct Turn {
     syncs: (u8, u8),
     /// Whether the latest recall of the exclusive lease allowed this client to finish its turn.
     is_recalled_in_turn: bool,
-    /// The number of unfinished recalls that have ended a turn.
-    endings: u32,
-    /// The number of those recalls that have begun to release the lease.
-    releases: u32,
+    /// The earliest time at which the lease may be requested again.
+    not_before: Duration,
 }
 
 impl Turn {
@@ -79,7 +79,24 @@ impl Turn {
         self.is_recalled_in_turn = in_turn;
     }
 
-    /// Returns whether a client that has just released the lease requests its next turn immediately.
+    /// Records that a request for the lease was refused.
+    pub(super) fn refused(&mut self, now: Duration) {
+        self.not_before = now + RETRY_DELAY;
+    }
+
+    /// Lets the next write request the lease at once. An open gets no lease while another client keeps the file's
+    /// pages, which does not mean that a write would get none.
+    pub fn end_delay(&mut self) {
+        self.not_before = Duration::ZERO;
+    }
+
+    /// Returns whether it is too early to request the lease again.
+    pub(super) fn holds_off(&self, now: Duration) -> bool {
+        now < self.not_before
+    }
+
+    /// Returns whether a write that has waited for a release requests the lease. Normally it leaves the file to the other
+    /// client. A request for the next turn is harmless, because the leader serves the other client first.
     pub fn wants_next(&self) -> bool {
         self.is_recalled_in_turn
     }
@@ -103,34 +120,9 @@ impl Turn {
         self.is_recalled_in_turn && (self.calls > 0 || self.last_call.is_some_and(|at| now < at + longest_pause))
     }
 
-    /// Records that the turn is over. No further owner begins to lock the file until [`Self::ended`] is called.
-    pub fn begin_ending(&mut self) {
-        self.endings += 1;
-    }
-
-    /// Records that the recall which has ended the turn begins to release the lease.
-    pub fn begin_release(&mut self) {
-        self.releases += 1;
-    }
-
-    /// Records that the recall which has ended the turn is complete.
-    pub fn ended(&mut self, has_released: bool) {
-        self.endings -= 1;
-        self.releases -= u32::from(has_released);
-        if self.endings == 0 {
-            self.syncs = (self.syncs.1, 0);
-        }
-    }
-
-    /// Returns whether writes must wait for the next turn. The leader would refuse the lease until the recall has been
-    /// acknowledged.
-    pub fn is_releasing(&self) -> bool {
-        self.releases > 0
-    }
-
-    /// Returns whether new lock owners must wait for the next turn.
-    pub fn is_ending(&self) -> bool {
-        self.endings > 0
+    /// Records that the recalls which have ended the turn are complete.
+    pub(super) fn begin_next(&mut self) {
+        self.syncs = (self.syncs.1, 0);
     }
 }
 
@@ -174,8 +166,7 @@ mod tests {
         let mut turn = recalled();
         for expected in [&[false][..], &[true], &[true, false], &[false], &[], &[false; 300], &[false]] {
             assert_eq!(Vec::from_iter(expected.iter().map(|_| turn.count_sync())), expected);
-            turn.begin_ending();
-            turn.ended(false);
+            turn.begin_next();
         }
     }
 

@@ -20,7 +20,7 @@ use super::page_origins::{PageOrigins, WHOLE_FILE};
 use super::page_races::PageRaces;
 use crate::cluster::{ClientError, LeaseClock};
 use crate::handover::{BufferedAttributes, BufferedFile, Changes, Failure, SavedFile};
-use crate::lease::{ExclusiveLease, Turn};
+use crate::lease::FileLease;
 use crate::open_files::PendingChanges;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::extent_map::ExtentMap;
@@ -49,10 +49,10 @@ pub struct FileState {
     /// therefore be allowed to use the session's reserved request slots. All other slots can be occupied by mutations
     /// that are waiting for other clients.
     pub changing: tokio::sync::Mutex<()>,
-    /// Held while a registration or the exclusive lease is being requested or released.
-    pub registering: Arc<tokio::sync::Mutex<()>>,
-    /// Notified when the exclusive lease has been released, so that waiting writes and locks can continue.
-    pub exclusive_ended: Notify,
+    /// The lock of [`super::lease_guards::Registering`].
+    pub(super) registering: Arc<tokio::sync::Mutex<()>>,
+    /// Notified when a phase of a release ends, so that waiting writes and locks can continue.
+    pub(super) phase_ended: Notify,
     /// The pool for new blocks, and the time at which the leader reported that pool. The lock is held while the client
     /// asks the leader for the pool.
     pub pool: tokio::sync::Mutex<Option<(PoolId, Instant)>>,
@@ -86,9 +86,7 @@ pub struct FileInner {
     /// Whether buffered attribute changes are in flight, so that attributes from the cluster may already include them.
     pub is_sending_pending: bool,
     /// The exclusive lease, which decides whether writes may be buffered and requests may be served from this state.
-    pub exclusive_lease: ExclusiveLease,
-    /// The recent writes and lock requests, which decide how long this client lets other writers wait.
-    pub turn: Turn,
+    pub exclusive_lease: FileLease,
     /// The writes and syncs that tell whether the file has needed its registration.
     pub(crate) history: WriteHistory,
     /// The time of the last read that updated the access time. Attributes that were fetched before that read do not
@@ -186,7 +184,7 @@ impl FileState {
             ordering: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             registering: Arc::default(),
-            exclusive_ended: Notify::new(),
+            phase_ended: Notify::new(),
             pool: tokio::sync::Mutex::default(),
             growing: tokio::sync::RwLock::default(),
             inner: Mutex::new(FileInner {
@@ -201,8 +199,7 @@ impl FileState {
                 made_in: None,
                 pending: None,
                 is_sending_pending: false,
-                exclusive_lease: ExclusiveLease::default(),
-                turn: Turn::default(),
+                exclusive_lease: FileLease::default(),
                 history: WriteHistory::default(),
                 accessed: None,
                 dirty_since: None,
@@ -262,30 +259,6 @@ impl FileState {
     pub(crate) fn is_growing(&self) -> bool {
         let inner = self.lock();
         inner.growing_writes > 0 && (inner.pages.may_have(&WHOLE_FILE) || inner.pages.have_readers())
-    }
-
-    /// Waits while the exclusive lease is being released. Returns whether it had to wait.
-    pub async fn wait_while_ending(&self) -> bool {
-        self.wait_while(|inner| inner.exclusive_lease.is_ending() || inner.turn.is_releasing()).await
-    }
-
-    /// Waits while this client's turn is ending.
-    pub async fn wait_for_end_of_turn(&self) {
-        self.wait_while(|inner| inner.turn.is_ending()).await;
-    }
-
-    async fn wait_while(&self, is_ending: fn(&FileInner) -> bool) -> bool {
-        let mut waited = false;
-        loop {
-            let ended = self.exclusive_ended.notified();
-            tokio::pin!(ended);
-            ended.as_mut().enable();
-            if !is_ending(&self.lock()) {
-                return waited;
-            }
-            waited = true;
-            ended.await;
-        }
     }
 }
 

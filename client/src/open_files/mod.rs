@@ -9,6 +9,7 @@ pub mod file_guard;
 pub mod file_state;
 pub mod handles;
 mod kept_changes;
+pub(crate) mod lease_guards;
 pub(crate) mod lone_writes;
 pub(crate) mod next_page;
 mod open_options;

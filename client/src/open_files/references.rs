@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::extent_map::ExtentChange;
 use super::file_state::{FileInner, FileState};
+use super::lease_guards::Registering;
 use super::unreported_losses::{UnreportedLosses, is_loss};
 use crate::cluster::ClientError;
 use crate::handover::{Changes, Entry, JournalLink, Key};
@@ -158,18 +159,20 @@ impl OpenFiles {
         inner.merge(attributes);
     }
 
-    /// Records that the release of a registration is stored or logged. The caller holds the file's `registering` lock.
-    pub(crate) fn released(&self, file: &FileState, mode: OpenMode) {
+    /// Records that the release of a registration is stored or logged, and drops the file's state if it is idle.
+    pub(crate) fn released(&self, registering: Registering, mode: OpenMode) {
+        debug_assert_eq!(registering.sending.is_some(), mode == OpenMode::Write, "the lease ends with the writer");
+        let file = registering.file.clone();
         {
             let mut inner = file.lock();
             inner.registration(mode).registered = false;
             if mode == OpenMode::Write {
                 self.leases.lock().gave_up(file.inode);
-                inner.exclusive_lease.ended();
                 inner.mark_capability_stale();
             }
         }
-        file.exclusive_ended.notify_waiters();
+        drop(registering);
+        self.forget_if_idle(&file);
     }
 
     /// Records that changes to these inodes are lost, for their handles and for the calls that follow.

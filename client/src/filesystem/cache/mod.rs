@@ -310,15 +310,15 @@ impl MetadataCache {
     pub(super) fn opens_from_memory(&self, reference: &OpenReference) -> Option<OpensFromMemory> {
         let time = self.shared.leases.time();
         let file = reference.file();
-        let registered = match file.registering.try_lock() {
+        let registered = match file.try_lock_registrations() {
             // While this task holds the `registering` lock, the registration cannot be released. A task that tries to
             // release the registration afterwards sees the caller's reference and keeps the registration.
-            Ok(_guard) => file.lock().registration(reference.mode()).registered,
+            Some(_guard) => file.lock().registration(reference.mode()).registered,
             // Another task holds the lock and may be releasing the registration, so the open must not be served from
             // memory. If the file were opened from memory during the release, an unlink would not detect the new
             // reader.
-            Err(_) if file.lock().registration(reference.mode()).registered => return None,
-            Err(_) => false,
+            None if file.lock().registration(reference.mode()).registered => return None,
+            None => false,
         };
         let by_registration = match reference.mode() {
             OpenMode::Read => registered && time.shared_valid(),

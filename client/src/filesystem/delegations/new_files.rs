@@ -10,11 +10,12 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::mode::{SETGID, SETUID};
 use cairn_proto::protocol::metadata::{Attributes, LoggedOperation, Mutation, OpenMode};
 use cairn_proto::tunables::tunables;
-use tokio::sync::OwnedMutexGuard;
 
 use super::operation_log::{OperationLog, Waiting};
 use crate::blocks::upload::inline_extent;
 use crate::filesystem::shared::Shared;
+use crate::lease::ReleasePhase;
+use crate::open_files::lease_guards::{Registering, Releasing};
 use crate::open_files::{FileInner, FileState};
 
 /// The files whose creates may be unsent.
@@ -39,11 +40,11 @@ impl NewFiles<'_> {
         let finish = |(inode, create)| {
             let file = self.shared.files.get(inode).filter(|file| !file.is_open())?;
             self.log_contents(&file, create);
-            Some((self.end_registration(&file)?, file))
+            self.end_registration(&file)
         };
-        let (registering, files): (Vec<_>, Vec<_>) = new_files.into_iter().filter_map(finish).unzip();
+        let files = Vec::from_iter(new_files.into_iter().filter_map(finish));
         for files in files.chunks(tunables().release_batch) {
-            let touches = Vec::from_iter(files.iter().map(|file| file.inode));
+            let touches = Vec::from_iter(files.iter().map(|registering| registering.file.inode));
             let mutation = Mutation::Release { opens: touches.iter().map(|inode| (*inode, OpenMode::Write)).collect() };
             let time = self.shared.leases.clock().time_of_day();
             let operation = LoggedOperation { time, inode: None, user: None, mutation };
@@ -53,9 +54,7 @@ impl NewFiles<'_> {
                 .into_iter()
                 .for_each(|inode| cache.pin(inode));
         }
-        files.iter().for_each(|file| self.shared.files.released(file, OpenMode::Write));
-        drop(registering);
-        files.iter().for_each(|file| self.shared.files.forget_if_idle(file));
+        files.into_iter().for_each(|registering| self.shared.files.released(registering, OpenMode::Write));
     }
 
     /// Logs the contents of a file if it is new and small.
@@ -106,8 +105,8 @@ impl NewFiles<'_> {
     }
 
     /// Stops using the registration and the lease of a file that needs neither. The caller then logs the release.
-    fn end_registration(&self, file: &FileState) -> Option<OwnedMutexGuard<()>> {
-        let registering = file.registering.clone().try_lock_owned().ok()?;
+    fn end_registration(&self, file: &Arc<FileState>) -> Option<Registering> {
+        let mut registering = file.try_lock_registrations()?;
         // The journal must have dropped the file's writes, because only the lease protects their replay.
         let _changing = file.changing.try_lock().ok()?;
         let (shared, mut inner) = (self.shared, file.lock());
@@ -118,7 +117,8 @@ impl NewFiles<'_> {
             && inner.exclusive_lease.is_unseen(&shared.leases.time())
             && shared.unlocks.get(file.inode).is_none()
             && shared.locks.end_keeping(file.inode);
-        is_unused.then(|| inner.exclusive_lease.leave()).map(|()| registering)
+        registering.sending = is_unused.then(|| Releasing::begin(file, &mut inner, ReleasePhase::Sending));
+        is_unused.then_some(registering)
     }
 }
 

@@ -140,7 +140,7 @@ fn page_versions(core: &Filesystem) -> PageVersions {
 fn save(core: &Filesystem, session: SavedSession, pages: &PageVersions, snapshots: &SnapshotTree) -> Option<Record> {
     let mut files = Vec::new();
     for file in core.shared.files.all() {
-        let _registering = file.registering.try_lock().ok()?;
+        let _registering = file.try_lock_registrations()?;
         let inner = file.lock();
         if inner.exclusive_lease.owns_memory() || inner.exclusive_lease.is_ending() {
             return None;

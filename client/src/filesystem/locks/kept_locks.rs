@@ -51,9 +51,12 @@ impl Locks {
         if self.may_keep_locks(lock.inode)
             && let Some(check) = owned.begin_asking()
             && self.may_keep_locks(lock.inode)
-            && self.is_unlocked(request, lock.inode).await?
         {
-            check.found_none();
+            let lock = LockRequest { owner: LockOwner::UNKNOWN, range: LockRange::WHOLE, write: true, pid: 0, ..*lock };
+            let query = typed!(Query::LockInTheWay { session: self.shared.backend.session(), lock });
+            if self.router.ask(request, query).await?.is_none() {
+                check.found_none();
+            }
         }
         loop {
             let keeper_changed = self.shared.locks.keeper_changed();
@@ -103,19 +106,11 @@ impl Locks {
     pub(super) fn wants_lease(&self, file: &FileState, lock: &LockRequest) -> bool {
         let is_wanted = {
             let (now, mut inner) = (self.shared.leases.time().now, file.lock());
-            (lock.write || inner.turn.has_written())
+            (lock.write || inner.exclusive_lease.turn().has_written())
                 && (inner.registration(OpenMode::Write).registered || inner.registration(OpenMode::Write).is_missing())
                 && inner.exclusive_lease.may_ask(now)
         };
         is_wanted && self.shared.settings.delays_names && self.delegations.is_offered()
-    }
-
-    /// Returns whether the cluster has no locks on a file. The caller ensures that no application on this client holds
-    /// a lock on the file.
-    async fn is_unlocked(&self, request: RequestId, inode: InodeId) -> Result<bool, ClientError> {
-        let lock = LockRequest { inode, owner: LockOwner::UNKNOWN, range: LockRange::WHOLE, write: true, pid: 0 };
-        let query = typed!(Query::LockInTheWay { session: self.shared.backend.session(), lock });
-        Ok(self.router.ask(request, query).await?.is_none())
     }
 
     /// Reports all locally granted locks on a file to the cluster, which manages the file's locks from then on.

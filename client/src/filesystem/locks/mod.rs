@@ -32,6 +32,7 @@ use crate::backend::unexpected;
 use crate::calls::detached_call::run_detached;
 use crate::calls::release_task::as_release;
 use crate::cluster::ClientError;
+use crate::lease::FileLease;
 use crate::lock_table::{OWN_SESSION, Using};
 use crate::open_files::{FileHandle, FileState};
 
@@ -51,8 +52,8 @@ pub enum Locked {
     Interrupted,
 }
 
-/// A lock that has just been granted. While this value exists, the lock's owner cannot change any of its locks on the
-/// file.
+/// A lock that is being granted, or has just been. While this value exists, the lock's owner cannot change any of its
+/// locks on the file.
 struct GivenLock {
     owned: Using,
     /// The locks that the owner held in the range before this lock was granted.
@@ -289,8 +290,8 @@ impl Locks {
             {
                 self.router.submit(request, carrying.retain(lock.inode, lock.owner, lock.range, false)).await?;
             }
-            let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
-            Ok(is_given.then_some(GivenLock { owned, replaced, _changing: changing }))
+            let given = GivenLock { owned, replaced, _changing: changing };
+            Ok(self.lock_owned(request, &given, handle, lock, attempt).await?.then_some(given))
         })
     }
 
@@ -299,20 +300,20 @@ impl Locks {
     async fn enter(&self, file: Option<&FileState>, lock: &LockRequest) -> Using {
         loop {
             let owned = self.shared.locks.enter(lock.inode, lock.owner);
-            let Some(file) = file.filter(|file| file.lock().turn.is_ending()) else { return owned };
+            let Some(file) = file.filter(|file| file.lock().exclusive_lease.stops_lock_owners()) else { return owned };
             if owned.holds_any(LockRange::WHOLE) {
                 return owned;
             }
             drop(owned);
-            file.wait_for_end_of_turn().await;
+            file.wait_while(FileLease::stops_lock_owners).await;
         }
     }
 
-    /// Returns false if another owner's lock conflicts. The caller holds the owner's `changing` guard.
+    /// Returns false if another owner's lock conflicts.
     async fn lock_owned(
         &self,
         request: RequestId,
-        owned: &Using,
+        GivenLock { owned, .. }: &GivenLock,
         handle: u64,
         lock: LockRequest,
         attempt: Attempt,
@@ -376,7 +377,7 @@ impl Locks {
                 added = lock_spans::replace(&added, range, None);
                 if write != lock.write {
                     let before = LockRequest { range, write, pid, ..*lock };
-                    let restored = self.lock_owned(request, &given.owned, handle, before, Attempt::Once).await;
+                    let restored = self.lock_owned(request, given, handle, before, Attempt::Once).await;
                     if restored != Ok(true) {
                         tracing::error!(%request, ?restored, "cannot restore the previous type of a lock");
                     }

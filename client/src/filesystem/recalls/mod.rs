@@ -37,15 +37,25 @@ use super::locks::Locks;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
-use super::turns::{self, Ending};
+use super::turns;
 use super::writeback::Writeback;
 use crate::calls::release_task::as_release;
 use crate::cluster::ClientError;
-use crate::lease::KernelCached;
+use crate::lease::{KernelCached, LeaseEvent, ReleasePhase};
+use crate::lease_manager::LeaseRelease;
 use crate::open_files::FileState;
 
 /// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Why exclusive leases are released.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    /// A mutation is waiting, so the leader is told of the progress.
+    Recall,
+    /// The session is being suspended, so the delegations are released in the same round trip.
+    Handover,
+}
 
 /// Marks a recall as being handled. If the handler stops halfway, it runs again when the leader resends the recall.
 struct HandlingRecall<'a> {
@@ -94,13 +104,13 @@ impl Recalls {
     async fn handle_recall(self: Arc<Self>, recall: LeaseRecall) {
         let LeaseRecall { inode, ticket, exclusive, last_name } = recall;
         let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
-        let ending = if exclusive { turns::finish(&self.shared, inode, ticket).await } else { None };
+        let turn_over = if exclusive { turns::finish(&self.shared, inode, ticket).await } else { None };
         let begun = Instant::now();
         let request = RequestId::random();
         // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
         let now = self.shared.leases.time().now;
         self.cache.recent_recalls().note(inode, now);
-        let release = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
+        let lease = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
         let (cached, keeps_pages) = {
             let mut cache = self.shared.leases.lock();
             match RecallOptions::of(ticket).same_data.then(|| cache.recall_metadata(inode, now)).flatten() {
@@ -108,26 +118,20 @@ impl Recalls {
                 None => (cache.recall(inode, exclusive, now), false),
             }
         };
-        // The delegations are stopped only after the recall has been recorded in the lease cache. In the opposite
-        // order, a delegation that arrived between the two steps would not be released.
-        let held =
-            exclusive.then(|| self.delegations.stop_logged_mutations(inode)).filter(|held| !held.inodes().is_empty());
+        let delegations = lease.as_ref().map(|lease| self.announce(inode, lease));
         self.delegations.mark_seen(inode);
         self.cache.mark_capability_stale(inode);
-        if let Some(file) = self.shared.files.get(inode).filter(|_| exclusive) {
-            file.lock().exclusive_lease.announce_recall();
-        }
         match keeps_pages {
             true => self.cache.invalidate_attributes(inode, cached).await,
             false => self.cache.invalidate_kernel(inode, cached, exclusive).await,
         }
-        let _ending = ending.map(Ending::hold_writes);
-        if let Some(held) = held {
-            self.router.release_exclusive(request, held).await;
-        } else if exclusive {
-            self.flush_and_release(request, inode).await;
+        let _writes_wait = turn_over.as_ref().map(|turn_over| turn_over.file.begin_phase(ReleasePhase::WritesWait));
+        if let Some((lease, delegations)) = lease.zip(delegations) {
+            match delegations.inodes().is_empty() {
+                true => self.release(request, lease, Reason::Recall).await,
+                false => self.router.release_exclusive(request, delegations).await,
+            }
         }
-        drop(release);
         let mut open = self.is_open(inode, last_name);
         if keeps_pages && !open {
             // The leader will not recall the pages. The file may be open for writing, or may be opened just now.
@@ -146,72 +150,85 @@ impl Recalls {
     /// Stores the buffered changes of an inode and releases its exclusive lease, although no other client needs it.
     /// The cached entries of a directory stay valid. The kernel could not drop them while it waits for the caller.
     pub(super) async fn stop_buffering(&self, request: RequestId, inode: InodeId, is_file: bool) {
-        let _release = self.shared.leases.begin_lease_release(|| vec![inode]);
+        let lease = self.shared.leases.begin_lease_release(|| vec![inode]);
         let now = self.shared.leases.time().now;
         let cached = is_file.then(|| self.shared.leases.lock().recall(inode, true, now));
-        let held = self.delegations.stop_logged_mutations(inode);
+        let delegations = self.announce(inode, &lease);
         self.delegations.mark_seen(inode);
-        if let Some(file) = self.shared.files.get(inode) {
-            file.lock().exclusive_lease.announce_recall();
-        }
         if let Some(cached) = cached {
             self.cache.invalidate_kernel(inode, cached, true).await;
         }
-        self.router.release_exclusive(request, held).await;
-        as_release(self.flush_and_release(request, inode)).await;
+        self.router.release_exclusive(request, delegations).await;
+        as_release(self.release(request, lease, Reason::Recall)).await;
     }
 
-    /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
-    async fn flush_and_release(&self, request: RequestId, inode: InodeId) {
+    /// Releases all exclusive leases before a handover. This works like a recall of each lease, but does not wait for
+    /// the kernel to drop its pages, and needs only a few messages.
+    pub(super) async fn release_all_exclusive(&self, request: RequestId) {
+        let mut files = self.shared.files.all();
+        files.retain(|file| file.lock().exclusive_lease.is_held());
+        files.sort_unstable_by_key(|file| file.inode);
+        let leases = self.shared.leases.begin_lease_release(|| files.iter().map(|file| file.inode).collect());
+        for file in files {
+            file.lock().exclusive_lease.apply(LeaseEvent::Announced);
+            // This client needs the record if the handover is canceled.
+            if file.is_open() {
+                self.cache.pages().fills_unleased(file.inode);
+            }
+        }
+        as_release(self.release(request, leases, Reason::Handover)).await;
+    }
+
+    /// Announces the release of an inode's exclusive lease, and returns the delegations that end with it. The release
+    /// has begun in the lease cache before, because a delegation that arrived in between would not be released.
+    fn announce(&self, inode: InodeId, _begun: &LeaseRelease<'_>) -> LeaseRelease<'_> {
+        if let Some(file) = self.shared.files.get(inode) {
+            file.lock().exclusive_lease.apply(LeaseEvent::Announced);
+        }
+        self.delegations.stop_logged_mutations(inode)
+    }
+
+    /// Stores what the exclusive leases on files cover, and releases them. New writes wait until that is complete.
+    async fn release(&self, request: RequestId, leases: LeaseRelease<'_>, reason: Reason) {
         // The client sends a release even if it has no record of the lease. The response that grants the lease may
         // still be in flight. The steps are also the same if the leader has revoked the lease in the meantime.
         //
         // Taking a reference creates the file's state if necessary, so that the state can record that the lease is
         // ending. A concurrent open needs that record. Otherwise the open could obtain a new lease. The release that is
         // sent here would then end the new lease while the client is still using it.
-        let reference = self.shared.files.reference(inode, OpenMode::Read);
-        let file = reference.file();
-        file.lock().exclusive_lease.recalled();
+        let reference = |inode: &InodeId| self.shared.files.reference(*inode, OpenMode::Read);
+        let references = Vec::from_iter(leases.inodes().iter().map(reference));
+        let files = Vec::from_iter(references.iter().map(|reference| reference.file()));
+        files.iter().for_each(|file| file.lock().exclusive_lease.apply(LeaseEvent::StopBuffering));
+        let stores = Vec::from_iter(files.iter().map(|file| self.store_for_release(request, file)));
         tokio::select! {
-            () = self.store_for_release(request, file) => {}
-            never = self.report_progress() => match never {},
+            _ = join_all(stores) => {}
+            never = self.report_progress(), if reason == Reason::Recall => match never {},
         }
-        file.lock().exclusive_lease.leave();
-        self.registrations.send_lease_release(request, file).await;
-    }
-
-    /// Releases all exclusive leases before a handover. This works like a recall of each lease, but does not wait for
-    /// the kernel to drop its pages, and needs only a few messages.
-    pub(super) async fn release_all_exclusive(&self, request: RequestId) {
-        let leased = self.shared.files.all().into_iter().filter(|file| file.lock().exclusive_lease.is_held());
-        let inodes: BTreeSet<InodeId> = leased.map(|file| file.inode).collect();
-        let release = self.shared.leases.begin_lease_release(|| inodes.iter().copied().collect());
-        let mut references = Vec::new();
-        for inode in inodes {
-            let has_pages = self.shared.files.get(inode).is_some_and(|file| file.is_open());
-            let reference = self.shared.files.reference(inode, OpenMode::Read);
-            reference.file().lock().exclusive_lease.recalled();
-            // This client needs the record if the handover is canceled.
-            if has_pages {
-                self.cache.pages().fills_unleased(inode);
+        let sending = files.iter().map(|file| file.begin_phase(ReleasePhase::Sending)).collect();
+        let sent = self.registrations.send_release(request, leases, sending);
+        match reason {
+            Reason::Recall => sent.await,
+            Reason::Handover => {
+                tokio::join!(sent, self.router.release_exclusive(request, self.delegations.begin_release_of_all()));
             }
-            references.push(reference);
-        }
-        let files: Vec<&Arc<FileState>> = references.iter().map(|reference| reference.file()).collect();
-        let stores: Vec<_> = files.iter().map(|file| self.store_for_release(request, file)).collect();
-        as_release(join_all(stores)).await;
-        files.iter().for_each(|file| file.lock().exclusive_lease.leave());
-        let delegations = self.router.release_exclusive(request, self.delegations.begin_release_of_all());
-        tokio::join!(self.router.release_exclusive(request, release), delegations);
-        for file in files {
-            file.lock().exclusive_lease.ended();
-            file.exclusive_ended.notify_waiters();
         }
     }
 
     /// Stores the data and the locks that a file's exclusive lease covers, and the changes that its locks carry.
     async fn store_for_release(&self, request: RequestId, file: &Arc<FileState>) {
-        self.flush_until_done(request, file).await;
+        // After a timeout, the data is still buffered and the other client is still waiting for it. After any other
+        // error, the flush has reported the lost data.
+        while file.is_dirty() {
+            match self.writeback.flush_for_other(request, file).await {
+                Ok(()) => {}
+                Err(error @ ClientError::TimedOut { .. }) => tracing::warn!(
+                    %request, inode = %file.inode, %error,
+                    "another client is waiting for data that cannot be committed yet"
+                ),
+                Err(_) => break,
+            }
+        }
         self.locks.report_locks_until_done(request, file.inode).await;
         self.locks.pass_on(request, file.inode).await;
     }
@@ -228,26 +245,6 @@ impl Recalls {
                 && let Err(error) = self.shared.backend.still_sending().await
             {
                 tracing::debug!(%error, "cannot notify the leader that data is still being sent");
-            }
-        }
-    }
-
-    /// Flushes a file, and retries after timeouts until the file is clean or the flush fails with another error. The
-    /// flush itself reports any lost data.
-    async fn flush_until_done(&self, request: RequestId, file: &Arc<FileState>) {
-        while file.is_dirty() {
-            match self.writeback.flush_for_other(request, file).await {
-                Ok(()) => {}
-                // The flush is retried, because the data is still buffered and the other client is still waiting for
-                // it.
-                Err(error @ ClientError::TimedOut { .. }) => {
-                    let inode = file.inode;
-                    tracing::warn!(
-                        %request, %inode, %error,
-                        "another client is waiting for data that cannot be committed yet"
-                    );
-                }
-                Err(_) => return,
             }
         }
     }

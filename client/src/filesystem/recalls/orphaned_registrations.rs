@@ -12,11 +12,11 @@ use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_proto::protocol::metadata::{OpenMode, Query};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
-use tokio::sync::OwnedMutexGuard;
 
 use super::Recalls;
 use crate::cluster::ClientError;
 use crate::open_files::OpenReference;
+use crate::open_files::lease_guards::Registering;
 
 /// The interval at which the client checks whether the leader has renewed its leases.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -65,10 +65,8 @@ impl Recalls {
                 // Query again now that the registrations are locked, because some may have been released since the
                 // first query.
                 let Some(still) = self.open_registrations(after).await? else { return Ok(count) };
-                for (reference, _registering) in
-                    unknown.iter().filter(|(reference, _)| still.inodes.contains(&reference.file().inode))
-                {
-                    reference.file().lock().registration(OpenMode::Read).registered = true;
+                for (_, locked) in unknown.iter().filter(|(_, locked)| still.inodes.contains(&locked.file.inode)) {
+                    locked.file.lock().registration(OpenMode::Read).registered = true;
                     count += 1;
                 }
                 // The second query may cover fewer inodes than the first, if new registrations have pushed some entries
@@ -81,9 +79,9 @@ impl Recalls {
 
     /// Locks a file's registration if the client believes that the file is not registered for reading. Returns `None`
     /// while an open is in flight, because that open registers the file.
-    fn hold_if_unregistered(&self, inode: InodeId) -> Option<(OpenReference, OwnedMutexGuard<()>)> {
+    fn hold_if_unregistered(&self, inode: InodeId) -> Option<(OpenReference, Registering)> {
         let reference = self.shared.files.reference(inode, OpenMode::Read);
-        let registering = reference.file().registering.clone().try_lock_owned().ok()?;
+        let registering = reference.file().try_lock_registrations()?;
         let is_known = reference.file().lock().registration(OpenMode::Read).registered;
         (!is_known).then_some((reference, registering))
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::Query;
+use cairn_proto::protocol::metadata::{LeaseGrant, Query};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::persistent;
@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::Recalls;
 use crate::calls::release_task::as_release;
 use crate::cluster::{ClientError, ClientEvent};
+use crate::lease::Fact;
 use crate::open_files::FileState;
 
 /// The delay before a failed reclaim is retried.
@@ -157,10 +158,9 @@ impl Recalls {
         for fresh in &reclaimed.held {
             self.cache.observe(*fresh);
         }
-        if let Some(in_flight) = in_flight_query.into_request() {
-            let mut cache = self.shared.leases.lock();
-            cache.reclaimed(in_flight, reclaimed.generation, reclaimed.sequence, reclaimed.held);
-        }
+        let grant = LeaseGrant { generation: reclaimed.generation, refused: Vec::new() };
+        let facts = reclaimed.held.into_iter().map(Fact::Attributes).collect();
+        in_flight_query.cache(Some(&grant), reclaimed.sequence, facts);
         Ok(())
     }
 }

@@ -19,7 +19,9 @@ use super::shared::Shared;
 use crate::calls::release_task::forbid_in_release;
 use crate::cluster::ClientError;
 use crate::cluster::extent_page::AllExtents;
-use crate::lease::{InFlightRequest, LeaseOutcome};
+use crate::lease::{InFlightRequest, LeaseEvent, ReleasePhase};
+use crate::lease_manager::LeaseRelease;
+use crate::open_files::lease_guards::{Registering, Releasing};
 use crate::open_files::{FileState, OpenReference};
 
 component! {
@@ -33,12 +35,9 @@ component! {
     }
 }
 
-/// The cluster's response to the registration of a file.
-struct Opened {
-    attributes: Attributes,
-    exclusive: bool,
-    extents: Option<Vec<Extent>>,
-}
+/// The cluster's response to the registration of a file: the attributes, whether the session holds the exclusive
+/// lease, and the extents if they are few.
+type Opened = (Attributes, bool, Option<Vec<Extent>>);
 
 impl Registrations {
     /// Ensures that a file is not deleted while the reference exists. Either a lease or a registration protects the
@@ -71,22 +70,14 @@ impl Registrations {
         mutation: Typed<Mutation, (Attributes, bool, bool)>,
         mode: OpenMode,
     ) -> Result<(Attributes, bool, OpenReference), ClientError> {
-        let in_flight = self.shared.leases.lock().begin_exclusive_request();
-        let (attributes, created, exclusive) = match self.router.apply(request, mutation).await {
-            Ok(node) => node,
-            Err(error) => {
-                self.shared.leases.lock().exclusive_answered(in_flight, None);
-                return Err(error);
-            }
-        };
+        let (in_flight, (attributes, created, exclusive)) = self.ask_for_lease(request, mutation).await?;
         let reference = self.shared.files.reference(attributes.inode, mode);
         if created {
-            let extents = Some(Vec::new());
-            self.registered(reference.file(), mode, in_flight, Opened { attributes, exclusive, extents });
+            self.registered(reference.file(), mode, in_flight, (attributes, exclusive, Some(Vec::new())));
             let mut inner = reference.file().lock();
             inner.no_capability = true;
             inner.made_in = Some(parent);
-            inner.exclusive_lease.made();
+            inner.exclusive_lease.apply(LeaseEvent::Created);
         } else {
             self.shared.leases.lock().exclusive_answered(in_flight, None);
         }
@@ -100,7 +91,7 @@ impl Registrations {
         reference: &OpenReference,
     ) -> Result<(), ClientError> {
         forbid_in_release("the registration of a file");
-        let _registering = reference.file().registering.lock().await;
+        let registering = reference.file().lock_registrations().await;
         let mode = reference.mode();
         if reference.file().lock().registration(mode).registered {
             // The file is already registered, but the leases may have expired, and the session may have ended too. The
@@ -108,21 +99,20 @@ impl Registrations {
             self.router.query(request, Query::Attributes { inode: reference.file().inode }).await?;
             return Ok(());
         }
-        self.register_locked(request, reference.file(), mode).await
+        self.register_locked(request, &registering, mode).await
     }
 
-    /// Registers a file. The caller holds its `registering` lock.
     async fn register_locked(
         self: &Arc<Self>,
         request: RequestId,
-        file: &Arc<FileState>,
+        registering @ Registering { file, .. }: &Registering,
         mode: OpenMode,
     ) -> Result<(), ClientError> {
         self.delegations.leave_lease_to_file(file.inode);
         let mutation = typed!(Mutation::Open { inode: file.inode, mode, exclusive_lease: mode == OpenMode::Write });
-        self.open_in_cluster(request, file, mode, mutation).await?;
+        self.open_in_cluster(request, registering, mode, mutation).await?;
         if mode == OpenMode::Write {
-            file.lock().exclusive_lease.end_delay();
+            file.lock().exclusive_lease.turn().end_delay();
         }
         Ok(())
     }
@@ -135,11 +125,11 @@ impl Registrations {
         file: &Arc<FileState>,
     ) -> Result<bool, ClientError> {
         forbid_in_release("the registration of a file");
-        let _registering = file.registering.lock().await;
+        let registering = file.lock_registrations().await;
         if file.lock().registration(OpenMode::Write).is_missing() {
             // The writer may close the file meanwhile, and only the end of a reference leads to a release.
             let _reference = self.shared.files.reference(file.inode, OpenMode::Write);
-            self.register_locked(request, file, OpenMode::Write).await?;
+            self.register_locked(request, &registering, OpenMode::Write).await?;
         }
         {
             let mut inner = file.lock();
@@ -153,29 +143,36 @@ impl Registrations {
             }
         }
         let mutation = typed!(Mutation::AcquireExclusive { inode: file.inode });
-        self.open_in_cluster(request, file, OpenMode::Write, mutation).await?;
+        self.open_in_cluster(request, &registering, OpenMode::Write, mutation).await?;
         Ok(file.lock().exclusive_lease.may_buffer(&self.shared.leases.time()))
     }
 
-    /// Submits a mutation that registers a file or requests its exclusive lease. The caller holds the file's
-    /// `registering` lock.
+    /// Submits a mutation that registers a file or requests its exclusive lease.
     async fn open_in_cluster(
         self: &Arc<Self>,
         request: RequestId,
-        file: &Arc<FileState>,
+        Registering { file, .. }: &Registering,
         mode: OpenMode,
-        mutation: Typed<Mutation, (Attributes, bool, Option<Vec<Extent>>)>,
+        mutation: Typed<Mutation, Opened>,
     ) -> Result<(), ClientError> {
         let stale_marks = file.lock().stale_marks();
+        let (in_flight, (attributes, exclusive, extents)) = self.ask_for_lease(request, mutation).await?;
+        if exclusive {
+            file.lock().merge_answer(attributes, stale_marks);
+        }
+        self.registered(file, mode, in_flight, (attributes, exclusive, extents));
+        Ok(())
+    }
+
+    /// Submits a mutation whose response may include an exclusive lease.
+    async fn ask_for_lease<T>(
+        &self,
+        request: RequestId,
+        mutation: Typed<Mutation, T>,
+    ) -> Result<(InFlightRequest, T), ClientError> {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
         match self.router.apply(request, mutation).await {
-            Ok((attributes, exclusive, extents)) => {
-                if exclusive {
-                    file.lock().merge_answer(attributes, stale_marks);
-                }
-                self.registered(file, mode, in_flight, Opened { attributes, exclusive, extents });
-                Ok(())
-            }
+            Ok(result) => Ok((in_flight, result)),
             Err(error) => {
                 self.shared.leases.lock().exclusive_answered(in_flight, None);
                 Err(error)
@@ -185,11 +182,12 @@ impl Registrations {
 
     /// Records that the cluster has registered a file, and applies the exclusive lease if the response includes it.
     fn registered(self: &Arc<Self>, file: &Arc<FileState>, mode: OpenMode, in_flight: InFlightRequest, opened: Opened) {
+        let (attributes, exclusive, extents) = opened;
         let mut inner = file.lock();
-        inner.merge(opened.attributes);
+        inner.merge(attributes);
         inner.registration(mode).registered = true;
-        if let Some(extents) = opened.extents {
-            inner.extents.insert_all(opened.attributes.data_version, &AllExtents::complete(extents));
+        if let Some(extents) = extents {
+            inner.extents.insert_all(attributes.data_version, &AllExtents::complete(extents));
         }
         let recalled = self.shared.leases.lock().exclusive_answered(in_flight, Some(file.inode));
         if mode == OpenMode::Write {
@@ -199,27 +197,23 @@ impl Registrations {
                 // causing a recall.
                 inner.mark_capability_stale();
             }
-            if inner.exclusive_lease.answered(opened.exclusive, recalled, now) == LeaseOutcome::GiveUp {
-                inner.exclusive_lease.leave();
-                let (registrations, file) = (self.clone(), file.clone());
+            if inner.exclusive_lease.answered(exclusive, recalled, now) {
+                let sending = Releasing::begin(file, &mut inner, ReleasePhase::Sending);
+                // A runtime that is shutting down drops the task at once, which locks the file.
+                drop(inner);
+                let (registrations, inode) = (self.clone(), file.inode);
                 cairn_runtime::task::spawn(async move {
-                    registrations.send_lease_release(RequestId::random(), &file).await;
+                    let lease = registrations.shared.leases.begin_lease_release(|| vec![inode]);
+                    registrations.send_release(RequestId::random(), lease, vec![sending]).await;
                 });
             }
         }
     }
 
-    /// Sends the release of a file's exclusive lease to the cluster. The client has already stopped using the lease.
-    pub(super) async fn send_lease_release(&self, request: RequestId, file: &FileState) {
-        let inode = file.inode;
-        let lease_release = self.shared.leases.begin_lease_release(|| vec![inode]);
-        let released = self.router.submit(request, Mutation::GiveUpExclusive { inodes: vec![inode] }).await;
-        if let Err(error) = released {
-            tracing::warn!(%request, %inode, %error, "cannot release an exclusive lease");
-        }
-        drop(lease_release);
-        file.lock().exclusive_lease.ended();
-        self.shared.files.note_changes(file);
-        file.exclusive_ended.notify_waiters();
+    /// Sends the release of files' exclusive leases, which the client has stopped using, and then ends the phase.
+    pub(super) async fn send_release(&self, request: RequestId, leases: LeaseRelease<'_>, sending: Vec<Releasing>) {
+        debug_assert!(leases.inodes().iter().eq(sending.iter().map(|sending| &sending.file.inode)));
+        self.router.release_exclusive(request, leases).await;
+        sending.into_iter().for_each(|sending| self.shared.files.note_changes(&sending.file));
     }
 }

@@ -10,11 +10,12 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{Mutation, OpenMode};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::persistent;
-use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use super::Registrations;
 use crate::cluster::ClientError;
+use crate::lease::ReleasePhase;
+use crate::open_files::lease_guards::{Registering, Releasing};
 use crate::open_files::{FileInner, FileState};
 
 /// The minimum interval between two scans of the idle registrations.
@@ -23,7 +24,7 @@ const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(25);
 /// CPU time when thousands of registrations are idle.
 const SCAN_INTERVAL_RATIO: (u32, Duration) = (30, Duration::from_millis(250));
 
-type Candidate = (Arc<FileState>, OpenMode, OwnedMutexGuard<()>);
+type Candidate = (Registering, OpenMode);
 
 /// Releases idle registrations until the file system is dropped.
 pub(crate) async fn run(registrations: Weak<Registrations>) {
@@ -97,19 +98,18 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
         }
         let due = all || crowded || idle_for >= delay;
         let must_wait = mode == OpenMode::Write && (is_needed || registrations.shared.locks.keeps_any(file.inode));
-        match file.registering.clone().try_lock_owned() {
-            Ok(guard) if due && !must_wait && batch.len() < tunables().release_batch => batch.push((file, mode, guard)),
+        match file.try_lock_registrations() {
+            Some(guard) if due && !must_wait && batch.len() < tunables().release_batch => batch.push((guard, mode)),
             _ => later.push((file, mode)),
         }
     }
     for (file, mode) in &later {
         file.lock().registration(*mode).queued = true;
     }
-    registrations.shared.files.put_back_idle(later);
-    // Each file is checked again, because an application may have started to use the file before the file's
-    // `registering` lock was taken.
-    let (mut locked, mut twice) = (Vec::new(), Vec::new());
-    batch.retain(|(file, mode, _)| {
+    // Each file is checked again, because an application may have started to use the file before its
+    // registrations were locked.
+    let mut twice = Vec::new();
+    batch.retain_mut(|(Registering { file, sending, .. }, mode)| {
         let mut inner = file.lock();
         let clean = *mode == OpenMode::Read || inner.is_clean();
         let is_needed = *mode == OpenMode::Write && has_unknown_reader(registrations, file.inode, &mut inner);
@@ -130,7 +130,7 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
             // The registration is kept, because an application has just opened the file for reading, or has locked the
             // file through a read-only descriptor, or because the changes under a former lock are not stored yet.
             (released, registration.queued) = (false, true);
-            locked.push((file.clone(), *mode));
+            later.push((file.clone(), *mode));
         }
         if released && *mode == OpenMode::Write {
             // If applications still have the file open for reading, the kernel may have pages that only the exclusive
@@ -138,11 +138,11 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
             if inner.exclusive_lease.is_held() && inner.registration(OpenMode::Read).references > 0 {
                 registrations.cache.pages().fills_unleased(file.inode);
             }
-            inner.exclusive_lease.leave();
+            *sending = Some(Releasing::begin(file, &mut inner, ReleasePhase::Sending));
         }
         released
     });
-    registrations.shared.files.put_back_idle(locked);
+    registrations.shared.files.put_back_idle(later);
     let count = batch.len();
     if count > 0 {
         release(registrations, batch, twice).await;
@@ -163,9 +163,9 @@ fn has_unknown_reader(registrations: &Registrations, inode: InodeId, inner: &mut
 /// Releases the registrations in `batch`, and releases those in `twice` a second time. The cluster ignores the release
 /// of a registration that does not exist.
 async fn release(registrations: &Registrations, mut batch: Vec<Candidate>, twice: Vec<(InodeId, OpenMode)>) {
-    batch.sort_by_key(|(file, mode, _)| (file.inode, *mode));
-    batch.dedup_by_key(|(file, mode, _)| (file.inode, *mode));
-    let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(file, mode, _)| (file.inode, *mode)).collect();
+    batch.sort_by_key(|(locked, mode)| (locked.file.inode, *mode));
+    batch.dedup_by_key(|(locked, mode)| (locked.file.inode, *mode));
+    let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(locked, mode)| (locked.file.inode, *mode)).collect();
     let count = opens.len();
     let mut released = registrations.router.submit(RequestId::random(), Mutation::Release { opens }).await.map(drop);
     if released.is_ok() && !twice.is_empty() {
@@ -175,18 +175,14 @@ async fn release(registrations: &Registrations, mut batch: Vec<Candidate>, twice
     // delayed release would allow the following race. An application reopens the file, and then the file is unlinked.
     // The cluster still has the old registration, so the unlink adds no new registration. Finally, the delayed release
     // ends the only registration that protects the new reader.
-    if released.is_ok() && batch.iter().any(|(_, mode, _)| *mode == OpenMode::Read) {
+    if released.is_ok() && batch.iter().any(|(_, mode)| *mode == OpenMode::Read) {
         released = registrations.delegations.store_whole_log().await;
     }
     match released {
         Ok(()) | Err(ClientError::SessionFenced { .. }) => {}
         Err(error) => tracing::error!(%error, count, "cannot release the registrations of idle files"),
     }
-    for (file, mode, guard) in batch {
-        registrations.shared.files.released(&file, mode);
-        drop(guard);
-        registrations.shared.files.forget_if_idle(&file);
-    }
+    batch.into_iter().for_each(|(registering, mode)| registrations.shared.files.released(registering, mode));
 }
 
 /// Returns the shared leases of evicted inodes to the leader in the background. After an error, those inodes are not
@@ -207,14 +203,9 @@ fn return_surplus(registrations: &Arc<Registrations>) {
     }
     let registrations = registrations.clone();
     cairn_runtime::task::spawn(async move {
-        match registrations
-            .shared
-            .backend
-            .metadata()
-            .return_leases(RequestId::random(), generation, inodes.clone())
-            .await
-        {
-            Ok(()) => registrations.shared.leases.lock().returned(generation, &inodes),
+        let shared = &registrations.shared;
+        match shared.backend.metadata().return_leases(RequestId::random(), generation, inodes.clone()).await {
+            Ok(()) => shared.leases.lock().returned(generation, &inodes),
             Err(error) => tracing::debug!(%error, count = inodes.len(), "cannot release leases"),
         }
     });

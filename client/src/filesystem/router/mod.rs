@@ -385,12 +385,12 @@ impl Router {
         known.is_some_and(|known| known.kind != NodeKind::Directory)
     }
 
-    /// Stores the whole operation log, and then releases these exclusive leases on directories and their contents.
+    /// Stores the whole operation log, and then releases these exclusive leases.
     pub(super) async fn release_exclusive(&self, request: RequestId, leases: LeaseRelease<'_>) {
         for inodes in leases.inodes().chunks(tunables().leases_per_message) {
             let released = self.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() });
             if let Err(error) = released.await {
-                tracing::warn!(%request, %error, "cannot release directory delegations");
+                tracing::warn!(%request, %error, "cannot release exclusive leases");
             }
         }
     }

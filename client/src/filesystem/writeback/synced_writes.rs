@@ -11,7 +11,7 @@ use cairn_proto::ids::{Generation, InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
-use tokio::sync::oneshot;
+use tokio::sync::{MutexGuard, oneshot};
 
 use super::Writeback;
 use crate::calls::detached_call::check_deadline;
@@ -73,7 +73,7 @@ impl Writeback {
     }
 
     async fn sync_handle(&self, request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<(), ClientError> {
-        handle.file().lock().turn.synced();
+        handle.file().lock().exclusive_lease.turn().synced();
         self.sync_file(request, handle.file(), wanted).await?;
         // If the file had no dirty bytes, its creation, names and mode may still be in the operation log.
         self.delegations.store_log_of(handle.file().inode).await
@@ -149,8 +149,8 @@ impl Writeback {
         }
         crate::calls::release_task::forbid_in_release("the order of a file's changes");
         let _ordering = self.delegations.hurry(&file.ordering).await;
-        let _changing = file.changing.lock().await;
-        match self.sync_inline(request, file, wanted).await {
+        let changing = file.changing.lock().await;
+        match self.sync_inline(request, file, &changing, wanted).await {
             Some(result) => result,
             None => self.flush_locked(request, file).await,
         }
@@ -163,11 +163,12 @@ impl Writeback {
     }
 
     /// Stores a file's unsynced data inline. Returns `None` if a normal flush is needed instead, for example because
-    /// there is too much data or the exclusive lease is not held. The caller holds the file's `changing` lock.
+    /// there is too much data or the exclusive lease is not held.
     async fn sync_inline(
         &self,
         request: RequestId,
         file: &Arc<FileState>,
+        _changing: &MutexGuard<'_, ()>,
         wanted: SyncScope,
     ) -> Option<Result<(), ClientError>> {
         let extents = {
@@ -178,7 +179,7 @@ impl Writeback {
                 return None;
             }
             // The end of the turn would rewrite the data of its only fsync as a block, with a second commit.
-            if inner.dirty.owed_bytes() > 0 && inner.turn.count_sync() {
+            if inner.dirty.owed_bytes() > 0 && inner.exclusive_lease.turn().count_sync() {
                 return None;
             }
             inner.dirty.sync_inline()?

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::lease::{Fact, LeaseOutcome, MutationScope};
+use cairn_client::lease::{Fact, LeaseEvent, MutationScope, ReleasePhase};
 use cairn_meta::lease::Renewal;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
@@ -94,7 +94,6 @@ fn end(mount: &mut Mount) {
     mount.is_over = true;
     mount.shared_expiry = Duration::ZERO;
     mount.exclusive_expiry = Duration::ZERO;
-    mount.exclusive.ended();
     mount.dirty = None;
 }
 
@@ -180,14 +179,14 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
     }
     if let Some(request) = work.request {
         let recalled = mount.cache.exclusive_answered(request, Some(inode(0)));
-        if mount.exclusive.answered(exclusive, recalled, now) == LeaseOutcome::GiveUp {
+        if mount.exclusive.answered(exclusive, recalled, now) {
             mount.owes_give_up = true;
         }
     }
     match work.command {
         Command::Flush(value) => mount.dirty = mount.dirty.filter(|dirty| *dirty != value),
         Command::GiveUp => {
-            mount.exclusive.ended();
+            mount.exclusive.apply(LeaseEvent::End(ReleasePhase::Sending));
             mount.owes_give_up = false;
             if let Some(ticket) = mount.obeying.take() {
                 leader::recall_done(cluster, number, ticket);
@@ -207,7 +206,7 @@ pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, inode: InodeId, t
         let _ = mount.cache.recall(inode, exclusive, now);
     }
     if exclusive {
-        mount.exclusive.recalled();
+        mount.exclusive.apply(LeaseEvent::StopBuffering);
         mount.obeying = Some(ticket);
     }
     !exclusive
@@ -218,5 +217,8 @@ pub(super) fn obey(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let mount = &mut cluster.mounts[mount];
     let dirty = mount.dirty.filter(|_| model.without != Without::FlushBeforeAnswer || mount.obeying.is_none());
     // With `Without::FlushBeforeAnswer`, the flush follows the release.
+    if dirty.is_none() {
+        mount.exclusive.apply(LeaseEvent::Begin(ReleasePhase::Sending));
+    }
     send(model, mount, Lane::Recall, dirty.map_or(Command::GiveUp, Command::Flush));
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_client::cluster::LeaseTime;
-use cairn_client::lease::{CacheLimits, ExclusiveLease, InFlightRequest, LeaseCache, LocalMutation};
+use cairn_client::lease::{CacheLimits, FileLease, InFlightRequest, LeaseCache, LeaseEvent, LocalMutation};
 use cairn_meta::lease::{LeaseExpiry, LeaseRules, LeaseTable, MutationId, Output, Readiness, Renewal};
 use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, SessionId};
 
@@ -170,7 +170,7 @@ pub(super) struct Mount {
     pub(super) obeying: Option<u64>,
     /// A recall overtook the grant of an exclusive lease, so the client still has to release that lease.
     pub(super) owes_give_up: bool,
-    pub(super) exclusive: ExclusiveLease,
+    pub(super) exclusive: FileLease,
     pub(super) dirty: Option<u8>,
     /// The client knows that its session has ended.
     pub(super) is_over: bool,
@@ -224,14 +224,14 @@ impl Cluster {
                 work: [None, None],
                 obeying: None,
                 owes_give_up: false,
-                exclusive: ExclusiveLease::default(),
+                exclusive: FileLease::default(),
                 dirty: None,
                 is_over: false,
             }
         });
         let mut mounts: Vec<Mount> = mounts.collect();
         if model.held {
-            mounts[0].exclusive.answered(true, false, Duration::ZERO);
+            mounts[0].exclusive.apply(LeaseEvent::Granted);
         }
         table.drain();
         Self {

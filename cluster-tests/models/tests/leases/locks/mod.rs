@@ -1,5 +1,5 @@
 //! A model of the write lock on one file, which a client grants locally while it holds the exclusive lease. It runs the
-//! production `LeaseTable` and `ExclusiveLease`. Its state machine follows `namespace/src/ops/{locks,claims,opens}.rs`, and
+//! production `LeaseTable` and `FileLease`. Its state machine follows `namespace/src/ops/{locks,claims,opens}.rs`, and
 //! its clients follow `lock_table/kept.rs`.
 //!
 //! The parent model checks caches and late keep-alives. This model has no caches, and renews leases in one step, which

@@ -1,6 +1,6 @@
 //! The steps of a client in the lock model.
 
-use cairn_client::lease::LeaseOutcome;
+use cairn_client::lease::{LeaseEvent, ReleasePhase};
 use cairn_proto::protocol::metadata::LeaseRecall;
 
 use super::state::{Cluster, Command, Grant, Keeper, LockCheck, Mount, Stage};
@@ -60,7 +60,7 @@ pub(super) fn report(mount: &mut Mount) {
 
 pub(super) fn give_up(mount: &mut Mount) {
     mount.keeper = Keeper::Cluster;
-    mount.exclusive.leave();
+    mount.exclusive.apply(LeaseEvent::Begin(ReleasePhase::Sending));
     mount.set_stage(Command::GiveUp, Stage::Sent);
 }
 
@@ -69,7 +69,7 @@ pub(super) fn take_recalls(cluster: &mut Cluster, number: usize) {
     let mount = &mut cluster.mounts[number];
     for LeaseRecall { ticket, exclusive, .. } in cluster.table.take_recalls(session(number), cluster.now) {
         if exclusive {
-            mount.exclusive.recalled();
+            mount.exclusive.apply(LeaseEvent::StopBuffering);
             mount.is_overtaken = mount.has_sent(Command::Acquire);
             mount.owes_give_up = true;
             mount.tickets.push(ticket);
@@ -86,11 +86,10 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, command: Command, 
     match command {
         Command::Acquire => {
             let is_overtaken = std::mem::take(&mut mount.is_overtaken);
-            let outcome = mount.exclusive.answered(is_granted, is_overtaken, cluster.now);
-            mount.owes_give_up |= outcome == LeaseOutcome::GiveUp;
+            mount.owes_give_up |= mount.exclusive.answered(is_granted, is_overtaken, cluster.now);
         }
         Command::GiveUp => {
-            mount.exclusive.ended();
+            mount.exclusive.apply(LeaseEvent::End(ReleasePhase::Sending));
             mount.is_overtaken = mount.has_sent(Command::Acquire);
             mount.owes_give_up = false;
             for ticket in mount.tickets.drain(..) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_client::cluster::LeaseTime;
-use cairn_client::lease::ExclusiveLease;
+use cairn_client::lease::{FileLease, LeaseEvent};
 use cairn_meta::lease::{LeaseTable, MutationId};
 use cairn_proto::ids::LeaseGeneration;
 
@@ -82,7 +82,7 @@ pub(super) struct Claim {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Mount {
     pub(super) budget: Budget,
-    pub(super) exclusive: ExclusiveLease,
+    pub(super) exclusive: FileLease,
     pub(super) exclusive_expiry: Duration,
     /// The in-flight commands, in ascending order.
     pub(super) commands: Vec<(Command, Stage)>,
@@ -141,7 +141,7 @@ impl Cluster {
         (0..2).for_each(|mount| table.open_session(session(mount), now));
         let mut mounts = model.budgets.map(|budget| Mount {
             budget,
-            exclusive: ExclusiveLease::default(),
+            exclusive: FileLease::default(),
             exclusive_expiry: rules().exclusive,
             commands: Vec::new(),
             questions: Vec::new(),
@@ -152,7 +152,7 @@ impl Cluster {
             owners: [None; 2],
         });
         if model.held {
-            mounts[0].exclusive.answered(true, false, now);
+            mounts[0].exclusive.apply(LeaseEvent::Granted);
         }
         if model.locked {
             (mounts[0].keeper, mounts[0].owners[0]) = (Keeper::Mount, Some(Grant::Local));

@@ -140,7 +140,7 @@ impl AccessTimes {
     /// be awaited before the explicit time is sent to the cluster.
     pub(super) async fn access_time_is_set(&self, inode: InodeId) {
         if let Some(file) = self.shared.files.get(inode) {
-            file.lock().access_time_is_set();
+            file.lock().known.access_time_is_set();
         }
         self.shared.leases.lock().accesses().forget(inode);
         drop(self.sending.lock().await);

@@ -23,7 +23,7 @@ use super::shared::Shared;
 use super::updates::Updates;
 use crate::cluster::ClientError;
 use crate::handover::Key;
-use crate::open_files::lone_writes::{LoneWrites, WriteHistory};
+use crate::open_files::lone_writes::LoneWrites;
 use crate::open_files::{FileHandle, FileState, HandleTable, KernelPages, OpenOptions, OpenReference};
 
 component! {
@@ -57,7 +57,7 @@ impl Handles {
     #[boxed]
     pub async fn open(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Result<u64, ClientError> {
         let mut reference = self.shared.files.reference(inode, options.mode());
-        let is_first = !reference.file().lock().registration(OpenMode::Write).registered;
+        let is_first = !reference.file().lock().registration(OpenMode::Write).is_registered();
         if is_first
             && options.write_only
             && let Some(known) = self.open_for_lone_write(&mut reference)
@@ -66,7 +66,7 @@ impl Handles {
         }
         let known = self.registrations.keep_open(caller.request, &reference).await?;
         // A new registration has brought current attributes, which usually show that the file has no flags.
-        if !is_first || reference.file().lock().known.is_none_or(|known| known.xattrs.others) {
+        if !is_first || reference.file().lock().known.newest().is_none_or(|known| known.xattrs.others) {
             self.updates.check_flags(caller, inode, options).await?;
         }
         Ok(self.add_handle(caller.user(), reference, options, known)?.0)
@@ -75,7 +75,7 @@ impl Handles {
     /// Opens a file under its shared lease if a lone write is expected, and then returns its attributes.
     fn open_for_lone_write(&self, reference: &mut OpenReference) -> Option<Attributes> {
         let (inode, lease_time) = (reference.file().inode, self.shared.settings.write_release_delay);
-        reference.file().lock().history = WriteHistory::Opened;
+        reference.file().lock().history.opened();
         if !self.cache.may_write_unregistered() || !self.lone_writes.lock().predict(inode, lease_time) {
             return None;
         }
@@ -246,7 +246,7 @@ impl Handles {
     /// Returns whether a file may be protected and yet have a writable mapping, which FUSE cannot refuse. The kernel's
     /// pages can then hold changes that will be discarded.
     fn may_have_forbidden_pages(&self, file: &FileState, attributes: &Attributes) -> bool {
-        let has_writer = || file.lock().registration(OpenMode::Write).references > 0;
+        let has_writer = || file.lock().registration(OpenMode::Write).is_used();
         attributes.xattrs.others && has_writer() && self.cache.try_flags(file.inode).is_none_or(InodeFlags::any)
     }
 
@@ -256,7 +256,7 @@ impl Handles {
         if let Some(closed) = self.table.remove(handle) {
             self.shared.journal.remove(Key::handle(handle));
             if closed.writable {
-                let history = std::mem::take(&mut closed.file().lock().history);
+                let history = closed.file().lock().history.close();
                 self.lone_writes.lock().closed(history);
             }
             self.locks.release_locks(closed.file().inode, handle);

@@ -7,11 +7,10 @@ use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_runtime::boxed;
-use tokio::sync::RwLockReadGuard;
 
 use super::Caller;
 use super::cache::MetadataCache;
-use super::cache::pages::{InProgress, Overwrite};
+use super::cache::pages::{InProgress, begin_overwrite};
 use super::gate::Gate;
 use super::handles::Handles;
 use super::mapped_pages::MappedPages;
@@ -80,26 +79,6 @@ enum Prepared<'w> {
     /// A predecessor has performed the write. The recovery has stored it or has recorded its loss.
     Performed,
     Admitted(Write<'w>),
-}
-
-/// Marks a file as growing past the kernel's pages.
-struct Growth<'f> {
-    file: &'f FileState,
-    _shared: RwLockReadGuard<'f, ()>,
-}
-
-impl<'f> Growth<'f> {
-    async fn begin(file: &'f FileState) -> Self {
-        let _shared = file.growing.read().await;
-        file.lock().growing_writes += 1;
-        Self { file, _shared }
-    }
-}
-
-impl Drop for Growth<'_> {
-    fn drop(&mut self) {
-        self.file.lock().growing_writes -= 1;
-    }
 }
 
 /// Marks a WRITE as waiting to begin while its bytes are already in the kernel's pages.
@@ -336,7 +315,7 @@ impl KernelWrites {
         tracing::warn!(inode = %file.inode, %error, "cannot store the changes that were made through a memory mapping");
         // A refusal by a quota or a flag does not stop writes, so it must not replace a pending failure that does.
         let earlier = (!is_loss(error)).then(|| self.pending_failure_of(file.inode)).flatten();
-        file.lock().changed_by(handle.user());
+        file.lock().buffer.changed_by(handle.user());
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
         let reason = match error {
@@ -411,8 +390,8 @@ impl KernelWrites {
         // Linux may send the parts of a large write in parallel, and truncates the file to the raised size if a write
         // with O_DIRECT fails. The size must therefore cover only bytes that are written, and that no sync can lose.
         let may_raise_size = range.start <= size && size < range.end && !(write.direct && write.synchronous);
-        let _growing = if range.end > size || !is_size_certain { Some(Growth::begin(file).await) } else { None };
-        let _overwrite = matches!(place, Place::At(_)).then(|| Overwrite::begin_write(file, range.clone()));
+        let _growing = if range.end > size || !is_size_certain { Some(file.begin_growth().await) } else { None };
+        let _overwrite = matches!(place, Place::At(_)).then(|| begin_overwrite(file, range.clone()));
         self.writer.perform(admitted, data, followed).await?;
         // After another client's change, an append may have gone anywhere.
         let is_anywhere = matches!(place, Place::End) && file.lock().pages.has_changed(mark);

@@ -46,9 +46,7 @@ impl Locations {
     /// the file. Buffered data is stored first, because it has no location until then.
     #[boxed]
     pub async fn locations(&self, request: RequestId, inode: InodeId, from: u64) -> Result<Vec<Location>, ClientError> {
-        if let Some(file) = self.shared.files.get(inode) {
-            self.writeback.flush_file(request, &file).await?;
-        }
+        self.writeback.flush_inode(request, inode).await?;
         let query = query(inode, from)?;
         self.page(&query, from, &self.router.query(request, query.clone()).await?)
     }

@@ -89,7 +89,7 @@ impl MappedPages {
         let mut outdated = file.lock().pages.former(&range);
         if !outdated.is_empty() {
             // A change by this client looks like that of another client until it has completed.
-            let _ordering = file.ordering.lock().await;
+            let _ordering = file.ordering().lock().await;
             outdated = file.lock().pages.former(&range);
         }
         if outdated.is_empty() {

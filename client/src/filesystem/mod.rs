@@ -321,7 +321,7 @@ impl Filesystem {
 
     /// Returns the number of bytes that are written but not committed.
     pub fn dirty_bytes(&self) -> u64 {
-        self.shared.files.dirty_files().iter().map(|file| file.lock().dirty.bytes()).sum()
+        self.shared.files.dirty_files().iter().map(|file| file.lock().buffer.dirty().bytes()).sum()
     }
 
     /// Returns the size of the space reservation, which limits the written but uncommitted bytes.
@@ -385,14 +385,14 @@ impl Filesystem {
 
     /// Returns whether the kernel must not learn a file's size yet, because it may still have the old last page.
     pub fn is_growing(&self, inode: InodeId) -> bool {
-        self.shared.files.get(inode).is_some_and(|file| file.is_growing())
+        self.shared.files.get(inode).is_some_and(|file| file.lock().pages.is_growing())
     }
 
     /// Waits until the kernel may learn the size that a file has now.
     #[boxed]
     pub async fn until_grown(&self, inode: InodeId) {
-        if let Some(file) = self.shared.files.get(inode).filter(|file| file.is_growing()) {
-            drop(file.growing.write().await);
+        if let Some(file) = self.shared.files.get(inode).filter(|file| file.lock().pages.is_growing()) {
+            file.until_grown().await;
         }
     }
 

@@ -17,7 +17,6 @@ use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
-use crate::open_files::FileInner;
 
 component! {
     /// Changes directory entries.
@@ -109,7 +108,7 @@ impl Names {
         let is_idle = {
             let mut inner = file.lock();
             let writing = inner.registration(OpenMode::Write);
-            writing.registered && writing.references == 0 && is_stored(&inner)
+            writing.is_registered() && !writing.is_used() && inner.buffer.is_stored()
         };
         (is_idle && !self.shared.files.losses.concerns(inode, caller.user())).then(|| TakenFor {
             parent,
@@ -130,17 +129,10 @@ impl Names {
                 return;
             }
             // The removal has declared the file complete, so a write that raced with it must reach the trash.
-            if was_stored && !is_stored(&inner) {
+            if was_stored && !inner.buffer.is_stored() {
                 return;
             }
-            // The client keeps the attributes that applications last saw. Otherwise applications could get the
-            // attributes from a response that is still in flight, and those attributes do not reflect the discarded
-            // bytes.
-            if let Some(known) = inner.known.filter(|_| !inner.is_clean()) {
-                inner.discarded = Some(self.cache.unlinked().keep(inner.shown(known)));
-            }
-            inner.dirty.clear();
-            inner.pending = None;
+            inner.discard_removed(|shown| self.cache.unlinked().keep(shown));
         }
         self.shared.files.unmark_if_clean(&file);
     }
@@ -219,9 +211,4 @@ impl Names {
             Err(error) => Err(error),
         }
     }
-}
-
-/// Unlike `is_clean`, this ignores synced writes that wait to be combined into a block.
-fn is_stored(file: &FileInner) -> bool {
-    file.dirty.owed_bytes() == 0 && file.pending.is_none()
 }

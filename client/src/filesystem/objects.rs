@@ -43,7 +43,7 @@ impl Objects {
         {
             self.writeback.flush_file(caller.request, &file).await?;
             // An earlier flush may have lost data. The file would then have holes where its label describes data.
-            if let Some(failure) = file.lock().last_failure.clone() {
+            if let Some(failure) = file.lock().failures.since(0) {
                 return Err(failure);
             }
         }

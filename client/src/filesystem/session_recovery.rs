@@ -223,7 +223,7 @@ impl Filesystem {
             if let Some((_, handle)) = writer
                 && holdings.is_none_or(|holdings| holdings.is_broken(*inode))
             {
-                handle.file().lock().inherit_failure(FsError::Conflict.into());
+                handle.file().lock().failures.inherit(FsError::Conflict.into());
                 self.shared.files.note_changes(handle.file());
             }
         }
@@ -242,7 +242,7 @@ impl Filesystem {
             let handle = FileHandle::restore(&self.shared.files, &SavedHandle { reported_failures, ..*saved });
             let file = files.entry(saved.inode).or_default();
             if before > 0 && file.handles.is_empty() {
-                handle.file().lock().inherit_failure(error.clone());
+                handle.file().lock().failures.inherit(error.clone());
                 self.shared.files.note_changes(handle.file());
             }
             file.handles.push((saved.number, handle));
@@ -301,7 +301,7 @@ impl Filesystem {
         for (_, handle) in &handles {
             // Until a resumed session confirms its lease epoch, the leader keeps every deleted file for it, so a reader
             // needs no registration. The confirmation then obtains leases on all open files at once.
-            let is_registered = handle.file().lock().registration(handle.mode()).registered;
+            let is_registered = handle.file().lock().registration(handle.mode()).is_registered();
             let is_like_reader = !handle.writable || (handle.reference().counts_as_reader() && !was_locked);
             let is_protected = holdings.is_some() && is_like_reader && !self.shared.settings.grant.is_subdirectory;
             is_accessible =

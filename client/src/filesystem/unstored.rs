@@ -70,7 +70,11 @@ impl UnstoredChanges {
     fn list(&self, operations: Vec<BufferedOperation>) -> Buffered {
         let Shared { files, locks, unsaved, .. } = &*self.shared;
         Buffered {
-            files: files.all().into_iter().filter_map(|file| Some((file.inode, file.lock().buffered()?))).collect(),
+            files: files
+                .all()
+                .into_iter()
+                .filter_map(|file| Some((file.inode, file.lock().buffer.unstored()?)))
+                .collect(),
             operations,
             locks: locks.held().into_iter().map(|locks| ((locks.inode, locks.owner), locks)).collect(),
             lost_names: files.losses.names(),

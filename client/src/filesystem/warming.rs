@@ -159,9 +159,7 @@ impl Warming {
         let result = match snapshot {
             Some(snapshot) => self.shared.backend.query_at(request, snapshot, query.clone()).await?,
             None => {
-                if let Some(file) = self.shared.files.get(inode) {
-                    self.writeback.flush_file(request, &file).await?;
-                }
+                self.writeback.flush_inode(request, inode).await?;
                 self.reader.expect_extents(inode).await;
                 let file = self.reader.attributes(request, inode).await?;
                 match self.shared.leases.read_cached(|cache, time| cache.extents(inode, file.data_version, time)) {

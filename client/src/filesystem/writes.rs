@@ -15,7 +15,6 @@ use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 use futures::future::try_join_all;
-use tokio::time::Instant;
 
 use super::Caller;
 use super::delegations::Delegations;
@@ -33,7 +32,7 @@ use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::handover::WatchedWrite;
 use crate::lease::FileLease;
 use crate::open_files::dirty_map::DirtyMap;
-use crate::open_files::{FileHandle, FileState};
+use crate::open_files::{FileHandle, FileState, Ordered};
 
 /// The position of a write.
 #[derive(Clone, Copy, Debug)]
@@ -100,22 +99,6 @@ type Piece = (u64, Arc<Upload>);
 pub(super) struct Followed(u64);
 
 type Result<T, E = ClientError> = std::result::Result<T, E>;
-
-/// A guard that prevents a file from buffering changes. It cannot outlive the guard of the file's `ordering` lock.
-struct DirectWrite<'f>(&'f FileState);
-
-impl<'f> DirectWrite<'f> {
-    fn begin(file: &'f FileState, _ordering: &'f tokio::sync::MutexGuard<'_, ()>) -> Self {
-        file.lock().is_writing_directly = true;
-        Self(file)
-    }
-}
-
-impl Drop for DirectWrite<'_> {
-    fn drop(&mut self) {
-        self.0.lock().is_writing_directly = false;
-    }
-}
 
 component! {
     /// Accepts the writes of applications.
@@ -184,7 +167,7 @@ impl Writer {
 
     /// Waits for changes that have timed out. They could still change the file's size, or undo a write.
     pub(super) async fn follow_late_changes(&self, file: &FileState) -> Result<Followed> {
-        let failures = file.lock().failures;
+        let failures = file.lock().failures.count();
         self.shared.wait_for_late_pages(file.inode).await?;
         self.router.wait_for_late_changes(file.inode).await.map(|()| Followed(failures))
     }
@@ -200,7 +183,7 @@ impl Writer {
     #[boxed]
     pub(super) async fn write_parts<'w>(&'w self, whole: Write<'w>, parts: &[(u64, Bytes)]) -> Result<()> {
         let file = whole.file;
-        let failures = file.lock().failures;
+        let failures = file.lock().failures.count();
         let _call = Call::begin(&self.shared, file);
         let mut unbuffered = Vec::new();
         for (offset, data) in parts {
@@ -220,7 +203,7 @@ impl Writer {
     #[boxed]
     async fn buffer_under_lease<'w>(&'w self, write: Write<'w>, data: &[u8], may_ask: bool) -> Result<Buffering> {
         let Write { caller, file, .. } = write;
-        let (request, failures) = (caller.request, file.lock().failures);
+        let (request, failures) = (caller.request, file.lock().failures.count());
         if self.shared.backend.is_fenced() {
             // The session has ended, so buffered data could never be stored. The following lookup fails in an ended
             // session, so the write returns that error instead of buffering the data.
@@ -251,11 +234,11 @@ impl Writer {
     /// Prepares a file for buffering a write. Waits for the file's in-flight changes, and then flushes the file if
     /// necessary.
     async fn ensure_capacity(&self, request: RequestId, file: &Arc<FileState>, bytes: usize) -> Result<()> {
-        if file.lock().has_room(bytes) {
+        if file.lock().buffer.has_room(bytes) {
             return Ok(());
         }
-        let _ordering = self.delegations.hurry(&file.ordering).await;
-        if file.lock().has_room(bytes) { Ok(()) } else { self.writeback.flush_for_other(request, file).await }
+        let _ordering = self.delegations.hurry(file.ordering()).await;
+        if file.lock().buffer.has_room(bytes) { Ok(()) } else { self.writeback.flush_for_other(request, file).await }
     }
 
     /// Charges a write of `bytes` bytes to the space reservation, and waits for reserved space if necessary. Returns
@@ -273,17 +256,18 @@ impl Writer {
     fn buffer(&self, write: Write, data: &[u8], charge: Charge) -> Result<Buffering> {
         let Write { caller, file, place, requires, watched } = write;
         check_deadline("write")?;
-        let mut full = Vec::new();
-        let is_half_full = {
+        let (full, is_half_full) = {
             let mut inner = file.lock();
             let time = self.shared.leases.time();
-            if !inner.exclusive_lease.may_buffer(&time) || !inner.is_without_capability() || !inner.has_room(data.len())
+            if !inner.exclusive_lease.may_buffer(&time)
+                || !inner.known.is_without_capability()
+                || !inner.buffer.has_room(data.len())
             {
                 return Ok(Buffering::MustWait);
             }
             let offset = match place {
                 Place::At(offset) => offset,
-                Place::End if inner.certain().is_some() => inner.size(),
+                Place::End if inner.known.certain().is_some() => inner.size(),
                 Place::End => return Ok(Buffering::MustWait),
             };
             let end = end_of(offset, data.len())?;
@@ -296,35 +280,14 @@ impl Writer {
                 Requires::NoPages => !inner.pages.may_have(&(offset..end)),
                 Requires::CurrentPages => inner.pages.is_current(&(offset..end)),
             };
-            let add = || inner.kept.add_write(&self.shared.journal, file.inode, offset, data);
+            let add = || inner.buffer.keep_write(&self.shared.journal, file.inode, offset, data);
             if !is_allowed || !WatchedWrite::buffer(watched, file.inode, add) {
                 return Ok(Buffering::MustWait);
             }
-            inner.changed_by(caller.user());
-            // The flag is reset if the dirty data that set it no longer exists, for example after a truncation.
-            inner.clear_suid_sgid &= !inner.dirty.is_empty();
-            inner.clear_suid_sgid |= !caller.keeps_suid_sgid;
-            if inner.dirty.end().is_some_and(|dirty_end| offset < dirty_end) {
-                inner.last_block_since = None;
-            } else if offset.next_multiple_of(tunables().block_bytes) < end {
-                inner.last_block_since = Some(Instant::now());
-            }
-            let without_overlap = inner.dirty.bytes() + data.len() as u64;
-            inner.dirty.write(offset, data, charge);
-            if let overwritten @ 1.. = without_overlap - inner.dirty.bytes() {
-                inner.kept.charge_overwritten(|| self.reservation.charge_acknowledged(overwritten));
-            }
-            inner.dirty_since.get_or_insert_with(Instant::now);
+            let overwritten = |bytes| self.reservation.charge_acknowledged(bytes);
+            let full = inner.write((offset, data), caller.user(), caller.keeps_suid_sgid, charge, overwritten);
             inner.exclusive_lease.turn().wrote(time.now);
-            inner.history.wrote(data.len());
-            let now = self.shared.leases.clock().time_of_day();
-            inner.written(now, caller.keeps_suid_sgid);
-            let mut window = offset / tunables().block_bytes * tunables().block_bytes;
-            while window < end {
-                full.extend(inner.dirty.freeze_full_window(window));
-                window += tunables().block_bytes;
-            }
-            inner.dirty.is_half_full()
+            (full, inner.buffer.dirty().is_half_full())
         };
         self.shared.files.mark_dirty(file);
         if is_half_full {
@@ -351,12 +314,12 @@ impl Writer {
         // Yield so that CPU-intensive work runs on the runtime.
         tokio::task::yield_now().await;
         self.store_pieces(request, file, &pieces).await?;
-        let ordering = self.delegations.hurry(&file.ordering).await;
-        let writing = DirectWrite::begin(file, &ordering);
+        let ordering = self.delegations.hurry(file.ordering()).await;
+        let _writing = ordering.write_directly();
         self.writeback.flush_for_other(request, file).await?;
         check_deadline("write")?;
         check_no_loss(file, failures)?;
-        self.commit_direct(Write { place, ..write }, &pieces, &writing).await?;
+        self.commit_direct(Write { place, ..write }, &pieces, &ordering).await?;
         file.lock().exclusive_lease.turn().wrote(self.shared.leases.time().now);
         Ok(())
     }
@@ -366,8 +329,8 @@ impl Writer {
     }
 
     /// Commits an unbuffered write. An append is placed where the file ends when the metadata group applies the commit.
-    async fn commit_direct(&self, write: Write<'_>, pieces: &[Piece], _writing: &DirectWrite<'_>) -> Result<()> {
-        let Write { caller, file, place, watched, .. } = write;
+    async fn commit_direct(&self, write: Write<'_>, pieces: &[Piece], file: &Ordered<'_>) -> Result<()> {
+        let Write { caller, place, watched, .. } = write;
         let (request, clear_suid_sgid) = (caller.request, !caller.keeps_suid_sgid);
         let mtime = Some(self.shared.leases.clock().time_of_day());
         loop {
@@ -409,8 +372,7 @@ impl Writer {
 
 /// Fails if earlier writes have been lost while a write was waiting. The file had `failures` failures before.
 fn check_no_loss(file: &FileState, failures: u64) -> Result<()> {
-    let inner = file.lock();
-    inner.last_failure.clone().filter(|_| inner.failures > failures).map_or(Ok(()), Err)
+    file.lock().failures.since(failures).map_or(Ok(()), Err)
 }
 
 /// Returns whether a file was opened for a lone write, and has not been registered since.

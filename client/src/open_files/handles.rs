@@ -53,9 +53,8 @@ impl FileHandle {
     fn with(reference: OpenReference, options: OpenOptions, pages: KernelPages, keeps_pages: bool) -> Self {
         let reported_failures = {
             let mut inner = reference.file().lock();
-            inner.pages.opened(keeps_pages, options.write, options.append);
-            inner.pages.readers += u32::from(!options.write && pages != KernelPages::Bypass);
-            AtomicU64::new(inner.failures)
+            inner.pages.opened(keeps_pages, options.write, options.append, pages != KernelPages::Bypass);
+            AtomicU64::new(inner.failures.count())
         };
         Self {
             reference,
@@ -165,9 +164,7 @@ impl FileHandle {
     /// counts until an fsync of any handle has reported it, and for an affected user until an fsync of that user has.
     pub(crate) fn pending_failure(&self) -> Option<ClientError> {
         let is_unreported = self.reference.losses().concerns(self.file().inode, self.user());
-        let inner = self.file().lock();
-        let is_pending = is_unreported || inner.failures > self.reported_failures.load(Ordering::Acquire);
-        is_pending.then(|| inner.last_failure.clone().unwrap_or(FsError::Io.into()))
+        self.file().lock().failures.to_report(self.reported_failures.load(Ordering::Acquire), is_unreported)
     }
 
     /// Fails if the file has a [pending failure](Self::pending_failure). A change through this handle would otherwise
@@ -179,9 +176,8 @@ impl FileHandle {
     /// Fails if changes were lost while this handle was open, and no fsync of the handle has reported that. An
     /// application that locks or empties a file assumes that its own earlier changes are in place.
     pub(crate) fn check_own_losses(&self) -> Result<(), ClientError> {
-        let inner = self.file().lock();
-        let is_pending = inner.failures > self.reported_failures.load(Ordering::Acquire);
-        inner.last_failure.clone().filter(|error| is_pending && is_loss(error)).map_or(Ok(()), Err)
+        let failure = self.file().lock().failures.since(self.reported_failures.load(Ordering::Acquire));
+        failure.filter(is_loss).map_or(Ok(()), Err)
     }
 
     /// Works like [`Self::pending_failure`], and records that the failure has been reported to the caller.
@@ -189,9 +185,8 @@ impl FileHandle {
         // A user who syncs through a descriptor also acts for its opener, whose loss would otherwise stop every write.
         let take = |user| self.reference.losses().take(self.file().inode, user);
         let is_unreported = take(self.user()) | on_behalf_of::user().is_some_and(|caller| take(Some(caller)));
-        let inner = self.file().lock();
-        let is_pending = inner.failures > self.reported_failures.swap(inner.failures, Ordering::AcqRel);
-        (is_unreported || is_pending).then(|| inner.last_failure.clone().unwrap_or(FsError::Io.into()))
+        let failures = &self.file().lock().failures;
+        failures.to_report(self.reported_failures.swap(failures.count(), Ordering::AcqRel), is_unreported)
     }
 
     /// Records in the journal which failures this handle has reported, so that a successor does not report them again.
@@ -203,9 +198,7 @@ impl FileHandle {
 
 impl Drop for FileHandle {
     fn drop(&mut self) {
-        let pages = &mut self.file().lock().pages;
-        pages.closed(self.writable, self.opened_to_append);
-        pages.readers -= u32::from(!self.writable && self.pages != KernelPages::Bypass);
+        self.file().lock().pages.closed(self.writable, self.opened_to_append, self.pages != KernelPages::Bypass);
     }
 }
 

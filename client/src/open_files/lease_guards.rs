@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::file_state::{FileInner, FileState};
+use super::file_inner::FileInner;
+use super::file_state::FileState;
 use crate::lease::{FileLease, LeaseEvent, ReleasePhase};
 
 /// Keeps a release in one phase. Dropping it locks the file, ends the phase and wakes the calls that wait.

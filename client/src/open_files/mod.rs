@@ -2,13 +2,17 @@
 //! cluster, and each file's cached state and dirty data.
 
 mod barriers;
+mod buffered_changes;
 pub(crate) mod data_reader;
 pub mod dirty_map;
 pub mod extent_map;
+mod failures;
 pub mod file_guard;
+mod file_inner;
 pub mod file_state;
 pub mod handles;
 mod kept_changes;
+mod known_attributes;
 pub(crate) mod lease_guards;
 pub(crate) mod lone_writes;
 pub(crate) mod next_page;
@@ -20,9 +24,12 @@ pub mod pending_changes;
 pub mod read_ahead;
 mod read_pattern;
 pub mod references;
+mod registration;
 mod unreported_losses;
 
-pub use file_state::{AccessIsSent, FileInner, FileState};
+pub use file_inner::{AccessIsSent, FileInner};
+pub use file_state::FileState;
+pub(crate) use file_state::{AtEnd, Changing, FileLock, Locked, Ordered};
 pub use handles::{FileHandle, HandleTable};
 pub use open_options::OpenOptions;
 pub use pending_changes::PendingChanges;

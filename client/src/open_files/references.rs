@@ -10,14 +10,14 @@ use cairn_proto::ids::{DataVersion, InodeId};
 use cairn_proto::protocol::metadata::{Attributes, OpenMode};
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use super::extent_map::ExtentChange;
-use super::file_state::{FileInner, FileState};
+use super::file_inner::FileInner;
+use super::file_state::FileState;
 use super::lease_guards::Registering;
-use super::unreported_losses::{UnreportedLosses, is_loss};
+use super::unreported_losses::UnreportedLosses;
 use crate::cluster::ClientError;
-use crate::handover::{Changes, Entry, JournalLink, Key};
+use crate::handover::{Changes, JournalLink};
 use crate::lease_manager::LeaseManager;
 
 /// The files that are in use or were used recently.
@@ -56,9 +56,7 @@ impl OpenFiles {
             files.entry(inode).or_insert_with(|| Arc::new(FileState::new(inode, self.leases.clock().clone()))).clone();
         {
             let mut inner = file.lock();
-            let registration = inner.registration(mode);
-            registration.references += 1;
-            registration.idle_since = None;
+            inner.registration(mode).add_reference();
             self.leases.lock().pin(inode);
         }
         OpenReference { files: self.clone(), file, mode, as_reader: None }
@@ -66,7 +64,7 @@ impl OpenFiles {
 
     /// Returns a reference to a file if applications have the file open for reading.
     pub fn reference_reader(self: &Arc<Self>, inode: InodeId) -> Option<OpenReference> {
-        let is_one = |file: Arc<FileState>| file.lock().registration(OpenMode::Read).references > 0;
+        let is_one = |file: Arc<FileState>| file.lock().registration(OpenMode::Read).is_used();
         // The file may have been closed by now. In that case the reference has no lasting effect.
         self.get(inode).is_some_and(is_one).then(|| self.reference(inode, OpenMode::Read))
     }
@@ -99,12 +97,10 @@ impl OpenFiles {
         if !is_current {
             return;
         }
-        let inner = file.lock();
+        let mut inner = file.lock();
         if inner.is_idle() {
             files.remove(&file.inode);
-            if inner.in_journal != Changes::default() {
-                self.journal.remove(Key::changes(file.inode));
-            }
+            inner.put_in_journal(file.inode, &self.journal, Changes::default());
         }
     }
 
@@ -119,29 +115,9 @@ impl OpenFiles {
     }
 
     /// Updates the journal and the unreported losses after a file has gained or lost unstored changes, or has had a
-    /// failure. The client can die at any point, so the entry says that changes are unstored only while their records
-    /// exist, and a loss is recorded before the records of the lost changes are removed.
+    /// failure.
     pub(crate) fn note_changes(&self, file: &FileState) {
-        let mut inner = file.lock();
-        let (changes, attributes) = (inner.changes(), inner.buffered_attributes());
-        let FileInner { in_journal, kept, noted_failures, dirty, last_failure, writers, .. } = &mut *inner;
-        let has_failed = std::mem::replace(noted_failures, changes.failures) != changes.failures;
-        if has_failed && last_failure.as_ref().is_none_or(is_loss) {
-            self.losses.record_writers(file.inode, writers);
-            self.losses.record([file.inode]);
-        }
-        if changes.is_unstored {
-            kept.update(&self.journal, file.inode, dirty, attributes);
-        }
-        if std::mem::replace(in_journal, changes) != changes {
-            match changes == Changes::default() {
-                true => self.journal.remove(Key::changes(file.inode)),
-                false => self.journal.put(Entry::Changes(file.inode, changes)),
-            }
-        }
-        if !changes.is_unstored {
-            kept.update(&self.journal, file.inode, dirty, None);
-        }
+        file.lock().note_changes(file.inode, &self.journal, &self.losses);
     }
 
     /// Updates a file's cached state after this client has committed these extents. They are empty for an append, whose
@@ -165,10 +141,10 @@ impl OpenFiles {
         let file = registering.file.clone();
         {
             let mut inner = file.lock();
-            inner.registration(mode).registered = false;
+            inner.registration(mode).end_release();
             if mode == OpenMode::Write {
                 self.leases.lock().gave_up(file.inode);
-                inner.mark_capability_stale();
+                inner.known.mark_capability_stale();
             }
         }
         drop(registering);
@@ -267,7 +243,7 @@ impl OpenReference {
     /// Returns whether this reference was taken too late: the file's last name had already been removed, and the
     /// buffered data had been discarded. A caller that found the file by that name must repeat the lookup.
     pub fn came_too_late(&self) -> bool {
-        self.file.lock().discarded.is_some()
+        self.file.lock().is_discarded()
     }
 
     /// Returns the mode in which the file is kept open.
@@ -281,14 +257,10 @@ impl Drop for OpenReference {
         let (unregistered, queue) = {
             let mut inner = self.file.lock();
             let registration = inner.registration(self.mode);
-            registration.references -= 1;
+            registration.drop_reference();
             self.files.leases.lock().unpin(self.file.inode);
-            let unused = registration.references == 0;
-            if unused {
-                registration.idle_since = Some(Instant::now());
-            }
-            let unregistered = unused && !registration.needs_release();
-            (unregistered, unused && !unregistered && !std::mem::replace(&mut registration.queued, true))
+            let (is_idle, needs_release) = (!registration.is_used(), registration.needs_release());
+            (is_idle && !needs_release, is_idle && needs_release && registration.enqueue())
         };
         if unregistered {
             // There is no registration to release, so the state is dropped here instead of in the background task.
@@ -322,7 +294,8 @@ mod tests {
             Arc::ptr_eq(&files.get(InodeId(7)).unwrap(), reference.file()),
             "it was another one that was forgotten"
         );
-        reference.file().lock().pending = Some(Default::default());
+        let time = Default::default();
+        reference.file().lock().buffer.add_changes(None, &Default::default(), time, time);
         [&old, reference.file(), &old].into_iter().for_each(|file| files.mark_dirty(file));
         files.unmark_if_clean(&old);
         assert!(matches!(&files.dirty_files()[..], [listed] if Arc::ptr_eq(listed, reference.file())));

@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
-use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, OpenMode};
@@ -142,7 +141,7 @@ impl MetadataCache {
     /// Works like [`Self::try_attributes`], for a file that is in use.
     pub(super) fn try_attributes_of(&self, file: &FileState) -> Option<Attributes> {
         let mut inner = file.lock();
-        let known = match inner.certain().filter(|_| self.may_answer_exclusively(file.inode, &inner)) {
+        let known = match inner.known.certain().filter(|_| self.may_answer_exclusively(file.inode, &inner)) {
             Some(known) => known,
             None => {
                 let leased = self.shared.leases.read_cached(|cache, time| cache.attributes(file.inode, time))?;
@@ -181,9 +180,7 @@ impl MetadataCache {
         }
         if let Some(file) = self.shared.files.get(inode) {
             let inner = file.lock();
-            let has_none = (name == CAPABILITY_XATTR && inner.no_capability)
-                || inner.certain().is_some_and(|known| !known.xattrs.may_have(name));
-            if has_none && self.may_answer_exclusively(inode, &inner) {
+            if inner.known.lacks_xattr(name) && self.may_answer_exclusively(inode, &inner) {
                 return Some(Err(FsError::NoAttribute.into()));
             }
         }
@@ -216,7 +213,7 @@ impl MetadataCache {
     /// the caller must invalidate the attributes in the kernel.
     pub fn attribute_ttl(&self, inode: InodeId) -> Duration {
         if let Some(file) = self.shared.files.get(inode) {
-            if file.is_growing() {
+            if file.lock().pages.is_growing() {
                 // The kernel would take the size from the reply even without a TTL. It discards a reply that follows an
                 // invalidation.
                 self.shared.kernel().invalidate_acls(inode);
@@ -226,7 +223,7 @@ impl MetadataCache {
             let inner = file.lock();
             // The attributes get no TTL while an unbuffered write is uncommitted, because the bytes of that write must
             // not be visible yet.
-            if !inner.is_clean() && !inner.exclusive_lease.may_buffer(&time) {
+            if !inner.buffer.is_clean() && !inner.exclusive_lease.may_buffer(&time) {
                 return Duration::ZERO;
             }
         }
@@ -313,11 +310,11 @@ impl MetadataCache {
         let registered = match file.try_lock_registrations() {
             // While this task holds the `registering` lock, the registration cannot be released. A task that tries to
             // release the registration afterwards sees the caller's reference and keeps the registration.
-            Some(_guard) => file.lock().registration(reference.mode()).registered,
+            Some(_guard) => file.lock().registration(reference.mode()).is_registered(),
             // Another task holds the lock and may be releasing the registration, so the open must not be served from
             // memory. If the file were opened from memory during the release, an unlink would not detect the new
             // reader.
-            None if file.lock().registration(reference.mode()).registered => return None,
+            None if file.lock().registration(reference.mode()).is_registered() => return None,
             None => false,
         };
         let by_registration = match reference.mode() {
@@ -356,7 +353,7 @@ impl MetadataCache {
             let mut inner = file.lock();
             match held.or(committed.filter(|committed| committed.inode == *inode && inner.is_current(committed))) {
                 Some(attributes) => inner.merge(*attributes),
-                None => inner.mark_stale(),
+                None => inner.known.mark_stale(),
             }
         }
     }
@@ -364,7 +361,7 @@ impl MetadataCache {
     /// Records that the file may have a capability attribute from now on.
     pub(super) fn mark_capability_stale(&self, inode: InodeId) {
         if let Some(file) = self.shared.files.get(inode) {
-            file.lock().mark_capability_stale();
+            file.lock().known.mark_capability_stale();
         }
     }
 

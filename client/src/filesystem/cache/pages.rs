@@ -19,7 +19,7 @@ use crate::filesystem::late_changes::LateChanges;
 use crate::filesystem::shared::Shared;
 use crate::kernel::kernel_timeouts::KernelWait;
 use crate::open_files::page_origins::{Former, PageMark, WHOLE_FILE};
-use crate::open_files::{FileInner, FileState};
+use crate::open_files::{AtEnd, FileInner, FileState};
 
 /// The maximum time that the recall of an exclusive lease, or a write, waits for the kernel to drop pages.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -114,36 +114,27 @@ impl Drop for InProgress {
     }
 }
 
-/// Marks a range as being changed past the kernel's pages.
-pub(crate) struct Overwrite<'f>(&'f FileState, Range<u64>);
-
-impl<'f> Overwrite<'f> {
-    /// Begins a new hole. Linux also zeroes the parts of pages in it, so their contents are uncertain.
-    pub(crate) fn begin_hole(file: &'f FileState, range: Range<u64>) -> Self {
-        file.lock().pages.begin_overwrite(range.clone(), None);
-        Self(file, range)
-    }
-
-    pub(crate) fn begin_write(file: &'f FileState, range: Range<u64>) -> Self {
-        let mut inner = file.lock();
-        let mut contents = Vec::new();
-        if inner.pages.may_have(&range) {
-            let (start, end) = (range.start, range.end.min(inner.remote_size()));
-            let stored = |version| inner.extents.lookup(version, start, end);
-            let extents = if start < end { inner.version().and_then(stored) } else { Some(Vec::new()) };
-            contents.extend(extents.map(|extents| (range.clone(), Former::Extents(extents))));
-            let buffered = inner.shown_bytes(start, range.end).into_iter();
-            contents.extend(buffered.map(|(at, bytes)| (at..at + bytes.len() as u64, Former::Bytes(bytes))));
-        }
-        inner.pages.begin_overwrite(range.clone(), Some(contents));
-        Self(file, range)
-    }
+/// Marks a range as becoming a hole until the result is dropped. Linux also zeroes the parts of pages in it, so their
+/// contents are uncertain.
+pub(crate) fn begin_hole(file: &FileState, range: Range<u64>) -> impl Send {
+    file.lock().pages.begin_overwrite(range.clone(), None);
+    AtEnd::new(file, move |inner| inner.pages.end_overwrite(&range))
 }
 
-impl Drop for Overwrite<'_> {
-    fn drop(&mut self) {
-        self.0.lock().pages.end_overwrite(&self.1);
+/// Marks a range as being written past the kernel's pages until the result is dropped.
+pub(crate) fn begin_overwrite(file: &FileState, range: Range<u64>) -> impl Send {
+    let mut inner = file.lock();
+    let mut contents = Vec::new();
+    if inner.pages.may_have(&range) {
+        let (start, end) = (range.start, range.end.min(inner.known.size()));
+        let stored = |version| inner.extents.lookup(version, start, end);
+        let extents = if start < end { inner.known.version().and_then(stored) } else { Some(Vec::new()) };
+        contents.extend(extents.map(|extents| (range.clone(), Former::Extents(extents))));
+        let buffered = inner.shown_bytes(start, range.end).into_iter();
+        contents.extend(buffered.map(|(at, bytes)| (at..at + bytes.len() as u64, Former::Bytes(bytes))));
     }
+    inner.pages.begin_overwrite(range.clone(), Some(contents));
+    AtEnd::new(file, move |inner| inner.pages.end_overwrite(&range))
 }
 
 /// One attempt of a READ that fills pages.
@@ -192,7 +183,7 @@ impl PageCache {
         let inode = file.inode;
         let inner = file.lock();
         // After a failure, the pages may contain data that was never stored.
-        if inner.changes().is_unstored || inner.failures > 0 {
+        if inner.changes().is_unstored || inner.failures.count() > 0 {
             return None;
         }
         let version = self.leased_version(inode, &inner)?;
@@ -203,7 +194,7 @@ impl PageCache {
     /// Returns the data version that a lease covers.
     fn leased_version(&self, inode: InodeId, file: &FileInner) -> Option<DataVersion> {
         match file.exclusive_lease.covers_pages(&self.shared.leases.time()) {
-            true => file.version(),
+            true => file.known.version(),
             false => self.shared.leases.read_cached(|cache, time| cache.leased_version(inode, time)),
         }
     }
@@ -377,11 +368,11 @@ impl PageCache {
 
     /// Returns whether another client can change the file without a recall, while the extents of a range are unknown.
     fn needs_copy(&self, inner: &FileInner, range: &Range<u64>) -> bool {
-        let end = range.end.min(inner.remote_size());
+        let end = range.end.min(inner.known.size());
         let is_known = |version| range.start >= end || inner.extents.lookup(version, range.start, end).is_some();
         inner.pages.has_writer()
             && !inner.exclusive_lease.covers_pages(&self.shared.leases.time())
-            && !inner.version().is_some_and(is_known)
+            && !inner.known.version().is_some_and(is_known)
     }
 
     /// Adds to the record of a file's pages, and drops them if it has become large.
@@ -576,10 +567,7 @@ impl PageCache {
     /// must be gone, so this does nothing while another such write is in progress.
     pub(crate) async fn extended_past_pages(&self, file: &FileState, size: u64) {
         let kernel = self.shared.kernel();
-        let is_needed = {
-            let inner = file.lock();
-            inner.pages.have_readers() && inner.growing_writes == 1
-        };
+        let is_needed = file.lock().pages.grow_by_one_write();
         if is_needed && tokio::time::timeout(INVALIDATION_TIMEOUT, kernel.raise_size(file.inode, size)).await.is_err() {
             KernelWait::WrittenPages.timed_out(Some(file.inode));
         }

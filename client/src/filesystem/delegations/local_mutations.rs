@@ -132,18 +132,17 @@ impl Delegations {
         for inode in inodes {
             let Some(file) = self.shared.files.get(inode) else { continue };
             let mut inner = file.lock();
-            let is_registered = [OpenMode::Read, OpenMode::Write].map(|mode| inner.registration(mode).registered);
-            let is_registered = is_registered.contains(&true);
-            let is_read = inner.registration(OpenMode::Read).references > 0;
+            let is_registered =
+                [OpenMode::Read, OpenMode::Write].iter().any(|it| inner.registration(*it).is_registered());
             // Two cases are left to the cluster. If a removed file has a reader that is not registered, the cluster
             // must learn that the file is open. If the mutation sets attributes and the file has buffered changes, the
             // buffered changes must be stored first.
-            let has_unregistered_reader = is_read && !inner.registration(OpenMode::Read).registered;
-            let waits = matches!(mutation, Mutation::SetAttributes { .. }) && !inner.is_clean();
+            let has_unregistered_reader = inner.registration(OpenMode::Read).is_missing();
+            let waits = matches!(mutation, Mutation::SetAttributes { .. }) && !inner.buffer.is_clean();
             if (removed == Some(inode) && has_unregistered_reader) || waits {
                 return None;
             }
-            in_use.extend(inner.certain().map(|attributes| InUse { attributes, is_registered }));
+            in_use.extend(inner.known.certain().map(|attributes| InUse { attributes, is_registered }));
         }
         Some(in_use)
     }

@@ -25,6 +25,7 @@ use super::shared::Shared;
 use crate::handover::{BufferedOperation, LogProgress};
 use crate::lease::{DelegatedInodes, InFlightRequest};
 use crate::lease_manager::LeaseRelease;
+use crate::open_files::{FileLock, Locked};
 
 component! {
     /// The delegations that this client holds, and the locally performed operations that the cluster has not stored
@@ -215,10 +216,7 @@ impl Delegations {
     }
 
     /// See [`OperationLog::hurry`].
-    pub(super) fn hurry<'f>(
-        &self,
-        lock: &'f tokio::sync::Mutex<()>,
-    ) -> impl Future<Output = tokio::sync::MutexGuard<'f, ()>> {
+    pub(super) fn hurry<'f, L>(&self, lock: FileLock<'f, L>) -> impl Future<Output = Locked<'f, L>> {
         self.log.hurry(lock)
     }
 

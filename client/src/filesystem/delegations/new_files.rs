@@ -67,13 +67,13 @@ impl NewFiles<'_> {
 
     /// Moves a file's buffered changes into the log if their result is certain. `create` is the number of its create.
     fn log_contents(&self, file: &Arc<FileState>, create: u64) {
-        let (Ok(_ordering), Ok(_changing)) = (file.ordering.try_lock(), file.changing.try_lock()) else { return };
+        let Some(_locks) = file.ordering().try_lock().zip(file.changing().try_lock()) else { return };
         let (inode, mut inner) = (file.inode, file.lock());
         let time = self.shared.leases.time();
-        let (Some(known), &[user]) = (inner.certain(), &inner.writers[..]) else { return };
+        let (Some(known), &[user]) = (inner.known.certain(), inner.buffer.writers()) else { return };
         let is_plain = !known.xattrs.others && known.mode & (SETUID | SETGID) == 0 && known.links > 0;
-        let is_small = known.size == 0 && inner.size() <= tunables().inline_bytes as u64;
-        if inner.is_clean() || !is_plain || !is_small || !inner.exclusive_lease.is_unseen(&time) {
+        let is_small = known.size == 0 && inner.fits_inline();
+        if inner.buffer.is_clean() || !is_plain || !is_small || !inner.exclusive_lease.is_unseen(&time) {
             return;
         }
         let (extents, mutations) = contents(inode, &inner);
@@ -86,7 +86,7 @@ impl NewFiles<'_> {
             let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
             // The two differ while another task is changing the file's names.
             let is_known = |cached| Attributes { atime: known.atime, ..cached } == known;
-            let sets_atime = inner.pending.is_some_and(|pending| pending.atime.is_some());
+            let sets_atime = inner.buffer.pending().is_some_and(|pending| pending.atime.is_some());
             let is_certain = log.is_on()
                 && log.held.place_of(inode).is_some()
                 && cache.attributes(inode, &time).is_some_and(is_known)
@@ -97,8 +97,7 @@ impl NewFiles<'_> {
             }
             cache.logged_contents(stored);
         }
-        inner.discard_changes();
-        (inner.local_mtime, inner.clear_suid_sgid) = (None, false);
+        inner.buffer.logged();
         self.shared.files.committed(&mut inner, extents.into_iter().map(|new| new.extent).collect(), stored);
         drop(inner);
         self.shared.files.unmark_if_clean(file);
@@ -108,12 +107,12 @@ impl NewFiles<'_> {
     fn end_registration(&self, file: &Arc<FileState>) -> Option<Registering> {
         let mut registering = file.try_lock_registrations()?;
         // The journal must have dropped the file's writes, because only the lease protects their replay.
-        let _changing = file.changing.try_lock().ok()?;
+        let _changing = file.changing().try_lock()?;
         let (shared, mut inner) = (self.shared, file.lock());
         // An empty file is often a placeholder that is written next.
         let is_unused = !inner.is_open()
             && inner.size() > 0
-            && inner.is_clean()
+            && inner.buffer.is_clean()
             && inner.exclusive_lease.is_unseen(&shared.leases.time())
             && shared.unlocks.get(file.inode).is_none()
             && shared.locks.end_keeping(file.inode);
@@ -124,7 +123,8 @@ impl NewFiles<'_> {
 
 /// Returns the extents of a small file's buffered data, and the mutations that store all its buffered changes.
 fn contents(inode: InodeId, file: &FileInner) -> (Vec<NewExtent>, Vec<Mutation>) {
-    let data = file.dirty.snapshot(0, u64::MAX).into_iter();
+    let (mtime, clear_suid_sgid) = file.buffer.effects_of_commit();
+    let data = file.buffer.dirty().snapshot(0, u64::MAX).into_iter();
     let (extents, generations): (Vec<_>, _) = data.map(|(offset, bytes)| inline_extent(offset, bytes)).unzip();
     let commit = (!extents.is_empty()).then(|| Mutation::CommitStored {
         inode,
@@ -132,9 +132,9 @@ fn contents(inode: InodeId, file: &FileInner) -> (Vec<NewExtent>, Vec<Mutation>)
         generations,
         append: false,
         minimum_size: file.size(),
-        mtime: file.local_mtime,
-        clear_suid_sgid: file.clear_suid_sgid,
+        mtime,
+        clear_suid_sgid,
     });
-    let attributes = file.pending.map(|pending| Mutation::SetAttributes { inode, changes: pending.to_send() });
+    let attributes = file.buffer.pending().map(|it| Mutation::SetAttributes { inode, changes: it.to_send() });
     (extents, commit.into_iter().chain(attributes).collect())
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{Changed, ClientError};
+use crate::open_files::{FileLock, Locked};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{LoggedOperation, Mutation};
 use cairn_proto::tunables::tunables;
@@ -182,15 +183,13 @@ impl OperationLog {
 
     /// Acquires the lock that orders a file's changes. If the task that holds the lock is waiting in [`Self::gather`],
     /// that wait ends, and the task's operation is stored immediately.
-    pub(super) async fn hurry<'f>(&self, lock: &'f tokio::sync::Mutex<()>) -> tokio::sync::MutexGuard<'f, ()> {
-        match lock.try_lock() {
-            Ok(guard) => guard,
-            Err(_) => {
-                self.hurrying.send_modify(|tasks| *tasks += 1);
-                let _hurrying = Hurrying(self);
-                lock.lock().await
-            }
+    pub(super) async fn hurry<'f, L>(&self, lock: FileLock<'f, L>) -> Locked<'f, L> {
+        if let Some(guard) = lock.try_lock() {
+            return guard;
         }
+        self.hurrying.send_modify(|tasks| *tasks += 1);
+        let _hurrying = Hurrying(self);
+        lock.lock().await
     }
 
     /// Stops the log, and waits until no batch is in flight. The session must have ended.

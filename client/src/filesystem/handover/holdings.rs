@@ -49,7 +49,7 @@ impl Holdings {
             .flat_map(|holding| counts(holding).filter(|(_, count)| *count > 0).map(|(mode, _)| (holding.inode, mode)));
         let adopt = |(inode, mode)| {
             let reference = core.shared.files.reference(inode, mode);
-            reference.file().lock().registration(mode).registered = true;
+            reference.file().lock().registration(mode).confirm();
             reference
         };
         registered.map(adopt).collect()

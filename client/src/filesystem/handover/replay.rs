@@ -142,20 +142,12 @@ async fn store_file(
 ) -> Result<bool, ClientError> {
     let reference = core.shared.files.reference(inode, OpenMode::Read);
     let (file, reservation) = (reference.file(), core.shared.backend.space_reservation());
-    let mut writes = buffered.writes.iter().peekable();
+    let mut next = 0;
     loop {
-        let is_last = {
-            let mut inner = file.lock();
-            while let Some((offset, data)) = writes.next_if(|(_, data)| inner.has_room(data.len())) {
-                // The charge lets the data use the write reserve, as it could before the crash.
-                inner.dirty.write(*offset, data, reservation.charge_acknowledged(DirtyMap::cost(data.len())));
-            }
-            let is_last = writes.peek().is_none();
-            inner.restore_attributes(buffered.attributes, is_last);
-            is_last
-        };
+        // The charge lets the data use the write reserve, as it could before the crash.
+        next = file.lock().buffer.restore(buffered, next, |cost| reservation.charge_acknowledged(cost));
         match core.writeback.flush_replayed(RequestId::random(), file, deadline).await {
-            Ok(()) if is_last => return Ok(true),
+            Ok(()) if next == buffered.writes.len() => return Ok(true),
             Ok(()) => {}
             Err(error) if core.has_lost_its_session() => return Err(error),
             // The session itself had removed the file's last name, and no application can read the data.

@@ -145,7 +145,7 @@ fn save(core: &Filesystem, session: SavedSession, pages: &PageVersions, snapshot
         if inner.exclusive_lease.owns_memory() || inner.exclusive_lease.is_ending() {
             return None;
         }
-        let late = inner.pages.oldest_version().filter(|oldest| Some(*oldest) < inner.version());
+        let late = inner.pages.oldest_version().filter(|oldest| Some(*oldest) < inner.known.version());
         files.push(SavedFile { pages: pages.get(&file.inode).copied().or(late), ..inner.save(file.inode) });
     }
     files.sort_unstable_by_key(|file| file.inode);

@@ -107,7 +107,8 @@ impl Locks {
         let is_wanted = {
             let (now, mut inner) = (self.shared.leases.time().now, file.lock());
             (lock.write || inner.exclusive_lease.turn().has_written())
-                && (inner.registration(OpenMode::Write).registered || inner.registration(OpenMode::Write).is_missing())
+                && (inner.registration(OpenMode::Write).is_registered()
+                    || inner.registration(OpenMode::Write).is_used())
                 && inner.exclusive_lease.may_ask(now)
         };
         is_wanted && self.shared.settings.delays_names && self.delegations.is_offered()

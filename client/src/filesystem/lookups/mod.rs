@@ -60,19 +60,14 @@ impl Lookups {
         if let Some(attributes) = self.cache.try_attributes(inode) {
             return Ok(attributes);
         }
-        // `stale_marks` counts how often the file's attributes were marked stale. The client reads the count before the
-        // query. If the count has changed when the response arrives, a commit has completed in between, and the
-        // response may be outdated.
-        let file = self.shared.files.get(inode).map(|file| {
-            let stale_marks = file.lock().stale_marks();
-            (file, stale_marks)
-        });
+        let file = self.shared.files.get(inode);
+        let asked = file.as_ref().map(|file| file.lock().known.marks());
         let fresh = match self.router.ask(request, typed!(Query::Attributes { inode })).await {
             Ok(fresh) => fresh,
             Err(error) => return self.unlinked_or(inode, error),
         };
-        Ok(match file {
-            Some((file, stale_marks)) => file.observe_answer(fresh, stale_marks),
+        Ok(match file.zip(asked) {
+            Some((file, asked)) => file.observe_answer(fresh, asked),
             None => self.cache.observe(fresh),
         })
     }
@@ -108,11 +103,10 @@ impl Lookups {
             return answer;
         }
         let capability_of = if name == CAPABILITY_XATTR { self.shared.files.get(inode) } else { None };
-        let generation = capability_of.as_ref().map(|file| file.lock().capability_epoch);
+        let asked = capability_of.as_ref().map(|file| file.lock().known.marks());
         let value = self.router.ask(caller.request, typed!(Query::Xattr { inode, name })).await;
-        if let (Err(ClientError::Fs(FsError::NoAttribute)), Some(file)) = (&value, capability_of) {
-            let mut inner = file.lock();
-            inner.no_capability |= generation == Some(inner.capability_epoch);
+        if let (Err(ClientError::Fs(FsError::NoAttribute)), Some(file), Some(asked)) = (&value, capability_of, asked) {
+            file.lock().known.confirm_no_capability(asked);
         }
         value
     }

@@ -30,8 +30,8 @@ impl LiveExtents<'_> {
     pub(in crate::filesystem) async fn load_for_pages(&self) -> Result<(), ClientError> {
         let wanted = {
             let inner = self.file.lock();
-            let range = inner.pages.current_within(inner.remote_size()).filter(|_| !inner.exclusive_lease.is_held());
-            inner.version().zip(range)
+            let range = inner.pages.current_within(inner.known.size()).filter(|_| !inner.exclusive_lease.is_held());
+            inner.known.version().zip(range)
         };
         if let Some((version, range)) = wanted
             && self.search(version, |map| map.lookup(version, range.start, range.end)).is_none()
@@ -46,7 +46,7 @@ impl LiveExtents<'_> {
 impl ExtentSource for LiveExtents<'_> {
     fn with_cache<T>(&self, call: impl FnOnce(&mut ExtentMap, Option<DataVersion>, u64) -> T) -> T {
         let mut inner = self.file.lock();
-        let (version, size) = (inner.version(), inner.remote_size());
+        let (version, size) = (inner.known.version(), inner.known.size());
         call(&mut inner.extents, version, size)
     }
 

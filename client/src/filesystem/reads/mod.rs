@@ -98,7 +98,7 @@ impl Reader {
     fn is_in_doubt(&self, file: &FileState) -> bool {
         let inner = file.lock();
         let lease = inner.exclusive_lease;
-        !inner.is_clean() && lease.owns_memory() && !lease.may_answer(&self.shared.leases.time())
+        !inner.buffer.is_clean() && lease.owns_memory() && !lease.may_answer(&self.shared.leases.time())
     }
 
     /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
@@ -141,7 +141,7 @@ impl Reader {
     fn keep_blocks(&self, file: &FileState, filled: Range<u64>) {
         let extents = {
             let inner = file.lock();
-            let Some(version) = inner.version().filter(|_| inner.pages.is_contended()) else { return };
+            let Some(version) = inner.known.version().filter(|_| inner.pages.is_contended()) else { return };
             inner.extents.first_known(version, filled, usize::MAX).0
         };
         self.data.blocks.keep(&extents, &self.shared.runtime);
@@ -156,7 +156,7 @@ impl Reader {
     ) -> Result<(Bytes, PageMark), ClientError> {
         let file = handle.file();
         self.access_times.handle_accessed(handle);
-        let size = file.lock().remote_size();
+        let size = file.lock().known.size();
         self.next_files.advance(file.inode, offset..offset.saturating_add(length.into()), size);
         if offset == 0 || size <= tunables().read_ahead_after_bytes {
             self.expect_extents(file.inode).await;
@@ -229,7 +229,7 @@ impl Reader {
         version: Option<DataVersion>,
     ) -> Result<bool, ClientError> {
         self.lookups.attributes(request, file.inode).await?;
-        Ok(file.lock().version() != version)
+        Ok(file.lock().known.version() != version)
     }
 
     /// Reads from memory. Returns `None` if the read needs the metadata servers or a block that is not in memory.
@@ -270,7 +270,7 @@ fn view(file: &FileState, offset: u64, length: u64) -> View {
     let inner = file.lock();
     let end = inner.shown_size().min(offset.saturating_add(length));
     let dirty = if offset < end { inner.shown_bytes(offset, end) } else { Vec::new() };
-    View { end, remote_size: inner.remote_size(), version: inner.version(), dirty, pages: inner.pages.mark() }
+    View { end, remote_size: inner.known.size(), version: inner.known.version(), dirty, pages: inner.pages.mark() }
 }
 
 /// Returns whether the dirty bytes cover all of `[from, to)`.

@@ -261,9 +261,10 @@ impl Recalls {
             return inner.is_open();
         }
         let reading = inner.registration(OpenMode::Read);
-        let is_read = reading.references > 0;
-        reading.may_be_registered |= is_read;
-        is_read
+        if reading.is_used() {
+            reading.suspect();
+        }
+        reading.is_used()
     }
 }
 

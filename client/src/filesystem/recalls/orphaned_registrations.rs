@@ -66,7 +66,7 @@ impl Recalls {
                 // first query.
                 let Some(still) = self.open_registrations(after).await? else { return Ok(count) };
                 for (_, locked) in unknown.iter().filter(|(_, locked)| still.inodes.contains(&locked.file.inode)) {
-                    locked.file.lock().registration(OpenMode::Read).registered = true;
+                    locked.file.lock().registration(OpenMode::Read).confirm();
                     count += 1;
                 }
                 // The second query may cover fewer inodes than the first, if new registrations have pushed some entries
@@ -82,7 +82,7 @@ impl Recalls {
     fn hold_if_unregistered(&self, inode: InodeId) -> Option<(OpenReference, Registering)> {
         let reference = self.shared.files.reference(inode, OpenMode::Read);
         let registering = reference.file().try_lock_registrations()?;
-        let is_known = reference.file().lock().registration(OpenMode::Read).registered;
+        let is_known = reference.file().lock().registration(OpenMode::Read).is_registered();
         (!is_known).then_some((reference, registering))
     }
 

@@ -109,7 +109,7 @@ impl Recalls {
         let invalidated = begun.elapsed();
         let open = self.shared.files.open_files();
         let versions: Vec<(Arc<FileState>, Option<DataVersion>)> =
-            open.iter().map(|file| (file.clone(), file.lock().version())).collect();
+            open.iter().map(|file| (file.clone(), file.lock().known.version())).collect();
         for batch in open.chunks(tunables().leases_per_message) {
             let inodes: Vec<InodeId> = batch.iter().map(|file| file.inode).collect();
             while let Err(error) = self.reclaim(inodes.clone()).await {

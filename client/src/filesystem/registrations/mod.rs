@@ -75,8 +75,7 @@ impl Registrations {
         if created {
             self.registered(reference.file(), mode, in_flight, (attributes, exclusive, Some(Vec::new())));
             let mut inner = reference.file().lock();
-            inner.no_capability = true;
-            inner.made_in = Some(parent);
+            inner.created_in(parent);
             inner.exclusive_lease.apply(LeaseEvent::Created);
         } else {
             self.shared.leases.lock().exclusive_answered(in_flight, None);
@@ -93,7 +92,7 @@ impl Registrations {
         forbid_in_release("the registration of a file");
         let registering = reference.file().lock_registrations().await;
         let mode = reference.mode();
-        if reference.file().lock().registration(mode).registered {
+        if reference.file().lock().registration(mode).is_registered() {
             // The file is already registered, but the leases may have expired, and the session may have ended too. The
             // query makes the leader confirm that the session, and therefore the registration, still exists.
             self.router.query(request, Query::Attributes { inode: reference.file().inode }).await?;
@@ -134,7 +133,7 @@ impl Registrations {
         {
             let mut inner = file.lock();
             let time = self.shared.leases.time();
-            let registered = inner.registration(OpenMode::Write).registered;
+            let registered = inner.registration(OpenMode::Write).is_registered();
             if inner.exclusive_lease.may_buffer(&time) {
                 return Ok(true);
             }
@@ -155,7 +154,7 @@ impl Registrations {
         mode: OpenMode,
         mutation: Typed<Mutation, Opened>,
     ) -> Result<(), ClientError> {
-        let stale_marks = file.lock().stale_marks();
+        let stale_marks = file.lock().known.marks();
         let (in_flight, (attributes, exclusive, extents)) = self.ask_for_lease(request, mutation).await?;
         if exclusive {
             file.lock().merge_answer(attributes, stale_marks);
@@ -185,7 +184,7 @@ impl Registrations {
         let (attributes, exclusive, extents) = opened;
         let mut inner = file.lock();
         inner.merge(attributes);
-        inner.registration(mode).registered = true;
+        inner.registration(mode).confirm();
         if let Some(extents) = extents {
             inner.extents.insert_all(attributes.data_version, &AllExtents::complete(extents));
         }
@@ -195,7 +194,7 @@ impl Registrations {
             if !inner.exclusive_lease.is_held() {
                 // While this client did not hold the lease, another client may have set a file capability without
                 // causing a recall.
-                inner.mark_capability_stale();
+                inner.known.mark_capability_stale();
             }
             if inner.exclusive_lease.answered(exclusive, recalled, now) {
                 let sending = Releasing::begin(file, &mut inner, ReleasePhase::Sending);

@@ -74,24 +74,17 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
             OpenMode::Read => settings.read_release_delay,
             OpenMode::Write => settings.write_release_delay,
         };
-        let (used, needs_release, idle_for, is_needed) = {
+        let (idle_for, needs_release, is_needed) = {
             let mut inner = file.lock();
-            let is_needed = !inner.is_clean() || has_unknown_reader(registrations, file.inode, &mut inner);
+            let is_needed = !inner.buffer.is_clean() || has_unknown_reader(registrations, file.inode, &mut inner);
             // The kernel's read-ahead would be dropped with the exclusive lease, and count toward the rate limit again.
             let covers_read =
                 inner.exclusive_lease.is_held() && registrations.cache.pages().has_delayed_read(file.inode);
             let registration = inner.registration(mode);
-            if covers_read && let Some(since) = &mut registration.idle_since {
-                *since = Instant::now();
-            }
-            registration.queued = false;
-            let idle_for = registration.idle_since.map_or(Duration::ZERO, |since| since.elapsed());
-            (registration.references > 0, registration.needs_release(), idle_for, is_needed)
+            (registration.dequeue(covers_read), registration.needs_release(), is_needed)
         };
-        if used {
-            // The registration is queued again when its last reference is dropped.
-            continue;
-        }
+        // A registration that is in use is queued again when its last reference is dropped.
+        let Some(idle_for) = idle_for else { continue };
         if !needs_release {
             registrations.shared.files.forget_if_idle(&file);
             continue;
@@ -104,38 +97,33 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
         }
     }
     for (file, mode) in &later {
-        file.lock().registration(*mode).queued = true;
+        file.lock().registration(*mode).enqueue();
     }
     // Each file is checked again, because an application may have started to use the file before its
     // registrations were locked.
     let mut twice = Vec::new();
     batch.retain_mut(|(Registering { file, sending, .. }, mode)| {
         let mut inner = file.lock();
-        let clean = *mode == OpenMode::Read || inner.is_clean();
+        let clean = *mode == OpenMode::Read || inner.buffer.is_clean();
         let is_needed = *mode == OpenMode::Write && has_unknown_reader(registrations, file.inode, &mut inner);
         let registration = inner.registration(*mode);
-        let mut released = clean && registration.references == 0 && registration.needs_release();
-        if released && std::mem::take(&mut registration.may_be_registered) {
-            // The leader may have registered this client as a reader while removing the file's last name. If the client
-            // then also registered the file itself, the cluster counts two opens and needs two releases.
-            if registration.registered {
-                twice.push((file.inode, *mode));
-            }
-            // While this flag is set, a new open waits for the end of the release and then registers the file again.
-            registration.registered = true;
+        let mut released = clean && !registration.is_used() && registration.needs_release();
+        if released && registration.begin_release() {
+            twice.push((file.inode, *mode));
         }
         let shared = &registrations.shared;
         let has_locks = || !shared.locks.end_keeping(file.inode) || shared.unlocks.get(file.inode).is_some();
         if released && *mode == OpenMode::Write && (is_needed || has_locks()) {
             // The registration is kept, because an application has just opened the file for reading, or has locked the
             // file through a read-only descriptor, or because the changes under a former lock are not stored yet.
-            (released, registration.queued) = (false, true);
+            released = false;
+            registration.enqueue();
             later.push((file.clone(), *mode));
         }
         if released && *mode == OpenMode::Write {
             // If applications still have the file open for reading, the kernel may have pages that only the exclusive
             // lease covers. Those pages are recorded as having no lease from now on.
-            if inner.exclusive_lease.is_held() && inner.registration(OpenMode::Read).references > 0 {
+            if inner.exclusive_lease.is_held() && inner.registration(OpenMode::Read).is_used() {
                 registrations.cache.pages().fills_unleased(file.inode);
             }
             *sending = Some(Releasing::begin(file, &mut inner, ReleasePhase::Sending));
@@ -155,9 +143,8 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
 /// protect the reader, because the leader asks lease holders about open files when it removes a file's last name. That
 /// protection does not apply if the last name is already gone.
 fn has_unknown_reader(registrations: &Registrations, inode: InodeId, inner: &mut FileInner) -> bool {
-    let reading = inner.registration(OpenMode::Read);
     let will_be_asked = || registrations.shared.leases.lock().remembered(inode).is_some_and(|known| known.links > 0);
-    reading.references > 0 && !reading.registered && !will_be_asked()
+    inner.registration(OpenMode::Read).is_missing() && !will_be_asked()
 }
 
 /// Releases the registrations in `batch`, and releases those in `twice` a second time. The cluster ignores the release

@@ -327,7 +327,7 @@ impl Router {
     fn has_buffered_changes(&self, inode: InodeId) -> bool {
         self.shared.files.get(inode).is_some_and(|file| {
             let inner = file.lock();
-            inner.exclusive_lease.owns_memory() && !inner.is_clean()
+            inner.exclusive_lease.owns_memory() && !inner.buffer.is_clean()
         })
     }
 

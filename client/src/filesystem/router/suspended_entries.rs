@@ -139,7 +139,7 @@ impl SuspendedEntries {
                 None => has_name(backend, inode).await,
             };
             if !has_name {
-                reader.file().lock().registration(OpenMode::Read).may_be_registered = true;
+                reader.file().lock().registration(OpenMode::Read).suspect();
             }
         }
     }

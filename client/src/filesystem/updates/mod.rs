@@ -16,7 +16,6 @@ use cairn_proto::protocol::metadata::{
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
-use tokio::time::Instant;
 
 use super::Caller;
 use super::access_times::AccessTimes;
@@ -29,7 +28,7 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::open_files::extent_map::ExtentChange;
-use crate::open_files::{FileState, PendingChanges};
+use crate::open_files::{AtEnd, FileState, Ordered, PendingChanges};
 use crate::xattrs::xattr_names::check_name;
 
 /// Returns how a mutation has changed a file's extents. `done` is the completed length of its range, and `old_size` is
@@ -47,22 +46,6 @@ fn change_of(mutation: &Mutation, done: u64, old_size: Option<u64>) -> Option<Ex
         | Mutation::CopyFromSnapshot { offset, .. }
         | Mutation::CopyFromTrash { offset, .. } => Some(ExtentChange::Copied(offset..offset.saturating_add(done))),
         _ => None,
-    }
-}
-
-/// Marks a file as being truncated.
-struct Truncation<'f>(&'f FileState);
-
-impl<'f> Truncation<'f> {
-    fn begin(file: &'f FileState) -> Self {
-        file.lock().pages.truncations.0 += 1;
-        Self(file)
-    }
-}
-
-impl Drop for Truncation<'_> {
-    fn drop(&mut self) {
-        self.0.lock().pages.truncations.1 += 1;
     }
 }
 
@@ -130,48 +113,51 @@ impl Updates {
         let Some(file) = file else {
             return Ok(self.cache.observe(self.router.apply(request, mutation).await?));
         };
-        let _truncation = resizes.then(|| Truncation::begin(&file));
-        let fresh = mutation.expected.of(self.change_after_writes(request, &file, mutation.message).await?)?;
-        Ok(file.observe(fresh))
+        let _truncation = resizes.then(|| {
+            file.lock().pages.truncates(true);
+            AtEnd::new(&*file, |inner| inner.pages.truncates(false))
+        });
+        Ok(file.observe(self.change_after_writes(request, &file, mutation).await?))
     }
 
     /// Submits a change to a file's data or length, after all earlier writes.
-    async fn change_after_writes(
+    async fn change_after_writes<T>(
         &self,
         request: RequestId,
         file: &Arc<FileState>,
-        mutation: Mutation,
-    ) -> Result<MutationResult, ClientError> {
-        let _ordering = self.delegations.hurry(&file.ordering).await;
-        self.flush_before_change(request, file).await?;
-        self.change_in_order(request, file, mutation).await
+        mutation: Typed<Mutation, T>,
+    ) -> Result<T, ClientError> {
+        self.change_in_order(request, &self.lock_and_flush(request, file).await?, mutation).await
     }
 
-    /// Commits the earlier writes of a file. The caller holds the file's `ordering` lock.
-    async fn flush_before_change(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
-        let changing = file.changing.lock().await;
+    /// Takes the next place in the order of a file's changes, and commits the earlier writes.
+    async fn lock_and_flush<'f>(
+        &self,
+        request: RequestId,
+        file: &'f Arc<FileState>,
+    ) -> Result<Ordered<'f>, ClientError> {
+        let ordered = self.delegations.hurry(file.ordering()).await;
         // Most errors of the flush are ignored here. If data was permanently lost, fsync or close reports the loss. If
         // the flush lacked disk space, the requested change (such as a truncation) may free that space.
-        let flushed = self.writeback.flush_locked(request, file).await;
-        drop(changing);
+        let flushed = self.writeback.flush_locked(request, &file.changing().lock().await).await;
         if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) = flushed {
             return Err(error);
         }
-        LiveExtents { shared: &self.shared, router: &self.router, request, file }.load_for_pages().await
+        LiveExtents { shared: &self.shared, router: &self.router, request, file }.load_for_pages().await?;
+        Ok(ordered)
     }
 
-    /// Submits a change to a file's data or length. The caller holds the file's `ordering` lock, and has flushed it.
-    async fn change_in_order(
+    /// Submits a change to a file's data or length, with the guard from [`Self::lock_and_flush`].
+    async fn change_in_order<T>(
         &self,
         request: RequestId,
-        file: &Arc<FileState>,
-        mutation: Mutation,
-    ) -> Result<MutationResult, ClientError> {
-        let sets_mtime = sets_mtime(&mutation);
+        file: &Ordered<'_>,
+        Typed { message: mutation, expected }: Typed<Mutation, T>,
+    ) -> Result<T, ClientError> {
         let size = if let Mutation::SetAttributes { changes, .. } = &mutation { changes.size } else { None };
         let leased = {
             let inner = file.lock();
-            inner.version().filter(|_| inner.exclusive_lease.is_held()).map(|version| (version, inner.remote_size()))
+            inner.known.version().filter(|_| inner.exclusive_lease.is_held()).zip(Some(inner.known.size()))
         };
         let result = self.router.submit(request, mutation.clone()).await?;
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
@@ -184,7 +170,7 @@ impl Updates {
             // The lease may have run out meanwhile, but its claim would have refused this change after another client's.
             let is_leased = inner.exclusive_lease.owns_memory();
             // If a recall is committing, the version may be the result of that commit.
-            let is_alone = is_leased && file.changing.try_lock().is_ok();
+            let is_alone = is_leased && file.changing().try_lock().is_some();
             let old_size = leased.filter(|(version, _)| is_alone && *version == previous).map(|(_, size)| size);
             let change = change_of(&mutation, done, old_size);
             if change.is_some() && is_leased {
@@ -195,12 +181,13 @@ impl Updates {
             change.into_iter().for_each(|change| inner.extents.changed(fresh.data_version, change));
             size.into_iter().for_each(|size| inner.pages.truncated(size));
             inner.pages.note_own_change();
-            // Data that could not be stored for lack of space is committed later. That commit must not overwrite the
-            // new mtime.
-            inner.local_mtime = inner.local_mtime.filter(|_| !sets_mtime);
+            if sets_mtime(&mutation) {
+                // Data that could not be stored for lack of space is committed later.
+                inner.buffer.mtime_is_set();
+            }
         }
         self.shared.files.note_changes(file);
-        Ok(result)
+        Ok(expected.of(result)?)
     }
 
     /// Buffers attribute changes under the exclusive lease until the next flush. Returns `None` if the changes cannot
@@ -211,17 +198,16 @@ impl Updates {
             let mut inner = file.lock();
             let time = self.shared.leases.time();
             let known = inner
+                .known
                 .certain()
                 .filter(|_| inner.exclusive_lease.may_buffer(&time) && self.cache.may_answer_exclusively(inode, &inner))
-                .filter(|known| !inner.is_writing_directly && PendingChanges::may_wait(changes, known))
+                .filter(|known| inner.buffer.takes_changes() && PendingChanges::may_wait(changes, known))
                 .filter(|known| self.cache.may_keep_changes(&inner.shown(*known), changes))?;
             if changes.atime.is_some() {
-                inner.access_time_is_set();
+                inner.known.access_time_is_set();
             }
             let before = inner.shown(known).ctime;
-            inner.changed_by(caller.user());
-            inner.pending.get_or_insert_default().add(changes, self.shared.leases.clock().time_of_day(), before);
-            inner.dirty_since.get_or_insert_with(Instant::now);
+            inner.buffer.add_changes(caller.user(), changes, self.shared.leases.clock().time_of_day(), before);
             inner.shown(known)
         };
         self.shared.files.mark_dirty(&file);
@@ -262,9 +248,9 @@ impl Updates {
     /// Submits a change of an extended attribute. The change must not overlap with a flush of buffered attribute
     /// changes. If the cluster applied that flush second, the ctime would change again after this call has returned.
     async fn change_xattr(&self, request: RequestId, inode: InodeId, mutation: Mutation) -> Result<(), ClientError> {
-        let file = self.shared.files.get(inode).filter(|file| file.lock().pending.is_some());
+        let file = self.shared.files.get(inode).filter(|file| file.lock().buffer.pending().is_some());
         let _ordering = match &file {
-            Some(file) => Some(self.delegations.hurry(&file.ordering).await),
+            Some(file) => Some(self.delegations.hurry(file.ordering()).await),
             None => None,
         };
         self.router.submit(request, mutation).await.map(drop)
@@ -274,12 +260,12 @@ impl Updates {
     /// capabilities for writes through the page cache, but the client cannot rely on that. Linux queries the
     /// capabilities only once, and another client may have set capabilities after that query.
     pub(super) async fn remove_capability(&self, caller: Caller, file: &FileState) -> Result<(), ClientError> {
-        let generation = {
+        let asked = {
             let mut inner = file.lock();
-            if inner.is_without_capability() {
+            if inner.known.is_without_capability() {
                 return Ok(());
             }
-            inner.capability_epoch
+            inner.known.marks()
         };
         let name = Bytes::from_static(CAPABILITY_XATTR);
         let taken = match self.lookups.xattr(caller, file.inode, name.clone()).await {
@@ -290,8 +276,7 @@ impl Updates {
             Ok(()) | Err(ClientError::Fs(FsError::NoAttribute)) => {}
             Err(error) => return Err(error),
         }
-        let mut inner = file.lock();
-        inner.no_capability |= generation == inner.capability_epoch;
+        file.lock().known.confirm_no_capability(asked);
         Ok(())
     }
 }

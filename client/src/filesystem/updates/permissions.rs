@@ -96,7 +96,7 @@ impl Updates {
         }
         let Some(file) = self.shared.files.get(inode) else { return false };
         let inner = file.lock();
-        inner.known.is_some_and(|known| is_at_stake(caller, &inner.shown(known)))
+        inner.known.newest().is_some_and(|known| is_at_stake(caller, &inner.shown(known)))
     }
 
     /// Calls [`Self::clear_setgid`] if necessary, for an open file whose data the caller has just changed. This usually

@@ -1,13 +1,11 @@
 //! Implements fallocate(2) and copy_file_range(2). The metadata group applies these changes after all earlier writes,
 //! and no file data is transferred.
 
-use std::sync::Arc;
-
-use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::limits::FILE_MAX_BYTES;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, Mutation};
 use cairn_proto::protocol::trash::TrashKey;
-use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
@@ -15,8 +13,8 @@ use super::Updates;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::filesystem::Caller;
-use crate::filesystem::cache::pages::Overwrite;
-use crate::open_files::{FileHandle, FileState};
+use crate::filesystem::cache::pages::begin_hole;
+use crate::open_files::FileHandle;
 
 /// The size up to which a file is copied by reading and writing its data.
 const SMALL_BYTES: u64 = 256 << 10;
@@ -43,7 +41,7 @@ impl Updates {
         }
         // Linux zeroes parts of pages in place, and at an unknown time. The client could not tell that from a store.
         let (file, zeroed) = (handle.file(), range.0..range.0.saturating_add(range.1));
-        let _overwrite = Overwrite::begin_hole(file, zeroed.clone());
+        let _overwrite = begin_hole(file, zeroed.clone());
         allocation.await?;
         self.cache.pages().written_past_pages(file, zeroed, false).await;
         Ok(())
@@ -75,20 +73,17 @@ impl Updates {
                 return Err(ClientError::NoSpace { reason });
             }
         }
-        let (file, clear_suid_sgid) = (handle.file(), !caller.keeps_suid_sgid);
-        let allocate = |(offset, length): (u64, u64)| async move {
-            let inode = file.inode;
-            let mutation = typed!(Mutation::Allocate { inode, offset, length, mode, keep_size, clear_suid_sgid });
-            let done: u64 =
-                mutation.expected.of(self.change_in_order(caller.request, file, mutation.message).await?)?;
-            if done == 0 || done > length {
-                return Err(unexpected("an allocation"));
-            }
-            Ok((offset + done, length - done))
-        };
+        let (inode, clear_suid_sgid) = (handle.file().inode, !caller.keeps_suid_sgid);
         while !ranges.is_empty() {
-            let _ordering = self.delegations.hurry(&file.ordering).await;
-            self.flush_before_change(caller.request, file).await?;
+            let file = &self.lock_and_flush(caller.request, handle.file()).await?;
+            let allocate = |(offset, length): (u64, u64)| async move {
+                let mutation = typed!(Mutation::Allocate { inode, offset, length, mode, keep_size, clear_suid_sgid });
+                let done: u64 = self.change_in_order(caller.request, file, mutation).await?;
+                if done == 0 || done > length {
+                    return Err(unexpected("an allocation"));
+                }
+                Ok((offset + done, length - done))
+            };
             // Every mutation must be polled to completion, even if another one has failed.
             let rests = futures::future::join_all(ranges.into_iter().map(allocate)).await;
             ranges = rests.into_iter().collect::<Result<_, ClientError>>()?;
@@ -118,7 +113,7 @@ impl Updates {
         self.writeback.flush_file(caller.request, source).await?;
         let (source, inode, clear_suid_sgid) = (source.inode, file.inode, !caller.keeps_suid_sgid);
         let mutation = typed!(Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid });
-        self.change_range(caller.request, file, mutation).await
+        self.change_after_writes(caller.request, file, mutation).await
     }
 
     /// Copies several files in which this client has buffered nothing. Each is given by the offset of its copy, its
@@ -134,15 +129,14 @@ impl Updates {
         to: &FileHandle,
     ) -> Result<(), ClientError> {
         to.check_intact()?;
-        let (file, clear_suid_sgid) = (to.file(), !caller.keeps_suid_sgid);
+        let (file, clear_suid_sgid) = (&self.lock_and_flush(caller.request, to.file()).await?, !caller.keeps_suid_sgid);
         let copy = |(start, source, size): (u64, InodeId, u64)| async move {
             let mut source_offset = 0;
             while source_offset < size {
                 let (inode, offset, length) = (file.inode, start.saturating_add(source_offset), size - source_offset);
                 let mutation =
                     typed!(Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid });
-                let done: u64 =
-                    mutation.expected.of(self.change_in_order(caller.request, file, mutation.message).await?)?;
+                let done: u64 = self.change_in_order(caller.request, file, mutation).await?;
                 if done == 0 {
                     return Err(ClientError::Fs(FsError::Stale));
                 }
@@ -150,8 +144,6 @@ impl Updates {
             }
             Ok(())
         };
-        let _ordering = self.delegations.hurry(&file.ordering).await;
-        self.flush_before_change(caller.request, file).await?;
         // Every mutation must be polled to completion, even if another one has failed.
         futures::future::join_all(sources.into_iter().map(copy)).await.into_iter().collect()
     }
@@ -179,7 +171,7 @@ impl Updates {
             length,
             clear_suid_sgid
         });
-        self.change_range(caller.request, to.file(), mutation).await
+        self.change_after_writes(caller.request, to.file(), mutation).await
     }
 
     /// Works like [`Self::copy_range`], but the source is the same range of a file in the trash.
@@ -196,7 +188,7 @@ impl Updates {
     ) -> Result<u64, ClientError> {
         to.check_intact()?;
         let mutation = typed!(Mutation::CopyFromTrash { source, inode: to.file().inode, offset, length });
-        self.change_range(caller.request, to.file(), mutation).await
+        self.change_after_writes(caller.request, to.file(), mutation).await
     }
 
     /// Returns whether the kernel should copy the data by reading and writing it, which is faster for small files.
@@ -219,14 +211,5 @@ impl Updates {
     async fn is_read_by_copy(&self, source: &FileHandle) {
         self.access_times.handle_accessed(source);
         self.shared.kernel().invalidate_attributes(source.file().inode).await;
-    }
-
-    async fn change_range(
-        &self,
-        request: RequestId,
-        file: &Arc<FileState>,
-        mutation: Typed<Mutation, u64>,
-    ) -> Result<u64, ClientError> {
-        Ok(mutation.expected.of(self.change_after_writes(request, file, mutation.message).await?)?)
     }
 }

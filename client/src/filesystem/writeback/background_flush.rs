@@ -14,7 +14,7 @@ use super::flush_queue::FlushPermits;
 use crate::blocks::upload::Upload;
 use crate::cluster::ClientError;
 use crate::filesystem::delegations::gathering;
-use crate::open_files::FileState;
+use crate::open_files::{AtEnd, FileState};
 
 /// The interval at which the age of dirty data is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,14 +40,7 @@ async fn flush_due_files(writeback: Weak<Writeback>) {
             }
             let interval = writeback.shared.settings.flush_interval;
             for file in writeback.shared.files.dirty_files() {
-                let (old, stored) = {
-                    let inner = file.lock();
-                    if inner.flushing {
-                        continue;
-                    }
-                    let old = inner.dirty_since.is_some_and(|since| since.elapsed() >= interval);
-                    (old, inner.dirty.stored_prefix_bytes())
-                };
+                let Some((old, stored)) = file.lock().buffer.due(interval) else { continue };
                 if old {
                     writeback.flush_in_background(file, Scope::Old);
                 } else if stored >= writeback.shared.settings.commit_batch_bytes || (pressed && stored > 0) {
@@ -63,14 +56,14 @@ async fn flush_due_files(writeback: Weak<Writeback>) {
 }
 
 fn no_upload_under_way(file: &FileState) -> bool {
-    file.lock().dirty.uploads().iter().all(|upload| upload.is_stored())
+    file.lock().buffer.dirty().uploads().iter().all(|upload| upload.is_stored())
 }
 
 /// Saves the rewrite of a removed and closed file whose data is all stored inline. Returns whether that was the case.
 fn drop_synced_if_removed(file: &FileState) -> bool {
     let mut inner = file.lock();
-    let is_removed = inner.known.is_some_and(|known| known.links == 0) && !inner.is_open();
-    is_removed && inner.dirty.owed_bytes() == 0 && inner.dirty.drop_synced_start()
+    let is_removed = inner.known.newest().is_some_and(|known| known.links == 0) && !inner.is_open();
+    is_removed && inner.buffer.dirty().owed_bytes() == 0 && inner.buffer.drop_synced_start()
 }
 
 /// The data that a background flush commits.
@@ -83,40 +76,23 @@ pub(crate) enum Scope {
     Stored,
 }
 
-/// Marks a file as having a background flush. Once this guard is dropped, even by a panic, another flush may start.
-struct Flushing(Arc<FileState>);
-
-impl Drop for Flushing {
-    fn drop(&mut self) {
-        self.0.lock().flushing = false;
-    }
-}
-
 impl Writeback {
     /// Starts a background flush of a file, unless one is already waiting or running.
     pub(crate) fn flush_in_background(self: &Arc<Self>, file: Arc<FileState>, scope: Scope) {
-        if std::mem::replace(&mut file.lock().flushing, true) {
+        if file.lock().buffer.flushes_in_background(true) {
             return;
         }
         let writeback = self.clone();
-        let flushing = Flushing(file);
+        let flushing = AtEnd::new(file.clone(), |inner| _ = inner.buffer.flushes_in_background(false));
         cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
-            let (file, request) = (&flushing.0, RequestId::random());
+            let (_flushing, request) = (flushing, RequestId::random());
             let result = {
-                let permits = match scope {
-                    Scope::All | Scope::Old => writeback.flush_queue.admit(file).await,
+                let (_ordering, permits) = match scope {
+                    Scope::All | Scope::Old => writeback.flush_queue.admit(&file).await,
                     // The blocks are already stored, and a writer may be waiting for the space that they occupy.
-                    Scope::Stored => FlushPermits::default(),
+                    Scope::Stored => (file.ordering().lock().await, FlushPermits::default()),
                 };
-                let (_ordering, permits) = match file.ordering.try_lock() {
-                    Ok(ordering) => (ordering, permits),
-                    // The holder of the lock may be waiting for another client. That must not delay other files.
-                    Err(_) => {
-                        drop(permits);
-                        (file.ordering.lock().await, FlushPermits::default())
-                    }
-                };
-                let _changing = file.changing.lock().await;
+                let file = &file.changing().lock().await;
                 if drop_synced_if_removed(file) {
                     writeback.shared.files.unmark_if_clean(file);
                 }
@@ -154,7 +130,7 @@ impl Writeback {
                 tracing::debug!(%request, inode = %file.inode, %error, "early upload failed");
                 return;
             }
-            let stored = file.lock().dirty.stored_prefix_bytes();
+            let stored = file.lock().buffer.dirty().stored_prefix_bytes();
             if stored >= writeback.shared.settings.commit_batch_bytes
                 || (stored > 0 && writeback.reservation.is_pressed())
             {

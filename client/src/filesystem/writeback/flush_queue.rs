@@ -3,10 +3,12 @@
 //! behind all of them. Background flushes therefore wait here instead, before they lock their file or freeze its data.
 //! A flush that an application or another client waits for never enters this queue.
 
+use std::sync::Arc;
+
 use cairn_proto::tunables::tunables;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::open_files::FileState;
+use crate::open_files::{FileState, Ordered};
 
 /// The number of files that may upload blocks in the background, for each upload slot. A slot allows four small blocks,
 /// so this number keeps the slots busy and lets as many blocks wait for them.
@@ -41,11 +43,21 @@ impl FlushQueue {
         }
     }
 
-    /// Waits until a background flush of the file may start. The caller must not hold any lock of the file.
-    pub(super) async fn admit(&self, file: &FileState) -> FlushPermits<'_> {
+    /// Waits until a background flush of the file may start, and only then locks the file.
+    pub(super) async fn admit<'f>(&self, file: &'f Arc<FileState>) -> (Ordered<'f>, FlushPermits<'_>) {
+        let permits = self.permits_for(file).await;
+        if let Some(ordering) = file.ordering().try_lock() {
+            return (ordering, permits);
+        }
+        // The holder of the lock may be waiting for another client. That must not delay other files.
+        drop(permits);
+        (file.ordering().lock().await, FlushPermits::default())
+    }
+
+    async fn permits_for(&self, file: &FileState) -> FlushPermits<'_> {
         let (bytes, is_inline) = {
             let inner = file.lock();
-            (inner.dirty.bytes(), inner.size() <= tunables().inline_bytes as u64)
+            (inner.buffer.dirty().bytes(), inner.fits_inline())
         };
         // Neither semaphore is ever closed.
         if bytes > 0 && !is_inline {

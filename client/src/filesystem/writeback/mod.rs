@@ -34,10 +34,7 @@ use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
 use crate::loss_reports::Loss;
 use crate::open_files::dirty_map::Committing;
-use crate::open_files::{FileInner, FileState};
-
-/// The time for which the client caches the pool that the leader has chosen for a file's new blocks.
-const POOL_TTL: Duration = Duration::from_secs(2);
+use crate::open_files::{Changing, FileInner, FileState};
 
 /// The delay before a replay that has failed is repeated.
 const REPLAY_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -54,7 +51,7 @@ struct Committed {
 
 /// Returns what is lost if a file's buffered changes are discarded.
 pub(super) fn loss_of(inode: InodeId, file: &FileInner) -> Option<Loss> {
-    file.buffered().map(|lost| Loss::File { inode, owner: lost.attributes.owner, data: lost.writes })
+    file.buffer.unstored().map(|lost| Loss::File { inode, owner: lost.attributes.owner, data: lost.writes })
 }
 
 /// Uploads and commits the changes that files have buffered.
@@ -100,7 +97,7 @@ impl Writeback {
             return Ok(());
         }
         crate::calls::release_task::forbid_in_release("the order of a file's changes");
-        let _ordering = self.delegations.hurry(&file.ordering).await;
+        let _ordering = self.delegations.hurry(file.ordering()).await;
         self.flush_for_other(request, file).await
     }
 
@@ -110,12 +107,11 @@ impl Writeback {
         if !file.is_dirty() {
             return Ok(());
         }
-        let _changing = self.delegations.hurry(&file.changing).await;
-        self.flush_locked(request, file).await
+        self.flush_locked(request, &self.delegations.hurry(file.changing()).await).await
     }
 
-    /// Flushes a file. The caller holds the file's `changing` lock.
-    pub(super) async fn flush_locked(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+    /// Flushes a file, without waiting for its locks.
+    pub(super) async fn flush_locked(&self, request: RequestId, file: &Changing<'_>) -> Result<(), ClientError> {
         self.flush_sparing(request, file, Duration::ZERO, FlushPermits::default()).await
     }
 
@@ -126,13 +122,13 @@ impl Writeback {
     async fn flush_sparing<'a>(
         &'a self,
         request: RequestId,
-        file: &Arc<FileState>,
+        file: &Changing<'_>,
         spared: Duration,
         permits: FlushPermits<'a>,
     ) -> Result<(), ClientError> {
         let mut result = self.store_and_commit(request, file, spared, permits).await;
         // An append-only file refuses the rewrite of synced bytes, which must not cost the appends after them.
-        if result == Err(FsError::NotPermitted.into()) && file.lock().dirty.drop_synced_start() {
+        if result == Err(FsError::NotPermitted.into()) && file.lock().buffer.drop_synced_start() {
             self.shared.files.unmark_if_clean(file);
             result = self.store_and_commit(request, file, Duration::ZERO, FlushPermits::default()).await;
         }
@@ -159,7 +155,7 @@ impl Writeback {
                     tokio::time::sleep(REPLAY_RETRY_DELAY).await;
                 }
                 result => {
-                    file.lock().discard_changes();
+                    file.lock().buffer.discard();
                     self.shared.files.unmark_if_clean(file);
                     return result;
                 }
@@ -173,8 +169,7 @@ impl Writeback {
     #[boxed]
     pub(super) async fn store_for_lock(&self, request: RequestId, is_waiting: bool) -> bool {
         let store = |file: Arc<FileState>| async move {
-            let file = &file;
-            let _changing = self.delegations.hurry(&file.changing).await;
+            let file = &self.delegations.hurry(file.changing()).await;
             while file.lock().changes().is_unstored {
                 // Data has outlasted its lease only for lack of space. Its commit could wait for the other client.
                 let is_leased = file.lock().exclusive_lease.owns_memory();
@@ -204,7 +199,7 @@ impl Writeback {
         spared: Duration,
         permits: FlushPermits<'a>,
     ) -> Result<(), ClientError> {
-        if file.lock().is_clean() {
+        if file.lock().buffer.is_clean() {
             return Ok(());
         }
         let mut permits = permits;
@@ -212,16 +207,9 @@ impl Writeback {
         tokio::task::yield_now().await;
         let (uploads, owed, all_writes) = {
             let mut inner = file.lock();
-            let inline = inner.size() <= tunables().inline_bytes as u64;
-            let is_filled = inner.pending.is_none() && inner.dirty.is_frozen_but_for_last_window();
-            inner.dirty_since = inner.last_block_since.filter(|since| is_filled && since.elapsed() < spared);
-            let owed = if inner.dirty_since.is_none() {
-                inner.dirty.freeze_all(inline);
-                inner.dirty.frozen()
-            } else {
-                inner.dirty.whole_writes(inner.dirty.frozen())
-            };
-            (inner.dirty.uploads(), owed, inner.dirty_since.is_none().then(|| inner.kept.mark()))
+            let inline = inner.fits_inline();
+            let (owed, all_writes) = inner.buffer.begin_flush(inline, spared);
+            (inner.buffer.dirty().uploads(), owed, all_writes)
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         drop(permits.uploading.take());
@@ -232,7 +220,7 @@ impl Writeback {
             Ok(_) => match self.commit_parts(request, file, &owed).await {
                 Ok(()) => {
                     if let Some(mark) = all_writes {
-                        file.lock().kept.stored(&self.shared.journal, mark);
+                        file.lock().buffer.stored(&self.shared.journal, mark);
                     }
                     self.send_pending(request, file).await
                 }
@@ -258,19 +246,21 @@ impl Writeback {
             self.reservation.mark_full(self.shared.leases.time().now);
         }
         // Nothing is lost. After the end of the session, the next `Filesystem` makes the next attempt.
-        let mut inner = file.lock();
-        inner.dirty.flush_failed();
-        inner.dirty_since.get_or_insert_with(Instant::now);
+        file.lock().buffer.flush_failed();
     }
 
     /// Commits the data that is already stored on chunk servers, starting at the file's first dirty byte, and keeps the
     /// remaining data buffered. If the file was not written in ascending order, such a partial commit could store later
     /// writes before earlier writes. In that case, all dirty data is committed instead.
-    async fn commit_stored(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+    async fn commit_stored(&self, request: RequestId, file: &Changing<'_>) -> Result<(), ClientError> {
         loop {
             let parts = {
                 let inner = file.lock();
-                inner.dirty.is_ascending().then(|| inner.dirty.committable(tunables().extents_per_message).1)
+                inner
+                    .buffer
+                    .dirty()
+                    .is_ascending()
+                    .then(|| inner.buffer.dirty().committable(tunables().extents_per_message).1)
             };
             match parts {
                 None => return self.flush_locked(request, file).await,
@@ -307,7 +297,7 @@ impl Writeback {
         parts.iter().for_each(|part| part.upload.committed());
         {
             let mut inner = file.lock();
-            inner.dirty.committed(parts);
+            inner.buffer.committed(parts);
             self.shared.files.committed(&mut inner, committed.written, committed.attributes);
         }
         self.shared.files.unmark_if_clean(file);
@@ -325,10 +315,7 @@ impl Writeback {
     ) -> Result<Committed, ClientError> {
         let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
         let minimum_size = written.last().map_or(0, Extent::end);
-        let (mtime, clear_suid_sgid) = {
-            let inner = file.lock();
-            (inner.local_mtime, inner.clear_suid_sgid)
-        };
+        let (mtime, clear_suid_sgid) = file.lock().buffer.effects_of_commit();
         let (inode, append) = (file.inode, false);
         let commit = typed!(Mutation::CommitStored {
             inode,
@@ -347,34 +334,17 @@ impl Writeback {
     /// attributes.
     #[boxed]
     async fn send_pending(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
-        let pending = {
-            let mut inner = file.lock();
-            inner.is_sending_pending = inner.pending.is_some();
-            inner.pending
-        };
-        let Some(pending) = pending else { return Ok(()) };
+        let Some(pending) = file.lock().buffer.begin_sending() else { return Ok(()) };
         if pending.atime.is_some() {
             self.access_times.access_time_is_set(file.inode).await;
         }
         let mutation = typed!(Mutation::SetAttributes { inode: file.inode, changes: pending.to_send() });
         let attributes =
-            self.router.apply(request, mutation).await.inspect_err(|_| file.lock().is_sending_pending = false)?;
+            self.router.apply(request, mutation).await.inspect_err(|_| file.lock().buffer.end_sending(None))?;
         {
             let mut inner = file.lock();
             inner.merge(attributes);
-            inner.is_sending_pending = false;
-            if inner.pending != Some(pending) {
-                inner.dirty_since.get_or_insert_with(Instant::now);
-            } else {
-                inner.pending = None;
-                // If the pending changes set a mode, the commit of the remaining dirty bytes must not clear the
-                // setuid and setgid bits in that mode. Those bytes were written before the mode was set, because a
-                // later write would have changed `pending`.
-                inner.clear_suid_sgid &= !pending.sets_mode();
-                // An application may have written more bytes during this flush and then set the mtime. Those bytes
-                // are committed later. That commit must not overwrite the mtime.
-                inner.local_mtime = inner.local_mtime.filter(|_| pending.mtime.is_none());
-            }
+            inner.buffer.end_sending(Some(pending));
         }
         self.shared.files.unmark_if_clean(file);
         Ok(())
@@ -404,7 +374,7 @@ impl Writeback {
             // The report takes its copy of the data before the journal's records of the writes are removed.
             let report =
                 loss_of(file.inode, &inner).map(|lost| self.shared.report_losses(error.to_string(), vec![lost]));
-            inner.discard_changes();
+            inner.buffer.discard();
             if report.is_some() {
                 inner.record_failure(error.clone());
                 self.shared.leases.lock().lost_bytes(file.inode);
@@ -424,17 +394,16 @@ impl Writeback {
         if !self.shared.backend.has_folder_pools() {
             return PoolId::DEFAULT;
         }
-        let mut known = file.pool.lock().await;
-        if let Some((pool, _)) = known.filter(|(_, since)| since.elapsed() < POOL_TTL) {
-            return pool;
-        }
         // The cluster may not know the file or its directory yet. The operations that create them may still be in the
         // operation log. The request therefore also lists the ancestors.
-        let (mut inodes, made_in) = (vec![file.inode], file.lock().made_in);
-        if let Some(directory) = made_in {
-            inodes.extend(self.shared.leases.lock().ancestors(directory).take(MAX_POOL_OF_INODES - 1));
-        }
-        known.insert((self.shared.backend.pool_of(request, inodes).await, Instant::now())).0
+        let ask = |made_in: Option<InodeId>| {
+            let mut inodes = vec![file.inode];
+            if let Some(directory) = made_in {
+                inodes.extend(self.shared.leases.lock().ancestors(directory).take(MAX_POOL_OF_INODES - 1));
+            }
+            self.shared.backend.pool_of(request, inodes)
+        };
+        file.pool(ask).await
     }
 
     /// Flushes a file if this client has buffered changes for it.

@@ -11,14 +11,14 @@ use cairn_proto::ids::{Generation, InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
-use tokio::sync::{MutexGuard, oneshot};
+use tokio::sync::oneshot;
 
 use super::Writeback;
 use crate::calls::detached_call::check_deadline;
 use crate::cluster::ClientError;
 use crate::filesystem::Caller;
 use crate::filesystem::delegations::signal_when_logged;
-use crate::open_files::{FileHandle, FileState, WHOLE_MOUNT};
+use crate::open_files::{Changing, FileHandle, FileState, WHOLE_MOUNT};
 
 /// The changes that an application needs on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl Writeback {
         self.delegations.new_files().log_contents_of(file);
         let is_small = {
             let inner = file.lock();
-            inner.dirty.owed_bytes() <= tunables().synced_inline_bytes && inner.exclusive_lease.owns_memory()
+            inner.buffer.dirty().owed_bytes() <= tunables().synced_inline_bytes && inner.exclusive_lease.owns_memory()
         };
         if !file.is_dirty() || !is_small || !self.delegations.performs_mutations_locally() {
             return self.flush_file(request, file).await;
@@ -143,14 +143,16 @@ impl Writeback {
     async fn sync_file(&self, request: RequestId, file: &Arc<FileState>, wanted: SyncScope) -> Result<(), ClientError> {
         {
             let inner = file.lock();
-            if inner.dirty.owed_bytes() == 0 && (wanted == SyncScope::Bytes || inner.pending.is_none()) {
+            if inner.buffer.dirty().owed_bytes() == 0
+                && (wanted == SyncScope::Bytes || inner.buffer.pending().is_none())
+            {
                 return Ok(());
             }
         }
         crate::calls::release_task::forbid_in_release("the order of a file's changes");
-        let _ordering = self.delegations.hurry(&file.ordering).await;
-        let changing = file.changing.lock().await;
-        match self.sync_inline(request, file, &changing, wanted).await {
+        let _ordering = self.delegations.hurry(file.ordering()).await;
+        let file = &file.changing().lock().await;
+        match self.sync_inline(request, file, wanted).await {
             Some(result) => result,
             None => self.flush_locked(request, file).await,
         }
@@ -167,22 +169,20 @@ impl Writeback {
     async fn sync_inline(
         &self,
         request: RequestId,
-        file: &Arc<FileState>,
-        _changing: &MutexGuard<'_, ()>,
+        file: &Changing<'_>,
         wanted: SyncScope,
     ) -> Option<Result<(), ClientError>> {
         let extents = {
             let mut inner = file.lock();
             // This shortcut is not needed for a small file, because a normal flush also stores a small file inline.
-            let is_large = inner.size() > tunables().inline_bytes as u64;
-            if !is_large || !inner.exclusive_lease.may_buffer(&self.shared.leases.time()) {
+            if inner.fits_inline() || !inner.exclusive_lease.may_buffer(&self.shared.leases.time()) {
                 return None;
             }
             // The end of the turn would rewrite the data of its only fsync as a block, with a second commit.
-            if inner.dirty.owed_bytes() > 0 && inner.exclusive_lease.turn().count_sync() {
+            if inner.buffer.dirty().owed_bytes() > 0 && inner.exclusive_lease.turn().count_sync() {
                 return None;
             }
-            inner.dirty.sync_inline()?
+            inner.buffer.sync_inline()?
         };
         let committed = match extents.is_empty() {
             true => Ok(()),
@@ -202,18 +202,13 @@ impl Writeback {
     async fn commit_inline(
         &self,
         request: RequestId,
-        file: &Arc<FileState>,
+        file: &Changing<'_>,
         extents: Vec<(NewExtent, Generation)>,
     ) -> Result<(), ClientError> {
         let (extents, generations) = extents.into_iter().unzip();
         let committed = self.commit_extents(request, file, extents, generations).await;
         let mut inner = file.lock();
-        inner.dirty.synced(committed.is_ok());
-        committed.map(|committed| {
-            // If all dirty bytes are now stored, no remaining write needs to clear the setuid and setgid bits. A later
-            // write sets `clear_suid_sgid` again if necessary.
-            inner.clear_suid_sgid &= inner.dirty.owed_bytes() > 0;
-            self.shared.files.committed(&mut inner, committed.written, committed.attributes);
-        })
+        inner.buffer.synced(committed.is_ok());
+        committed.map(|committed| self.shared.files.committed(&mut inner, committed.written, committed.attributes))
     }
 }

@@ -220,7 +220,7 @@ impl KernelWrites {
 
     /// Enters the writeback of a mapping into the inventory, before it first waits.
     pub fn receive(&self, write: KernelWrite, pages: Bytes) -> Returned {
-        let (handle, table) = (self.handles.handle(write.handle), &self.shared.writebacks);
+        let (handle, table) = (self.handles.handle(write.handle), &self.shared.returned_pages);
         let (earlier, owner) = (table.late(write.inode), handle.as_ref().ok().and_then(|handle| handle.user()));
         let deadline = Context::current().deadline.unwrap_or_default();
         let _listed = table.add((write.inode, write.offset), pages.clone(), owner, deadline);

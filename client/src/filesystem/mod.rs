@@ -21,7 +21,6 @@ pub mod handles;
 mod handover;
 mod idle_caches;
 pub mod kernel_writes;
-mod late_changes;
 pub mod locations;
 pub mod locks;
 pub mod lookups;

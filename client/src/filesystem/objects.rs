@@ -106,7 +106,7 @@ impl Objects {
             };
             match Box::pin(self.label_of(caller, &found)).await {
                 // The inode has been deleted, but the name may refer to its replacement.
-                Err(ClientError::Fs(FsError::Stale)) => crate::calls::detached_call::check_deadline("list")?,
+                Err(ClientError::Fs(FsError::Stale)) => crate::calls::context::check_deadline("list")?,
                 label => state = Some((found, label?)),
             }
         }

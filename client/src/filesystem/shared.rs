@@ -35,7 +35,7 @@ pub(super) struct Shared {
     pub(super) unlocks: RecentUnlocks,
     pub(super) unsaved: Unsaved,
     pub(super) journal: JournalLink,
-    pub(super) writebacks: Arc<ReturnedPages>,
+    pub(super) returned_pages: Arc<ReturnedPages>,
     /// Whether a handover or a recovery is in progress, so that the kernel cannot be notified. Recalls and idle
     /// leases wait.
     pub(super) paused: watch::Sender<bool>,
@@ -57,7 +57,7 @@ impl Shared {
             leases,
             locks: Arc::new(LockTable::new(journal.clone())),
             journal,
-            writebacks: Arc::default(),
+            returned_pages: Arc::default(),
             paused: watch::Sender::new(is_paused),
             kernel: RwLock::new(Arc::new(NoKernel)),
         })
@@ -80,13 +80,13 @@ impl Shared {
 
     /// Waits for the writebacks of a file's mappings that have timed out.
     pub(super) async fn wait_for_late_pages(&self, inode: InodeId) -> Result<(), ClientError> {
-        self.writebacks.late(inode).ended_within(self.settings.call_timeout).await
+        self.returned_pages.late(inode).ended_within(self.settings.call_timeout).await
     }
 
     /// Waits for the writebacks that must precede an unlock of a file, however long they take.
     pub(super) async fn await_writebacks(&self, inode: InodeId) {
         self.kernel().await_writebacks().await;
-        self.writebacks.late(inode).ended().await;
+        self.returned_pages.late(inode).ended().await;
     }
 
     /// Waits before a new change is sent again after a `Conflict`. The cluster cannot tell such a change from one that

@@ -27,14 +27,14 @@ component! {
 impl UnstoredChanges {
     /// Returns whether there are any. Pages are checked first, because they become buffered data.
     pub fn has_any(&self) -> bool {
-        !self.shared.writebacks.is_empty()
+        !self.shared.returned_pages.is_empty()
             || self.delegations.has_unstored_names()
             || self.shared.files.dirty_files().iter().any(|file| file.lock().changes().is_unstored)
     }
 
     /// Returns true whenever [`Self::has_any`] does, and possibly in other cases. It runs in constant time.
     pub fn may_have_any(&self) -> bool {
-        !self.shared.writebacks.is_empty() || self.shared.files.any_dirty() || self.delegations.has_unstored_names()
+        !self.shared.returned_pages.is_empty() || self.shared.files.any_dirty() || self.delegations.has_unstored_names()
     }
 
     /// Stores all of them, and turns the data that an fsync has stored inline into blocks.
@@ -42,7 +42,7 @@ impl UnstoredChanges {
         let flush = || self.writeback.flush_all(RequestId::random());
         // Pages that cannot be stored must not keep the other changes back.
         let flushed = flush().await;
-        self.shared.writebacks.calls().ended_within(self.shared.settings.call_timeout).await?;
+        self.shared.returned_pages.calls().ended_within(self.shared.settings.call_timeout).await?;
         // Pages, and calls that were in progress, may have added more changes.
         if flushed.is_ok() && self.has_any() { flush().await } else { flushed }
     }
@@ -55,14 +55,14 @@ impl UnstoredChanges {
         handle: &FileHandle,
         wanted: SyncScope,
     ) -> Option<Result<(), ClientError>> {
-        self.shared.writebacks.late(handle.file().inode).ended().await;
+        self.shared.returned_pages.late(handle.file().inode).ended().await;
         self.writeback.sync_with_scope(request, handle, wanted).await
     }
 
     /// Implements fsync(2) of a directory, like [`Writeback::sync_open_directory`].
     #[boxed]
     pub async fn sync_all(&self, caller: Caller, directory: (InodeId, u64)) -> Option<Result<(), ClientError>> {
-        self.shared.writebacks.calls().ended().await;
+        self.shared.returned_pages.calls().ended().await;
         self.writeback.sync_open_directory(caller, Some(directory)).await
     }
 
@@ -85,13 +85,13 @@ impl UnstoredChanges {
 
     /// Takes over from a session that has ended. Its returned pages continue here, and the caller stores the rest.
     pub(super) async fn take_from(&self, lost: &Self) -> Buffered {
-        self.shared.writebacks.continue_from(&lost.shared.writebacks);
+        self.shared.returned_pages.continue_from(&lost.shared.returned_pages);
         lost.list(lost.delegations.stop_log().await)
     }
 
     /// Returns the data that must be saved if the client stops now, and how many of its bytes are a new loss.
     pub(super) fn give_up(&self) -> (Buffered, u64) {
-        let pages = self.shared.writebacks.all();
+        let pages = self.shared.returned_pages.all();
         let mut left = self.list(Vec::new());
         let pieces = left.files.values().flat_map(|file| &file.writes).chain(pages.values().flatten());
         let bytes = pieces.map(|(_, data)| data.len() as u64).sum();
@@ -104,6 +104,6 @@ impl UnstoredChanges {
         self.shared.locks.keep_all();
         self.shared.files.losses.keep_names();
         self.shared.unsaved.keep_all();
-        self.shared.writebacks.keep_all(&self.shared.journal);
+        self.shared.returned_pages.keep_all(&self.shared.journal);
     }
 }

@@ -123,7 +123,7 @@ impl Writer {
 
     pub(super) fn try_buffer(&self, write: Write, data: &[u8]) -> Result<Buffering> {
         // The writeback of a mapping waits only for other writebacks, because a recall may be waiting for it.
-        let must_follow = self.shared.writebacks.has_any(write.file.inode)
+        let must_follow = self.shared.returned_pages.has_any(write.file.inode)
             || (!matches!(write.requires, Requires::CurrentPages) && self.router.has_late_change(write.file.inode));
         if must_follow || self.shared.backend.is_fenced() {
             return Ok(Buffering::MustWait);

@@ -12,7 +12,7 @@ use super::file_state::FileState;
 use super::open_options::OpenOptions;
 use super::references::{OpenFiles, OpenReference};
 use super::unreported_losses::is_loss;
-use crate::calls::on_behalf_of::{self, UNKNOWN_ID};
+use crate::calls::context::{self, UNKNOWN_ID};
 use crate::cluster::ClientError;
 use crate::handover::{Entry, KernelPages, SavedHandle};
 use crate::open_files::read_ahead::Streams;
@@ -184,7 +184,7 @@ impl FileHandle {
     pub(crate) fn take_failure(&self) -> Option<ClientError> {
         // A user who syncs through a descriptor also acts for its opener, whose loss would otherwise stop every write.
         let take = |user| self.reference.losses().take(self.file().inode, user);
-        let is_unreported = take(self.user()) | on_behalf_of::user().is_some_and(|caller| take(Some(caller)));
+        let is_unreported = take(self.user()) | context::user().is_some_and(|caller| take(Some(caller)));
         let failures = &self.file().lock().failures;
         failures.to_report(self.reported_failures.swap(failures.count(), Ordering::AcqRel), is_unreported)
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::filesystem::late_changes::LateChanges;
+use crate::filesystem::returned_pages::ReturnedPages;
 use crate::filesystem::shared::Shared;
 use crate::kernel::kernel_timeouts::KernelWait;
 use crate::open_files::page_origins::{Former, PageMark, WHOLE_FILE};
@@ -159,8 +159,8 @@ impl Drop for PageRead<'_> {
 }
 
 /// Records that the kernel has dropped pages, unless a writeback that has timed out still needs their origin.
-fn note_dropped(writebacks: &LateChanges, file: &FileState, range: &Range<u64>, mark: PageMark) {
-    if !writebacks.has_any(file.inode) {
+fn note_dropped(returned: &ReturnedPages, file: &FileState, range: &Range<u64>, mark: PageMark) {
+    if !returned.has_any(file.inode) {
         file.lock().pages.dropped(range, mark);
     }
 }
@@ -397,8 +397,8 @@ impl PageCache {
             let mark = file.lock().pages.mark();
             (file, mark)
         });
-        let writebacks = self.shared.writebacks.clone();
-        move || marked.into_iter().for_each(|(file, mark)| note_dropped(&writebacks, &file, &WHOLE_FILE, mark))
+        let returned = self.shared.returned_pages.clone();
+        move || marked.into_iter().for_each(|(file, mark)| note_dropped(&returned, &file, &WHOLE_FILE, mark))
     }
 
     fn record_fill(&self, inode: InodeId, stale_since: impl FnOnce() -> Option<Instant>) {
@@ -552,7 +552,7 @@ impl PageCache {
         let (kernel, length) = (self.shared.kernel(), if range.end == u64::MAX { 0 } else { range.end - range.start });
         let invalidation = kernel.invalidate_range(file.inode, range.start, length);
         if tokio::time::timeout(INVALIDATION_TIMEOUT, invalidation).await == Ok(true) {
-            note_dropped(&self.shared.writebacks, file, &range, mark);
+            note_dropped(&self.shared.returned_pages, file, &range, mark);
             return true;
         }
         KernelWait::WrittenPages.timed_out(Some(file.inode));

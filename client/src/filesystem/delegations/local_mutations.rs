@@ -6,7 +6,7 @@ use cairn_runtime::boxed;
 
 use super::Delegations;
 use super::operation_log::Waiting;
-use crate::calls::on_behalf_of::user;
+use crate::calls::context::user;
 use crate::cluster::ClientError;
 use crate::lease::{Circumstances, InUse, MutationScope};
 

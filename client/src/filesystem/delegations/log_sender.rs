@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::Delegations;
 use super::operation_log::{Next, Sending, Waiting};
 use super::replay::{BatchOutcome, is_only_copy, send_batch, subjects};
-use crate::calls::on_behalf_of::user;
+use crate::calls::context::user;
 use crate::cluster::{Changed, ClientError};
 use crate::loss_reports::Loss;
 

@@ -247,7 +247,7 @@ impl Reader {
 
     fn try_read_handle(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<(Bytes, PageMark)> {
         let file = handle.file();
-        let must_wait = || self.is_in_doubt(file) || self.shared.writebacks.has_any(file.inode);
+        let must_wait = || self.is_in_doubt(file) || self.shared.returned_pages.has_any(file.inode);
         self.cache.try_attributes(file.inode).filter(|_| !must_wait())?;
         let view = view(file, offset, u64::from(length));
         let mut stored = Bytes::new();

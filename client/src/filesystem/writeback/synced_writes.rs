@@ -14,7 +14,7 @@ use cairn_runtime::boxed;
 use tokio::sync::oneshot;
 
 use super::Writeback;
-use crate::calls::detached_call::check_deadline;
+use crate::calls::context::check_deadline;
 use crate::cluster::ClientError;
 use crate::filesystem::Caller;
 use crate::filesystem::delegations::signal_when_logged;

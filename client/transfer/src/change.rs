@@ -109,3 +109,14 @@ impl<F: FnMut(Change) -> Result<()> + Send> Sink for Each<F> {
         (self.0)(change)
     }
 }
+
+/// A sink that shows each change to a function, and then passes it on to another sink.
+pub(crate) struct Watched<'a, F>(pub(crate) F, pub(crate) &'a mut dyn Sink);
+
+#[async_trait]
+impl<F: FnMut(&Change) + Send> Sink for Watched<'_, F> {
+    async fn push(&mut self, change: Change) -> Result<()> {
+        (self.0)(&change);
+        self.1.push(change).await
+    }
+}

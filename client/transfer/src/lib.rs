@@ -50,7 +50,6 @@ pub use holds::SessionHold;
 pub use local::{clone, roll_back};
 pub use progress::{Amount, Progress, Stage, Status};
 pub use receive::Received;
-pub use returning::Incomplete;
 pub use route::{Options, Route};
 pub use send::{check_file, choose, receive_file, receive_file_with, send, send_to_file, send_with, verify};
 pub use snapshot_admin::{Manager, SnapshotAdmin};

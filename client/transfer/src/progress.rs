@@ -1,10 +1,8 @@
 //! The progress of an operation, which another task can display.
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 
-use crate::change::{Action, Change, Content, Sink};
-use crate::error::Result;
+use crate::change::{Action, Change, Content, Sink, Watched};
 
 /// An inode takes about as long as this many bytes of data.
 const INODE_BYTES: u64 = 32 << 10;
@@ -94,19 +92,6 @@ impl Progress {
 
     /// Returns a sink that counts the changes that it passes on.
     pub(crate) fn counting<'a>(&'a self, sink: &'a mut dyn Sink) -> impl Sink + 'a {
-        Counting { progress: self, sink }
-    }
-}
-
-struct Counting<'a> {
-    progress: &'a Progress,
-    sink: &'a mut dyn Sink,
-}
-
-#[async_trait]
-impl Sink for Counting<'_> {
-    async fn push(&mut self, change: Change) -> Result<()> {
-        self.progress.status.lock().done.add(&change);
-        self.sink.push(change).await
+        Watched(move |change: &Change| self.status.lock().done.add(change), sink)
     }
 }

@@ -4,17 +4,15 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
-use async_trait::async_trait;
 use cairn_client::api::{Resolved, View};
 use cairn_proto::ids::InodeId;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::restores::{Attachments, RestoreRequest};
-use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
-use crate::change::{Action, Change, Place, Sink};
+use crate::change::{Action, Change, Place, Sink, Watched};
 use crate::error::{Error, Result};
 use crate::returning::{attachments, lost_parts, path_of};
 use crate::tree::Tree;
@@ -27,29 +25,15 @@ pub(crate) struct Replaced {
     removed: Vec<InodeId>,
 }
 
-struct Watching<'a> {
-    seen: &'a mut Replaced,
-    sink: &'a mut dyn Sink,
-}
-
-#[async_trait]
-impl Sink for Watching<'_> {
-    async fn push(&mut self, change: Change) -> Result<()> {
-        match &change.action {
-            Action::Identify(place) => {
-                self.seen.places.insert(change.inode, place.clone());
-            }
-            Action::Remove { kind: NodeKind::Directory, is_kept: false, .. } => self.seen.removed.push(change.inode),
-            _ => {}
-        }
-        self.sink.push(change).await
-    }
-}
-
 impl Replaced {
     /// Wraps the sink that applies the changes.
     pub(crate) fn watching<'a>(&'a mut self, sink: &'a mut dyn Sink) -> impl Sink + 'a {
-        Watching { seen: self, sink }
+        let note = move |change: &Change| match &change.action {
+            Action::Identify(place) => drop(self.places.insert(change.inode, place.clone())),
+            Action::Remove { kind: NodeKind::Directory, is_kept: false, .. } => self.removed.push(change.inode),
+            _ => {}
+        };
+        Watched(note, sink)
     }
 
     /// Completes changes that have been applied to the state `start`, and returns a warning for each directory that
@@ -68,8 +52,7 @@ impl Replaced {
         let found = start.translate(top, open).await?;
         let removed = Vec::from_iter(removed.iter().filter_map(|inode| found.get(inode)).map(|(own, _)| *own));
         let places = HashMap::from_iter(found.into_values());
-        let pages: Vec<Vec<InodeId>> = removed.chunks(tunables().leases_per_message).map(<[InodeId]>::to_vec).collect();
-        let found = for_all(pages, |page| attachments(start.clone(), page)).await?.concat();
+        let found = attachments(start, &removed).await?;
         let warnings = for_all(found, |one| pass_on(start.clone(), one, path_of(one.directory, &places))).await?;
         let mut warnings = Vec::from_iter(warnings.into_iter().flatten());
         warnings.sort();

@@ -145,9 +145,7 @@ impl<'a> Workspace<'a> {
         .await;
         let record = recorder.finish(pushed).await?;
         replaced.carry_over(present, wanted.top).await?.into_iter().for_each(|warning| progress.warn(warning));
-        for incomplete in returning.restore(self.directory, wanted).await? {
-            progress.warn(incomplete.to_string());
-        }
+        returning.restore(self.directory, wanted).await?.into_iter().for_each(|warning| progress.warn(warning));
         self.verify(record, name).await
     }
 

@@ -110,7 +110,7 @@ impl Trees {
     }
 
     async fn compare_entries(self, [old, new]: [Entry; 2]) -> Result<(Name, [Attributes; 2])> {
-        let both = [attributes_of(&self.0[0], &old).await?, attributes_of(&self.0[1], &new).await?];
+        let both = [self.0[0].attributes_of(&old).await?, self.0[1].attributes_of(&new).await?];
         match self.are_same(&both).await? {
             true => Ok((old.place.name, both)),
             false => Err(Error::Differs { what: name_in(&self.0[0], old.inode).await }),
@@ -136,13 +136,6 @@ impl Trees {
             return Ok(true);
         }
         have_same_bytes(Some((before, old.inode)), (after, new.inode), 0..new.size).await
-    }
-}
-
-async fn attributes_of(tree: &Tree, entry: &Entry) -> Result<Attributes> {
-    match entry.attributes {
-        Some(known) => Ok(known),
-        None => tree.attributes(entry.inode).await,
     }
 }
 

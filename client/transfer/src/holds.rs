@@ -113,5 +113,5 @@ pub(crate) fn valid_tag(text: &str) -> String {
 }
 
 pub(crate) fn shortened(text: &str, bytes: usize) -> String {
-    text.char_indices().take_while(|(at, next)| at + next.len_utf8() <= bytes).map(|(_, next)| next).collect()
+    text[..text.floor_char_boundary(bytes)].to_owned()
 }

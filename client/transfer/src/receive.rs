@@ -157,10 +157,7 @@ impl Transfer<'_, '_> {
         }
         let room = self.check(&start, has_changed).await?;
         let outcome = self.change(start, has_changed).await;
-        let released = match room {
-            Some(room) => room.release().await,
-            None => Ok(()),
-        };
+        let released = room.release().await;
         let (result, amount) = outcome.and_then(|done| released.map(|()| done))?;
         self.feed.verify(&result).await?;
         self.workspace.require_still(&result).await?;
@@ -169,14 +166,14 @@ impl Transfer<'_, '_> {
 
     /// Refuses a transfer that cannot succeed.
     #[boxed]
-    async fn check(&mut self, start: &Tree, has_changed: bool) -> Result<Option<Room>> {
+    async fn check(&mut self, start: &Tree, has_changed: bool) -> Result<Room> {
         let (directory, base) = (self.workspace.directory, self.base);
         if has_changed {
             require_owners(directory, Incoming::Trees { old: Some(start), new: base }).await?;
             protection::check_rollback(start, base).await?;
         }
         if self.is_present {
-            return Ok(if has_changed { Some(Room::for_rollback(directory, start, base).await?) } else { None });
+            return if has_changed { Room::for_rollback(directory, start, base).await } else { Ok(Room::default()) };
         }
         require_owners(directory, self.feed.incoming()).await?;
         if self.header.base.is_some() {
@@ -190,7 +187,7 @@ impl Transfer<'_, '_> {
             // An interrupted transfer may have stored this part already.
             bytes = bytes.saturating_sub(estimate(Some(base), start).await?.bytes);
         }
-        Room::for_receive(directory, start, base, self.feed.incoming(), bytes).await.map(Some)
+        Room::for_receive(directory, start, base, self.feed.incoming(), bytes).await
     }
 
     #[boxed]

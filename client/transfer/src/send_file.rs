@@ -142,10 +142,6 @@ impl<R: Read> Reader<R> {
     pub(crate) fn change(&mut self) -> Result<Option<Change>> {
         let Some(change) = self.value::<Change>()? else { return Ok(None) };
         let is_valid = match &change.action {
-            Action::Identify(place)
-            | Action::Remove { place, .. }
-            | Action::Link { place, .. }
-            | Action::Create { place, .. } => place.name.check().is_ok(),
             Action::Write { offset, length, content } => {
                 let has_content = match content {
                     Content::Hole | Content::Allocated => true,
@@ -154,7 +150,7 @@ impl<R: Read> Reader<R> {
                 };
                 has_content && *length > 0 && offset.saturating_add(*length) <= FILE_MAX_BYTES
             }
-            Action::Finish(_) => true,
+            action => action.place().is_none_or(|place| place.name.check().is_ok()),
         };
         if is_valid { Ok(Some(change)) } else { Err(Error::INCONSISTENT) }
     }

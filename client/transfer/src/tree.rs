@@ -69,6 +69,14 @@ impl Tree {
         self.query(typed!(Query::Attributes { inode })).await
     }
 
+    /// Returns the attributes of an entry's inode, and asks for them only if they are not known.
+    pub(crate) async fn attributes_of(&self, entry: &Entry) -> Result<Attributes> {
+        match entry.attributes {
+            Some(known) => Ok(known),
+            None => self.attributes(entry.inode).await,
+        }
+    }
+
     pub(crate) async fn lookup(&self, parent: InodeId, name: Name) -> Result<Option<Attributes>> {
         match self.query(typed!(Query::Lookup { parent, name })).await {
             Err(Error::Cluster(ClientError::Fs(FsError::NotFound))) => Ok(None),

@@ -68,10 +68,7 @@ pub(super) struct Planner {
 impl Planner {
     /// Plans an inode that only the new tree has. A directory is finished separately, after its entries.
     pub(super) async fn create(self, entry: Entry, has_links: bool) -> Result<Plan> {
-        let attributes = match entry.attributes {
-            Some(attributes) => attributes,
-            None => self.new.attributes(entry.inode).await?,
-        };
+        let attributes = self.new.attributes_of(&entry).await?;
         let create = Action::Create { place: entry.place, node: self.new.node(&attributes).await?, has_links };
         let mut plan = Plan { is_new: true, ..Plan::of(entry.inode, create) };
         if entry.kind == NodeKind::File && attributes.allocated > 0 {

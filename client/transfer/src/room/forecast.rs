@@ -164,12 +164,9 @@ impl<'a> Forecast<'a> {
 
     /// Returns `None` if the change refers to an unknown inode.
     fn book(&mut self, change: Change, old: Option<Old>) -> Option<()> {
-        let parent = match &change.action {
-            Action::Identify(place)
-            | Action::Remove { place, .. }
-            | Action::Link { place, .. }
-            | Action::Create { place, .. } => self.directories.get(&place.parent)?.account,
-            Action::Write { .. } | Action::Finish(_) => TOP,
+        let parent = match change.action.place() {
+            Some(place) => self.directories.get(&place.parent)?.account,
+            None => TOP,
         };
         let (inode, directory) = (change.inode, self.directories.get(&change.inode).copied());
         self.ledger.has_staging |= matches!(change.action, Action::Remove { is_kept: true, .. });

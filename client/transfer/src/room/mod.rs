@@ -52,6 +52,7 @@ pub(crate) async fn check_addition(directory: Directory, addition: Usage) -> Res
 }
 
 /// The permission to change a directory. It includes an exemption from quotas if the cluster offers one.
+#[derive(Default)]
 pub(crate) struct Room(Option<Client>);
 
 impl Room {
@@ -131,42 +132,28 @@ async fn check_once(
     if limits.is_empty() && !survey.has_nested_quotas {
         return Ok((survey, Usage::default()));
     }
-    let mut check = Check::new(directory, limits, survey);
-    check.add(present, &mut Incoming::Trees { old: present, new: wanted }).await?;
+    let mut ledger = Ledger::new(directory.inode);
+    book_stage(&mut ledger, directory, survey, present, &mut Incoming::Trees { old: present, new: wanted }).await?;
     if let Some(incoming) = incoming {
-        check.add(Some(wanted), incoming).await?;
+        book_stage(&mut ledger, directory, survey, Some(wanted), incoming).await?;
     }
-    Ok((survey, check.conclude().await?))
+    let shortages = limits.shortages(&ledger, survey.is_supported);
+    let Some(first) = shortages.first() else { return Ok((survey, ledger.growth())) };
+    Err(first.explain(&directory.client, shortages.len() - 1).await)
 }
 
-/// Follows the stages of an operation.
-struct Check<'a> {
-    directory: &'a Directory,
-    limits: Limits,
+/// Adds a stage of an operation. `start` is the snapshot of the destination to which its changes apply.
+#[boxed]
+async fn book_stage(
+    ledger: &mut Ledger,
+    directory: &Directory,
     survey: Survey,
-    ledger: Ledger,
-}
-
-impl<'a> Check<'a> {
-    fn new(directory: &'a Directory, limits: Limits, survey: Survey) -> Self {
-        Self { directory, limits, survey, ledger: Ledger::new(directory.inode) }
-    }
-
-    /// Adds a stage. `start` is the snapshot of the destination to which its changes apply.
-    #[boxed]
-    async fn add(&mut self, start: Option<&Tree>, changes: &mut Incoming<'_>) -> Result<()> {
-        let mut forecast = Forecast::new(&mut self.ledger, start, changes, self.survey.is_supported);
-        changes.push_to(Data::Measured, &mut forecast).await?;
-        forecast.finish().await?;
-        limits::read_usage(&self.directory.client, &mut self.ledger).await?;
-        self.ledger.close_stage()
-    }
-
-    async fn conclude(self) -> Result<Usage> {
-        let shortages = self.limits.shortages(&self.ledger, self.survey.is_supported);
-        match shortages.first() {
-            Some(first) => Err(first.explain(&self.directory.client, shortages.len() - 1).await),
-            None => Ok(self.ledger.growth()),
-        }
-    }
+    start: Option<&Tree>,
+    changes: &mut Incoming<'_>,
+) -> Result<()> {
+    let mut forecast = Forecast::new(ledger, start, changes, survey.is_supported);
+    changes.push_to(Data::Measured, &mut forecast).await?;
+    forecast.finish().await?;
+    limits::read_usage(&directory.client, ledger).await?;
+    ledger.close_stage()
 }

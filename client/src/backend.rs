@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 
 /// The client's view of a cluster. Every call has a timeout, except for the future that [`Backend::submit`] returns.
 /// Unless a backend overrides them, the calls to the metadata group go to [`Backend::metadata`], which also offers the
-/// calls that this trait lacks.
+/// calls that this trait lacks, and the optional calls to the chunk servers go to [`Backend::chunks`].
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
     /// Performs a linearizable read. If `lease` is set, the query also requests shared leases on the inodes in the
@@ -66,29 +66,23 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<Placed, ClientError>;
     /// Returns the newest cached partition table. A backend without chunk servers returns the empty table.
     fn partition_table(&self) -> Arc<PartitionTable> {
-        Arc::default()
+        self.chunks().map_or_else(Arc::default, |_| self.metadata().table())
     }
 
     /// Returns whether the cluster has pools other than the default pool.
     fn has_folder_pools(&self) -> bool {
-        false
+        !self.partition_table().folder_pools.is_empty()
     }
 
     /// Returns the pool for new blocks of a file; see [`MetadataClient::pool_of`].
-    async fn pool_of(&self, _request: RequestId, _inodes: Vec<InodeId>) -> PoolId {
-        PoolId::DEFAULT
+    async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
+        self.metadata().pool_of(request, inodes).await
     }
 
     /// Makes a block durable in a directory's configured pool, if that is possible without a long wait. See
     /// [`ChunkClient::try_put`].
-    async fn try_put(
-        &self,
-        _request: RequestId,
-        _block: BlockId,
-        _bytes: Bytes,
-        _at_least: Generation,
-    ) -> Option<Placed> {
-        None
+    async fn try_put(&self, request: RequestId, block: BlockId, bytes: Bytes, at_least: Generation) -> Option<Placed> {
+        self.chunks()?.try_put(request, block, bytes, at_least).await
     }
 
     /// Reports blocks that were uploaded but will never be committed.
@@ -105,17 +99,19 @@ pub trait Backend: Send + Sync + 'static {
         length: u32,
     ) -> Result<VerifiedRange, ClientError>;
     /// Fills `target` from an offset in a block if the block is on this machine and can be read without waiting.
-    fn read_local_now(&self, _block: &BlockId, _offset: u32, _target: &mut [u8]) -> bool {
-        false
+    fn read_local_now(&self, block: &BlockId, offset: u32, target: &mut [u8]) -> bool {
+        self.chunks().is_some_and(|chunks| chunks.read_local_now(block, offset, target))
     }
     /// Like [`Self::read_local_now`], but waits for the disk. Returns false if the block must be fetched from a chunk
     /// server.
-    async fn read_local(&self, _block: BlockId, _block_bytes: u32, _offset: u32, _target: &mut [u8]) -> bool {
-        false
+    async fn read_local(&self, block: BlockId, block_bytes: u32, offset: u32, target: &mut [u8]) -> bool {
+        let Some(chunks) = self.chunks() else { return false };
+        chunks.read_local(block, block_bytes, offset, target).await
     }
     /// Starts loading a whole block into memory. Returns false if the block is not stored on this machine.
-    async fn expect_local(&self, _block: BlockId, _block_bytes: u32) -> bool {
-        false
+    async fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
+        let Some(chunks) = self.chunks() else { return false };
+        chunks.expect_local(block, block_bytes).await
     }
     /// Acknowledges a recall. `open` means that an application has the file open and that the open is not registered
     /// with the cluster.
@@ -124,14 +120,19 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Returns the transport that carries file data, or `None` if the backend cannot report the progress of transfers.
     fn transport(&self) -> Option<Arc<dyn Transport>> {
-        None
+        self.chunks().map(ChunkClient::transport)
     }
     /// Notifies the leader that this client is still uploading file data that another client is waiting for.
     async fn still_sending(&self) -> Result<(), ClientError> {
-        Ok(())
+        self.metadata().still_sending().await
     }
     /// Returns the client of the metadata group.
     fn metadata(&self) -> &MetadataClient;
+
+    /// Returns the client of the chunk servers, unless the backend keeps its blocks elsewhere.
+    fn chunks(&self) -> Option<&ChunkClient> {
+        None
+    }
     /// Returns the ID of the session.
     fn session(&self) -> SessionId {
         self.metadata().session()
@@ -168,22 +169,6 @@ impl Backend for Cluster {
         self.chunks.put(request, block, bytes, terms, room).await
     }
 
-    fn partition_table(&self) -> Arc<PartitionTable> {
-        self.metadata.table()
-    }
-
-    fn has_folder_pools(&self) -> bool {
-        !self.metadata.table().folder_pools.is_empty()
-    }
-
-    async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
-        self.metadata.pool_of(request, inodes).await
-    }
-
-    async fn try_put(&self, request: RequestId, block: BlockId, bytes: Bytes, at_least: Generation) -> Option<Placed> {
-        self.chunks.try_put(request, block, bytes, at_least).await
-    }
-
     async fn get(
         &self,
         request: RequestId,
@@ -195,24 +180,8 @@ impl Backend for Cluster {
         self.chunks.read(request, block, block_bytes, offset, length).await
     }
 
-    fn read_local_now(&self, block: &BlockId, offset: u32, target: &mut [u8]) -> bool {
-        self.chunks.read_local_now(block, offset, target)
-    }
-
-    async fn read_local(&self, block: BlockId, block_bytes: u32, offset: u32, target: &mut [u8]) -> bool {
-        self.chunks.read_local(block, block_bytes, offset, target).await
-    }
-
-    async fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
-        self.chunks.expect_local(block, block_bytes).await
-    }
-
-    fn transport(&self) -> Option<Arc<dyn Transport>> {
-        Some(self.chunks.transport())
-    }
-
-    async fn still_sending(&self) -> Result<(), ClientError> {
-        self.metadata.still_sending().await
+    fn chunks(&self) -> Option<&ChunkClient> {
+        Some(&self.chunks)
     }
 
     fn metadata(&self) -> &MetadataClient {

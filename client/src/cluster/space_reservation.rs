@@ -23,7 +23,7 @@ const GROWTH_TIMEOUT: Duration = Duration::from_millis(100);
 const FULL_AT_LEAST: Duration = CHUNK_SERVER_TIMEOUT.saturating_add(CHUNK_HEARTBEAT_INTERVAL);
 
 /// A client's space reservation, and the bytes that are charged to it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SpaceReservation {
     state: Mutex<State>,
     /// Notified when bytes are released or the reservation changes.
@@ -34,12 +34,12 @@ pub struct SpaceReservation {
     needs_more: Notify,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
-    /// The largest reservation that the client uses or requests, in bytes.
-    limit: u64,
-    /// The two upper bounds of which `limit` is the smaller: the usual one, and a temporary one.
-    bounds: (u64, Option<u64>),
+    /// The client's own upper limit, in bytes.
+    usual_limit: Option<u64>,
+    /// A further limit that applies only for a while.
+    temporary_limit: Option<u64>,
     used: u64,
     granted: u64,
     /// When the client last encountered full disks, on the clock that keep-alives use.
@@ -66,12 +66,13 @@ enum Attempt {
 }
 
 impl State {
-    fn limit_now(&self) -> u64 {
-        if self.full_since.is_some() { 0 } else { self.granted.min(self.limit) }
+    /// Returns the largest reservation that the client uses or requests, in bytes.
+    fn limit(&self) -> u64 {
+        self.usual_limit.unwrap_or(u64::MAX).min(self.temporary_limit.unwrap_or(u64::MAX))
     }
 
-    fn set_bounds(&mut self, usual: u64, temporary: Option<u64>) {
-        (self.limit, self.bounds) = (usual.min(temporary.unwrap_or(u64::MAX)), (usual, temporary));
+    fn limit_now(&self) -> u64 {
+        if self.full_since.is_some() { 0 } else { self.granted.min(self.limit()) }
     }
 
     fn is_pressed(&self) -> bool {
@@ -79,37 +80,15 @@ impl State {
     }
 }
 
-impl Default for SpaceReservation {
-    fn default() -> Self {
-        let state = State {
-            limit: u64::MAX,
-            bounds: (u64::MAX, None),
-            used: 0,
-            granted: 0,
-            full_since: None,
-            wishes: false,
-            writing_until: Duration::ZERO,
-            number: 0,
-            asks_all: false,
-            all_answered: false,
-        };
-        Self { state: Mutex::new(state), changed: Notify::new(), pressed: Notify::new(), needs_more: Notify::new() }
-    }
-}
-
 impl SpaceReservation {
     /// Sets the client's own upper limit, in bytes. The client never uses or requests more than this.
     pub fn set_limit(&self, bytes: u64) {
-        let mut state = self.state.lock();
-        let temporary = state.bounds.1;
-        state.set_bounds(bytes, temporary);
+        self.state.lock().usual_limit = Some(bytes);
     }
 
     /// Lowers the limit to at most `bytes` until this function is called with `None`.
     pub(crate) fn throttle(&self, bytes: Option<u64>) {
-        let mut state = self.state.lock();
-        let usual = state.bounds.0;
-        state.set_bounds(usual, bytes);
+        self.state.lock().temporary_limit = bytes;
         self.changed.notify_waiters();
     }
 
@@ -219,14 +198,14 @@ impl SpaceReservation {
         let is_tight = !fits || state.used > limit / 4;
         if is_tight && state.full_since.is_none() {
             state.wishes = true;
-            if limit < state.limit && !state.all_answered {
+            if limit < state.limit() && !state.all_answered {
                 self.needs_more.notify_one();
             }
         }
         match fits {
             true => Attempt::Charged,
             false if bytes <= limit => Attempt::Later,
-            false if state.full_since.is_none() && !state.all_answered && bytes <= state.limit => Attempt::Asked,
+            false if state.full_since.is_none() && !state.all_answered && bytes <= state.limit() => Attempt::Asked,
             false => Attempt::Refused,
         }
     }
@@ -259,8 +238,8 @@ impl SpaceReservation {
         state.asks_all = is_writing && !full;
         let wanted = match (full, is_writing) {
             (true, _) => 0,
-            (false, true) => state.limit,
-            (false, false) => state.limit.min(IDLE_BYTES),
+            (false, true) => state.limit(),
+            (false, false) => state.limit().min(IDLE_BYTES),
         };
         ReserveReport { number: state.number, held: state.granted.max(state.used), wanted, full }
     }

@@ -75,13 +75,8 @@ impl Upload {
     }
 
     /// Returns the length in bytes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len()
-    }
-
-    /// Returns whether the upload is empty. In practice, every upload has at least one byte.
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
     }
 
     /// Returns whether a commit may reference this upload.

@@ -351,24 +351,6 @@ impl MetadataClient {
         self.request(request, "release leases", message).await
     }
 
-    /// Performs a mutation. After `TimedOut`, the mutation remains in flight and may still take effect, at most once.
-    pub async fn mutate(
-        &self,
-        request: RequestId,
-        mutation: Mutation,
-        memory: Arc<dyn SenderMemory>,
-    ) -> Result<Changed, ClientError> {
-        let waited = self.session.channel.settings.call_timeout;
-        match tokio::time::timeout(waited, self.submit(request, mutation, memory)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(ClientError::TimedOut {
-                what: "change",
-                waited,
-                tried: format!("metadata server {}", self.session.channel.route().current()),
-            }),
-        }
-    }
-
     /// Performs a mutation without a timeout, so that its outcome is always known. The mutation is retried until a
     /// leader responds or the session ends. Dropping the returned future does not stop the retries. To apply mutations
     /// in order, the caller must await each mutation before submitting the next.

@@ -16,8 +16,6 @@ pub struct MetadataClientSettings {
     pub attempt_timeout: Duration,
     /// The timeout of a whole call, including retries.
     pub call_timeout: Duration,
-    /// The interval at which the session is renewed.
-    pub keep_alive: Duration,
 }
 
 impl MetadataClientSettings {
@@ -28,7 +26,6 @@ impl MetadataClientSettings {
             client,
             attempt_timeout: limits::ATTEMPT_TIMEOUT,
             call_timeout: limits::CALL_TIMEOUT,
-            keep_alive: limits::KEEP_ALIVE_INTERVAL,
         }
     }
 }

@@ -201,7 +201,7 @@ impl Session {
     /// Returns the delay after a failed renewal. Unless the renewal was refused, it has already been retried for a whole
     /// lease period.
     pub(super) fn renewal_retry_delay(&self) -> Duration {
-        if self.is_refused.load(Ordering::Relaxed) { self.channel.settings.keep_alive } else { RENEWAL_RETRY_DELAY }
+        if self.is_refused.load(Ordering::Relaxed) { limits::KEEP_ALIVE_INTERVAL } else { RENEWAL_RETRY_DELAY }
     }
 
     /// Sends a query, and repeats it while the leader is busy with another client's lease.

@@ -17,6 +17,7 @@ use super::introduction;
 use super::load_reports;
 use super::session::{ClientEvent, Session};
 use cairn_proto::ids::{LeaseGeneration, RequestId};
+use cairn_proto::limits::KEEP_ALIVE_INTERVAL;
 use cairn_proto::protocol::metadata::{MetadataRequest, SessionEvent};
 use cairn_proto::typed;
 use cairn_runtime::persistent;
@@ -68,7 +69,6 @@ impl Drop for SessionTasks {
 
 /// Renews the session immediately, then periodically, and also whenever the client confirms a new lease epoch.
 async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
-    let interval = session.channel.settings.keep_alive;
     let mut announced = LeaseGeneration(0);
     let mut route = session.channel.route().subscribe();
     let mut disuse = Disuse::new(&session);
@@ -84,7 +84,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
             typed!(MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve });
         let renewal = session.renew(&renew).await;
         metrics::gauge!(MOUNT_SESSION).set(if renewal.is_ok() { 1.0 } else { 0.0 });
-        let pause = if renewal.is_ok() { interval } else { session.renewal_retry_delay() };
+        let pause = if renewal.is_ok() { KEEP_ALIVE_INTERVAL } else { session.renewal_retry_delay() };
         match renewal {
             Ok((time, table, servers, leases, (shared_lease_ms, exclusive_lease_ms), reserve)) => {
                 session.leases.confirm_session(sent);

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::cluster::{ClientError, ClientEvent, MetadataClient, MetadataClientSettings, NoCache};
+use cairn_client::cluster::{Changed, ClientError, ClientEvent, MetadataClient, MetadataClientSettings, NoCache};
 use cairn_net::transport::fake::{self, FakeTransport, Outcome};
 use cairn_net::transport::{Call, TransportError};
 use cairn_proto::clock::{SystemClock, Timestamp};
@@ -183,6 +183,12 @@ fn open(inode: u64) -> Mutation {
     Mutation::Open { inode: InodeId(inode), mode: OpenMode::Read, exclusive_lease: false }
 }
 
+/// Opens an inode, and fails the test unless the outcome is known in time.
+async fn open_within(client: &MetadataClient, inode: u64, limit: Duration) -> Result<Changed, ClientError> {
+    let outcome = client.submit(RequestId::random(), open(inode), Arc::new(NoCache));
+    tokio::time::timeout(limit, outcome).await.expect("an outcome in time")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_answers_and_new_leaders_change_nothing_twice() {
     let group = Group::of(State { leader: Some(3), ..State::default() });
@@ -191,9 +197,9 @@ async fn lost_answers_and_new_leaders_change_nothing_twice() {
     let tasks: Vec<_> = (1..=60)
         .map(|inode| {
             let client = client.clone();
-            cairn_runtime::task::spawn(async move {
-                (inode, client.mutate(RequestId::random(), open(inode), Arc::new(NoCache)).await)
-            })
+            cairn_runtime::task::spawn(
+                async move { (inode, open_within(&client, inode, Duration::from_secs(60)).await) },
+            )
         })
         .collect();
     for task in tasks {
@@ -217,13 +223,14 @@ async fn without_a_quorum_calls_end_in_time_and_the_change_is_settled_later() {
     let begun = Instant::now();
     let read = client.query(RequestId::random(), Query::Statfs, false).await;
     assert!(matches!(read, Err(ClientError::TimedOut { .. })), "{read:?}");
-    let change = client.mutate(RequestId::random(), open(1), Arc::new(NoCache)).await;
-    assert!(matches!(change, Err(ClientError::TimedOut { .. })), "{change:?}");
+    let change = client.submit(RequestId::random(), open(1), Arc::new(NoCache));
+    let change = tokio::time::timeout(Duration::from_millis(400), change).await;
+    assert!(change.is_err(), "{change:?}");
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     group.state.lock().leader = Some(2);
     until("the change is applied", || !group.state.lock().applied.is_empty()).await;
     for inode in 2..10 {
-        client.mutate(RequestId::random(), open(inode), Arc::new(NoCache)).await.expect("the slots go on");
+        open_within(&client, inode, Duration::from_millis(400)).await.expect("the slots go on");
     }
     assert_eq!(group.state.lock().applied.len(), 9, "each exactly once");
 }
@@ -244,7 +251,7 @@ async fn a_fenced_session_is_dead() {
     let client = client(&group, Duration::from_secs(5)).await;
     group.state.lock().fenced = true;
     let fenced = |result: &Result<_, ClientError>| matches!(result, Err(ClientError::SessionFenced { .. }));
-    assert!(fenced(&client.mutate(RequestId::random(), open(1), Arc::new(NoCache)).await.map(|_| ())));
+    assert!(fenced(&open_within(&client, 1, Duration::from_secs(5)).await.map(|_| ())));
     group.state.lock().fenced = false;
     assert!(*client.fenced().borrow());
     assert!(fenced(&client.query(RequestId::random(), Query::Statfs, false).await.map(|_| ())), "for ever");
@@ -288,7 +295,7 @@ async fn changes_that_wait_for_another_client_hold_no_slot_and_happen_once() {
     let inodes = LEASED + 1..LEASED + 10;
     let waiting = Vec::from_iter(inodes.clone().map(|n| client.submit(RequestId(n), open(n), Arc::new(NoCache))));
     tokio::time::sleep(Duration::from_secs(1)).await;
-    client.mutate(RequestId::random(), open(1), Arc::new(NoCache)).await.expect("nine calls wait, with four slots");
+    open_within(&client, 1, Duration::from_secs(5)).await.expect("nine calls wait, with four slots");
     group.state.lock().is_busy = false;
     for changed in futures::future::join_all(waiting).await {
         assert_eq!(changed.unwrap().result, Ok(MutationResult::Done));
@@ -302,7 +309,7 @@ async fn changes_that_wait_for_another_client_hold_no_slot_and_happen_once() {
 async fn a_change_that_an_earlier_attempt_applies_after_busy_is_not_sent_with_a_new_number() {
     let group = Group::of(State { leader: Some(1), is_busy: true, has_late_attempts: true, ..State::default() });
     let client = client(&group, Duration::from_secs(5)).await;
-    let changed = client.mutate(RequestId::random(), open(LEASED + 1), Arc::new(NoCache)).await.unwrap();
+    let changed = open_within(&client, LEASED + 1, Duration::from_secs(5)).await.unwrap();
     assert_eq!((changed.result, &group.state.lock().applied[..]), (Ok(MutationResult::Done), &[LEASED + 1][..]));
 }
 

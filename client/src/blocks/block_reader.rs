@@ -37,7 +37,6 @@ pub(crate) async fn clear_when_idle(reader: Weak<BlockReader>, is_needed: impl F
 
 /// Reads blocks.
 pub struct BlockReader {
-    backend: Arc<dyn Backend>,
     source: Source,
     cache: Arc<BlockCache>,
     prefetches: Arc<Prefetches>,
@@ -58,9 +57,9 @@ impl BlockReader {
     /// Creates a reader that has `memory_bytes` for its cache and its prefetches. It maintains the disk cache for as
     /// long as it exists.
     pub fn new(backend: Arc<dyn Backend>, memory_bytes: usize, disk: Option<DiskCache>) -> Arc<Self> {
-        let (cache, source) = (Arc::new(BlockCache::new(memory_bytes)), Source { backend: backend.clone(), disk });
+        let (cache, source) = (Arc::new(BlockCache::new(memory_bytes)), Source { backend, disk });
         let prefetches = Prefetches::new(source.clone(), cache.clone());
-        let reader = Arc::new(Self { backend, source, cache, prefetches });
+        let reader = Arc::new(Self { source, cache, prefetches });
         if let Some(disk) = reader.source.disk.clone() {
             let user = Arc::downgrade(&reader);
             cairn_runtime::task::spawn(disk.maintain(move || user.strong_count() > 0));
@@ -126,7 +125,7 @@ impl BlockReader {
     fn read_cached(&self, reference: BlockReference, target: &mut [u8]) -> bool {
         let (done, _) = self.copy_from_memory(reference.block, reference.block_offset, target);
         let offset = reference.block_offset + done as u32;
-        done == target.len() || self.backend.read_local_now(&reference.block, offset, &mut target[done..])
+        done == target.len() || self.source.backend.read_local_now(&reference.block, offset, &mut target[done..])
     }
 
     /// Fills `target` up to the first byte that is not in the client's memory. Returns the number of bytes, and the
@@ -187,8 +186,8 @@ impl BlockReader {
             awaited = Some(prefetch);
         }
         if target.is_empty()
-            || self.backend.read_local_now(&block, offset, target)
-            || self.backend.read_local(block, block_length, offset, target).await
+            || self.source.backend.read_local_now(&block, offset, target)
+            || self.source.backend.read_local(block, block_length, offset, target).await
         {
             return Ok(());
         }

@@ -21,7 +21,7 @@ use cairn_net::transport::TransportError;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
-use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_runtime::backoff::Backoff;
@@ -41,14 +41,6 @@ const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pending response of an owner.
 type Answer = oneshot::Receiver<Result<(PutOutcome, Generation), TransportError>>;
-
-async fn answered(
-    disk: DiskId,
-    location: &DiskLocation,
-    answer: Answer,
-) -> (DiskId, &DiskLocation, <Answer as Future>::Output) {
-    (disk, location, answer.await)
-}
 
 /// The disk space that a put may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -303,7 +295,7 @@ impl<'a> Put<'a> {
             match table.disks.get(&disk) {
                 Some(location) => {
                     let (job, answer) = self.job(table.epoch, disk);
-                    waiting.push(answered(disk, location, answer));
+                    waiting.push(async move { (disk, location, answer.await) });
                     // An owner on this machine gets the block over a Unix socket. If that owner forwarded the block,
                     // the machine's link would carry it once for each other owner.
                     if self.shared.is_here(location.address) {

@@ -16,25 +16,25 @@ const MAX_MISSES: u32 = 8;
 pub(super) struct Duplicates {
     blocks: AtomicU32,
     /// A countdown of unsuccessful probes. When it reaches zero, the client stops probing for every block.
-    time_limit: AtomicU32,
+    misses_left: AtomicU32,
 }
 
 impl Duplicates {
     /// Returns whether the client should probe for a block of the given size.
     pub(super) fn are_likely(&self, bytes: usize) -> bool {
         bytes >= MIN_PROBED_BYTES
-            && (self.time_limit.load(Ordering::Relaxed) > 0
+            && (self.misses_left.load(Ordering::Relaxed) > 0
                 || self.blocks.fetch_add(1, Ordering::Relaxed).is_multiple_of(PROBE_EVERY))
     }
 
     /// Records whether a probe found the block on an owner.
     pub(super) fn answered(&self, found: bool) {
         if found {
-            self.time_limit.store(MAX_MISSES, Ordering::Relaxed);
+            self.misses_left.store(MAX_MISSES, Ordering::Relaxed);
         } else {
             // Two concurrent updates may count as one, which is harmless.
-            let left = self.time_limit.load(Ordering::Relaxed).saturating_sub(1);
-            self.time_limit.store(left, Ordering::Relaxed);
+            let left = self.misses_left.load(Ordering::Relaxed).saturating_sub(1);
+            self.misses_left.store(left, Ordering::Relaxed);
         }
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 use super::distances;
 use super::error::ClientError;
@@ -21,6 +20,7 @@ use cairn_proto::limits::KEEP_ALIVE_INTERVAL;
 use cairn_proto::protocol::metadata::{MetadataRequest, SessionEvent};
 use cairn_proto::typed;
 use cairn_runtime::persistent;
+use cairn_runtime::task::spawn;
 use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
 
 /// The maximum time for which the leader delays its response to a poll while there are no events. This time is shorter
@@ -30,9 +30,7 @@ const POLL_WAIT: Duration = Duration::from_millis(1000);
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The handles of the background tasks. Dropping this value aborts the tasks.
-pub(super) struct SessionTasks {
-    tasks: Vec<JoinHandle<()>>,
-}
+pub(super) struct SessionTasks([JoinHandle<()>; 5]);
 
 impl SessionTasks {
     pub(super) fn start(session: &Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) -> Self {
@@ -40,24 +38,14 @@ impl SessionTasks {
         let renewal_events = events.clone();
         let renewal = persistent::run("session renewal", move || keep_alive(renewed.clone(), renewal_events.clone()));
         let polls = persistent::run("event polling", move || poll_events(polling.clone(), events.clone()));
-        let distances = cairn_runtime::task::spawn(distances::report_periodically(session.clone()));
-        let introduction = cairn_runtime::task::spawn(introduction::report_periodically(session.clone()));
-        let load = cairn_runtime::task::spawn(load_reports::report_on_request(session.clone()));
-        Self {
-            tasks: vec![
-                cairn_runtime::task::spawn(renewal),
-                cairn_runtime::task::spawn(polls),
-                distances,
-                introduction,
-                load,
-            ],
-        }
+        let distances = spawn(distances::report_periodically(session.clone()));
+        let introduction = spawn(introduction::report_periodically(session.clone()));
+        let load = spawn(load_reports::report_on_request(session.clone()));
+        Self([spawn(renewal), spawn(polls), distances, introduction, load])
     }
 
     pub(super) fn stop(&self) {
-        for task in &self.tasks {
-            task.abort();
-        }
+        self.0.iter().for_each(JoinHandle::abort);
     }
 }
 
@@ -91,7 +79,8 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
                 session.leases.set_cluster_time(time, sent);
                 session.reservation.answered(sent, reserve);
                 if leases == carried {
-                    let (shared, exclusive) = (milliseconds(shared_lease_ms), milliseconds(exclusive_lease_ms));
+                    let [shared, exclusive] =
+                        [shared_lease_ms, exclusive_lease_ms].map(u64::from).map(Duration::from_millis);
                     session.leases.renewed(leases, sent, shared, exclusive);
                 } else {
                     session.leases.lose_shared();
@@ -126,15 +115,11 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
     }
 }
 
-fn milliseconds(count: u32) -> Duration {
-    Duration::from_millis(u64::from(count))
-}
-
 async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
     let message = typed!(MetadataRequest::PollEvents { session: session.id, wait_ms: POLL_WAIT.as_millis() as u32 });
     loop {
         session.idleness.until(|stage| stage != Stage::Idle).await;
-        let deadline = Instant::now() + session.channel.settings.call_timeout;
+        let deadline = session.channel.deadline();
         match session.ask_until("wait for events", RequestId::random(), &message, deadline).await {
             Ok(received) => {
                 for event in received {

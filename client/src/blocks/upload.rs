@@ -110,7 +110,7 @@ impl Upload {
             (state.stored.clone(), state.terms, state.needs_default_pool)
         };
         let put = || async {
-            let _slot = slots.take(self.bytes.len()).await;
+            let slot = slots.take(self.bytes.len()).await;
             let hash = hash(self.bytes.clone()).await?;
             let (mut block, begun, mut placed) = (BlockId { pool, hash }, Instant::now(), None);
             for pool in self.directory_pools(backend, pool).filter(|_| !needs_default_pool) {
@@ -128,7 +128,7 @@ impl Upload {
                     self.put(backend, request, block, terms).await?
                 }
             };
-            slots.stored(self.bytes.len(), begun.elapsed());
+            slots.stored(&slot, self.bytes.len(), begun.elapsed());
             backend.space_reservation().set_limit(slots.buffered_bytes_max());
             Ok(Stored { block, placed })
         };

@@ -66,9 +66,9 @@ impl UploadSlots {
         slots.take(1).await
     }
 
-    /// Updates the measured throughput and the number of slots after a block has been stored. The caller must still hold
-    /// the permit that `take` returned.
-    pub(super) fn stored(&self, bytes: usize, took: Duration) {
+    /// Updates the measured throughput and the number of slots after a block has been stored. The slot of that upload
+    /// counts among those in use.
+    pub(super) fn stored(&self, _slot: &Taken<'_>, bytes: usize, took: Duration) {
         if bytes < MIN_SAMPLE_BYTES {
             return;
         }
@@ -113,12 +113,12 @@ mod tests {
             places.push(slots.take(4 << 20).await);
         }
         // Four blocks of 4 MiB are stored in 2 s.
-        slots.stored(4 << 20, Duration::from_secs(2));
+        slots.stored(&places[0], 4 << 20, Duration::from_secs(2));
         assert_eq!(slots.buffered_bytes_max(), 24 << 20);
-        (0..30).for_each(|_| slots.stored(4 << 20, Duration::from_secs(60)));
+        (0..30).for_each(|_| slots.stored(&places[0], 4 << 20, Duration::from_secs(60)));
         assert_eq!(slots.buffered_bytes_max(), LEAST_BYTES);
-        (0..30).for_each(|_| slots.stored(4 << 20, Duration::from_millis(50)));
-        slots.stored(4096, Duration::from_secs(9));
+        (0..30).for_each(|_| slots.stored(&places[0], 4 << 20, Duration::from_millis(50)));
+        slots.stored(&places[0], 4096, Duration::from_secs(9));
         assert_eq!(slots.buffered_bytes_max(), 64 << 20);
         assert_eq!(UploadSlots::new(8, 1000).buffered_bytes_max(), 1000);
     }
@@ -128,12 +128,12 @@ mod tests {
         for (mib, most) in [(8, 8), (64, 8), (72, 9), (256, 32), (1024, 128), (4096, 128)] {
             let slots = UploadSlots::new(8, mib << 20);
             let take_all = || std::iter::from_fn(|| slots.take(4 << 20).now_or_never()).collect::<Vec<_>>();
-            slots.stored(4 << 20, Duration::ZERO);
+            slots.stored(&slots.take(4 << 20).now_or_never().expect("a free slot"), 4 << 20, Duration::ZERO);
             assert_eq!(take_all().len(), 8);
             for (millis, expected) in [(500, 8), (499, most), (500, 8)] {
                 for _ in 0..200 {
-                    let _running = take_all();
-                    slots.stored(4 << 20, Duration::from_millis(millis));
+                    let running = take_all();
+                    slots.stored(&running[0], 4 << 20, Duration::from_millis(millis));
                 }
                 assert_eq!(take_all().len(), expected, "{mib} MiB, {millis} ms");
             }

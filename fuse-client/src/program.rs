@@ -84,10 +84,7 @@ pub fn main() -> ExitCode {
     }
     let mut waiting = match Waiting::for_this_program(arguments.in_background, arguments.take_over) {
         Ok(waiting) => waiting,
-        Err(error) => {
-            telemetry::print_error(format!("cairn-mount: cannot run in the background: {error}"));
-            return ExitCode::FAILURE;
-        }
+        Err(error) => return fail(&format!("cannot run in the background: {error}")),
     };
     // A thread that is pinned to an application's CPU may start new threads, which must not inherit that affinity.
     let placement = Placement::of_this_thread();
@@ -140,11 +137,15 @@ fn is_final(error: &anyhow::Error) -> bool {
         || error.downcast_ref().is_some_and(TakeOverError::is_final)
 }
 
-fn protect(mount_point: &Path) -> ExitCode {
-    let Err(error) = protected_directory::prepare(mount_point) else { return ExitCode::SUCCESS };
-    let reason = format!("cannot protect the mount point {}: {error}", mount_point.display());
+/// Prints the reason why the program fails, and returns its exit status.
+fn fail(reason: &str) -> ExitCode {
     telemetry::print_error(format!("cairn-mount: {reason}"));
     ExitCode::FAILURE
+}
+
+fn protect(mount_point: &Path) -> ExitCode {
+    let Err(error) = protected_directory::prepare(mount_point) else { return ExitCode::SUCCESS };
+    fail(&format!("cannot protect the mount point {}: {error}", mount_point.display()))
 }
 
 /// Implements `--clear-losses`.
@@ -158,8 +159,7 @@ fn clear_losses(mount_point: &Path) -> ExitCode {
         Err(Errno::NODATA | Errno::OPNOTSUPP) => "this is not a mount of Cairn 0.5.0 or later".to_owned(),
         Err(error) => error.to_string(),
     };
-    telemetry::print_error(format!("cairn-mount: cannot clear the losses of {}: {reason}", mount_point.display()));
-    ExitCode::FAILURE
+    fail(&format!("cannot clear the losses of {}: {reason}", mount_point.display()))
 }
 
 /// Implements `--reload`.
@@ -175,9 +175,7 @@ fn reload(arguments: &Arguments) -> ExitCode {
         })
     };
     let Err(error) = on_this_thread(reloading) else { return ExitCode::SUCCESS };
-    let shown = arguments.mount_point.display();
-    telemetry::print_error(format!("cairn-mount: cannot replace the client of {shown}: {error}"));
-    ExitCode::FAILURE
+    fail(&format!("cannot replace the client of {}: {error}", arguments.mount_point.display()))
 }
 
 /// Implements `--supervise`.
@@ -211,11 +209,10 @@ fn save_changes(file: &Path, arguments: &Arguments) -> ExitCode {
 /// Implements `--check-stored`.
 fn check_stored() -> ExitCode {
     match handover::has_changes() {
-        Ok(false) => return ExitCode::SUCCESS,
-        Ok(true) => {}
-        Err(error) => telemetry::print_error(format!("cairn-mount: cannot look for buffered changes: {error}")),
+        Ok(false) => ExitCode::SUCCESS,
+        Ok(true) => ExitCode::FAILURE,
+        Err(error) => fail(&format!("cannot look for buffered changes: {error}")),
     }
-    ExitCode::FAILURE
 }
 
 fn on_this_thread<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -113,10 +113,7 @@ pub async fn take_over(
 
 /// Saves the buffered changes of a mount that its holder has given up. The parent process has passed the descriptors.
 pub async fn save_changes(settings: &MountSettings) -> io::Result<()> {
-    let held = HeldMount::passed()?.ok_or_else(|| io::Error::other("the parent process has passed no mount"))?;
-    // The calls of applications may be waiting until every copy of the connection is closed.
-    let (device, files) = MemoryFiles::of(held)?;
-    drop(device);
+    let files = passed_files()?;
     let _lock = wait_for_lock(&files).await?;
     let remains = Journal::new(files.journal.try_clone()?).and_then(|journal| journal.remains());
     save_abandoned_changes(&remains.map_err(io::Error::other)?, settings).await;
@@ -126,10 +123,16 @@ pub async fn save_changes(settings: &MountSettings) -> io::Result<()> {
 /// Returns whether the journal of a mount has changes that are not stored. The parent process has passed the
 /// descriptors. This takes no lock, because a successor may be waiting for the cluster.
 pub fn has_changes() -> io::Result<bool> {
-    let held = HeldMount::passed()?.ok_or_else(|| io::Error::other("the parent process has passed no mount"))?;
-    let (_, files) = MemoryFiles::of(held)?;
+    let files = passed_files()?;
     let remains = Journal::new(files.journal.try_clone()?).and_then(|journal| journal.remains());
     Ok(has_abandoned_changes(&remains.map_err(io::Error::other)?))
+}
+
+/// Returns the files of the mount that the parent process has passed, and closes the connection. The calls of
+/// applications may be waiting until every copy of it is closed.
+fn passed_files() -> io::Result<MemoryFiles> {
+    let held = HeldMount::passed()?.ok_or_else(|| io::Error::other("the parent process has passed no mount"))?;
+    MemoryFiles::of(held).map(|(_connection, files)| files)
 }
 
 /// Waits for the right to serve the mount, which the previous client has until it exits.

@@ -1,7 +1,7 @@
 //! Lets a call continue after its caller has timed out. The application gets a reply within the timeout, but the call
 //! still runs to completion. This is necessary because the cluster may already have applied the call's change, and the
 //! client must then update its own state to match. The lower layers are therefore sequential code that is never
-//! cancelled. However, a call starts no further change once it is late ([`check_deadline`]).
+//! cancelled. However, a call starts no further change once it is late ([`super::context`]).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
@@ -14,7 +14,6 @@ use cairn_net::transport::transfer_timeout::TransferTimeout;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
-pub(crate) use super::context::check_deadline;
 use super::context::{Context, Deadline, timed_out};
 use crate::cluster::ClientError;
 

@@ -6,5 +6,3 @@ pub mod detached_call;
 pub mod errno;
 pub(crate) mod order;
 pub mod release_task;
-
-pub use context as on_behalf_of;

@@ -181,6 +181,7 @@ const BANS: &[Ban] = &[
         except: &[
             "client/src/api",
             "client/src/filesystem",
+            "client/src/lifecycle/request.rs",
             "client/src/lifecycle/serving.rs",
             "client/src/lifecycle/startup.rs",
         ],
@@ -195,6 +196,12 @@ const BANS: &[Ban] = &[
     },
     Ban { word: "crate::lease", within: &["client/src/blocks/"], except: &[], instead: MOUNT_LAYERS },
     Ban { word: "crate::blocks", within: &["client/src/backend.rs"], except: &[], instead: MOUNT_LAYERS },
+    Ban {
+        word: "serving.ready(",
+        within: &["fuse-client/src/"],
+        except: &[],
+        instead: "FuseAdapter::run, whose Admission waits under the request's deadline and in its order",
+    },
     // Durable files are made in one way.
     Ban {
         word: "fs::write(",

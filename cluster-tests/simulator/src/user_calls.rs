@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::calls::on_behalf_of::on_behalf_of;
+use cairn_client::calls::context::on_behalf_of;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::gate::{Access, Need};
 use cairn_client::filesystem::locks::Locked;
@@ -71,7 +71,8 @@ impl User {
 
     async fn enter(&self, need: Need) -> Answer<Arc<Filesystem>> {
         let access = Access { user: Some(self.uid), need: if self.skips_gate { Need::Nothing } else { need } };
-        access.during_call(|| Access::during(self.serving.ready())).await
+        let fs = self.serving.ready().await?;
+        fs.gate.admit(&access).await.map(|()| fs)
     }
 
     pub(crate) async fn lookup(&self, parent: InodeId, entry: &str) -> Answer<Option<InodeId>> {
@@ -138,13 +139,27 @@ impl User {
     }
 
     pub(crate) async fn sync(&self, file: &Descriptor) -> Answer<()> {
-        self.serving.sync(RequestId::random(), file.handle, SyncScope::Everything).await
+        loop {
+            let fs = self.enter(Need::Nothing).await?;
+            let handle = fs.handles.handle(file.handle)?;
+            if let Some(synced) = fs.unstored.sync_file(RequestId::random(), &handle, SyncScope::Everything).await {
+                return synced;
+            }
+        }
     }
 
     /// Opens a directory, syncs it and closes it.
     pub(crate) async fn sync_directory(&self, directory: InodeId) -> Answer<()> {
         let handle = self.enter(Need::Nothing).await?.directories.open_directory(directory);
-        let synced = self.serving.sync_directory(self.caller(), (directory, handle)).await;
+        let synced = loop {
+            let attempt = match self.enter(Need::Nothing).await {
+                Ok(fs) => fs.unstored.sync_all(self.caller(), (directory, handle)).await,
+                Err(error) => Some(Err(error)),
+            };
+            if let Some(synced) = attempt {
+                break synced;
+            }
+        };
         self.serving.release_directory(handle);
         synced
     }
@@ -152,7 +167,7 @@ impl User {
     /// flock(2) with LOCK_EX. Returns false if the program has given up.
     pub(crate) async fn lock(&self, file: &Descriptor) -> Answer<bool> {
         let lock = LockRequest { inode: file.inode, owner: file.owner(), range: LockRange::WHOLE, write: true, pid: 1 };
-        let fs = self.enter(Need::Lock(file.handle)).await?;
+        let fs = self.enter(Need::Lock { handle: file.handle, owner: file.handle }).await?;
         Ok(fs.lock_waiting(RequestId::random(), file.handle, lock, sleep(LOCK_TIMEOUT)).await? == Locked::Granted)
     }
 

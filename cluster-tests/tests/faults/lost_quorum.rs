@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Shape, SharedMapping, is_alive, program, run, said, wait_for, wait_until,
+    DevCluster, Locker, OwnMount, Shape, SharedMapping, is_alive, program, run, said, wait_for, wait_until,
 };
 
 /// The call timeout of the mount under test, and what a busy machine may add. A call that waits twice exceeds their sum.
@@ -119,6 +119,41 @@ fn stores_into_a_mapping_outlast_the_timeout_of_their_writeback() {
     drop(frozen);
     file.sync_all().expect("nothing is lost");
     assert_eq!((&*mapping.bytes_mut(), &*fs::read(other).expect("read")), (&b"stored"[..], &b"stored"[..]));
+}
+
+#[test]
+fn lock_requests_end_during_an_outage_and_a_late_unlock_spares_the_next_lock() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let own = OwnMount::with_call_timeout(&cluster, "short", CALL_TIMEOUT);
+    let (patient, calls) = (cluster.add_mount(), ["flock f ex", "posix f wr 0 0"].repeat(4));
+    let open = |mount: &Path, number: usize| Locker::with("f", "w", &mount.join(number.to_string()));
+    (0..=calls.len()).for_each(|number| fs::write(own.point().join(number.to_string()), b"").expect("write"));
+    let mut holders = Vec::from_iter((0..calls.len()).map(|number| open(own.point(), number)));
+    holders.iter_mut().zip(&calls).for_each(|(holder, call)| holder.expect(&format!("{call} try"), "ok"));
+    let mut timing_out = ["try", "wait"].map(|how| (how, open(own.point(), calls.len())));
+    let mut killed = ["try", "wait"].map(|how| (how, Locker::with("f", "r", &patient.join(calls.len().to_string()))));
+    let frozen = cluster.freeze("meta1");
+    std::thread::sleep(LEASES_OVER);
+
+    for (holder, call) in holders.iter_mut().zip(&calls) {
+        holder.tell(&format!("{} try", call.replace("ex", "un").replace("wr", "un")));
+    }
+    timing_out.iter_mut().for_each(|(how, locker)| locker.tell(&format!("flock f ex {how}")));
+    for (how, locker) in &mut killed {
+        locker.waits(&format!("flock f ex {how}"));
+        // The call timeout of this mount is 30 s.
+        assert!(locker.kill() < Duration::from_secs(20), "{how}");
+    }
+    for locker in holders.iter().chain(timing_out.iter().map(|(_, locker)| locker)) {
+        locker.wakes(&format!("errno {}", libc::ETIMEDOUT));
+    }
+    holders.iter_mut().zip(&calls).for_each(|(holder, call)| holder.tell(&format!("{call} wait")));
+    std::thread::sleep(Duration::from_millis(200));
+    drop(frozen);
+    for (number, (holder, call)) in holders.iter().zip(&calls).enumerate() {
+        holder.wakes("ok");
+        open(&cluster.mount(1), number).refused(&format!("{call} try"), libc::EAGAIN);
+    }
 }
 
 /// The tests above shorten the timeout with this flag; its default is the one that the guarantees state.

@@ -17,7 +17,9 @@ use rand::Rng;
 use tokio::time::sleep;
 
 use super::absence_support::{ABSENCES, Absence, Scene, files, sparse_copy};
-use super::handover_support::{REQUEST, RecordingKernel, SECOND, is_stale, journal, lock, mapped_write, open};
+use super::handover_support::{
+    REQUEST, RecordingKernel, SECOND, is_stale, journal, lock, mapped_write, open, slow_write,
+};
 use crate::memory_cluster::{caller, name, read, read_write, sync, until, write};
 
 #[tokio::test(start_paused = true)]
@@ -361,8 +363,7 @@ async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() 
             Absence::Crash => now.recover(&remains, &SnapshotTree::default()).await,
             _ => now.inherit(&core).await,
         };
-        let page =
-            now.kernel_writes.write(caller(), mapped_write(inode, handle), Bytes::from_static(b"the mapped page"));
+        let page = slow_write(&now, mapped_write(inode, handle), Bytes::from_static(b"the mapped page"));
         page.await.expect("no application waits for the reply");
         drop(locked);
         now.drop_leftovers(leftovers.expect("a session")).await;

@@ -10,7 +10,7 @@ use cairn_proto::protocol::locks::LockRequest;
 use cairn_proto::protocol::metadata::NewNode;
 
 use super::absence_support::{ABSENCES, Absence, Client, Scene};
-use super::handover_support::{REQUEST, RecordingKernel, is_stale, lock, mapped_write};
+use super::handover_support::{REQUEST, RecordingKernel, is_stale, lock, mapped_write, slow_write};
 use crate::memory_cluster::{caller, name, read_write, sync, until};
 
 const AFFECTED: u32 = 1000;
@@ -134,8 +134,7 @@ async fn a_lost_exclusive_lock_stops_its_user_until_the_owner_gives_it_up() {
             admits(&core, AFFECTED, Need::Handle(later)).await && admits(&core, BYSTANDER, Need::Change(top)).await
         );
         if write && ending == "close" {
-            let page =
-                core.kernel_writes.write(caller(), mapped_write(data, handle), Bytes::from_static(b"a mapped page"));
+            let page = slow_write(&core, mapped_write(data, handle), Bytes::from_static(b"a mapped page"));
             page.await.expect("no application waits for the reply");
             assert!(scene.client.has_recovered(b"a mapped page") && scene.client.cluster.contents(data).is_empty());
             sync(&core, later).await.expect_err("the page is lost");

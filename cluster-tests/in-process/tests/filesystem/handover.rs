@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::handover_support::{
     REQUEST, RecordingKernel, SECOND, SnapshotUse, in_snapshots, is_stale, lazy_mount, list, lock, mapped_write, open,
-    stored,
+    slow_write, stored,
 };
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -286,8 +286,7 @@ async fn only_pages_of_the_current_version_are_kept() {
     assert!(!new.answer_drops_pages(written) && !new.answer_drops_pages(leased));
     assert_eq!(read(&new, mapped).await, b"new");
     for (inode, handle) in [(written, handle), (changed, mapped)] {
-        let writeback =
-            new.kernel_writes.write(caller(), mapped_write(inode, handle), Bytes::from_static(b"map")).await;
+        let writeback = slow_write(&new, mapped_write(inode, handle), Bytes::from_static(b"map")).await;
         assert_eq!(writeback, Ok(3), "changes in a mapping are not lost");
     }
 }

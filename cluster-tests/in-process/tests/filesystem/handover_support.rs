@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use crate::memory_cluster::{MemoryCluster, Mount, caller, create, impatient, mount_as, name, read_only, sync, write};
 use async_trait::async_trait;
+use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::directories::ListedEntry;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
+use cairn_client::filesystem::writes::Buffering;
 use cairn_client::handover::Journal;
 use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::settings::MountSettings;
@@ -112,6 +114,23 @@ pub(super) fn lock(inode: InodeId, process: u64, start: u64) -> LockRequest {
 pub(super) fn mapped_write(inode: InodeId, handle: u64) -> KernelWrite {
     let (past_pages, append, direct, synchronous) = (false, false, false, false);
     KernelWrite { inode, handle, offset: 0, past_pages, stores_mapping: true, append, direct, synchronous }
+}
+
+/// Performs a WRITE that has to wait.
+pub(super) async fn slow_write(filesystem: &Filesystem, write: KernelWrite, data: Bytes) -> Result<u32, ClientError> {
+    if !write.stores_mapping {
+        return filesystem.kernel_writes.write(caller(), write, data, None).await;
+    }
+    let mut returned = filesystem.kernel_writes.receive(write, data);
+    filesystem.kernel_writes.store(caller(), &mut returned).await.expect("an outcome")
+}
+
+/// Performs a WRITE as the adapter does.
+pub(super) async fn kernel_write(filesystem: &Filesystem, write: KernelWrite, data: &[u8]) -> Result<u32, ClientError> {
+    match filesystem.kernel_writes.try_write(caller(), &write, data, None) {
+        Buffering::Done => Ok(data.len() as u32),
+        Buffering::MustWait => slow_write(filesystem, write, Bytes::copy_from_slice(data)).await,
+    }
 }
 
 /// Reads at most `most` names after `offset`, and advances `offset`.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use crate::memory_cluster::{
     MemoryCluster, Mount, append, caller, create_synced, mount, read, read_write, sync, truncate, until, write,
 };
-use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
@@ -18,7 +17,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::AllocateMode;
 use tokio::time::{Instant, sleep};
 
-use super::handover_support::{REQUEST, RecordingKernel, SECOND, mapped_write};
+use super::handover_support::{REQUEST, RecordingKernel, SECOND, kernel_write, mapped_write};
 
 /// A file that one client has mapped without the exclusive lease, and that another client has open.
 pub(super) struct Mapped {
@@ -65,10 +64,7 @@ impl Mapped {
 
     /// Sends a WRITE as the adapter does.
     async fn write(&self, write: KernelWrite, data: &str) {
-        let written = match self.client.kernel_writes.try_write(caller(), &write, data.as_bytes()) {
-            Some(written) => written,
-            None => self.client.kernel_writes.write(caller(), write, Bytes::from(data.to_owned())).await,
-        };
+        let written = kernel_write(&self.client, write, data.as_bytes()).await;
         assert_eq!(written, Ok(data.len() as u32));
     }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use crate::memory_cluster::{MemoryCluster, caller, create, mount, name, read_write, sync, two_mounts, write};
 use async_trait::async_trait;
-use bytes::Bytes;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::kernel::kernel_caches::KernelCaches;
@@ -58,11 +57,7 @@ impl LockingKernel {
             direct: false,
             synchronous: false,
         };
-        let data = piece(number);
-        let written = match filesystem.kernel_writes.try_write(caller(), &write, &data) {
-            Some(written) => written,
-            None => filesystem.kernel_writes.write(caller(), write, Bytes::from(data)).await,
-        };
+        let written = super::handover_support::kernel_write(filesystem, write, &piece(number)).await;
         assert_eq!(written, Ok(PIECE_BYTES as u32));
     }
 }

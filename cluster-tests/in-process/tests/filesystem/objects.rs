@@ -78,7 +78,7 @@ async fn logged_names_and_buffered_sizes_count_at_once() {
                 assert_eq!(result, Err(FsError::Exists.into()));
             }
             "listed" => {
-                let (entries, end) = gateway.scan(caller(), parent, Bytes::new(), 9).await.unwrap();
+                let (entries, end) = gateway.objects.scan(caller(), parent, Bytes::new(), 9).await.unwrap();
                 assert_eq!((Vec::from_iter(entries.iter().map(|entry| entry.attributes.size)), end), (vec![5], true));
             }
             _ => {

@@ -79,7 +79,7 @@ async fn an_append_outlasts_the_append_only_flag_but_no_write_beyond_the_end_doe
         scene
             .other
             .kernel_writes
-            .write(caller(), far, Bytes::from_static(b"far"))
+            .write(caller(), far, Bytes::from_static(b"far"), None)
             .await
             .expect_err("this is no append");
     }

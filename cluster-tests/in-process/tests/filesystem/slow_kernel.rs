@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::handover_support::slow_write;
 use crate::memory_cluster::{
     MemoryCluster, caller, chmod, create, create_written, make_directory, mount, one_mount, read_only, read_write,
     sync, truncate, two_mounts, until, write,
@@ -254,7 +255,7 @@ async fn every_close_reports_a_rejected_writeback_until_an_fsync_has() {
     let (inode, number) = create(&client, "mapped").await;
     let handle = client.handles.handle(number).expect("a handle");
     let beyond_the_limit = KernelWrite { offset: u64::MAX - 1, ..mapped_write(inode, number) };
-    let reply = client.kernel_writes.write(caller(), beyond_the_limit, Bytes::from_static(b"map")).await;
+    let reply = slow_write(&client, beyond_the_limit, Bytes::from_static(b"map")).await;
     assert_eq!(reply, Ok(3), "the kernel must not report the failure a second time");
     for _ in 0..2 {
         client.writeback.flush(RequestId::random(), &handle).await.expect_err("close");
@@ -277,9 +278,7 @@ async fn raised_sizes(has_reader: bool, delay: Duration, writes: &[(u64, bool)])
     let write = async |&(offset, direct): &(u64, bool)| {
         let write = KernelWrite { offset, past_pages: true, stores_mapping: false, ..mapped_write(inode, handle) };
         let write = KernelWrite { direct, synchronous: direct, ..write };
-        if filesystem.kernel_writes.try_write(caller(), &write, b"..").is_none() {
-            filesystem.kernel_writes.write(caller(), write, Bytes::from("..")).await.expect("write");
-        }
+        super::handover_support::kernel_write(&filesystem, write, b"..").await.expect("write");
     };
     assert!(milliseconds_of(async { drop(join_all(writes.iter().map(write)).await) }).await < 2100);
     std::mem::take(&mut *kernel.raised_sizes.lock())

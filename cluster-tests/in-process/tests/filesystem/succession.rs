@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::handover_support::slow_write;
 use crate::memory_cluster::{
     MemoryCluster, Mount, append, caller, create, mount, name, read, read_only, sync, until, write,
 };
@@ -120,14 +121,14 @@ async fn pages_of_a_mapping_from_before_are_not_stored() {
         direct: false,
         synchronous: false,
     };
-    let stored = successor.kernel_writes.write(caller(), write, Bytes::from_static(b"past")).await;
+    let stored = slow_write(&successor, write, Bytes::from_static(b"past")).await;
     assert_eq!(stored, Ok(4), "no application waits for the reply");
     assert!(matches!(sync(&successor, handle).await, Err(ClientError::SessionFenced { .. })), "fsync reports it");
     assert_eq!(read(&successor, handle).await, b"");
     let through_pages = KernelWrite { stores_mapping: false, ..write };
-    successor.kernel_writes.write(caller(), through_pages, Bytes::from_static(b"now!")).await.expect("write");
+    slow_write(&successor, through_pages, Bytes::from_static(b"now!")).await.expect("write");
     successor.drop_leftovers(leftovers).await;
-    successor.kernel_writes.write(caller(), write, Bytes::from_static(b"new!")).await.expect("pages of today");
+    slow_write(&successor, write, Bytes::from_static(b"new!")).await.expect("pages of today");
 }
 
 /// A machine that slept finds out with its first call, which must not fail for that.

@@ -4,9 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::gate::{Access, Need};
 use cairn_client::filesystem::kernel_writes::KernelWrite;
+use cairn_client::filesystem::writeback::SyncScope;
+use cairn_client::filesystem::writes::Buffering;
+use cairn_client::lifecycle::request::{Admission, Wait};
 use cairn_client::lifecycle::serving::Serving;
 use cairn_client::open_files::OpenOptions;
 use cairn_proto::ids::InodeId;
@@ -14,8 +18,9 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::absence_support::{Absence, Scene};
-use super::handover_support::{REQUEST, SECOND, lock, mapped_write};
+use super::handover_support::{REQUEST, SECOND, lock, mapped_write, slow_write};
 use super::late_pages::Mapped;
+use super::late_requests::request;
 use super::timed_out_changes::time_out;
 use crate::memory_cluster::{caller, create, name, read, read_write, sync, try_write};
 
@@ -27,18 +32,79 @@ async fn hold(
 ) -> impl FnOnce(&Arc<Filesystem>) + use<> {
     let (client, (go, next)) = (client.clone(), oneshot::channel::<Arc<Filesystem>>());
     time_out(async move {
-        let (mut held, write) = (client.kernel_writes.hold_pages(inode), mapped_write(inode, handle));
+        let mut returned = client.kernel_writes.receive(mapped_write(inode, handle), Bytes::from(page));
+        drop(client);
         let next = next.await.expect("a file system");
         loop {
-            if let Some(result) =
-                next.kernel_writes.write_held_pages(&mut held, caller(), write, Bytes::from(page)).await
-            {
+            if let Some(result) = next.kernel_writes.store(caller(), &mut returned).await {
                 return result;
             }
         }
     })
     .await;
     move |next| drop(go.send(next.clone()))
+}
+
+/// Sends a writeback as the adapter does, and waits until it has timed out.
+async fn write_back_too_slow(serving: &Arc<Serving>, (inode, handle): (InodeId, u64), page: &'static str) {
+    let work = async move |it: Admission| it.write_back(caller(), mapped_write(inode, handle), page.into()).await;
+    let result = request(serving, (inode, Need::Nothing, Wait::Release), None, work).await;
+    assert!(matches!(result, Err(ClientError::TimedOut { .. })), "{result:?}");
+}
+
+const PAGE: &str = "the mapped page";
+
+/// Returns a client that is cut off, and an open file whose only copy of a page it has.
+async fn with_late_page() -> (Scene, Arc<Serving>, (InodeId, u64)) {
+    let scene = Scene::lazy().await;
+    let core = scene.client.core();
+    let (inode, handle) = scene.put(&core, "mapped", &[b'.'; PAGE.len()]).await;
+    core.writeback.sync_directory(caller()).await.expect("fsync");
+    scene.client.cluster.cut_off(scene.client.mount.session, true);
+    sleep(12 * SECOND).await;
+    let serving = Arc::new(Serving::new(core));
+    write_back_too_slow(&serving, (inode, handle), PAGE).await;
+    (scene, serving, (inode, handle))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_saves_a_late_page_and_fails() {
+    let (scene, serving, (_, handle)) = with_late_page().await;
+    serving.release(handle);
+    assert!(serving.core().unstored.may_have_any() && serving.core().store_within(SECOND).await.is_err());
+    assert_eq!(serving.shut_down(|| ()).await.map_err(|unstored| unstored.bytes), Err(PAGE.len() as u64));
+    assert!(scene.client.has_recovered(PAGE.as_bytes()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_page_keeps_its_file_open_and_an_fsync_of_any_directory_stores_it() {
+    let (scene, serving, (inode, handle)) = with_late_page().await;
+    serving.release(handle);
+    scene.client.cluster.cut_off(scene.client.mount.session, false);
+    let listing = serving.core().directories.open_directory(InodeId::ROOT);
+    let work = async move |admission: Admission| admission.sync_directory(caller(), listing).await;
+    request(&serving, (InodeId::ROOT, Need::Nothing, Wait::UntilDeadline), None, work).await.expect("fsync");
+    assert_eq!(scene.client.cluster.contents(inode), PAGE.as_bytes());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_fsync_after_an_expiry_or_a_crash_reports_a_late_page() {
+    for absence in [Absence::Expiry, Absence::Crash] {
+        let (mut scene, mut serving, (inode, handle)) = with_late_page().await;
+        scene.client.leave(absence).await;
+        scene.client.cluster.cut_off(scene.client.mount.session, false);
+        scene.client.come_back(absence).await;
+        match absence {
+            Absence::Crash => serving = Arc::new(Serving::new(scene.client.core())),
+            _ => serving.replace(scene.client.core()),
+        }
+        for reports in [true, false] {
+            let work = async move |admission: Admission| admission.sync(REQUEST, handle, SyncScope::Everything).await;
+            let synced = request(&serving, (inode, Need::Handle(handle), Wait::UntilDeadline), None, work).await;
+            assert_eq!(synced.is_err(), reports, "{absence:?}");
+        }
+        assert!(scene.client.has_recovered(PAGE.as_bytes()), "{absence:?}");
+    }
 }
 
 impl Mapped {
@@ -60,8 +126,8 @@ async fn a_page_outlasts_a_partition() {
         let mapped = Mapped::new(length).await;
         mapped.cluster.cut_off(mapped.mount.session, true);
         sleep(seconds * SECOND).await;
-        let (serving, write) = (Serving::new(mapped.client.clone()), mapped_write(mapped.inode, mapped.handle));
-        time_out(async move { serving.write_back(caller(), write, Bytes::from("A.A.....")).await }).await;
+        let serving = Arc::new(Serving::new(mapped.client.clone()));
+        write_back_too_slow(&serving, (mapped.inode, mapped.handle), "A.A.....").await;
         mapped.other_writes(4, "B").await;
         sleep(120 * SECOND).await;
         mapped.cluster.cut_off(mapped.mount.session, false);
@@ -97,7 +163,8 @@ async fn later_requests_for_the_file_wait() {
     assert!(client.try_read_of(handle, 0, 8).is_some());
     let go = mapped.hold("A......!").await;
     assert!(client.try_read_of(handle, 0, 8).is_none());
-    assert!(client.kernel_writes.try_write(caller(), &mapped_write(inode, handle), b"B......!").is_none());
+    let newer = client.kernel_writes.try_write(caller(), &mapped_write(inode, handle), b"B......!", None);
+    assert_eq!(newer, Buffering::MustWait);
     for need in [Need::Handle(handle), Need::Change(inode), Need::Data(inode, None), Need::Emptying(inode, None)] {
         assert!(timeout(SECOND, client.gate.admit(&Access { user: None, need })).await.is_err());
     }
@@ -182,7 +249,7 @@ async fn an_earlier_direct_write_leaves_the_origin_of_a_late_page() {
         KernelWrite { offset: 7, past_pages: true, stores_mapping: false, ..mapped_write(mapped.inode, mapped.handle) };
     let slow = mapped.kernel.locked_page.lock().await;
     let (client, page) = (mapped.client.clone(), Bytes::from("D"));
-    let writing = tokio::spawn(async move { client.kernel_writes.write(caller(), direct, page).await });
+    let writing = tokio::spawn(async move { slow_write(&client, direct, page).await });
     sleep(SECOND / 10).await;
     let go = mapped.hold("A......").await;
     drop(slow);

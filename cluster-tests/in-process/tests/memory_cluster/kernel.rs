@@ -58,13 +58,18 @@ impl Kernel {
 
     /// Sends a request about an inode; answers its number. The caller is root, in no process that can be seen.
     pub fn send(&self, operation: u32, inode: u64, body: &[u8]) -> u64 {
+        self.send_from(0, operation, inode, body)
+    }
+
+    /// Works like [`Self::send`] for a caller in the process `pid`.
+    pub fn send_from(&self, pid: u32, operation: u32, inode: u64, body: &[u8]) -> u64 {
         let unique = self.unique.fetch_add(2, Ordering::Relaxed);
         let mut message = Vec::with_capacity(40 + body.len());
         message.extend((40 + body.len() as u32).to_ne_bytes());
         message.extend(operation.to_ne_bytes());
         message.extend(unique.to_ne_bytes());
         message.extend(inode.to_ne_bytes());
-        message.extend([0; 16]);
+        message.extend([0, 0, pid, 0].into_iter().flat_map(u32::to_ne_bytes));
         message.extend(body);
         self.socket.send(&message).expect("the mount reads");
         unique
@@ -80,6 +85,11 @@ impl Kernel {
             }
         }
         come.remove(&unique)
+    }
+
+    /// Returns whether a request has its answer.
+    pub fn has_answered(&self, unique: u64) -> bool {
+        self.answers.come.lock().contains_key(&unique)
     }
 
     /// Sends a request and waits for its answer.

@@ -138,8 +138,8 @@ pub trait Backend: Send + Sync + 'static {
         self.metadata().session()
     }
     /// Returns whether the cluster has ended the session. Nothing can be written in a session that has ended.
-    fn is_fenced(&self) -> bool {
-        *self.metadata().fenced().borrow()
+    fn has_session_ended(&self) -> bool {
+        *self.metadata().session_ended().borrow()
     }
 }
 

@@ -60,7 +60,7 @@ pub struct MountSettings {
     /// Whether the client immediately requests exclusive leases on the neighboring entries when an application removes
     /// or renames a directory entry. The client does so even if other clients use those entries. Tests set this so that
     /// leases are acquired and recalled constantly.
-    pub holds_eagerly: bool,
+    pub leases_eagerly: bool,
     /// Whether blocks on chunk servers of this machine are read directly from the servers' files.
     pub reads_local_files: bool,
     /// Whether the client compresses the blocks that it writes.
@@ -151,7 +151,7 @@ impl Default for MountSettings {
             relatime: Relatime::new(true),
             access_rule: AccessRule::Relative,
             delays_names: true,
-            holds_eagerly: false,
+            leases_eagerly: false,
             reads_local_files: true,
             compresses: true,
             read_only: false,

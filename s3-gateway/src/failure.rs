@@ -66,7 +66,7 @@ impl From<Failure> for S3Error {
             ClientError::Fs(FsError::TooBig) => {
                 s3_error!(MetadataTooLarge, "The metadata exceeds 64 KiB when it is stored. Send less.")
             }
-            ClientError::TimedOut { .. } | ClientError::SessionFenced { .. } => {
+            ClientError::TimedOut { .. } | ClientError::SessionEnded { .. } => {
                 tracing::warn!(%error, "the cluster did not serve an S3 request");
                 s3_error!(ServiceUnavailable, "The cluster did not respond ({error}). Try again.")
             }

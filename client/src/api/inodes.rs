@@ -166,7 +166,7 @@ impl Client {
         self.run("sync", |core, caller| async move {
             core.writeback.sync_directory(caller).await?;
             let session = core.backend().session();
-            if core.has_lost_its_session() { Err(ClientError::SessionFenced { session }) } else { Ok(()) }
+            if core.has_lost_its_session() { Err(ClientError::SessionEnded { session }) } else { Ok(()) }
         })
     }
 

@@ -23,7 +23,9 @@ impl Source {
     /// Returns the disk cache, unless the session may have ended. Only the chunk servers can then tell whether this
     /// client may still read.
     pub(crate) fn usable_disk(&self) -> Option<&DiskCache> {
-        self.disk.as_ref().filter(|_| !self.backend.is_fenced() && !self.backend.leases().is_session_uncertain())
+        self.disk
+            .as_ref()
+            .filter(|_| !self.backend.has_session_ended() && !self.backend.leases().is_session_uncertain())
     }
 
     /// Returns verified bytes that cover a range of a block. The caller should [offer](Self::offer) them.

@@ -266,9 +266,9 @@ async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
     let leases = backend.leases();
     let begun = leases.now();
     // A replay has no leases yet.
-    while !leases.read().exclusive_valid() && (leases.is_session_uncertain() || backend.is_fenced()) {
-        if backend.is_fenced() {
-            return Err(ClientError::SessionFenced { session: backend.session() });
+    while !leases.read().exclusive_valid() && (leases.is_session_uncertain() || backend.has_session_ended()) {
+        if backend.has_session_ended() {
+            return Err(ClientError::SessionEnded { session: backend.session() });
         }
         let waited = leases.now().saturating_sub(begun);
         if waited >= CALL_TIMEOUT {

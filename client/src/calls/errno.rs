@@ -9,7 +9,7 @@ pub fn errno(error: &ClientError) -> i32 {
     match error {
         ClientError::Fs(error) => fs_errno(*error),
         ClientError::TimedOut { .. } => libc::ETIMEDOUT,
-        ClientError::SessionFenced { .. } => libc::EIO,
+        ClientError::SessionEnded { .. } => libc::EIO,
         ClientError::Refused { .. } => libc::EACCES,
         ClientError::NoReplica { .. } => libc::EIO,
         ClientError::NoSpace { .. } => libc::ENOSPC,

@@ -175,7 +175,7 @@ impl ChunkClient {
                 let left = time_limit.left();
                 if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(known)).await {
                     match error {
-                        ClientError::SessionFenced { .. } | ClientError::Refused { .. } => return Err(error),
+                        ClientError::SessionEnded { .. } | ClientError::Refused { .. } => return Err(error),
                         other => tracing::debug!(%request, error = %other, "cannot fetch a newer partition table"),
                     }
                 }

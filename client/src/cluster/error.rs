@@ -27,7 +27,7 @@ pub enum ClientError {
     },
     /// The cluster ended the session, so everything that depended on the session is invalid.
     #[error("session {session} was ended by the cluster (the client was unresponsive for too long, or was evicted)")]
-    SessionFenced {
+    SessionEnded {
         /// The session.
         session: SessionId,
     },
@@ -92,10 +92,7 @@ impl ClientError {
     pub(crate) fn is_temporary(&self) -> bool {
         matches!(
             self,
-            Self::TimedOut { .. }
-                | Self::NoSpace { .. }
-                | Self::Fs(FsError::QuotaExceeded)
-                | Self::SessionFenced { .. }
+            Self::TimedOut { .. } | Self::NoSpace { .. } | Self::Fs(FsError::QuotaExceeded) | Self::SessionEnded { .. }
         )
     }
 
@@ -108,7 +105,7 @@ impl ClientError {
         match error {
             TransportError::TooOld { .. } => Self::TooOld { reason },
             TransportError::Refused { error, .. } => match error {
-                ServiceError::SessionFenced { session } => Self::SessionFenced { session },
+                ServiceError::SessionEnded { session } => Self::SessionEnded { session },
                 ServiceError::Forbidden { .. } => Self::Refused { reason },
                 ServiceError::NoSpace { .. } => Self::NoSpace { reason },
                 ServiceError::BadSequence => Self::OutOfSequence { reason: format!("{what}: {reason}") },
@@ -122,7 +119,7 @@ impl ClientError {
     pub(super) fn leaves_outcome_unknown(&self) -> bool {
         match self {
             Self::TimedOut { .. } | Self::NoReplica { .. } | Self::OutOfSequence { .. } => true,
-            Self::Fs(_) | Self::SessionFenced { .. } | Self::Refused { .. } | Self::NoSpace { .. } => false,
+            Self::Fs(_) | Self::SessionEnded { .. } | Self::Refused { .. } | Self::NoSpace { .. } => false,
             Self::ReadOnly | Self::MappingProtected | Self::Protocol { .. } | Self::TooOld { .. } => false,
         }
     }

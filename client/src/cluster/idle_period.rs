@@ -94,7 +94,7 @@ impl Drop for SlowSearch<'_> {
 
 /// Returns whether the session has ended, or the leader is too old to regard any session as idle.
 fn is_final(error: &ClientError) -> bool {
-    error.is_unsupported() || matches!(error, ClientError::SessionFenced { .. })
+    error.is_unsupported() || matches!(error, ClientError::SessionEnded { .. })
 }
 
 fn set_stage(session: &Session, stage: Stage) {

@@ -161,7 +161,7 @@ impl MetadataClient {
 
     /// Returns whether the cluster refuses this client's requests.
     pub(crate) fn is_refused(&self) -> bool {
-        self.session.is_refused.load(Ordering::Relaxed) && !*self.session.fenced.borrow()
+        self.session.is_refused.load(Ordering::Relaxed) && !*self.session.ended.borrow()
     }
 
     /// Returns whether the session is idle, or has not finished waking up.
@@ -178,7 +178,7 @@ impl MetadataClient {
     /// remedy when the cluster has refused something that applications have already seen.
     pub(crate) fn abandon(&self) {
         self.abandoned_leases_end.get_or_init(|| Instant::now() + self.session.leases.read().shared_left());
-        self.session.fenced.send_replace(true);
+        self.session.ended.send_replace(true);
         self._tasks.stop();
         self.session.leases.end();
         self.session.wakes.wake_all();
@@ -235,8 +235,8 @@ impl MetadataClient {
     }
 
     /// Returns a receiver whose value becomes true when the cluster has ended the session.
-    pub fn fenced(&self) -> watch::Receiver<bool> {
-        self.session.fenced.subscribe()
+    pub fn session_ended(&self) -> watch::Receiver<bool> {
+        self.session.ended.subscribe()
     }
 
     /// Returns the clock that tracks how long the session's leases remain valid.

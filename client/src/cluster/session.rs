@@ -87,7 +87,7 @@ pub(super) struct Session {
     pub(super) asked: AtomicU64,
     pub(super) load: Arc<LoadMeter>,
     pub(super) idleness: Idleness,
-    pub(super) fenced: watch::Sender<bool>,
+    pub(super) ended: watch::Sender<bool>,
     pub(super) closed: AtomicBool,
     /// Whether the cluster has refused the last renewal, for example because the certificate has lost its grant.
     pub(super) is_refused: AtomicBool,
@@ -118,7 +118,7 @@ impl Session {
             asked: AtomicU64::new(0),
             load: Arc::default(),
             idleness: Idleness::default(),
-            fenced: watch::Sender::new(false),
+            ended: watch::Sender::new(false),
             closed: AtomicBool::new(false),
             is_refused: AtomicBool::new(false),
             frozen: watch::Sender::new(false),
@@ -134,7 +134,7 @@ impl Session {
     }
 
     /// Sends one request to the leader. If the response shows that the cluster has ended the session, marks the session
-    /// as ended (fenced).
+    /// as ended.
     pub(super) async fn call(
         &self,
         what: &'static str,
@@ -144,12 +144,12 @@ impl Session {
     ) -> Result<MetadataReply, ClientError> {
         self.until_thawed().await;
         // The end of a session is a common cause of losses, so the leader accepts their report afterwards.
-        if *self.fenced.borrow() && !matches!(message, MetadataRequest::ReportLosses { .. }) {
-            return Err(ClientError::SessionFenced { session: self.id });
+        if *self.ended.borrow() && !matches!(message, MetadataRequest::ReportLosses { .. }) {
+            return Err(ClientError::SessionEnded { session: self.id });
         }
         let result = self.channel.call(what, request, message, deadline).await;
-        if let Err(ClientError::SessionFenced { .. }) = result
-            && !self.fenced.send_replace(true)
+        if let Err(ClientError::SessionEnded { .. }) = result
+            && !self.ended.send_replace(true)
         {
             self.leases.end();
             self.wakes.wake_all();

@@ -100,7 +100,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
                     continue;
                 }
             }
-            Err(ClientError::SessionFenced { .. }) => return,
+            Err(ClientError::SessionEnded { .. }) => return,
             Err(error) => tracing::warn!(%error, "the session could not be renewed"),
         }
         route.mark_unchanged();
@@ -137,7 +137,7 @@ async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<Client
                     }
                 }
             }
-            Err(ClientError::SessionFenced { .. }) => return,
+            Err(ClientError::SessionEnded { .. }) => return,
             Err(error) => {
                 tracing::debug!(%error, "poll for events failed");
                 tokio::time::sleep(POLL_RETRY_DELAY).await;

@@ -47,7 +47,7 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
             former.progress.resume(&resumed);
             Ok(Some(resumed))
         }
-        Err(error) if error.is_unsupported() || matches!(error, ClientError::SessionFenced { .. }) => {
+        Err(error) if error.is_unsupported() || matches!(error, ClientError::SessionEnded { .. }) => {
             tracing::warn!(%session, %error, "cannot resume the previous session; opening a new one");
             Ok(None)
         }
@@ -79,7 +79,7 @@ async fn outcome_of(channel: &Channel, resumed: &Resumed, stamp: Stamp) -> Resul
 pub(super) async fn close_session(channel: &Channel, key: SessionKey) -> Result<(), ClientError> {
     let message = typed!(MetadataRequest::CloseSession { session: key.id, epoch: key.epoch });
     match channel.ask("close the previous client's session", message).await {
-        Ok(()) | Err(ClientError::SessionFenced { .. }) => Ok(()),
+        Ok(()) | Err(ClientError::SessionEnded { .. }) => Ok(()),
         Err(error @ ClientError::Refused { .. }) => {
             tracing::warn!(session = %key.id, %error, "cannot close the previous session; it will expire automatically");
             Ok(())

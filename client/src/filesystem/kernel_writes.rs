@@ -243,7 +243,7 @@ impl KernelWrites {
             // Another session may have forgotten the origin of late pages, so the first deadline still applies.
             async { check_deadline("write").map(|()| attempt)?.await }.await
         } {
-            Err(_) if self.shared.backend.is_fenced() => return None,
+            Err(_) if self.shared.backend.has_session_ended() => return None,
             Err(ClientError::TimedOut { .. }) if is_own && returned.attempts < WRITEBACK_ATTEMPTS => return None,
             Err(error) => error,
             written => return Some(written),
@@ -266,7 +266,7 @@ impl KernelWrites {
             Err(error)
         };
         // After the end of the session, the successor may already have taken over the handles without this failure.
-        (!self.shared.backend.is_fenced()).then_some(reply)
+        (!self.shared.backend.has_session_ended()).then_some(reply)
     }
 
     #[boxed]
@@ -319,7 +319,7 @@ impl KernelWrites {
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
         let reason = match error {
-            ClientError::Fs(FsError::Conflict) | ClientError::SessionFenced { .. } => CHANGED_ELSEWHERE,
+            ClientError::Fs(FsError::Conflict) | ClientError::SessionEnded { .. } => CHANGED_ELSEWHERE,
             ClientError::TimedOut { .. } => TOO_LATE,
             _ => return,
         };

@@ -74,7 +74,7 @@ impl Filesystem {
     /// Returns whether the cluster has ended the session of this `Filesystem`. After the session has ended, every call
     /// fails.
     pub fn has_lost_its_session(&self) -> bool {
-        self.shared.backend.is_fenced()
+        self.shared.backend.has_session_ended()
     }
 
     /// Returns whether the session may have ended, in which case a call would fail.
@@ -234,7 +234,7 @@ impl Filesystem {
         let mut files: BTreeMap<InodeId, FormerFile> = BTreeMap::new();
         let failures: BTreeMap<InodeId, u64> =
             remains.changes.iter().map(|(id, changes)| (*id, changes.failures)).collect();
-        let error = ClientError::SessionFenced { session: remains.session.id };
+        let error = ClientError::SessionEnded { session: remains.session.id };
         for saved in &remains.tables.handles {
             // All earlier failures of a file become one failure, which a handle has either reported or not.
             let before = failures.get(&saved.inode).copied().unwrap_or(0);

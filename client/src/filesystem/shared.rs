@@ -115,12 +115,12 @@ impl Shared {
                 );
                 return shared.unsaved.saved(report);
             }
-            let (mut fenced, weak) = (shared.backend.metadata().fenced(), Arc::downgrade(&shared));
+            let (mut ended, weak) = (shared.backend.metadata().session_ended(), Arc::downgrade(&shared));
             cairn_runtime::task::spawn_on(&shared.runtime, async move {
                 tokio::select! {
                     () = saving => weak.upgrade().into_iter().for_each(|shared| shared.unsaved.saved(report)),
                     // The next `Filesystem` takes the data over.
-                    () = async { drop(fenced.wait_for(|is_fenced| *is_fenced).await) } => {}
+                    () = async { drop(ended.wait_for(|has_ended| *has_ended).await) } => {}
                 }
             });
         }
@@ -128,6 +128,6 @@ impl Shared {
 
     /// Returns the error for a call that fails because the session has ended.
     pub(super) fn session_is_over(&self) -> ClientError {
-        ClientError::SessionFenced { session: self.backend.session() }
+        ClientError::SessionEnded { session: self.backend.session() }
     }
 }

@@ -125,7 +125,7 @@ impl Writer {
         // The writeback of a mapping waits only for other writebacks, because a recall may be waiting for it.
         let must_follow = self.shared.returned_pages.has_any(write.file.inode)
             || (!matches!(write.requires, Requires::CurrentPages) && self.router.has_late_change(write.file.inode));
-        if must_follow || self.shared.backend.is_fenced() {
+        if must_follow || self.shared.backend.has_session_ended() {
             return Ok(Buffering::MustWait);
         }
         let charge = self.reservation.try_charge(DirtyMap::cost(data.len()));
@@ -204,7 +204,7 @@ impl Writer {
     async fn buffer_under_lease<'w>(&'w self, write: Write<'w>, data: &[u8], may_ask: bool) -> Result<Buffering> {
         let Write { caller, file, .. } = write;
         let (request, failures) = (caller.request, file.lock().failures.count());
-        if self.shared.backend.is_fenced() {
+        if self.shared.backend.has_session_ended() {
             // The session has ended, so buffered data could never be stored. The following lookup fails in an ended
             // session, so the write returns that error instead of buffering the data.
             self.lookups.attributes(request, file.inode).await?;

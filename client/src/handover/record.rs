@@ -74,7 +74,7 @@ pub(crate) struct SavedFile {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Failure {
     Fs(FsError),
-    SessionFenced(SessionId),
+    SessionEnded(SessionId),
     Refused(String),
     Other(String),
 }
@@ -194,7 +194,7 @@ mod tests {
         };
         let failures = [
             Failure::Fs(FsError::Stale),
-            Failure::SessionFenced(SessionId(2)),
+            Failure::SessionEnded(SessionId(2)),
             Failure::Refused("refused".into()),
             Failure::Other("other".into()),
         ];

@@ -64,7 +64,7 @@ pub(crate) async fn report_without_session(
     reason: &str,
     losses: Vec<Loss>,
 ) {
-    let ask = |_| std::future::ready(Err(ClientError::SessionFenced { session }));
+    let ask = |_| std::future::ready(Err(ClientError::SessionEnded { session }));
     report_through(ask, session, settings, reason, losses, LAST_SAVE_TIMEOUT).await;
 }
 

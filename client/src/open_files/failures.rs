@@ -50,7 +50,7 @@ impl Failures {
     pub(super) fn save_last(&self) -> Option<Failure> {
         self.last.clone().map(|error| match error {
             ClientError::Fs(error) => Failure::Fs(error),
-            ClientError::SessionFenced { session } => Failure::SessionFenced(session),
+            ClientError::SessionEnded { session } => Failure::SessionEnded(session),
             ClientError::Refused { reason } => Failure::Refused(reason),
             other => Failure::Other(other.to_string()),
         })
@@ -60,7 +60,7 @@ impl Failures {
     pub(super) fn restore(count: u64, last: Option<Failure>) -> Self {
         let last = last.map(|failure| match failure {
             Failure::Fs(error) => ClientError::Fs(error),
-            Failure::SessionFenced(session) => ClientError::SessionFenced { session },
+            Failure::SessionEnded(session) => ClientError::SessionEnded { session },
             Failure::Refused(reason) => ClientError::Refused { reason },
             Failure::Other(reason) => ClientError::Protocol { reason },
         });

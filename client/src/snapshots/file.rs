@@ -135,7 +135,7 @@ impl SnapshotExtents<'_> {
             return Ok(());
         }
         match timeout(CONFIRM_TIMEOUT, self.recheck(offset..offset + 1)).await {
-            Ok(Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. } | ClientError::SessionFenced { .. }))) => {
+            Ok(Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. } | ClientError::SessionEnded { .. }))) => {
                 return Err(error);
             }
             _ => *self.file.confirmed.lock() = Some(Instant::now()),

@@ -43,7 +43,7 @@ struct State {
     /// One answer in so many is lost after the change was made; 0: none.
     lose_every: u32,
     calls: u32,
-    fenced: bool,
+    ended: bool,
     /// Generation of shared leases that the leader grants.
     generation: LeaseGeneration,
     slots: HashMap<SlotId, (u64, Result<MutationResult, FsError>)>,
@@ -61,8 +61,8 @@ const LEASED: u64 = 1000;
 
 impl State {
     fn answer(&mut self, message: MetadataRequest) -> Result<MetadataReply, ServiceError> {
-        if self.fenced && !matches!(message, MetadataRequest::OpenSession { .. }) {
-            return Err(ServiceError::SessionFenced { session: SessionId(7) });
+        if self.ended && !matches!(message, MetadataRequest::OpenSession { .. }) {
+            return Err(ServiceError::SessionEnded { session: SessionId(7) });
         }
         Ok(match message {
             MetadataRequest::OpenSession { .. } => MetadataReply::Session {
@@ -246,15 +246,15 @@ async fn a_change_goes_on_when_its_caller_does_not_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fenced_session_is_dead() {
+async fn an_ended_session_is_dead() {
     let group = Group::of(State { leader: Some(1), ..State::default() });
     let client = client(&group, Duration::from_secs(5)).await;
-    group.state.lock().fenced = true;
-    let fenced = |result: &Result<_, ClientError>| matches!(result, Err(ClientError::SessionFenced { .. }));
-    assert!(fenced(&open_within(&client, 1, Duration::from_secs(5)).await.map(|_| ())));
-    group.state.lock().fenced = false;
-    assert!(*client.fenced().borrow());
-    assert!(fenced(&client.query(RequestId::random(), Query::Statfs, false).await.map(|_| ())), "for ever");
+    group.state.lock().ended = true;
+    let ended = |result: &Result<_, ClientError>| matches!(result, Err(ClientError::SessionEnded { .. }));
+    assert!(ended(&open_within(&client, 1, Duration::from_secs(5)).await.map(|_| ())));
+    group.state.lock().ended = false;
+    assert!(*client.session_ended().borrow());
+    assert!(ended(&client.query(RequestId::random(), Query::Statfs, false).await.map(|_| ())), "for ever");
     assert!(group.state.lock().applied.is_empty());
 }
 
@@ -283,7 +283,7 @@ async fn leases_of_a_leader_count_after_the_check_in_and_end_with_the_next_leade
     client.leases().adopt(LeaseGeneration(9));
     client.check_in(LeaseGeneration(9));
     wait_until_valid(true).await;
-    group.state.lock().fenced = true;
+    group.state.lock().ended = true;
     wait_until_valid(false).await;
     assert!(!client.leases().read().exclusive_valid(), "nothing is left to a session that was ended");
 }

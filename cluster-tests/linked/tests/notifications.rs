@@ -90,7 +90,7 @@ fn names_wait_for_a_create_in_the_directory_and_its_attributes_do_not() {
     let mounted = Mounted::new();
     mounted.shared.put("goes", 10, b"1");
     assert_eq!(size(&mounted, "goes"), Some(1));
-    mounted.shared.hold("create");
+    mounted.shared.hold_back("create");
     std::thread::scope(|scope| {
         let create = scope.spawn(|| File::create(mounted.path("new")).map(|_| ()));
         mounted.shared.wait_until_held();
@@ -123,7 +123,7 @@ fn answers_that_bring_names_late_have_been_read_when_the_notifier_says_so() {
     for operation in ["lookup", "readdirplus"] {
         let mounted = Mounted::new();
         mounted.shared.put("goes", 10, b"1");
-        mounted.shared.hold(operation);
+        mounted.shared.hold_back(operation);
         std::thread::scope(|scope| {
             let mount = &mounted;
             scope.spawn(move || {
@@ -154,7 +154,7 @@ fn a_revalidation_that_waits_for_a_page_is_not_overtaken() {
     let mounted = Mounted::new();
     mounted.shared.put("goes", 10, b"1");
     let file = File::open(mounted.path("goes")).unwrap();
-    mounted.shared.hold("read");
+    mounted.shared.hold_back("read");
     std::thread::scope(|scope| {
         scope.spawn(|| file.read_at(&mut [0], 0));
         mounted.shared.wait_until_held();
@@ -186,7 +186,7 @@ fn a_revalidation_that_waits_for_a_page_is_not_overtaken() {
 fn a_create_that_is_answered_late_has_been_read_when_the_notifier_says_so() {
     let mounted = Mounted::new();
     let made = InodeId(1000);
-    mounted.shared.hold("create");
+    mounted.shared.hold_back("create");
     std::thread::scope(|scope| {
         let create = scope.spawn(|| File::create(mounted.path("new")).unwrap());
         mounted.shared.wait_until_held();
@@ -256,7 +256,7 @@ fn wait_to_be_killed(folder: &std::path::Path) {
         fs::rename(folder.join("new"), folder.join(what)).unwrap();
     };
     let mounted = Mounted::new();
-    mounted.shared.hold("create");
+    mounted.shared.hold_back("create");
     say("mounted", mounted.path("").to_str().unwrap());
     mounted.shared.wait_until_held();
     std::thread::scope(|scope| {
@@ -280,7 +280,7 @@ fn attributes_that_are_answered_late_are_not_believed() {
     mounted.shared.put("file", 10, b"12345");
     let file = File::open(mounted.path("file")).unwrap();
     mounted.notifier.invalidate_attributes(InodeId(10)).unwrap();
-    mounted.shared.hold("getattr");
+    mounted.shared.hold_back("getattr");
     std::thread::scope(|scope| {
         let look = scope.spawn(|| file.metadata().unwrap().len());
         mounted.shared.wait_until_held();
@@ -350,7 +350,7 @@ async fn invalidate_behind(blocked: usize, limit: Duration) -> (Option<Invalidat
     // The file is closed at once. A new notifier thread would close its copy, and that would write the page back.
     let mapping = Mapping::new(&File::options().read(true).write(true).open(mounted.path("mapped")).unwrap());
     mapping.set(0, b'O');
-    mounted.shared.hold("read");
+    mounted.shared.hold_back("read");
     let locked = mounted.path("locked");
     let reader = std::thread::spawn(|| fs::read(locked));
     mounted.shared.wait_until_held();

@@ -245,6 +245,15 @@ const BANS: &[Ban] = &[
     },
 ];
 
+/// Words that have one meaning in `docs/glossary.md`, and the only paths in which a name may contain them.
+const RESERVED_WORDS: &[(&str, &[&str])] = &[
+    ("barrier", &["client/src/"]),
+    (
+        "fence",
+        &["metadata-server/src/", "metadata-server/namespace/src/", "metadata-server/raft/src/command_counts.rs"],
+    ),
+];
+
 const fn pure(word: &'static str, instead: &'static str) -> Ban {
     Ban { word, within: PURE, except: &["metadata-server/namespace/src/storage/"], instead }
 }
@@ -286,6 +295,19 @@ fn bans_broken(file: &SourceFile) -> Vec<String> {
             faults.push(format!(
                 "{}:{number}: `{}` does not belong here; use instead: {}\n    {text}",
                 file.path, ban.word, ban.instead
+            ));
+        }
+    }
+    faults
+}
+
+fn misused_words(file: &SourceFile) -> Vec<String> {
+    let mut faults = Vec::new();
+    for (word, _) in RESERVED_WORDS.iter().filter(|(_, homes)| !homes.iter().any(|home| file.path.starts_with(home))) {
+        for (number, _) in file.production().filter(|(_, line)| line.code.to_lowercase().contains(word)) {
+            faults.push(format!(
+                "{}:{number}: `{word}` has one meaning in docs/glossary.md; choose another name",
+                file.path
             ));
         }
     }
@@ -405,6 +427,13 @@ fn libraries_and_calls_stay_in_their_rooms() {
 }
 
 #[test]
+fn reserved_words_keep_their_meaning() {
+    let files = sources();
+    let production = files.iter().filter(|file| !file.path.starts_with(TESTS));
+    fail_if_any(&production.flat_map(misused_words).collect::<Vec<_>>());
+}
+
+#[test]
 fn no_files_import_each_other() {
     fail_if_any(&circles(&sources()));
     fail_if_any(&circles_of_siblings(&SourceFile::read_all(&root(), &["control"]).expect("sources are readable")));
@@ -481,6 +510,11 @@ fn the_rules_bite() {
     ]);
     for (path, text) in broken {
         assert!(!bans_broken(&SourceFile::parse(path, text)).is_empty(), "{path} should be refused: {text}");
+    }
+    let names = "//! X.\nstruct ReadBarrier;\nfn is_fenced() {}\n";
+    for (path, count) in [("metadata-server/raft/src/x.rs", 2), ("metadata-server/src/x.rs", 1), ("client/src/x.rs", 1)]
+    {
+        assert_eq!(misused_words(&SourceFile::parse(path, names)).len(), count, "{path}");
     }
     let unwrap = SourceFile::parse("common/net/src/x.rs", "//! X.\nfn f() { g().unwrap(); }\n");
     assert_eq!(unexplained_unwraps(&unwrap).len(), 1);

@@ -70,7 +70,7 @@ pub(crate) async fn run(
         transport = planted_log(transport, planted);
     }
     let settings =
-        MountSettings { call_timeout: CALL_TIMEOUT, holds_eagerly: life.client % 2 == 1, ..MountSettings::default() };
+        MountSettings { call_timeout: CALL_TIMEOUT, leases_eagerly: life.client % 2 == 1, ..MountSettings::default() };
     // A run with a planted bug keeps the timing for which its number of seeds was measured.
     let settings = if planted.is_none() { with_cache(settings, life, &workload, chance) } else { settings };
     let servers: Vec<_> = (0..metadata).map(address_of).collect();
@@ -97,7 +97,7 @@ pub(crate) async fn run(
         }
         None => {}
     }
-    client.workload.fenced(life);
+    client.workload.noticed_session_end(life);
     // The programs wait until the run restarts the client.
     std::future::pending::<()>().await;
 }
@@ -136,7 +136,7 @@ async fn serve_contenders(client: &Client, filesystem: Arc<Filesystem>, seeds: V
 async fn keep_session(client: &Client, serving: &Serving) -> Option<()> {
     loop {
         let lost = serving.core();
-        let _ = lost.backend().metadata().fenced().wait_for(|fenced| *fenced).await;
+        let _ = lost.backend().metadata().session_ended().wait_for(|has_ended| *has_ended).await;
         serving.replace(client.succeed(&lost).await?);
     }
 }
@@ -148,7 +148,7 @@ async fn keep_serving(client: &Client, mount: &Mount, mut filesystem: Arc<Filesy
         if client.workload.hands_over.load(Ordering::Relaxed) {
             filesystem = Handovers { client, mount }.run(filesystem, &mut dice).await?;
         } else {
-            let _ = filesystem.backend().metadata().fenced().wait_for(|fenced| *fenced).await;
+            let _ = filesystem.backend().metadata().session_ended().wait_for(|has_ended| *has_ended).await;
         }
         filesystem = client.succeed(&filesystem).await?;
         mount.gate.open(filesystem.clone());

@@ -32,9 +32,9 @@ impl Handovers<'_> {
     /// Returns the last `Filesystem` when it has lost its session, or `None` if that has happened during a handover.
     pub(crate) async fn run(self, mut filesystem: Arc<Filesystem>, dice: &mut StdRng) -> Option<Arc<Filesystem>> {
         loop {
-            let mut fenced = filesystem.backend().metadata().fenced();
+            let mut ended = filesystem.backend().metadata().session_ended();
             let rest = Duration::from_millis(dice.random_range(0..1500));
-            if timeout(rest, fenced.wait_for(|fenced| *fenced)).await.is_ok() {
+            if timeout(rest, ended.wait_for(|has_ended| *has_ended)).await.is_ok() {
                 return Some(filesystem);
             }
             if self.client.workload.phase() != Phase::Work {

@@ -17,18 +17,18 @@ use parking_lot::Mutex;
 use crate::commits::singles;
 use crate::invariants::durable_blocks::DurableBlocks;
 use crate::invariants::durable_log::DurableLog;
+use crate::invariants::ended_sessions::EndedSessions;
 use crate::invariants::equal_states::{Applied, EqualStates};
-use crate::invariants::fenced_sessions::FencedSessions;
 use crate::planted::Planted;
 use crate::planted_collection;
 use crate::planted_defrag;
-use crate::planted_fence::Reopened;
+use crate::planted_session_end::Reopened;
 use crate::workload::Workload;
 
 /// Shared by all metadata servers.
 pub(crate) struct Observer {
     states: Mutex<EqualStates>,
-    fenced: Mutex<FencedSessions>,
+    ended: Mutex<EndedSessions>,
     blocks: DurableBlocks,
     log: DurableLog,
     violations: Mutex<Vec<String>>,
@@ -52,7 +52,7 @@ impl Observer {
     ) -> Arc<Self> {
         Arc::new(Self {
             states: Mutex::default(),
-            fenced: Mutex::default(),
+            ended: Mutex::default(),
             blocks,
             log,
             violations: Mutex::default(),
@@ -86,7 +86,7 @@ impl Observer {
     ) -> bool {
         let Applied { is_new, position, violation } = self.states.lock().applied(node, command, outcome, changes);
         self.note(violation);
-        let violation = self.fenced.lock().applied(position, command, outcome, changes);
+        let violation = self.ended.lock().applied(position, command, outcome, changes);
         self.note(violation);
         if is_new {
             tracing::debug!(?command, ?outcome, "first applied");
@@ -152,7 +152,7 @@ impl StateMachineLogic for Observed {
         let (outcome, changes) = {
             let mut own = Transaction::new(&*tx);
             let outcome = match self.observer.planted {
-                Some(Planted::FencedFlushAccepted) => self.reopened.lock().apply(&mut own, command)?,
+                Some(Planted::FlushAfterSessionEnd) => self.reopened.lock().apply(&mut own, command)?,
                 Some(Planted::CommitSkipsFloor) => namespace::apply(&mut own, &planted_collection::newest(command))?,
                 Some(Planted::DefragWithoutComparison) => {
                     namespace::apply(&mut own, &planted_defrag::without_comparison(&*tx, command)?)?

@@ -16,7 +16,7 @@ pub(crate) enum Planted {
     /// A follower installs a Raft snapshot without the slots, so it forgets which mutations were applied.
     SnapshotWithoutSlots,
     /// A commit is applied although its session has ended.
-    FencedFlushAccepted,
+    FlushAfterSessionEnd,
     /// The leader grants a shared lease on an inode that an in-flight mutation has pinned.
     GrantBetweenCheckAndApply,
     /// A new leader applies mutations while clients still hold leases from the previous leader.
@@ -79,7 +79,7 @@ impl Planted {
             Self::EmptyDiskBelieved | Self::RepairRevives => Story::ReplacedDisks,
             Self::TurnWithoutRecalls => Story::StreamingWriters,
             Self::DefragWithoutComparison => Story::Defragmentation,
-            Self::FencedFlushAccepted => Story::SilentClient,
+            Self::FlushAfterSessionEnd => Story::SilentClient,
             Self::GateSkipped => Story::ContestedFiles,
             Self::PastForgotten => Story::WipedMetadata,
             Self::ClocksNotCompared => Story::WrongClocks,

@@ -307,7 +307,7 @@ impl RequestHandler for PlantedService {
                 }
                 answer
             }
-            (Planted::FencedFlushAccepted, Some(request), Err(ServiceError::SessionFenced { .. })) => {
+            (Planted::FlushAfterSessionEnd, Some(request), Err(ServiceError::SessionEnded { .. })) => {
                 match self.commit_all_the_same(&incoming, request).await {
                     Some(done) => Ok(done),
                     None => answer,

@@ -88,7 +88,7 @@ impl Run {
                 Next::EndFault(index) => self.world.end_fault(&self.faults[index].fault),
                 Next::Renew(node) => {
                     self.renewing.remove(&node);
-                    if self.world.is_fenced(node) {
+                    if self.world.has_session_ended(node) {
                         self.world.kill(node, false);
                         self.world.boot(node);
                     }
@@ -96,7 +96,7 @@ impl Run {
             }
         }
         for node in self.world.layout.first_client()..self.world.layout.machines() {
-            if self.world.is_fenced(node) && self.renewing.insert(node) {
+            if self.world.has_session_ended(node) && self.renewing.insert(node) {
                 let at = self.world.now + self.dice.random_range(0..SECOND);
                 self.agenda.insert((at, usize::MAX - node), Next::Renew(node));
             }

@@ -131,7 +131,7 @@ impl Run {
             if self.world.now > renewed + SECOND {
                 renewed = self.world.now;
                 for node in self.world.layout.first_client()..self.world.layout.machines() {
-                    if self.world.is_fenced(node) {
+                    if self.world.has_session_ended(node) {
                         self.world.kill(node, false);
                         self.world.boot(node);
                     }

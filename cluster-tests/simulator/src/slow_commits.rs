@@ -30,8 +30,8 @@ pub(crate) fn slow_commits(inner: Arc<dyn Transport>, workload: Arc<Workload>, s
         let workload = workload.clone();
         async move {
             if let Some(delay) = delay {
-                // The hold also ends when the client abandons this attempt.
-                let _hold = workload.waits.hold();
+                // The delay also ends when the client abandons this attempt.
+                let _delay = workload.waits.begin_delay();
                 tokio::time::sleep(Duration::from_millis(delay)).await;
             }
             inner.call(address, call).await

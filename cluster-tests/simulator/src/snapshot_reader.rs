@@ -156,7 +156,7 @@ impl SnapshotProgram {
     /// A timeout or the end of the session proves nothing. Any other error is wrong, unless the snapshot was deleted.
     fn checked<T>(&self, snapshot: SnapshotId, result: Result<T, ClientError>) -> Option<T> {
         match &result {
-            Ok(_) | Err(ClientError::TimedOut { .. } | ClientError::SessionFenced { .. }) => {}
+            Ok(_) | Err(ClientError::TimedOut { .. } | ClientError::SessionEnded { .. }) => {}
             Err(ClientError::Fs(FsError::Stale)) if self.workload.snapshots.lock().deleted.contains(&snapshot) => {}
             Err(error) => self.workload.history.broken(format!("snapshots: {snapshot} cannot be read: {error}")),
         }

@@ -266,7 +266,7 @@ impl Worker {
                     workload.unsent.synced(self.life, &workload.history);
                     return workload.revocations.synced(self.life, begun, &workload.history);
                 }
-                Err(ClientError::TimedOut { .. } | ClientError::SessionFenced { .. }) => {}
+                Err(ClientError::TimedOut { .. } | ClientError::SessionEnded { .. }) => {}
                 Err(error) if workload.is_loss(self.life, &error) => {}
                 Err(error) => return workload.history.broken(format!("fsync of a directory failed: {error}")),
             }
@@ -391,7 +391,7 @@ impl Worker {
         }
         self.workload.unsent.finished(self.life, &call, place, made_before, &history);
         self.workload.revocations.note_call(self.life, &call, place);
-        if self.workload.is_fenced(self.life) {
+        if self.workload.has_session_ended(self.life) {
             std::future::pending::<()>().await;
         }
         reply

@@ -120,7 +120,7 @@ struct State {
     directories: Vec<Inode>,
     inspected: u32,
     sessions: BTreeMap<SessionId, Life>,
-    fenced: BTreeSet<Life>,
+    without_session: BTreeSet<Life>,
     requests: BTreeMap<RequestId, usize>,
     renamed: BTreeMap<usize, Inode>,
     ended_sessions: u32,
@@ -143,7 +143,7 @@ impl Workload {
             directories: vec![ROOT],
             inspected: 0,
             sessions: BTreeMap::new(),
-            fenced: BTreeSet::new(),
+            without_session: BTreeSet::new(),
             requests: BTreeMap::new(),
             renamed: BTreeMap::new(),
             ended_sessions: 0,
@@ -335,13 +335,13 @@ impl Workload {
     }
 
     /// A client has noticed that its session is over, and cannot be resumed.
-    pub(crate) fn fenced(&self, life: Life) {
-        self.state.lock().fenced.insert(life);
+    pub(crate) fn noticed_session_end(&self, life: Life) {
+        self.state.lock().without_session.insert(life);
     }
 
-    /// Returns whether [`Self::fenced`] was called for a life.
-    pub(crate) fn is_fenced(&self, life: Life) -> bool {
-        self.state.lock().fenced.contains(&life)
+    /// Returns whether [`Self::noticed_session_end`] was called for a life.
+    pub(crate) fn has_session_ended(&self, life: Life) -> bool {
+        self.state.lock().without_session.contains(&life)
     }
 
     /// Checks that a file's timestamps are close to the true time. At most one clock is wrong, and no program sets a
@@ -413,7 +413,7 @@ impl Workload {
             // No write or fsync of the simulation is invalid, and the checker ignores refused ones.
             ClientError::Fs(FsError::Invalid) if call.file().is_some() => {}
             ClientError::Fs(refused) => return Some(Reply::Refused(format!("{refused:?}"))),
-            ClientError::TimedOut { .. } | ClientError::SessionFenced { .. } => return Some(Reply::Unknown),
+            ClientError::TimedOut { .. } | ClientError::SessionEnded { .. } => return Some(Reply::Unknown),
             _ => {}
         }
         self.history.broken(format!("{call:?} failed: {error}"));

@@ -157,8 +157,8 @@ impl World {
     }
 
     /// Whether the client has noticed that its session is over.
-    pub(crate) fn is_fenced(&self, node: Node) -> bool {
-        self.machines[node].is_up() && self.workload.is_fenced(self.life(node))
+    pub(crate) fn has_session_ended(&self, node: Node) -> bool {
+        self.machines[node].is_up() && self.workload.has_session_ended(self.life(node))
     }
 
     /// Starts a machine's process.
@@ -213,7 +213,7 @@ impl World {
     /// Kills a client whose supervisor holds its journal, if there is such a client on the machine.
     fn kill_supervised(&mut self, node: Node) {
         let has_journal = self.workload.journals.lock().contains_key(&self.life(node));
-        if self.machines[node].is_up() && has_journal && !self.is_fenced(node) {
+        if self.machines[node].is_up() && has_journal && !self.has_session_ended(node) {
             self.network.kill(node);
             self.machines[node].abandon();
             self.awaiting_successor.insert(node);

@@ -24,8 +24,8 @@ fn a_raft_log_that_acknowledges_before_the_sync_is_found() {
 }
 
 #[test]
-fn a_fenced_flush_that_is_accepted_is_found() {
-    is_found("fenced-flush-accepted", "10");
+fn a_flush_after_the_end_of_its_session_is_found() {
+    is_found("flush-after-session-end", "10");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use crate::bounded_waiting::{Waits, violation};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn hold_for(waits: &Waits, seconds: u32) {
-    let _hold = waits.hold();
+fn delay_for(waits: &Waits, seconds: u32) {
+    let _delay = waits.begin_delay();
     waits.pass(seconds * SECOND);
 }
 
@@ -17,7 +17,7 @@ fn the_bound_is_ten_seconds_beside_any_number_of_late_commits() {
         for (rest, is_violation) in [(10 * SECOND, false), (Duration::from_millis(10_001), true)] {
             let waits = Waits::default();
             let begun = waits.now();
-            (0..commits).for_each(|_| hold_for(&waits, 2));
+            (0..commits).for_each(|_| delay_for(&waits, 2));
             waits.pass(rest);
             waits.ended(0, begun, false);
             assert_eq!(violation(waits.longest(&[0])).is_some(), is_violation, "{commits} late commits and {rest:?}");
@@ -28,14 +28,14 @@ fn the_bound_is_ten_seconds_beside_any_number_of_late_commits() {
 #[test]
 fn delays_count_only_once_and_only_during_the_call() {
     let waits = Waits::default();
-    let earlier = waits.hold();
+    let earlier = waits.begin_delay();
     waits.pass(3 * SECOND);
     let begun = waits.now();
-    hold_for(&waits, 1);
+    delay_for(&waits, 1);
     waits.pass(SECOND);
     drop(earlier);
     waits.pass(7 * SECOND);
-    let _later = waits.hold();
+    let _later = waits.begin_delay();
     waits.pass(SECOND);
     waits.ended(0, begun, false);
     waits.pass(4 * SECOND);
@@ -46,7 +46,7 @@ fn delays_count_only_once_and_only_during_the_call() {
 fn a_late_commit_does_not_hide_a_call_that_hangs() {
     let waits = Waits::default();
     let begun = waits.now();
-    hold_for(&waits, 6);
+    delay_for(&waits, 6);
     waits.pass(9 * SECOND);
     waits.ended(0, begun, false);
     waits.ended(1, begun, true);

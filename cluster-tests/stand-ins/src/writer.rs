@@ -114,7 +114,7 @@ impl Writer {
 
     async fn take_numbers(&mut self, count: u64) -> Result<Vec<InodeId>> {
         if self.numbers.end - self.numbers.start < count {
-            self.apply(typed!(Mutation::Hold { inodes: vec![InodeId::ROOT] })).await?;
+            self.apply(typed!(Mutation::LeaseInAdvance { inodes: vec![InodeId::ROOT] })).await?;
             let (first, count) = self.apply(typed!(Mutation::ReserveInodes { count: MAX_INODES_RESERVED })).await?;
             self.numbers = first.0..first.0 + u64::from(count);
         }

@@ -187,10 +187,12 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
     let reclaim = MetadataRequest::Reclaim { session: client.session, inodes: vec![secret] };
     let reclaimed = client.ask(&reclaim).await;
     assert!(matches!(&reclaimed, Ok(MetadataReply::Reclaimed { held, .. }) if held.is_empty()), "{reclaimed:?}");
-    let hold = client.mutate(Mutation::Hold { inodes: vec![secret, inode(&all.join("secret"))] }, Vec::new());
-    let held = client.ask(&hold).await;
+    let in_advance =
+        client.mutate(Mutation::LeaseInAdvance { inodes: vec![secret, inode(&all.join("secret"))] }, Vec::new());
+    let held = client.ask(&in_advance).await;
     assert!(
-        matches!(&held, Ok(MetadataReply::Mutated { result: Ok(MutationResult::Held { inodes }), .. }) if inodes.is_empty()),
+        matches!(&held, Ok(MetadataReply::Mutated { result: Ok(MutationResult::Leased { inodes }), .. })
+            if inodes.is_empty()),
         "{held:?}"
     );
 

@@ -20,7 +20,7 @@ pub(crate) fn status_of(error: ClientError) -> Status {
             let remedy = "the driver needs feature level 6; run `cairnctl feature-level --raise`";
             return Status::failed_precondition(format!("{error}; {remedy}"));
         }
-        ClientError::TimedOut { .. } | ClientError::SessionFenced { .. } => Code::Unavailable,
+        ClientError::TimedOut { .. } | ClientError::SessionEnded { .. } => Code::Unavailable,
         _ => Code::Internal,
     };
     Status::new(code, error.to_string())

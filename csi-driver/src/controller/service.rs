@@ -59,7 +59,7 @@ async fn probe(controller: Arc<Controller>, _: Empty) -> Result<ProbeResponse, S
         match controller.session.files().await?.manage(harmless).await {
             Ok(_) | Err(ClientError::Fs(_)) => {}
             // A sidecar that is starting exits after an error.
-            Err(ClientError::TimedOut { .. } | ClientError::SessionFenced { .. }) => value = false,
+            Err(ClientError::TimedOut { .. } | ClientError::SessionEnded { .. }) => value = false,
             Err(error) => return Err(Status::failed_precondition(status_of(error).message())),
         }
     }

@@ -74,7 +74,7 @@ impl Holder {
     }
 
     /// Starts to hold a mount. If the holder has a connected mount for the path already, it returns that one.
-    pub(crate) fn hold(
+    pub(crate) fn hold_mount(
         self: &Arc<Self>,
         staging: Staging,
         device: String,

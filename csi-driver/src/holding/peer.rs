@@ -150,7 +150,7 @@ async fn exchange(holder: &Arc<Holder>, socket: &Path, request: Request) -> io::
     loop {
         match channel.receive::<Response>().await? {
             (Response::Volume { staging, device, time_left }, descriptors) => {
-                holder.hold(staging, device, HeldMount::from_descriptors(descriptors)?, time_left);
+                holder.hold_mount(staging, device, HeldMount::from_descriptors(descriptors)?, time_left);
             }
             (Response::Done, _) => return Ok(()),
             (Response::Failed(reason), _) => return Err(io::Error::other(reason)),

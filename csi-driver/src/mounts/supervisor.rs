@@ -148,7 +148,7 @@ impl Supervisor {
         })?;
         let mount = mount_table::at(&staging.path)?.ok_or_else(|| io::Error::other("the new mount has vanished"))?;
         tracing::info!(volume = staging.id, pid, path = %staging.path.display(), "mounted a volume");
-        Ok(self.supervise_with(|| self.holder.hold(staging, mount.device, held, None), Some(pid)))
+        Ok(self.supervise_with(|| self.holder.hold_mount(staging, mount.device, held, None), Some(pid)))
     }
 
     /// Ends the processes of a volume that is no longer mounted at its path.

@@ -84,7 +84,7 @@ async fn mount(node: &Node, wanted: &Staging) -> Result<Arc<Volume>, Status> {
         }
         // A mount process can outlive both roles if they do not run in containers.
         if let Ok((held, _)) = mount_control::watch(&node.holder.mount_socket(path)).await {
-            return Ok(node.holder.hold(wanted.clone(), mount.device, held, None));
+            return Ok(node.holder.hold_mount(wanted.clone(), mount.device, held, None));
         }
         tracing::warn!(volume = wanted.id, "replacing a dead mount");
         mount_table::abort(path).await.map_err(failed("unmount", path))?;

@@ -184,7 +184,7 @@ pub(crate) async fn query<T, F: Future<Output = Result<T, ClientError>>>(
         let core = admission.core().await?;
         let attempt = queries.during(work(core.clone()));
         match attempt.await {
-            Err(ClientError::SessionFenced { .. }) if core.has_lost_its_session() => {}
+            Err(ClientError::SessionEnded { .. }) if core.has_lost_its_session() => {}
             result => return result,
         }
     }

@@ -73,7 +73,7 @@ pub enum Action {
         /// The session.
         session: SessionId,
     },
-    /// Applies a client's mutation exactly once. Outcome: `Mutated`, `Fenced`, `BadSequence` or `OutsideFence`.
+    /// Applies a client's mutation exactly once. Outcome: `Mutated`, `NotApplicable`, `BadSequence` or `OutsideFence`.
     Mutate {
         /// The session, slot and sequence number that identify the mutation.
         stamp: Stamp,
@@ -198,7 +198,7 @@ pub enum Action {
         /// The terms of the token. `None` removes the token.
         terms: Option<TokenTerms>,
     },
-    /// Uses a token for a joining machine. Outcome: `Done`, or `Fenced` if the token can no longer be used.
+    /// Uses a token for a joining machine. Outcome: `Done`, or `NotApplicable` if the token can no longer be used.
     UseToken {
         /// The token.
         token: TokenId,
@@ -211,8 +211,8 @@ pub enum Action {
         /// The time until which the blocks are retained.
         until: Timestamp,
     },
-    /// Ends a backup. The backup contains nothing that is written after this command. Outcome: `Done`, or `Fenced` if
-    /// the backup's record has already been removed.
+    /// Ends a backup. The backup contains nothing that is written after this command. Outcome: `Done`, or
+    /// `NotApplicable` if the backup's record has already been removed.
     EndBackup {
         /// The backup.
         backup: BackupId,
@@ -251,8 +251,8 @@ pub enum Action {
         pool: PoolId,
     },
     // The following actions require feature level 6. Below that level they change nothing.
-    /// Records keys. Outcome: `Done`; `BadSequence` if the access list has changed; `Fenced` if the token cannot be
-    /// used.
+    /// Records keys. Outcome: `Done`; `BadSequence` if the access list has changed; `NotApplicable` if the token cannot
+    /// be used.
     RecordKeys {
         /// The change count of the access list at the time when the leader checked the keys.
         base: u64,
@@ -311,8 +311,8 @@ pub enum Action {
         /// The schedule. `None` removes it.
         schedule: Option<Schedule>,
     },
-    /// Replaces the quota of a directory. Outcome: `Done`, or `Fenced` if the directory does not exist or is out of the
-    /// manager's reach.
+    /// Replaces the quota of a directory. Outcome: `Done`, or `NotApplicable` if the directory does not exist or is out
+    /// of the manager's reach.
     SetQuota {
         /// The directory.
         directory: InodeId,
@@ -327,7 +327,7 @@ pub enum Action {
         /// The maximum number of inodes to examine.
         limit: u32,
     },
-    /// Makes a certificate a manager. Outcome: `Done`, or `Fenced` if the certificate has no suitable grant.
+    /// Makes a certificate a manager. Outcome: `Done`, or `NotApplicable` if the certificate has no suitable grant.
     AppointManager {
         /// The name in the certificate.
         certificate: String,
@@ -358,14 +358,15 @@ pub enum Action {
         session: SessionId,
     },
     /// Starts the next epoch of a session that exists or has expired, unless that epoch has already started. Outcome:
-    /// `Session`, or `Fenced`.
+    /// `Session`, or `NotApplicable`.
     ResumeSession {
         /// The session.
         session: SessionId,
         /// The session's epoch so far.
         epoch: SessionEpoch,
     },
-    /// Places holds on snapshots. Outcome: `Holds`, or `Fenced` if the session is not an open session of the holder.
+    /// Places holds on snapshots. Outcome: `Holds`, or `NotApplicable` if the session is not an open session of the
+    /// holder.
     PlaceHolds {
         /// The owner of the holds.
         holder: Holder,
@@ -379,7 +380,8 @@ pub enum Action {
         /// The holds.
         holds: Vec<HoldId>,
     },
-    /// Sets how often a directory should receive snapshots. Outcome: `Done`, or `Fenced` if there is no such directory.
+    /// Sets how often a directory should receive snapshots. Outcome: `Done`, or `NotApplicable` if there is no such
+    /// directory.
     ExpectTransfers {
         /// The directory.
         directory: InodeId,
@@ -408,8 +410,8 @@ pub enum Action {
         /// The extents to share.
         source: SourceExtents,
     },
-    /// Performs a step of a restore. Outcome: `Done`, or `Fenced` if the session has ended or the directory is out of
-    /// its reach.
+    /// Performs a step of a restore. Outcome: `Done`, or `NotApplicable` if the session has ended or the directory is
+    /// out of its reach.
     ChangeRestore(RestoreChange),
     /// Works like `SetReplicas` for a class with a disk label or an erasure code. Outcome: `Done`.
     SetClass {
@@ -432,7 +434,8 @@ pub enum Action {
         /// The copies.
         stored: ConvertedBlocks,
     },
-    /// Records whether a session is idle. Outcome: `Done`, or `Fenced` if the session has ended or has another epoch.
+    /// Records whether a session is idle. Outcome: `Done`, or `NotApplicable` if the session has ended or has another
+    /// epoch.
     SetIdle {
         /// The session.
         session: SessionId,
@@ -712,7 +715,7 @@ pub struct Defragmented {
 impl Action {
     /// Returns an action that does nothing. Once this action has been applied, no earlier proposal is still pending:
     /// each earlier command has been applied, or will never be applied.
-    pub fn barrier() -> Self {
+    pub fn no_op() -> Self {
         Self::CollectGarbage { limit: 0 }
     }
 }
@@ -740,7 +743,7 @@ pub enum Outcome {
         remembered: bool,
     },
     /// The session, token, backup or directory no longer exists or does not match. Nothing changed.
-    Fenced,
+    NotApplicable,
     /// The command had no effect. For a mutation, the sequence number was wrong: it must repeat the last number of the
     /// request slot (a retry) or be the next number. For `RecordKeys`, the access list has changed.
     BadSequence,

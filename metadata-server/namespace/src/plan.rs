@@ -68,7 +68,7 @@ pub fn keeps_data(mutation: &Mutation) -> bool {
         // Pages that were modified through a mapping must be stored before a flag forbids that.
         Mutation::SetXattr { name, .. } => name != FLAGS_XATTR,
         Mutation::Open { .. }
-        | Mutation::Hold { .. }
+        | Mutation::LeaseInAdvance { .. }
         | Mutation::RemoveXattr { .. }
         | Mutation::SetAcl { .. }
         | Mutation::Link { .. }
@@ -106,7 +106,7 @@ impl Plan<'_> {
                 self.show(*inode, *exclusive_lease && *mode == OpenMode::Write)?;
             }
             Mutation::AcquireExclusive { inode } => self.show(*inode, true)?,
-            Mutation::Hold { inodes } => inodes.iter().try_for_each(|inode| self.show(*inode, true))?,
+            Mutation::LeaseInAdvance { inodes } => inodes.iter().try_for_each(|inode| self.show(*inode, true))?,
             Mutation::SetAttributes { inode, .. }
             | Mutation::Commit { inode, .. }
             | Mutation::CommitStored { inode, .. }

@@ -5,7 +5,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::trash::{TrashKey, TrashPressure};
 use serde::{Deserialize, Serialize};
 
-/// A change of the trash. The outcome is `Fenced` below feature level 8.
+/// A change of the trash. The outcome is `NotApplicable` below feature level 8.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrashChange {
     /// Sets the retention time, also for the existing entries.
@@ -13,7 +13,8 @@ pub enum TrashChange {
         /// The time in seconds. With 0, the trash is off and all entries are due.
         keep_s: u64,
     },
-    /// Decides whether later removals in a subtree bypass the trash. The outcome is `Fenced` without the directory.
+    /// Decides whether later removals in a subtree bypass the trash. The outcome is `NotApplicable` without the
+    /// directory.
     Exclude {
         /// The top of the subtree.
         directory: InodeId,

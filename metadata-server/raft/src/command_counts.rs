@@ -22,7 +22,7 @@ impl CommandCounts {
 fn outcome_word(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Mutated { result: Err(_), .. } => "error",
-        Outcome::Fenced
+        Outcome::NotApplicable
         | Outcome::BadSequence
         | Outcome::OutsideFence { .. }
         | Outcome::Snapshot(Err(_))
@@ -134,7 +134,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::RemoveIf { .. } => "remove_if",
         Mutation::Batch { .. } => "batch",
         Mutation::ReserveInodes { .. } => "reserve_inodes",
-        Mutation::Hold { .. } => "hold",
+        Mutation::LeaseInAdvance { .. } => "hold", // The released value of the label.
         Mutation::SetLock { .. } => "set_lock",
         Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => "unlock",
         Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } => "accessed",
@@ -161,7 +161,7 @@ mod tests {
         counts.add(&change, &ended(Ok(MutationResult::Done)));
         counts.add(&change, &ended(Ok(MutationResult::Done)));
         counts.add(&change, &ended(Err(FsError::NotFound)));
-        counts.add(&change, &Outcome::Fenced);
+        counts.add(&change, &Outcome::NotApplicable);
         counts.add(&Action::AllocateMetadataNode, &Outcome::Done);
         let change = "acquire_exclusive";
         let expected = [

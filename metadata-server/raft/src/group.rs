@@ -28,12 +28,12 @@ use super::callers::Callers;
 use super::clock_watch::{self, Compared};
 use super::handle::RaftHandle;
 use super::handover::Handover;
+use super::leadership_check::{LeadershipCheck, Need};
 use super::link::Network;
 use super::log::RaftLog;
 use super::network::Factory;
 use super::options::{GroupError, GroupOptions, GroupTimings};
 use super::proposer::Proposer;
-use super::read_barrier::{Need, ReadBarrier};
 use super::retention::Retention;
 use super::runtime::GroupRuntime;
 use super::snapshot_inbox::SnapshotInbox;
@@ -58,7 +58,7 @@ pub struct MetadataGroup {
     compared: Compared,
     admission: Admission,
     proposer: Proposer,
-    barrier: ReadBarrier,
+    check: LeadershipCheck,
     watched: Watched,
     callers: Arc<Callers>,
     /// Shows whether the threads that write the log and the state are waiting for the disk.
@@ -175,8 +175,8 @@ impl MetadataGroup {
             clock_watch::start(handle.clone(), store.clone(), transport, machine_clock.clone(), clock.clone());
         let proposer =
             Proposer::start(handle.clone(), clock.clone(), compared.clone(), leadership(), timings.propose_timeout);
-        let barrier = ReadBarrier::start(handle.clone(), machine_clock, leadership(), &timings);
-        let (raft, shared, lease) = (handle.clone(), network.clone(), barrier.lease());
+        let check = LeadershipCheck::start(handle.clone(), machine_clock, leadership(), &timings);
+        let (raft, shared, lease) = (handle.clone(), network.clone(), check.lease());
         let callers = Arc::<Callers>::default();
         Handover { raft, network: shared, lease, leadership: leadership(), callers: callers.clone() }.start();
         let inbox = Arc::new(SnapshotInbox::new(store.clone()));
@@ -190,7 +190,7 @@ impl MetadataGroup {
             compared,
             admission,
             proposer,
-            barrier,
+            check,
             watched,
             callers,
             disks,
@@ -211,7 +211,7 @@ impl MetadataGroup {
     /// Waits until [`Self::view`] shows everything that was committed before this call began.
     pub async fn linearize(&self) -> Result<(), ServiceError> {
         self.ready_to_lead().await?;
-        self.barrier.pass(Need::State).await
+        self.check.pass(Need::State).await
     }
 
     /// Confirms that this server is the leader, without waiting for the state machine. [`Self::view`] then shows every
@@ -219,7 +219,7 @@ impl MetadataGroup {
     /// is in progress or has timed out may be missing, even if it was committed long ago.
     pub async fn confirm_leadership(&self) -> Result<(), ServiceError> {
         self.ready_to_lead().await?;
-        self.barrier.pass(Need::Leadership).await
+        self.check.pass(Need::Leadership).await
     }
 
     /// Returns a snapshot of the applied state. Hold the snapshot only briefly, because it keeps old versions of
@@ -333,7 +333,7 @@ impl MetadataGroup {
     /// Transfers the leadership to the server `to`. If `to` is `None`, the most up-to-date voter is chosen. Returns
     /// once the chosen server is the leader.
     pub async fn hand_over(&self, to: Option<MetadataNodeId>) -> Result<(), ServiceError> {
-        handover::hand_over(&self.raft, &self.barrier.lease(), &self.callers, to).await
+        handover::hand_over(&self.raft, &self.check.lease(), &self.callers, to).await
     }
 
     /// Shuts down cleanly by flushing the state and stopping every task. All later requests fail.
@@ -463,7 +463,7 @@ mod tests {
             (1..).zip([(earlier, term), (earlier, earlier), (None, term), (term, None), (term, term)])
         {
             seen.send_replace(made);
-            let mut proposal = pin!(proposer.propose(RequestId(number), Action::barrier()));
+            let mut proposal = pin!(proposer.propose(RequestId(number), Action::no_op()));
             assert!(proposal.as_mut().now_or_never().is_none());
             seen.send_replace(submitted);
             let result = proposal.await;

@@ -238,7 +238,7 @@ impl Batcher {
                 // A mutation that was not executed says nothing about others of its size.
                 if !matches!(
                     outcome,
-                    Outcome::Mutated { remembered: true, .. } | Outcome::Fenced | Outcome::BadSequence
+                    Outcome::Mutated { remembered: true, .. } | Outcome::NotApplicable | Outcome::BadSequence
                 ) {
                     self.unit_times.record(size, took);
                 }

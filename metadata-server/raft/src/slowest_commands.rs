@@ -54,8 +54,8 @@ mod tests {
     #[test]
     fn a_command_counts_with_its_share_of_the_write_and_only_maxima_are_reported() {
         let (mut slowest, mut times, mut reported) = (SlowestCommands::default(), CommandTimes::default(), Vec::new());
-        times.add(&Action::barrier(), Duration::from_secs(1), 30);
-        times.add(&Action::barrier(), Duration::from_secs(2), 0);
+        times.add(&Action::no_op(), Duration::from_secs(1), 30);
+        times.add(&Action::no_op(), Duration::from_secs(2), 0);
         times.add(&Action::AllocateMetadataNode, Duration::from_secs(1), 10);
         slowest.record(&times, Duration::from_secs(4), |operation, took| reported.push((operation, took.as_secs())));
         assert_eq!(reported, [("collect_garbage", 4), ("allocate_metadata_node", 2)]);

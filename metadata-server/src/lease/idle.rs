@@ -19,7 +19,7 @@ impl LeaseTable {
     /// client must wake up, because it has to adopt a lease epoch or to release an exclusive lease.
     pub fn go_idle(&mut self, session: SessionId, epoch: LeaseGeneration, number: u64) -> bool {
         let term = self.term;
-        let Some(known) = self.sessions.get_mut(&session).filter(|known| !known.fenced) else { return false };
+        let Some(known) = self.sessions.get_mut(&session).filter(|known| !known.is_ending) else { return false };
         let has_exclusive = Kind::ALL.iter().any(|kind| *kind != Kind::Shared && known.recalls.oldest(*kind).is_some());
         let may_begin = known.checked_in && known.epoch(term) == epoch && number > known.number;
         if has_exclusive || !(known.is_idle || may_begin) {

@@ -37,7 +37,7 @@ pub(super) struct Session {
     /// The value of `Outages::renewing` when the exclusive leases were last renewed.
     outages_before: Duration,
     /// The session is being ended, so no lease is renewed or granted to it.
-    pub(super) fenced: bool,
+    pub(super) is_ending: bool,
     /// The caller has been told that the exclusive leases have run out under a recall.
     pub(super) lapsed: bool,
     /// The caller has decided to revoke exclusive leases, and the replicated state may not show that yet.
@@ -61,7 +61,7 @@ impl Session {
             expiry: now + LeaseRules::counted(rules.shared),
             exclusive_expiry: now + LeaseRules::counted(rules.exclusive),
             outages_before: outages.renewing,
-            fenced: false,
+            is_ending: false,
             lapsed: false,
             revoking: false,
             returned: 0,
@@ -92,7 +92,7 @@ impl Session {
     /// Returns whether leases may be granted to the session. They may not if it is idle or ending. Neither may they if
     /// the epoch counter is exhausted, because the leases could then not be revoked by starting a new epoch.
     pub(super) fn may_hold(&self) -> bool {
-        !self.fenced && !self.is_idle && self.count < COUNT_MAX
+        !self.is_ending && !self.is_idle && self.count < COUNT_MAX
     }
 
     /// Returns the time from which the session's recalled exclusive leases may be taken away.

@@ -64,7 +64,7 @@ pub enum Renewal {
         until: Duration,
     },
     /// The session is unknown or being ended.
-    Fenced,
+    Ended,
 }
 
 /// The times until which a session may use its leases, on the leader's clock.
@@ -137,7 +137,7 @@ impl LeaseTable {
 
     /// Returns whether the session is known and is not being ended.
     pub fn is_live(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|known| !known.fenced)
+        self.sessions.get(&session).is_some_and(|known| !known.is_ending)
     }
 
     /// Removes and returns the actions that have accumulated since the last call.
@@ -158,7 +158,7 @@ impl LeaseTable {
             new.count = self.ended_count;
             new
         });
-        (known.fenced, known.returned, known.is_idle, known.number) = (false, 0, false, 0);
+        (known.is_ending, known.returned, known.is_idle, known.number) = (false, 0, false, 0);
         self.idle_holders.remove(&session);
         self.start_epoch(session);
     }
@@ -171,8 +171,8 @@ impl LeaseTable {
     /// Stops renewing and granting leases for the session. Returns the expiry times of the session's current leases.
     /// The caller must wait until these times have passed before it ends the session in the replicated state. No wait
     /// is needed if the client closes the session itself.
-    pub fn fence(&mut self, session: SessionId) -> Option<LeaseExpiry> {
-        self.sessions.get_mut(&session)?.fenced = true;
+    pub fn begin_ending(&mut self, session: SessionId) -> Option<LeaseExpiry> {
+        self.sessions.get_mut(&session)?.is_ending = true;
         self.outputs.insert(Output::Notify(session));
         self.expiry(session)
     }
@@ -201,8 +201,8 @@ impl LeaseTable {
         received: Duration,
         now: Duration,
     ) -> Renewal {
-        let Some(known) = self.sessions.get_mut(&session).filter(|known| !known.fenced) else {
-            return Renewal::Fenced;
+        let Some(known) = self.sessions.get_mut(&session).filter(|known| !known.is_ending) else {
+            return Renewal::Ended;
         };
         let current = known.epoch(self.term);
         if known.is_idle {

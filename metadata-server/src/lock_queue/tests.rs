@@ -26,7 +26,7 @@ fn lock(inode: InodeId, owner: u64, (start, end): (u64, u64), write: bool) -> Lo
 }
 
 impl Waits {
-    fn hold(&self, session: u64, lock: &LockRequest) {
+    fn hold_lock(&self, session: u64, lock: &LockRequest) {
         self.held.borrow_mut().push((lock.inode, as_held(SessionId(session), lock)));
     }
 
@@ -52,7 +52,7 @@ impl Waits {
 fn who_came_first_goes_first_and_others_wait_for_their_turn() {
     let mut waits = Waits::default();
     let write = |owner| lock(FILE, owner, (0, 9), true);
-    waits.hold(1, &write(1));
+    waits.hold_lock(1, &write(1));
     assert_eq!(waits.wait(2, 1, &write(1)), LockWait::Busy);
     assert_eq!(waits.wait(3, 1, &write(1)), LockWait::Busy);
     assert_eq!(waits.wait(4, 1, &lock(FILE, 1, (20, 29), true)), LockWait::Free, "other bytes are free");
@@ -62,7 +62,7 @@ fn who_came_first_goes_first_and_others_wait_for_their_turn() {
     assert!(waits.queue.is_behind(late, &write(1), waits.now), "it is another's turn");
     assert!(!waits.queue.is_behind(late, &lock(FILE, 1, (10, 19), true), waits.now), "for other bytes it is not");
     assert!(!waits.queue.is_behind((SessionId(2), 1), &write(1), waits.now), "it is its own turn");
-    waits.hold(2, &write(1));
+    waits.hold_lock(2, &write(1));
     waits.queue.leave((SessionId(2), 1));
     assert_eq!(waits.next_turns(FILE), [0u64; 0]);
     waits.drop_locks(2, FILE);
@@ -73,13 +73,13 @@ fn who_came_first_goes_first_and_others_wait_for_their_turn() {
 fn readers_go_together_and_do_not_wait_for_a_writer_that_waits() {
     let mut waits = Waits::default();
     let read = |owner| lock(FILE, owner, (0, 9), false);
-    waits.hold(1, &lock(FILE, 1, (0, 9), true));
+    waits.hold_lock(1, &lock(FILE, 1, (0, 9), true));
     assert_eq!(waits.wait(2, 1, &read(1)), LockWait::Busy);
     assert_eq!(waits.wait(3, 1, &lock(FILE, 1, (0, 9), true)), LockWait::Busy);
     assert_eq!(waits.wait(4, 1, &read(1)), LockWait::Busy);
     waits.drop_locks(1, FILE);
     assert_eq!(waits.next_turns(FILE), [2, 4]);
-    waits.hold(2, &read(1));
+    waits.hold_lock(2, &read(1));
     assert!(!waits.queue.is_behind((SessionId(9), 1), &read(1), waits.now));
 }
 
@@ -87,7 +87,7 @@ fn readers_go_together_and_do_not_wait_for_a_writer_that_waits() {
 fn who_does_not_use_its_turn_or_falls_silent_loses_its_place() {
     let mut waits = Waits::default();
     let write = lock(FILE, 1, (0, 9), true);
-    waits.hold(1, &write);
+    waits.hold_lock(1, &write);
     assert_eq!(waits.wait(2, 1, &write), LockWait::Busy);
     assert_eq!(waits.wait(3, 1, &write), LockWait::Busy);
     waits.drop_locks(1, FILE);
@@ -106,9 +106,9 @@ fn a_circle_of_posix_owners_is_a_deadlock_and_a_chain_is_none() {
     let here = |owner| lock(FILE, owner, (0, 0), true);
     let there = |owner| lock(OTHER_FILE, owner, (5, 5), true);
     let third = |owner| lock(FILE, owner, (9, 9), true);
-    waits.hold(1, &here(10));
-    waits.hold(2, &there(20));
-    waits.hold(3, &third(30));
+    waits.hold_lock(1, &here(10));
+    waits.hold_lock(2, &there(20));
+    waits.hold_lock(3, &third(30));
     assert_eq!(waits.wait(1, 1, &there(10)), LockWait::Busy, "1 waits for 2");
     assert_eq!(waits.wait(2, 1, &third(20)), LockWait::Busy, "2 waits for 3");
     assert_eq!(waits.wait(3, 1, &here(31)), LockWait::Busy, "another owner of 3 is in no circle");
@@ -123,11 +123,11 @@ fn a_circle_of_posix_owners_is_a_deadlock_and_a_chain_is_none() {
 fn the_request_that_closes_a_circle_fails_even_if_its_lock_seemed_free() {
     let mut waits = Waits::default();
     let (here, there) = (|owner| lock(FILE, owner, (0, 0), true), |owner| lock(OTHER_FILE, owner, (0, 0), true));
-    waits.hold(2, &there(20));
+    waits.hold_lock(2, &there(20));
     assert_eq!(waits.wait(1, 1, &there(10)), LockWait::Busy);
     assert_eq!(waits.wait(2, 1, &here(20)), LockWait::Free, "1 has not reported its lock yet");
     assert_eq!(waits.queue.waiting(Some(FILE)), []);
-    waits.hold(1, &here(10));
+    waits.hold_lock(1, &here(10));
     assert_eq!(waits.wait(1, 1, &there(10)), LockWait::Busy);
     assert_eq!(waits.wait(2, 1, &here(20)), LockWait::Deadlock);
 }
@@ -135,7 +135,7 @@ fn the_request_that_closes_a_circle_fails_even_if_its_lock_seemed_free() {
 #[test]
 fn waits_of_a_session_are_bounded_and_end_with_it() {
     let mut waits = Waits::default();
-    waits.hold(1, &lock(FILE, 1, (0, 9), true));
+    waits.hold_lock(1, &lock(FILE, 1, (0, 9), true));
     for number in 1..=MAX_LOCK_WAITS_PER_SESSION as u64 {
         assert_eq!(waits.wait(2, number, &lock(FILE, number, (0, 9), true)), LockWait::Busy);
     }

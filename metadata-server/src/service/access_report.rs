@@ -60,7 +60,7 @@ pub(super) async fn grant(
     };
     let certificate = wanted.certificate;
     tracing::warn!(request = request.0, by = by.name, certificate, ?grant, "changing the grant of a certificate");
-    let changing = leader.keys.lock.lock().await;
+    let changing = leader.keys.lock().await;
     context.group.propose(request, Action::Grant { certificate, grant }).await?;
     leader.access.forget_grants();
     // Several grants can share one refresh.

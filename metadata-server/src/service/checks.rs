@@ -61,7 +61,9 @@ fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
         Mutation::GiveUpExclusive { inodes } => {
             at_most("released exclusive leases", inodes.len(), tunables().leases_per_message)
         }
-        Mutation::Hold { inodes } => at_most("inodes to hold", inodes.len(), tunables().operations_per_batch),
+        Mutation::LeaseInAdvance { inodes } => {
+            at_most("inodes to lease", inodes.len(), tunables().operations_per_batch)
+        }
         Mutation::Release { opens } => at_most("released open references", opens.len(), tunables().leases_per_message),
         Mutation::SetLock { lock, .. } if lock.owner == LockOwner::RETAINED => {
             Err(invalid("this lock owner is reserved"))

@@ -161,7 +161,7 @@ async fn place(
     }
     match (context.group.propose(request, Action::PlaceHolds { holder, session, new }).await?, session) {
         (Outcome::Holds(result), _) => Ok(result.map_or_else(HoldReply::Refused, |()| HoldReply::Done)),
-        (Outcome::Fenced, Some(session)) => Err(ServiceError::SessionFenced { session }),
+        (Outcome::NotApplicable, Some(session)) => Err(ServiceError::SessionEnded { session }),
         (other, _) => Err(unexpected(&other)),
     }
 }

@@ -22,8 +22,8 @@ use crate::namespace::{access, cluster};
 /// Returns a page of the access list for an administrator.
 pub(super) async fn list(context: &Context, leader: &Leader, from: u64) -> Result<Identities, ServiceError> {
     if from == 0 {
-        let _changing = leader.keys.lock.lock().await;
-        key_records::record_seen(context, None).await?;
+        let changing = leader.keys.lock().await;
+        key_records::record_seen(context, &changing, None).await?;
     }
     let list = access_lists::current(context).await?.whole;
     let page = list.page(usize::try_from(from).unwrap_or(usize::MAX), tunables().access_entries_per_message, true);
@@ -69,8 +69,8 @@ pub(super) async fn revoke(
     // later. The revocation therefore works even if one of the two clocks is behind.
     let by_leader = Revocation::now(role, name.clone(), context.group.clock().now().seconds);
     revocation.valid_from_s = revocation.valid_from_s.max(by_leader.valid_from_s);
-    let _changing = leader.keys.lock.lock().await;
-    key_records::record_seen(context, Some((role, &name))).await?;
+    let changing = leader.keys.lock().await;
+    key_records::record_seen(context, &changing, Some((role, &name))).await?;
     tracing::warn!(request = request.0, by = by.name, role = role.as_str(), name, "revoking certificates");
     context.group.propose(request, Action::Revoke(revocation)).await?;
     access_lists::refresh(context, true).await.map(drop)
@@ -88,7 +88,7 @@ pub(super) async fn admit(
 ) -> Result<(), ServiceError> {
     context.require(Feature::KeyRecords)?;
     check(key.role, &key.name)?;
-    let _changing = leader.keys.lock.lock().await;
+    let changing = leader.keys.lock().await;
     let mut list = access_lists::current(context).await?.whole;
     let is_revoked =
         |entry: &AccessEntry| matches!(entry, AccessEntry::Key(record) if record.key == key && record.is_revoked);
@@ -103,7 +103,7 @@ pub(super) async fn admit(
         leader.access.forget_grants();
         list = access_lists::refresh(context, true).await?.whole;
     }
-    key_records::record(context, request, &list, vec![key], None).await.map(drop)
+    key_records::record(context, &changing, request, &list, vec![key], None).await.map(drop)
 }
 
 /// Makes the cluster require key records. From now on, a certificate from the joining CA is accepted only if the
@@ -115,8 +115,8 @@ pub(super) async fn require_records(
     by: &PeerIdentity,
 ) -> Result<(), ServiceError> {
     context.require(Feature::KeyRecords)?;
-    let _changing = leader.keys.lock.lock().await;
-    key_records::record_seen(context, None).await?;
+    let changing = leader.keys.lock().await;
+    key_records::record_seen(context, &changing, None).await?;
     tracing::warn!(request = request.0, by = by.name, "requiring all keys to be recorded");
     context.group.propose(request, Action::RequireKeyRecords).await?;
     access_lists::refresh(context, true).await.map(drop)

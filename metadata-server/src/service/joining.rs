@@ -14,6 +14,7 @@ use cairn_runtime::config::check_name;
 
 use super::{access_distribution, identities, tokens};
 use crate::errors::{forbidden, invalid, unavailable};
+use crate::leader::access::key_changes::Changing;
 use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -74,12 +75,12 @@ async fn renew(
     let own = context.joining_authority()?;
     let shown = incoming.certificate.as_ref().filter(|shown| shown.key.key == key_id(public_key));
     let shown = shown.ok_or_else(|| forbidden("only the certificate of this connection can be renewed"))?;
-    let _changing = leader.keys.lock.lock().await;
+    let changing = leader.keys.lock().await;
     let list = access_lists::current(context).await?.whole;
     list.admit(shown).map_err(|why| forbidden(format!("cannot renew the certificate: {why}")))?;
     if key_records::are_recorded(&list) {
         if !list.has_record(&shown.key) {
-            key_records::record(context, incoming.request, &list, vec![shown.key.clone()], None).await?;
+            key_records::record(context, &changing, incoming.request, &list, vec![shown.key.clone()], None).await?;
         }
     } else if list.admit(&ShownCertificate { is_delegated: true, ..(**shown).clone() }).is_err() {
         let reason = "renewing this certificate requires feature level 6; run `cairnctl feature-level --raise`";
@@ -105,7 +106,7 @@ async fn join(
     // The token is checked once before the lock is taken. A request without a valid token therefore never takes the
     // lock, and cannot delay other requests.
     usable(context, secret).await?;
-    let _changing = leader.keys.lock.lock().await;
+    let changing = leader.keys.lock().await;
     let terms = usable(context, secret).await?;
     let mut allowed = terms.roles.iter();
     // The requested roles and the allowed roles are both sorted, so one pass over the allowed roles is enough.
@@ -130,7 +131,7 @@ async fn join(
         request = incoming.request.0, token = %secret.id(), ?keys, from = ?incoming.from,
         "a machine is joining"
     );
-    use_token(context, incoming, &list, keys, secret).await?;
+    use_token(context, &changing, incoming, &list, keys, secret).await?;
     leader.access.forget_grants();
     let metadata_server = match new_member {
         None => None,
@@ -149,6 +150,7 @@ async fn join(
 /// Consumes one use of the token, and records the keys if the feature level supports key records.
 async fn use_token(
     context: &Context,
+    changing: &Changing<'_>,
     incoming: &Incoming,
     list: &AccessList,
     keys: Vec<NamedKey>,
@@ -156,7 +158,7 @@ async fn use_token(
 ) -> Result<(), ServiceError> {
     let token = secret.id();
     let was_usable = if key_records::are_recorded(list) {
-        key_records::record(context, incoming.request, list, keys, Some(token)).await?
+        key_records::record(context, changing, incoming.request, list, keys, Some(token)).await?
     } else {
         let mounts = keys.into_iter().filter(|key| key.role == Role::Mount).map(|key| key.name).collect();
         let outcome = context.group.propose(incoming.request, Action::UseToken { token, mounts }).await?;

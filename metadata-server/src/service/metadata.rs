@@ -79,7 +79,7 @@ pub(super) async fn handle(
         Err(_) if wait_limit.is_parked() => Answer::message(&MetadataReply::Busy),
         // The client discards or replays its changes when it is told that its session has ended. A leader without a
         // quorum cannot know that.
-        Err(fenced @ ServiceError::SessionFenced { .. }) => context.group.linearize().await.and(Err(fenced)),
+        Err(ended @ ServiceError::SessionEnded { .. }) => context.group.linearize().await.and(Err(ended)),
         Err(error) => Err(error),
     }
 }
@@ -173,7 +173,10 @@ async fn answer(
         }
         MetadataRequest::Mutate { stamp, mutation, covered, taken_for } => {
             leader.sessions.renew_if_known(stamp.session, received);
-            if matches!(mutation, Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::Hold { .. }) {
+            if matches!(
+                mutation,
+                Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::LeaseInAdvance { .. }
+            ) {
                 operation_log::check(context, &mutation).await?;
             }
             if matches!(mutation, Mutation::AccessedStrictly { .. }) {

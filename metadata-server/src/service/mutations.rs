@@ -67,8 +67,8 @@ impl MutationRequest {
 
     /// Returns whether the mutation only requests exclusive leases, without changing any file. Such a mutation acquires
     /// only leases that no other client needs.
-    fn is_hold(&self) -> bool {
-        matches!(self.mutation, Mutation::Hold { .. })
+    fn leases_in_advance(&self) -> bool {
+        matches!(self.mutation, Mutation::LeaseInAdvance { .. })
     }
 }
 
@@ -97,7 +97,7 @@ pub(super) async fn mutate(
         let keep_open = fence.ready(context, wait_limit).await?;
         let removed = affected.iter().filter(|known| known.last_name).map(|known| known.inode);
         let keep_open = scope::permitted_readers(context, leader, keep_open, removed).map_err(broken)?;
-        if sent.is_hold() {
+        if sent.leases_in_advance() {
             affected.retain(|known| !fence.is_open_elsewhere(session, known.inode));
         }
         if plan::keeps_data(&sent.mutation) {
@@ -136,7 +136,7 @@ pub(super) async fn mutate(
                 affected = self::affected(context, &sent, &refused)?;
                 fence.extend(|table, id| enter(context, table, id, &mut affected, &sent, turn))?;
             }
-            Outcome::Fenced => return Err(ServiceError::SessionFenced { session }),
+            Outcome::NotApplicable => return Err(ServiceError::SessionEnded { session }),
             Outcome::BadSequence => return Err(ServiceError::BadSequence),
             other => return Err(unexpected(&other)),
         }
@@ -166,7 +166,7 @@ fn affected(
     // correct batch changes no such inode, but its plan can include one. This happens if the batch is a retry that has
     // already been applied, or if it releases an unlinked file that only the other client has registered. If the batch
     // does change the inode, the state machine rejects it, and the inode is in `refused` at the next attempt.
-    if sent.is_hold() || sent.is_batch() {
+    if sent.leases_in_advance() || sent.is_batch() {
         affected.retain(|known| known.exclusive.is_none_or(|holder| holder == sent.stamp.session));
     }
     for inode in refused {
@@ -243,12 +243,12 @@ fn enter(
             change: known.change || known.take,
             exclusive: known.exclusive,
             last_name: known.last_name,
-            suspended: sent.is_batch() || sent.is_hold() || sent.suspended(known.inode).is_some(),
+            suspended: sent.is_batch() || sent.leases_in_advance() || sent.suspended(known.inode).is_some(),
             open: sent.suspended(known.inode).is_some_and(|entry| entry.open),
         });
     }
     table.need(id, &needs, now);
-    if sent.is_hold() {
+    if sent.leases_in_advance() {
         needs.iter().for_each(|need| table.recheck_open(id, need.inode, now));
     }
     if table.blocked_since(id).is_some() {
@@ -297,7 +297,7 @@ async fn propose(
 /// Keeps a command's mutation fence in place until the command has been applied, or can no longer be applied.
 async fn await_outcome(context: &Context, leader: &Leader, fence: MutationFence) {
     let settled = async {
-        while context.propose(Action::barrier()).await.is_err() {
+        while context.propose(Action::no_op()).await.is_err() {
             tokio::time::sleep(OUTCOME_POLL_INTERVAL).await;
         }
     };

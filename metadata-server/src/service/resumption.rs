@@ -34,7 +34,7 @@ pub(super) async fn resume(
     if enforcement::is_outdated(context, session)? {
         tracing::warn!(%session, "ending a session because the access rights of its certificate have changed");
         session_end::evict(context, leader, request, session).await?;
-        return Err(ServiceError::SessionFenced { session });
+        return Err(ServiceError::SessionEnded { session });
     }
     // Only a recall shows whether the holders have changed anything. The claims prevent new leases from now on.
     let leased = claims::leased_to_others(&*context.group.view(), session).map_err(broken)?;
@@ -45,7 +45,7 @@ pub(super) async fn resume(
     let has_conflict = claims::has_conflict(&*view, session).map_err(broken)?;
     // A session that has ended again in the meantime has no slots, which must not look as if nothing was applied.
     if cluster::session(&*view, session).map_err(broken)?.is_none_or(|record| record.epoch != epoch) {
-        return Err(ServiceError::SessionFenced { session });
+        return Err(ServiceError::SessionEnded { session });
     }
     Ok(MetadataReply::Resumed(Resumed { epoch, sequences, has_conflict, servers: context.group.addresses() }))
 }
@@ -58,10 +58,10 @@ async fn start_epoch(
     session: SessionId,
     epoch: SessionEpoch,
 ) -> Result<SessionEpoch, ServiceError> {
-    let fenced = ServiceError::SessionFenced { session };
+    let ended = ServiceError::SessionEnded { session };
     let mut transitions = leader.transitions.lock().await;
     if !context.features()?.has(Feature::Claims) || transitions.evicted.contains(&session) {
-        return Err(fenced);
+        return Err(ended);
     }
     // If this request is canceled after its proposal, the session must not expire before the client has repeated it.
     if cluster::session(&*context.group.view(), session).map_err(broken)?.is_some_and(|record| record.epoch == epoch) {
@@ -69,7 +69,7 @@ async fn start_epoch(
     }
     let epoch = match context.group.propose(request, Action::ResumeSession { session, epoch }).await? {
         Outcome::Session { epoch, .. } => epoch,
-        Outcome::Fenced => return Err(fenced),
+        Outcome::NotApplicable => return Err(ended),
         other => return Err(unexpected(&other)),
     };
     let now = context.clock.monotonic();

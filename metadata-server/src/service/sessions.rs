@@ -168,7 +168,7 @@ async fn confirm(
 ) -> Result<(TableEpoch, bool), ServiceError> {
     let view = context.leader_view().await?;
     if cluster::session(&*view, session).map_err(broken)?.is_none_or(|record| record.epoch != epoch) {
-        return Err(ServiceError::SessionFenced { session });
+        return Err(ServiceError::SessionEnded { session });
     }
     Ok((cluster::table_epoch(&*view).map_err(broken)?, claims::has_any(&*view, session).map_err(broken)?))
 }
@@ -218,7 +218,7 @@ async fn renew(
             }
             Renewal::Changed { epoch } => break (epoch, None, None),
             Renewal::Overdue { until } => Instant::now() + until.saturating_sub(now),
-            Renewal::Fenced => return Err(ServiceError::SessionFenced { session }),
+            Renewal::Ended => return Err(ServiceError::SessionEnded { session }),
         };
         if Instant::now() >= deadline {
             return Err(unavailable("the client has not responded to a lease recall"));
@@ -274,7 +274,7 @@ pub(super) async fn reclaim(
     let view = context.fresh_view().await?;
     let exists = cluster::session(&*view, session).map_err(broken)?.is_some();
     let Some(epoch) = epoch.filter(|_| exists) else {
-        return Err(ServiceError::SessionFenced { session });
+        return Err(ServiceError::SessionEnded { session });
     };
     let mut held = Vec::with_capacity(wanted.len());
     for inode in wanted.into_iter().filter(|inode| !refused.contains(inode)) {
@@ -343,7 +343,7 @@ pub(super) async fn close(
     // If the session no longer exists, this is a retry of a close request whose response was lost.
     if let Some(record) = record {
         if record.epoch != epoch {
-            return Err(ServiceError::SessionFenced { session });
+            return Err(ServiceError::SessionEnded { session });
         }
         tracing::info!(request = request.0, %session, client = record.client, "a client is closing its session");
         session_end::end(context, leader, request, session).await?;

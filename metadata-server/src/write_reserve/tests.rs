@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    fn hold(&self) -> u64 {
+    fn held_bytes(&self) -> u64 {
         self.mounts.values().map(|mount| mount.granted.max(mount.used)).sum()
     }
 }
@@ -169,7 +169,7 @@ proptest! {
         let mut world = World::new();
         for step in steps {
             world.step(step);
-            prop_assert!(world.hold() <= BUDGET, "mounts hold {}", world.hold());
+            prop_assert!(world.held_bytes() <= BUDGET, "mounts hold {}", world.held_bytes());
             prop_assert!(world.ledger.totals().granted <= BUDGET);
         }
         // All write, commit, and ask long enough.
@@ -181,7 +181,7 @@ proptest! {
                 world.step(Step::Report(index));
                 world.step(Step::Arrive(index));
                 world.step(Step::Hear(index));
-                prop_assert!(world.hold() <= BUDGET);
+                prop_assert!(world.held_bytes() <= BUDGET);
             }
         }
         let fair = (BUDGET / count.max(1) as u64).min(LIMIT);

@@ -57,7 +57,7 @@ impl Recorder {
             MemoryLog::open(LogDisk::new(Arc::new(move || sync)), Arc::new(move || durable.engine().durable_index()));
         let group = MetadataGroup::start_on(options, store, log).await.unwrap();
         within("a leader", || group.leadership().borrow().is_some().then_some(())).await;
-        group.propose(RequestId(0), Action::barrier()).await.unwrap();
+        group.propose(RequestId(0), Action::no_op()).await.unwrap();
         sleep(2 * sync).await;
         applied.lock().clear();
         Self { group, applied, _data: data }
@@ -81,12 +81,12 @@ fn wake(session: usize) -> Action {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_commands_overtake_the_full_batches_of_64_sessions_even_behind_a_barrier() {
+async fn small_commands_overtake_the_full_batches_of_64_sessions_even_behind_a_no_op() {
     let recorder = Recorder::start(FAST_SYNC).await;
     let busy = join_all((0..64).map(|session| recorder.propose(session, changes(session, MAX_OPERATIONS_PER_BATCH))));
     let others = async {
         sleep(FAST_SYNC / 2).await;
-        let actions = [Action::barrier(), changes(100, 1), wake(101), open("new")];
+        let actions = [Action::no_op(), changes(100, 1), wake(101), open("new")];
         join_all((64..).zip(actions).map(|(number, action)| recorder.propose(number, action))).await
     };
     let (_, waits) = tokio::join!(busy, others);
@@ -121,7 +121,7 @@ async fn only_waiting_commands_of_other_sessions_are_overtaken() {
             let own = random.random_range(0..6_usize);
             let session = SessionId(own as u64);
             let (action, session, may_overtake) = match random.random_range(0..16) {
-                0 => (Action::barrier(), None, false),
+                0 => (Action::no_op(), None, false),
                 1 => (Action::DeleteSnapshot { snapshot: SnapshotId(1) }, None, false),
                 2 => (Action::RevokeLeases { session, inodes: vec![ROOT] }, Some(own), false),
                 3 => (Action::ExpireSession { session }, Some(own), false),

@@ -27,7 +27,7 @@ impl Source for Client {
             loop {
                 match self.pinned_when_ready().await?.use_catalog(WHAT, request.clone()).await {
                     // Every request is idempotent.
-                    Err(ClientError::SessionFenced { .. }) => sleep(RETRY_DELAY).await,
+                    Err(ClientError::SessionEnded { .. }) => sleep(RETRY_DELAY).await,
                     result => return result,
                 }
             }

@@ -75,7 +75,7 @@ impl Source {
         let mut reader = Reader::open(&self.bucket.files, &object.attributes).await?;
         let may_advance = object.label.is_derived_from(&object.attributes);
         if self.was_opened.swap(true, Ordering::Relaxed)
-            && let Some(later) = reader.hold(&(0..object.size()), may_advance).await?
+            && let Some(later) = reader.keep_readable(&(0..object.size()), may_advance).await?
         {
             self.conditions.require(Some(&later))?;
             *object = later;

@@ -58,7 +58,7 @@ pub(super) async fn get_object(
         let mut reader = Reader::open(&read.bucket.files, &object.attributes).await?;
         let may_advance = is_repeated && object.label.is_derived_from(&object.attributes);
         if (is_repeated || take_piece(&mut range.clone()) != range)
-            && let Some(later) = reader.hold(&range, may_advance).await?
+            && let Some(later) = reader.keep_readable(&range, may_advance).await?
         {
             (range, headers) = read.prepare(&later, &metadata).await?;
         }

@@ -135,7 +135,7 @@ impl Reader {
 
     /// Keeps a range readable while the file changes. If the file has changed already and `may_advance` is set, the
     /// reader continues with the present version and returns it, so that a busy writer cannot make it start forever.
-    pub(crate) async fn hold(&mut self, range: &Range<u64>, may_advance: bool) -> Result<Option<Object>> {
+    pub(crate) async fn keep_readable(&mut self, range: &Range<u64>, may_advance: bool) -> Result<Option<Object>> {
         let Source::Live(file) = &self.source else { return Ok(None) };
         let end = if range.end == self.version.size { FILE_MAX_BYTES } else { range.end };
         let layout = Layout::fetch(&self.files, file.inode, range.start..end).await?;
@@ -148,7 +148,7 @@ impl Reader {
         Ok(has_advanced.then(|| Object::new(self.version, b"")))
     }
 
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn is_kept_readable(&self) -> bool {
         self.layout.is_some()
     }
 

@@ -72,7 +72,7 @@ impl Staged {
         if range.end - range.start > tunables().inline_bytes as u64 {
             let file = create.await?;
             match source.share_with(&file, 0, range.clone()).await {
-                Err(failure) if source.is_held() && failure.has_code(&s3s::S3ErrorCode::SlowDown) => {
+                Err(failure) if source.is_kept_readable() && failure.has_code(&s3s::S3ErrorCode::SlowDown) => {
                     let start = range.start;
                     while !range.is_empty() {
                         let offset = range.start - start;

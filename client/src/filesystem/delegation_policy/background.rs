@@ -54,7 +54,7 @@ async fn replenish_numbers(policy: Weak<DelegationPolicy>) {
             .apply(RequestId::random(), typed!(Mutation::ReserveInodes { count: tunables().inodes_reserved }));
         match reserved.await {
             Ok((first, count)) => policy.delegations.add_numbers(first, count),
-            Err(ClientError::SessionFenced { .. }) => return,
+            Err(ClientError::SessionEnded { .. }) => return,
             Err(error) => {
                 tracing::debug!(
                     %error,

@@ -23,14 +23,14 @@ use crate::lease::{DelegatedInodes, ListingEntry, moved_bytes};
 const RECENT_SUCCESS: Duration = Duration::from_secs(1);
 /// The number of inodes in the first request for leases. The number is small because other clients may need those
 /// inodes. Later requests grow to a full batch.
-const HELD_AT_FIRST: usize = 64;
+const LEASES_AT_FIRST: usize = 64;
 /// The number of leases that each removal or rename adds to the budget for requesting leases. The client requests
 /// leases in the order of the directory listing. If an application visits the entries in another order, few of those
 /// leases are used. Without the budget, every call of such an application would request a whole new batch of leases and
 /// wait for the response.
-const HELD_PER_CHANGE: usize = 4;
+const LEASES_PER_CHANGE: usize = 4;
 /// The number of directory entries that can be listed for about the cost of acquiring one lease.
-const LISTED_PER_HELD: usize = 8;
+const LISTED_PER_LEASE: usize = 8;
 
 /// Tracks this client's recent removals and renames, to decide when to request leases.
 #[derive(Debug, Default)]
@@ -82,13 +82,13 @@ impl ChangedNames {
     fn count(&self, mutation: &Mutation) {
         if matches!(mutation, Mutation::Unlink { .. } | Mutation::RemoveDirectory { .. } | Mutation::Rename { .. }) {
             let mut changes = self.0.lock();
-            changes.debt = changes.debt.saturating_sub(HELD_PER_CHANGE);
+            changes.debt = changes.debt.saturating_sub(LEASES_PER_CHANGE);
         }
     }
 
     /// Records the cost of an attempt to lease these inodes.
     fn charge(&self, wanted: &Candidates) {
-        self.0.lock().debt += wanted.count() + wanted.listed / LISTED_PER_HELD;
+        self.0.lock().debt += wanted.count() + wanted.listed / LISTED_PER_LEASE;
     }
 
     /// Counts a removal or rename in a directory. `is_held` says whether the directory is already delegated to this
@@ -105,9 +105,9 @@ impl ChangedNames {
             // If the directory is not delegated, the application may have left the tree that it was removing. The
             // request then stays small, so that this client does not take leases on unrelated inodes away from other
             // clients.
-            return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { HELD_AT_FIRST });
+            return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { LEASES_AT_FIRST });
         }
-        changes.directories.record(directory)?.is_attempt_due().then_some(HELD_AT_FIRST)
+        changes.directories.record(directory)?.is_attempt_due().then_some(LEASES_AT_FIRST)
     }
 
     /// Records how many leases were requested and whether any were obtained.
@@ -190,18 +190,18 @@ impl DelegationPolicy {
             || to.is_some_and(|(to, _)| self.cache.recent_recalls().contains(to, now));
         // Requesting leases does not help if the client already holds the leases on all of these inodes. In that case,
         // something else prevents the local change.
-        let is_eager = self.shared.settings.holds_eagerly;
+        let is_eager = self.shared.settings.leases_eagerly;
         if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
             return false;
         }
-        let Some(most) = self.changed_names.add(parent, is_held).or(is_eager.then_some(HELD_AT_FIRST)) else {
+        let Some(most) = self.changed_names.add(parent, is_held).or(is_eager.then_some(LEASES_AT_FIRST)) else {
             return false;
         };
         let most = most.min(tunables().operations_per_batch);
         let search = self.find_next_names(request, (parent, name), most, &mut wanted).await;
         self.changed_names.charge(&wanted);
         let is_given = match search {
-            Ok(()) => self.hold(request, wanted).await,
+            Ok(()) => self.lease_in_advance(request, wanted).await,
             Err(error) => {
                 tracing::debug!(
                     %request, %error,
@@ -270,7 +270,7 @@ impl DelegationPolicy {
     }
 
     /// Requests the exclusive leases. Returns whether any were obtained.
-    async fn hold(&self, request: RequestId, mut wanted: Candidates) -> bool {
+    async fn lease_in_advance(&self, request: RequestId, mut wanted: Candidates) -> bool {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
         // Files in use are left out of the request, because the code that opens a file manages that file's lease. The
         // request was recorded as in flight before this check. If an application opens a file after the check, the open
@@ -278,7 +278,7 @@ impl DelegationPolicy {
         wanted.others.retain(|(inode, _)| self.shared.files.get(*inode).is_none());
         let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
         let inodes = inodes.take(tunables().operations_per_batch).collect();
-        let held = match self.router.apply(request, typed!(Mutation::Hold { inodes })).await {
+        let held = match self.router.apply(request, typed!(Mutation::LeaseInAdvance { inodes })).await {
             Ok(inodes) => inodes,
             Err(error) => {
                 tracing::debug!(
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_are_held_when_several_names_are_changed_and_then_more_of_them() {
+    fn others_are_leased_when_several_names_are_changed_and_then_more_of_them() {
         let (changed, directory) = (ChangedNames::default(), InodeId(7));
         let add = |count: u32| (0..count).map(|_| changed.add(directory, true)).collect::<Vec<_>>();
         assert_eq!(add(3), [None, None, Some(64)]);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_become_rare_when_the_held_inodes_are_not_used() {
+    fn attempts_become_rare_when_the_leased_inodes_are_not_used() {
         assert_eq!(attempts(|most| most), 22, "in the order of the listing, every name is held");
         assert!(attempts(|_| 1) < 200, "in random order");
     }

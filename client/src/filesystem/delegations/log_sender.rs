@@ -239,7 +239,7 @@ impl Delegations {
     /// Abandons the session because the state that applications have seen differs from the state in the cluster. Only a
     /// new `Filesystem` can remove that difference. It stores what it can, and reports the rest as lost.
     fn log_has_stopped(&self, error: &ClientError) -> ClientError {
-        if !matches!(error, ClientError::SessionFenced { .. }) {
+        if !matches!(error, ClientError::SessionEnded { .. }) {
             tracing::error!(%error, "the cluster refused operations that this client had already performed locally");
             self.shared.backend.metadata().abandon();
         }

@@ -26,7 +26,7 @@ pub(super) struct BatchOutcome {
 struct BatchMemory {
     progress: Arc<LogProgress>,
     up_to: u64,
-    fenced: watch::Receiver<bool>,
+    ended: watch::Receiver<bool>,
 }
 
 #[async_trait]
@@ -47,7 +47,7 @@ impl SenderMemory for BatchMemory {
 
     fn is_stamped(&self, stamp: Stamp) {
         // A session that has ended sends nothing, and hands out the stamps of mutations that may have been applied.
-        if !*self.fenced.borrow() {
+        if !*self.ended.borrow() {
             self.progress.sends(SentBatch { up_to: self.up_to, slot: stamp.slot.0, sequence: stamp.sequence });
         }
     }
@@ -60,13 +60,13 @@ pub(super) async fn send_batch(
     operations: Vec<LoggedOperation>,
     up_to: u64,
 ) -> Result<BatchOutcome, ClientError> {
-    let memory = Arc::new(BatchMemory { progress: progress.clone(), up_to, fenced: backend.metadata().fenced() });
+    let memory = Arc::new(BatchMemory { progress: progress.clone(), up_to, ended: backend.metadata().session_ended() });
     let batch = typed!(Mutation::Batch { operations });
     let response = backend.submit(RequestId::random(), batch.message, memory).await;
     let error = match response.and_then(|changed| Ok((batch.expected.of(changed.result?)?, changed.effects))) {
         Ok(((stored, refused), effects)) => return Ok(BatchOutcome { stored, refused, effects }),
         // The batch may have been applied, which the successor finds out.
-        Err(error @ (ClientError::SessionFenced { .. } | ClientError::TimedOut { .. })) => return Err(error),
+        Err(error @ (ClientError::SessionEnded { .. } | ClientError::TimedOut { .. })) => return Err(error),
         Err(error) => error,
     };
     progress.settle(0);
@@ -93,7 +93,7 @@ pub(crate) async fn replay(
         let operations = sent.iter().map(|buffered| buffered.operation.clone()).collect();
         let refused = match send_batch(backend, progress, operations, batch[batch.len() - 1].number).await {
             Ok(outcome) => outcome.refused,
-            Err(error) if backend.is_fenced() => return Err(error),
+            Err(error) if backend.has_session_ended() => return Err(error),
             Err(error) => return Ok(Some((acknowledged(rest), error))),
         };
         // A refused flush loses nothing, because the file's buffers are stored after the log.

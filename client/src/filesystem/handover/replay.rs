@@ -61,7 +61,7 @@ pub(crate) async fn store(core: &Filesystem, remains: &Remains) -> Result<Vec<Lo
 pub(crate) async fn give_up(core: &Filesystem, remains: &Remains) -> Vec<LoggedOperation> {
     let (operations, files) = unstored(remains);
     let lost = logged(&operations);
-    report(core, operations, files, &ClientError::SessionFenced { session: remains.session.id }).await;
+    report(core, operations, files, &ClientError::SessionEnded { session: remains.session.id }).await;
     lost
 }
 

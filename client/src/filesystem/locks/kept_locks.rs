@@ -134,7 +134,7 @@ impl Locks {
                     %request, %inode,
                     "the locked file no longer exists"
                 ),
-                Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => return Err(error),
+                Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionEnded { .. })) => return Err(error),
                 // The cluster has refused a lock that this client had already granted, normally because another client
                 // has locked the file after a revocation. The application must not continue as if it held the lock. The
                 // recovery makes the calls on this file fail, and keeps everything else.

@@ -347,7 +347,7 @@ impl Locks {
         };
         match result {
             // The recovery may have listed the applications' locks already, and then releases this one.
-            _ if self.shared.backend.is_fenced() => Err(self.shared.session_is_over()),
+            _ if self.shared.backend.has_session_ended() => Err(self.shared.session_is_over()),
             MutationResult::Done => {
                 owned.given(&lock, handle);
                 Ok(true)

@@ -35,7 +35,7 @@ impl Recalls {
         // The client first waits for valid leases, which show that the leader is in contact with this client again.
         // From then on, the leader sends recalls and creates no further orphaned registrations.
         while !self.shared.leases.time().shared_valid() {
-            if *self.newest_epoch.borrow() != generation || self.shared.backend.is_fenced() {
+            if *self.newest_epoch.borrow() != generation || self.shared.backend.has_session_ended() {
                 return;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -59,7 +59,7 @@ impl Recalls {
         let (mut after, mut count) = (InodeId(0), 0);
         loop {
             let Some(page) = self.open_registrations(after).await? else { return Ok(count) };
-            let unknown: Vec<_> = page.inodes.iter().filter_map(|inode| self.hold_if_unregistered(*inode)).collect();
+            let unknown: Vec<_> = page.inodes.iter().filter_map(|inode| self.lock_if_unregistered(*inode)).collect();
             let mut complete_to = page.complete_to;
             if !unknown.is_empty() {
                 // Query again now that the registrations are locked, because some may have been released since the
@@ -79,7 +79,7 @@ impl Recalls {
 
     /// Locks a file's registration if the client believes that the file is not registered for reading. Returns `None`
     /// while an open is in flight, because that open registers the file.
-    fn hold_if_unregistered(&self, inode: InodeId) -> Option<(OpenReference, Registering)> {
+    fn lock_if_unregistered(&self, inode: InodeId) -> Option<(OpenReference, Registering)> {
         let reference = self.shared.files.reference(inode, OpenMode::Read);
         let registering = reference.file().try_lock_registrations()?;
         let is_known = reference.file().lock().registration(OpenMode::Read).is_registered();

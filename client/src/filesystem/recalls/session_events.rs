@@ -114,7 +114,7 @@ impl Recalls {
             let inodes: Vec<InodeId> = batch.iter().map(|file| file.inode).collect();
             while let Err(error) = self.reclaim(inodes.clone()).await {
                 tracing::warn!(%error, "the leases of open files are not reclaimed yet");
-                if !is_newest() || matches!(error, ClientError::SessionFenced { .. }) {
+                if !is_newest() || matches!(error, ClientError::SessionEnded { .. }) {
                     return;
                 }
                 tokio::time::sleep(RETRY_DELAY).await;

@@ -166,7 +166,7 @@ async fn release(registrations: &Registrations, mut batch: Vec<Candidate>, twice
         released = registrations.delegations.store_whole_log().await;
     }
     match released {
-        Ok(()) | Err(ClientError::SessionFenced { .. }) => {}
+        Ok(()) | Err(ClientError::SessionEnded { .. }) => {}
         Err(error) => tracing::error!(%error, count, "cannot release the registrations of idle files"),
     }
     batch.into_iter().for_each(|(registering, mode)| registrations.shared.files.released(registering, mode));

@@ -139,7 +139,9 @@ impl MutationProperties {
             Mutation::Unlock { inode, .. } | Mutation::RetainLocks { inode, .. } => {
                 Self { follows: Follows::Inode(inode), after_timeout: Send, ..base }
             }
-            Mutation::ReserveInodes { .. } | Mutation::Hold { .. } => Self { follows: Follows::Nothing, ..base },
+            Mutation::ReserveInodes { .. } | Mutation::LeaseInAdvance { .. } => {
+                Self { follows: Follows::Nothing, ..base }
+            }
             Mutation::CreateUnnamed { .. } | Mutation::Batch { .. } => base,
         }
     }

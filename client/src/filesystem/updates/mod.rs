@@ -140,7 +140,7 @@ impl Updates {
         // Most errors of the flush are ignored here. If data was permanently lost, fsync or close reports the loss. If
         // the flush lacked disk space, the requested change (such as a truncation) may free that space.
         let flushed = self.writeback.flush_locked(request, &file.changing().lock().await).await;
-        if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) = flushed {
+        if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionEnded { .. })) = flushed {
             return Err(error);
         }
         LiveExtents { shared: &self.shared, router: &self.router, request, file }.load_for_pages().await?;

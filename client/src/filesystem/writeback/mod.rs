@@ -150,7 +150,7 @@ impl Writeback {
         let may_wait = |error: &ClientError| matches!(error, ClientError::TimedOut { .. }) || Instant::now() < deadline;
         loop {
             match self.store_and_commit(request, file, Duration::ZERO, FlushPermits::default()).await {
-                Err(error) if error.is_temporary() && may_wait(&error) && !self.shared.backend.is_fenced() => {
+                Err(error) if error.is_temporary() && may_wait(&error) && !self.shared.backend.has_session_ended() => {
                     tracing::warn!(%request, inode = %file.inode, %error, "the recovery waits for the chunk servers");
                     tokio::time::sleep(REPLAY_RETRY_DELAY).await;
                 }
@@ -174,7 +174,9 @@ impl Writeback {
                 // Data has outlasted its lease only for lack of space. Its commit could wait for the other client.
                 let is_leased = file.lock().exclusive_lease.owns_memory();
                 match if is_leased { self.flush_locked(request, file).await } else { Err(FsError::NoSpace.into()) } {
-                    Err(error) if self.shared.backend.is_fenced() || (is_leased && !error.is_temporary()) => break,
+                    Err(error) if self.shared.backend.has_session_ended() || (is_leased && !error.is_temporary()) => {
+                        break;
+                    }
                     Err(_) if !is_waiting => return false,
                     Err(ClientError::TimedOut { .. }) => {}
                     Err(error) => self.discard_changes(file, &error).await,

@@ -69,7 +69,7 @@ impl Writeback {
         let result = self.sync_handle(request, handle, wanted).await;
         // A call that has timed out can no longer report a failure to the application.
         let report = || check_deadline("fsync").and_then(|()| handle.take_failure().map_or(result, Err));
-        (!self.shared.backend.is_fenced()).then(report)
+        (!self.shared.backend.has_session_ended()).then(report)
     }
 
     async fn sync_handle(&self, request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<(), ClientError> {
@@ -104,7 +104,7 @@ impl Writeback {
             let has_lost = self.shared.files.losses.take_for_directory(directory, caller.user());
             if has_lost { result.and(Err(FsError::Io.into())) } else { result }
         };
-        (!self.shared.backend.is_fenced()).then(report)
+        (!self.shared.backend.has_session_ended()).then(report)
     }
 
     /// Records in the journal that an fsync of a directory has reported the losses.

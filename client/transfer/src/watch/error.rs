@@ -47,7 +47,7 @@ impl From<Error> for WatchError {
         match error {
             Error::SnapshotGone => Self::Gap,
             Error::Cluster(ClientError::TimedOut { .. }) => Self::Unavailable(error.to_string()),
-            Error::Cluster(ClientError::SessionFenced { .. }) => Self::SessionEnded,
+            Error::Cluster(ClientError::SessionEnded { .. }) => Self::SessionEnded,
             error => Self::Other(error),
         }
     }

@@ -240,6 +240,6 @@ async fn calls_that_wait_for_a_slot_fail_when_the_session_has_ended() {
     let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
     let calls = join_all((0..5).map(|_| client.filesystem.updates.set_attributes(caller(), InodeId::ROOT, changes)));
     for result in tokio::time::timeout(Duration::from_secs(20), calls).await.expect("every call ends") {
-        assert!(matches!(result, Err(ClientError::SessionFenced { .. })), "{result:?}");
+        assert!(matches!(result, Err(ClientError::SessionEnded { .. })), "{result:?}");
     }
 }

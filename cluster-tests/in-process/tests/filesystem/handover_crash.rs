@@ -32,7 +32,7 @@ struct Client {
 }
 
 fn reports_loss(result: &Result<(), ClientError>) -> bool {
-    matches!(result, Err(ClientError::SessionFenced { .. }))
+    matches!(result, Err(ClientError::SessionEnded { .. }))
 }
 
 impl Client {
@@ -233,7 +233,7 @@ async fn a_successor_that_comes_after_the_end_of_the_session_loses_no_data() {
     let record = old.mount.filesystem.suspend(&old.tree, SECOND).await.expect("a suspension");
     cluster.end(old.mount.session).await;
     let resumed = old.mount.resume(&record, Arc::new(NoKernel), &SnapshotTree::default()).await;
-    assert!(matches!(resumed, Err(ClientError::SessionFenced { .. })));
+    assert!(matches!(resumed, Err(ClientError::SessionEnded { .. })));
     let new = old.crash(&cluster).await.mount.filesystem;
     assert_eq!((read(&new, handle).await, sync(&new, handle).await), (b"buffered".to_vec(), Ok(())));
 }

@@ -309,7 +309,7 @@ async fn a_new_leader_finds_open_files_reclaimed_and_nothing_old_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fenced_mount_tells_nothing_and_reports_what_it_could_not_write() {
+async fn a_mount_without_a_session_tells_nothing_and_reports_what_it_could_not_write() {
     let cluster = MemoryCluster::start().await;
     let a = mount(&cluster).await;
     let (inode, handle) = create_written(&a.filesystem, "file", b"lost").await;

@@ -179,12 +179,12 @@ async fn a_mount_that_lost_its_session_fails_every_call_about_locks() {
     take(&one.filesystem, handle, wanted).await;
     cluster.end(one.session).await;
     let filesystem = &one.filesystem;
-    let fenced = |error: ClientError| assert!(matches!(error, ClientError::SessionFenced { .. }), "{error}");
-    fenced(filesystem.lock(request(), handle, wanted).await.unwrap_err());
-    fenced(filesystem.locks.lock_in_the_way(request(), wanted).await.unwrap_err());
+    let ended = |error: ClientError| assert!(matches!(error, ClientError::SessionEnded { .. }), "{error}");
+    ended(filesystem.lock(request(), handle, wanted).await.unwrap_err());
+    ended(filesystem.locks.lock_in_the_way(request(), wanted).await.unwrap_err());
     let never = std::future::pending();
-    fenced(filesystem.lock_waiting(request(), handle, wanted, never).await.unwrap_err());
-    fenced(filesystem.locks.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap_err());
+    ended(filesystem.lock_waiting(request(), handle, wanted, never).await.unwrap_err());
+    ended(filesystem.locks.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap_err());
     filesystem.locks.close_locks(request(), inode, PROCESS).await;
     assert!(!filesystem.locks.concerns_locks(inode), "what is lost is forgotten");
 }

@@ -108,7 +108,7 @@ async fn the_cluster_comes_to_what_programs_have_seen() {
     let mut dice = Seed::new("logged mutations").rng(0);
     for round in 0..size(4, 20, 200) {
         let cluster = MemoryCluster::start().await;
-        let settings = MountSettings { holds_eagerly: round % 4 < 2, ..impatient(true) };
+        let settings = MountSettings { leases_eagerly: round % 4 < 2, ..impatient(true) };
         let mount = mount_as(&cluster, settings).await;
         let (mut directories, mut inodes) = (Vec::new(), Vec::new());
         if round % 2 == 0 {
@@ -337,7 +337,7 @@ async fn many_names_that_were_there_before_are_changed_here() {
 async fn a_lease_that_is_going_back_is_not_used_by_an_open() {
     let cluster = MemoryCluster::start().await;
     let other = mount_with(&cluster, false).await;
-    let mount = mount_as(&cluster, MountSettings { holds_eagerly: true, ..impatient(true) }).await;
+    let mount = mount_as(&cluster, MountSettings { leases_eagerly: true, ..impatient(true) }).await;
     own_directory(&mount.filesystem, "ours", 0o755).await;
     let (theirs, filesystem) = (other.filesystem.clone(), &mount.filesystem);
     let folder = make(&theirs, InodeId::ROOT, "theirs", NewNode::Directory).await.expect("mkdir").inode;

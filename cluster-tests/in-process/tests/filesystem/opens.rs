@@ -215,7 +215,7 @@ async fn a_file_that_was_reported_open_is_leased_in_advance_only_if_it_has_been_
     for is_open in [false, true] {
         let cluster = MemoryCluster::start().await;
         let a = mount_with(&cluster, false).await.filesystem;
-        let b = mount_as(&cluster, MountSettings { holds_eagerly: true, ..impatient(true) }).await.filesystem;
+        let b = mount_as(&cluster, MountSettings { leases_eagerly: true, ..impatient(true) }).await.filesystem;
         let directory = own_directory(&b, "own", 0o755).await;
         let first = store_file(&b, directory, "first", 0o644, b"bytes").await;
         let inode = store_file(&b, directory, "file", 0o644, b"bytes and more").await;

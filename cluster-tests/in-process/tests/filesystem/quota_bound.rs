@@ -50,7 +50,7 @@ async fn start() -> (Arc<MemoryCluster>, [Arc<Filesystem>; 2]) {
     let cluster = MemoryCluster::start().await;
     cluster.granted.store(DATA_BUFFER, Ordering::SeqCst);
     cluster.listed_at_once.store(1000, Ordering::SeqCst);
-    let settings = || MountSettings { holds_eagerly: true, ..impatient(true) };
+    let settings = || MountSettings { leases_eagerly: true, ..impatient(true) };
     let clients = [mount_as(&cluster, settings()).await.filesystem, mount_as(&cluster, settings()).await.filesystem];
     for (client, text) in clients.iter().zip(["first", "second"]) {
         own_directory(client, text, 0o755).await;

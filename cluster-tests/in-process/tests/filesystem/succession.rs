@@ -74,7 +74,7 @@ async fn what_programs_have_open_goes_on() {
     assert_eq!(other.reader.attributes(RequestId::random(), inode).await.expect("stat").size, 14);
     assert!(is_stale(&now.handles.handle(orphan)), "file {gone} went with the session");
     assert!(is_stale(&now.handles.handle(closed)), "it was closed meanwhile");
-    assert!(matches!(sync(&now, dirty).await, Err(ClientError::SessionFenced { .. })), "it is said once");
+    assert!(matches!(sync(&now, dirty).await, Err(ClientError::SessionEnded { .. })), "it is said once");
     sync(&now, dirty).await.expect("and only once");
     let mut names = 0;
     let count = |_: &ListedEntry<'_>| {
@@ -123,7 +123,7 @@ async fn pages_of_a_mapping_from_before_are_not_stored() {
     };
     let stored = slow_write(&successor, write, Bytes::from_static(b"past")).await;
     assert_eq!(stored, Ok(4), "no application waits for the reply");
-    assert!(matches!(sync(&successor, handle).await, Err(ClientError::SessionFenced { .. })), "fsync reports it");
+    assert!(matches!(sync(&successor, handle).await, Err(ClientError::SessionEnded { .. })), "fsync reports it");
     assert_eq!(read(&successor, handle).await, b"");
     let through_pages = KernelWrite { stores_mapping: false, ..write };
     slow_write(&successor, through_pages, Bytes::from_static(b"now!")).await.expect("write");

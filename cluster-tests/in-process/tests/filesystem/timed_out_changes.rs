@@ -115,7 +115,7 @@ async fn a_change_that_times_out_behind_the_operation_log_is_not_sent() {
 async fn a_removal_that_times_out_while_it_acquires_leases_is_not_performed() {
     let cluster = MemoryCluster::start().await;
     let file = store_file(&mount(&cluster).await.filesystem, ROOT, "file", 0o644, b"data").await;
-    let filesystem = mount_as(&cluster, MountSettings { holds_eagerly: true, ..impatient(true) }).await.filesystem;
+    let filesystem = mount_as(&cluster, MountSettings { leases_eagerly: true, ..impatient(true) }).await.filesystem;
     own_directory(&filesystem, "own", 0o755).await;
     sleep(LONG).await;
     look_up(&filesystem, ROOT, "file").await;

@@ -25,7 +25,7 @@ use super::timed_out_changes::time_out;
 use crate::memory_cluster::{caller, create, name, read, read_write, sync, try_write};
 
 /// Lets a writeback time out. It continues on the `Filesystem` that is sent, until it has a result.
-async fn hold(
+async fn return_page(
     client: &Arc<Filesystem>,
     (inode, handle): (InodeId, u64),
     page: &'static str,
@@ -108,8 +108,8 @@ async fn the_first_fsync_after_an_expiry_or_a_crash_reports_a_late_page() {
 }
 
 impl Mapped {
-    async fn hold(&self, page: &'static str) -> impl FnOnce(&Arc<Filesystem>) + use<> {
-        hold(&self.client, (self.inode, self.handle), page).await
+    async fn return_page(&self, page: &'static str) -> impl FnOnce(&Arc<Filesystem>) + use<> {
+        return_page(&self.client, (self.inode, self.handle), page).await
     }
 
     /// Returns whether an fsync succeeds after a while, and the start of the file.
@@ -138,7 +138,7 @@ async fn a_page_outlasts_a_partition() {
 #[tokio::test(start_paused = true)]
 async fn a_page_that_the_kernel_has_dropped_meanwhile_adds_only_its_stores() {
     let mapped = Mapped::new(8).await;
-    let go = mapped.hold("A.A.....").await;
+    let go = mapped.return_page("A.A.....").await;
     mapped.other_writes(4, "B").await;
     go(&mapped.client);
     assert_eq!(mapped.outcome().await, (true, "A.A.B...".to_owned()));
@@ -147,7 +147,7 @@ async fn a_page_that_the_kernel_has_dropped_meanwhile_adds_only_its_stores() {
 #[tokio::test(start_paused = true)]
 async fn the_versions_of_a_page_are_stored_in_order() {
     let mapped = Mapped::new(8).await;
-    let (older, newer) = (mapped.hold("1.......").await, mapped.hold("2.......").await);
+    let (older, newer) = (mapped.return_page("1.......").await, mapped.return_page("2.......").await);
     newer(&mapped.client);
     sleep(SECOND).await;
     older(&mapped.client);
@@ -161,7 +161,7 @@ async fn later_requests_for_the_file_wait() {
     try_write(client, handle, 7, b"!").await.expect("write");
     read(client, handle).await;
     assert!(client.try_read_of(handle, 0, 8).is_some());
-    let go = mapped.hold("A......!").await;
+    let go = mapped.return_page("A......!").await;
     assert!(client.try_read_of(handle, 0, 8).is_none());
     let newer = client.kernel_writes.try_write(caller(), &mapped_write(inode, handle), b"B......!", None);
     assert_eq!(newer, Buffering::MustWait);
@@ -184,7 +184,7 @@ async fn a_page_is_saved_and_reported_after_its_third_timeout() {
         let (inode, theirs) = scene.put(&scene.other, "mapped", &[b'.'; 100_000]).await;
         let handle = core.handles.open(caller(), inode, read_write()).await.expect("open");
         core.reader.read_pages(REQUEST, &core.handles.handle(handle).expect("open"), 0, 4096).await.expect("read");
-        let go = hold(&core, (inode, handle), "the mapped page").await;
+        let go = return_page(&core, (inode, handle), "the mapped page").await;
         // The page is then outdated, so each attempt must read this new block.
         try_write(&scene.other, theirs, 0, &[b'.'; 100_001]).await.expect("write");
         sync(&scene.other, theirs).await.expect("fsync");
@@ -207,7 +207,7 @@ async fn a_page_is_saved_if_its_session_or_its_lock_is_gone() {
         let (inode, handle) = scene.put(&core, "mapped", b"old").await;
         core.lock(REQUEST, handle, lock(inode, 1, 0)).await.expect("lock");
         core.writeback.sync_directory(caller()).await.expect("fsync");
-        let go = hold(&core, (inode, handle), "the mapped page").await;
+        let go = return_page(&core, (inode, handle), "the mapped page").await;
         scene.client.leave(absence).await;
         if absence == Absence::Pause {
             sleep(30 * SECOND).await;
@@ -230,7 +230,7 @@ async fn an_unlock_a_copy_and_a_create_that_truncates_wait() {
     let (client, inode, handle) = (&mapped.client, mapped.inode, mapped.handle);
     let (locked, (_, copy)) = (lock(inode, 1, 0), create(client, "copy").await);
     client.lock(REQUEST, handle, locked).await.expect("lock");
-    let _go = mapped.hold("A.......").await;
+    let _go = mapped.return_page("A.......").await;
     assert!(timeout(SECOND, client.locks.unlock(REQUEST, inode, locked.owner, locked.range)).await.is_err());
     let [from, to] = [handle, copy].map(|number| client.handles.handle(number).expect("open"));
     assert!(timeout(SECOND, client.updates.copy_range(caller(), (&from, 0), (&to, 0), 8)).await.is_err());
@@ -251,7 +251,7 @@ async fn an_earlier_direct_write_leaves_the_origin_of_a_late_page() {
     let (client, page) = (mapped.client.clone(), Bytes::from("D"));
     let writing = tokio::spawn(async move { slow_write(&client, direct, page).await });
     sleep(SECOND / 10).await;
-    let go = mapped.hold("A......").await;
+    let go = mapped.return_page("A......").await;
     drop(slow);
     writing.await.expect("no panic").expect("write");
     mapped.other_writes(4, "B").await;

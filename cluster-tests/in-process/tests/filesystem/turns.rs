@@ -218,7 +218,7 @@ async fn ranks_with_overlapping_lock_times_take_turns() {
 
 /// Each write waits for the other client's, so every turn would be wasted.
 #[tokio::test(start_paused = true)]
-async fn writers_at_a_barrier_fall_back_to_unbuffered_writes() {
+async fn writers_in_lockstep_fall_back_to_unbuffered_writes() {
     let file = SharedFile::new(2, false).await;
     file.cluster.jitter_ms.store(0, Ordering::SeqCst);
     let (before, writes) = (file.cluster.requests(), 2000);

@@ -283,7 +283,7 @@ impl Model {
             | Mutation::Release { .. }
             | Mutation::Unlock { .. }
             | Mutation::RetainLocks { .. } => Allowed,
-            Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::Hold { .. } => {
+            Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::LeaseInAdvance { .. } => {
                 only_if(!self.terms.read_only)
             }
             Mutation::ReserveInodes { .. } => only_if(!self.terms.read_only && self.terms.users == (0, u32::MAX)),

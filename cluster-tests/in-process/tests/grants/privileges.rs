@@ -133,11 +133,11 @@ async fn a_client_cannot_shorten_or_anticipate_the_session_of_another_certificat
     let of_owner = idle[0].ask(&statfs(idle[0].session())).await;
     assert!(matches!(of_owner, Ok(MetadataReply::Answered { .. })), "{of_owner:?}");
     let replaced = idle[1].session();
-    assert_eq!(idle[1].ask(&statfs(replaced)).await, Err(ServiceError::SessionFenced { session: replaced }));
+    assert_eq!(idle[1].ask(&statfs(replaced)).await, Err(ServiceError::SessionEnded { session: replaced }));
 
     let session = SessionId(idle[2].session().0 + 1);
     let close = MetadataRequest::CloseSession { session, epoch: SessionEpoch(1) };
-    assert_eq!(idle[2].ask(&close).await, Err(ServiceError::SessionFenced { session }), "it may be opened meanwhile");
+    assert_eq!(idle[2].ask(&close).await, Err(ServiceError::SessionEnded { session }), "it may be opened meanwhile");
 }
 
 #[tokio::test(start_paused = true)]

@@ -211,7 +211,7 @@ impl Trial {
         let is_right = match (expected, &result) {
             (Verdict::Forbidden, result) => *result == Err(Failure::Forbidden),
             (Verdict::Gone, result) => matches!(result, Err(Failure::Fs(_))),
-            (Verdict::Allowed, Ok(MutationResult::Held { inodes })) => {
+            (Verdict::Allowed, Ok(MutationResult::Leased { inodes })) => {
                 inodes.iter().all(|inode| self.model.write(*inode) == Verdict::Allowed)
             }
             (Verdict::Allowed, result) => *result != Err(Failure::Forbidden),
@@ -264,7 +264,10 @@ async fn every_request_is_decided_as_the_model_says() {
             let (allowed, failing): (Vec<_>, Vec<_>) =
                 all.partition(|one| trial.model.mutation(one) == Verdict::Allowed);
             let lists = allowed.iter().filter(|one| {
-                matches!(one, Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::Hold { .. })
+                matches!(
+                    one,
+                    Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::LeaseInAdvance { .. }
+                )
             });
             for mutation in failing.iter().chain(lists).chain(allowed.choose(&mut rng)) {
                 trial.check_change(&world.cluster, mutation.clone()).await;

@@ -169,7 +169,7 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         },
         Mutation::RemoveXattr { inode, name: FLAGS_XATTR.into() },
         Mutation::ReserveInodes { count: 1 },
-        Mutation::Hold { inodes: vec![inode, parent] },
+        Mutation::LeaseInAdvance { inodes: vec![inode, parent] },
     ];
     for name in XATTRS {
         all.extend([set_xattr(inode, name), Mutation::RemoveXattr { inode, name: name.into() }]);

@@ -137,8 +137,8 @@ impl Backend for MemoryBackend {
         &self.metadata
     }
 
-    fn is_fenced(&self) -> bool {
+    fn has_session_ended(&self) -> bool {
         assert!(!took(&self.cluster.defects_when_writing), "told to panic");
-        *self.metadata.fenced().borrow()
+        *self.metadata.session_ended().borrow()
     }
 }

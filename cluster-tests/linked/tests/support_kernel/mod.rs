@@ -115,7 +115,7 @@ impl Shared {
     }
 
     /// From now on answers of this operation are made and not given.
-    pub(crate) fn hold(&self, operation: &'static str) {
+    pub(crate) fn hold_back(&self, operation: &'static str) {
         self.state.lock().holding = Some(operation);
     }
 

@@ -31,7 +31,7 @@ pub(super) fn failover(model: &Leases, cluster: &mut Cluster) {
             query.stage = QueryStage::Sent;
         }
         for work in mount.work.iter_mut().flatten() {
-            if !matches!(work.stage, Stage::Answered { .. } | Stage::Fenced) {
+            if !matches!(work.stage, Stage::Answered { .. } | Stage::SessionEnded) {
                 work.stage = Stage::Sent;
             }
         }
@@ -51,9 +51,9 @@ pub(super) fn note_evictions(model: &Leases, cluster: &mut Cluster) {
     cluster.table.drain();
 }
 
-/// Fences the session immediately, as `leader/sessions/session_end.rs` does.
+/// Stops renewing the session's leases immediately, as `leader/sessions/session_end.rs` does.
 pub(super) fn evict(model: &Leases, cluster: &mut Cluster, mount: usize) {
-    let Some(until) = cluster.table.fence(session(mount)) else { return };
+    let Some(until) = cluster.table.begin_ending(session(mount)) else { return };
     let at_once = LeaseExpiry { shared: Duration::ZERO, exclusive: Duration::ZERO };
     let until = if model.without == Without::EvictLate { at_once } else { until };
     cluster.evicting[mount] = Some(Eviction { until, is_due: false });
@@ -227,8 +227,8 @@ fn work(cluster: &Cluster, mount: usize, lane: Lane) -> Option<Work> {
 pub(super) fn pin(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lane) {
     let Some(work) = work(cluster, mount, lane) else { return };
     let is_over = cluster.ended[mount] || !cluster.table.is_live(session(mount));
-    if is_over && model.without != Without::Fence {
-        return set_stage(cluster, mount, lane, Stage::Fenced);
+    if is_over && model.without != Without::SessionCheck {
+        return set_stage(cluster, mount, lane, Stage::SessionEnded);
     }
     let change = cluster.table.begin(session(mount));
     if work.command == Command::Chmod || (model.pages && work.command == Command::Acquire) {
@@ -262,9 +262,9 @@ pub(super) fn apply(model: &Leases, cluster: &mut Cluster, mount: usize, lane: L
     else {
         return;
     };
-    if cluster.ended[mount] && model.without != Without::Fence {
+    if cluster.ended[mount] && model.without != Without::SessionCheck {
         cluster.table.abandon(change);
-        return set_stage(cluster, mount, lane, Stage::Fenced);
+        return set_stage(cluster, mount, lane, Stage::SessionEnded);
     }
     if outcome.is_some() {
         // This is a retry, and the session's slot has the result.

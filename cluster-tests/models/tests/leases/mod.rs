@@ -67,7 +67,7 @@ enum Without {
     /// An open acquires no exclusive lease while another client keeps its pages.
     PageCheck,
     /// A session that has ended cannot change anything.
-    Fence,
+    SessionCheck,
     /// A client declares that it is idle only after its leases have run out.
     IdleAfterExpiry,
     /// A client that wakes up drops the leases that it has lost.
@@ -266,7 +266,7 @@ fn each_rule_of_failover_is_needed() {
 fn each_rule_of_exclusive_leases_is_needed() {
     is_needed(EVICTED, Without::ExclusiveInAnswer, "one actor");
     is_needed(EXCLUSIVE, Without::FlushBeforeAnswer, "no late flush");
-    is_needed(EXCLUSIVE, Without::Fence, "no late flush");
+    is_needed(EXCLUSIVE, Without::SessionCheck, "no late flush");
 }
 
 #[test]

@@ -84,7 +84,7 @@ pub(super) fn take_keep_alive(model: &Leases, cluster: &mut Cluster, mount: usiz
             mount.adopted = epoch;
             mount.checked_in = epoch;
         }
-        Renewal::Fenced => end(mount),
+        Renewal::Ended => end(mount),
         Renewal::Overdue { .. } => {}
     }
 }
@@ -166,7 +166,7 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
     let mount = &mut cluster.mounts[number];
     let Some(work) = mount.work[lane as usize].take() else { return };
     let Stage::Answered { sequence, held, generation, exclusive } = work.stage else {
-        // The session was fenced.
+        // The session has ended.
         if let Some(own) = work.own {
             mount.cache.mutation_refused(own);
         }

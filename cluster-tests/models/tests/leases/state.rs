@@ -139,7 +139,7 @@ pub(super) enum Stage {
         exclusive: bool,
     },
     /// The session is over.
-    Fenced,
+    SessionEnded,
 }
 
 /// A client can have two commands in flight: its own, and one that handles a recall.

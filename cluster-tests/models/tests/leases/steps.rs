@@ -106,7 +106,7 @@ fn at_leader(cluster: &Cluster, mount: usize, steps: &mut Vec<Step>) {
             Some(Stage::Waiting { .. }) => steps.push(Step::Look { mount, lane }),
             Some(Stage::Proposed { .. }) => steps.push(Step::Apply { mount, lane }),
             Some(Stage::Applied { .. }) => steps.push(Step::Answer { mount, lane }),
-            Some(Stage::Answered { .. } | Stage::Fenced) | None => {}
+            Some(Stage::Answered { .. } | Stage::SessionEnded) | None => {}
         }
     }
 }
@@ -147,7 +147,7 @@ fn at_mount(model: &Leases, cluster: &Cluster, mount: usize, steps: &mut Vec<Ste
     }
     for lane in [Lane::Own, Lane::Recall] {
         let stage = state.work[lane as usize].as_ref().map(|work| &work.stage);
-        if matches!(stage, Some(Stage::Answered { .. } | Stage::Fenced)) {
+        if matches!(stage, Some(Stage::Answered { .. } | Stage::SessionEnded)) {
             steps.push(Step::TakeDone { mount, lane });
         }
     }

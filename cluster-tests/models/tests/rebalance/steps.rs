@@ -149,13 +149,13 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
         Step::Begin { writer } => put_by(model, state, writer, Disks::default()),
         Step::PutArrives { writer, disk } => {
             if let Writer::Putting { epoch, mut confirmed } = state.writers[writer] {
-                hold(state, disk);
+                add_holder(state, disk);
                 hear(model, state, disk, epoch);
                 confirmed.insert(disk);
                 state.writers[writer] = Writer::Putting { epoch, confirmed };
             }
         }
-        Step::LatePutArrives { disk } => hold(state, disk),
+        Step::LatePutArrives { disk } => add_holder(state, disk),
         Step::Refresh { writer } => {
             let kept = match state.writers[writer] {
                 // Keeping the confirmations is safe only if former owners do not delete. `block_write.rs` discards them
@@ -198,7 +198,7 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
         Step::FinishMove => change(state, Row { current: 1 - state.now().current, is_moving: false, ..state.now() }),
         Step::Failover => state.filling = Filling::Nothing,
         Step::Repair { disk } => {
-            hold(state, disk);
+            add_holder(state, disk);
             hear(model, state, disk, state.epoch());
             state.queue.remove(disk);
         }
@@ -227,7 +227,7 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
     }
 }
 
-fn hold(state: &mut Partition, disk: u32) {
+fn add_holder(state: &mut Partition, disk: u32) {
     state.holders.insert(disk);
     state.excused.remove(disk);
 }

@@ -18,7 +18,7 @@ const LONGEST: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct Waits {
     /// Each commit that is being held back owns a clone of this.
-    holds: Arc<()>,
+    delays: Arc<()>,
     clock: Mutex<Moment>,
     /// The longest wait of each client.
     longest: Mutex<BTreeMap<u32, Duration>>,
@@ -35,15 +35,15 @@ pub(crate) struct Moment {
 impl Waits {
     /// Records that a commit is held back until the result is dropped.
     #[must_use]
-    pub(crate) fn hold(&self) -> Arc<()> {
-        self.holds.clone()
+    pub(crate) fn begin_delay(&self) -> Arc<()> {
+        self.delays.clone()
     }
 
     /// Advances the world's time.
     pub(crate) fn pass(&self, time: Duration) {
         let mut clock = self.clock.lock();
         clock.elapsed += time;
-        if Arc::strong_count(&self.holds) > 1 {
+        if Arc::strong_count(&self.delays) > 1 {
             clock.held += time;
         }
     }

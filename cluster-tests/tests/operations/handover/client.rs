@@ -139,7 +139,7 @@ impl Client {
         let mut command = this.command(&[]);
         command.envs(variable);
         this.spawn(command);
-        this.hold();
+        this.hold_mount();
         if flags.contains(&"--supervise") {
             this.wait_until_supervised();
         }
@@ -172,7 +172,7 @@ impl Client {
     }
 
     /// Waits until a client serves the mount, and gets the descriptors from it.
-    pub(super) fn hold(&self) -> (HeldMount, Watch) {
+    pub(super) fn hold_mount(&self) -> (HeldMount, Watch) {
         wait_for("a client", BOUND, || self.runtime.block_on(mount_control::watch(&self.socket)).ok())
     }
 
@@ -184,7 +184,7 @@ impl Client {
 
     /// Returns the process ID of the current client.
     pub(super) fn pid(&self) -> i32 {
-        self.hold().1.pid() as i32
+        self.hold_mount().1.pid() as i32
     }
 
     /// Runs `replace`, and waits until another client serves the mount and the previous one has exited.

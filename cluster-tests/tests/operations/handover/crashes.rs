@@ -82,7 +82,7 @@ fn a_read_in_progress_is_repeated_and_a_change_in_progress_fails() {
     }
     let mut client = Client::start(&cluster, &["--supervise", "--local-files=false"]);
     let [read, changed] = ["read", "changed"].map(|name| File::open(client.point.join(name)).expect("open"));
-    let (held, _) = client.hold();
+    let (held, _) = client.hold_mount();
     scope(|scope| {
         let mut calls = None;
         client.replace_by(|_, old| {
@@ -128,7 +128,7 @@ fn changes_of_another_mount_while_there_is_no_client_are_seen() {
     let (cluster, mut client) = start(&[]);
     sees_changes(&cluster, &mut client, |client, fill_caches, change| {
         client.replace_by(|client, old| {
-            let (held, watch) = client.hold();
+            let (held, watch) = client.hold_mount();
             let successor = client.prepare(&held);
             fill_caches();
             signal(old, Signal::KILL);
@@ -216,7 +216,7 @@ fn calls_fail_if_a_successor_can_never_start() {
 fn calls_fail_after_a_crash_if_the_kernel_cannot_resend_requests() {
     let cluster = small_cluster();
     let mut client = Client::as_linux(&cluster, Some("6.6"), &["--supervise"]);
-    let (held, watch) = client.hold();
+    let (held, watch) = client.hold_mount();
     let mut successor = Command::new(&client.program);
     successor.args(["--take-over", "--config"]).arg(&client.config).arg(&client.point);
     held.pass_to(&mut successor).expect("a socket pair");

@@ -96,14 +96,14 @@ fn every_kind_of_handover_keeps_files_listings_mappings_and_locks() {
     let metrics = free_address(own_loopback());
     let mut client = Client::start(&cluster, &["--metrics", &metrics.to_string()]);
     keeps_everything(&cluster, &mut client, |client| {
-        let (_, watch) = client.hold();
+        let (_, watch) = client.hold_mount();
         client.replace_by(|_, old| signal(old, Signal::HUP));
         assert_eq!(client.runtime.block_on(watch.ended()), Ending::HandedOver);
         assert_eq!(client.exit_status(), Some(0));
         client.reload();
         client.take_over();
         client.replace_by(|client, _| {
-            let (held, watch) = client.hold();
+            let (held, watch) = client.hold_mount();
             let successor = client.prepare(&held);
             client.suspend();
             assert_eq!(client.runtime.block_on(watch.ended()), Ending::Suspended);
@@ -115,7 +115,7 @@ fn every_kind_of_handover_keeps_files_listings_mappings_and_locks() {
     });
 
     // The last client can end the mount, although it has not made it.
-    let (held, watch) = client.hold();
+    let (held, watch) = client.hold_mount();
     fs::write(client.point.join("last"), "stored").expect("write");
     signal(watch.pid() as i32, Signal::TERM);
     assert_eq!(client.runtime.block_on(watch.ended()), Ending::Unmounted { failed: false });
@@ -204,7 +204,7 @@ fn changes_of_another_mount_during_a_suspension_and_afterwards_are_seen() {
     let (cluster, mut client) = start(&[]);
     sees_changes(&cluster, &mut client, |client, fill_caches, change| {
         client.replace_by(|client, _| {
-            let (held, _) = client.hold();
+            let (held, _) = client.hold_mount();
             let successor = client.prepare(&held);
             fill_caches();
             client.suspend();

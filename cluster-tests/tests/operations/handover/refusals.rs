@@ -97,7 +97,7 @@ fn a_client_continues_after_every_kind_of_refusal() {
     client.point = point;
     assert!(status == 1 && text.contains("another client listens"), "{text}");
     let mut second = client.command(&["--take-over"]);
-    client.hold().0.pass_to(&mut second).expect("a socket pair");
+    client.hold_mount().0.pass_to(&mut second).expect("a socket pair");
     let output = second.output().expect("the client starts");
     assert!(String::from_utf8_lossy(&output.stderr).contains("another client still serves the mount"), "{output:?}");
     still_serves(&client, "wrong command lines");
@@ -129,7 +129,7 @@ fn a_handover_waits_for_a_slow_call_but_not_forever() {
     let attempts = |client: &Client| client.log().matches("calls are still in progress").count();
     scope(|scope| {
         let stopped = cluster.freeze("chunk1");
-        let reader = in_progress(scope, &client.hold().0, || first_byte(&file));
+        let reader = in_progress(scope, &client.hold_mount().0, || first_byte(&file));
         let (status, text) = client.try_reload();
         assert!(status == 1 && text.contains("the calls in progress do not finish"), "{text}");
         let before = attempts(&client);

@@ -123,7 +123,8 @@ pub enum ServiceError {
     },
     /// The session has ended, or the request carries an outdated session epoch. Such a request cannot change anything.
     #[error("session {session} was ended by the cluster")]
-    SessionFenced {
+    #[serde(rename = "SessionFenced")] // The name in the released formats.
+    SessionEnded {
         /// The session.
         session: SessionId,
     },

@@ -332,7 +332,7 @@ pub enum MetadataRequest {
     // The following variants were added in cairn/4.
     /// Continues a session in the next epoch, even if the session has expired. The session keeps its exclusive leases,
     /// claims, registrations and locks, but loses its shared leases. The client must no longer use those. A repeated
-    /// request receives the same epoch. Response: `Resumed`, or `SessionFenced` if the session was closed or evicted.
+    /// request receives the same epoch. Response: `Resumed`, or `SessionEnded` if the session was closed or evicted.
     ResumeSession {
         /// The session.
         session: SessionId,

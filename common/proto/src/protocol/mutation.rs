@@ -333,7 +333,8 @@ pub enum Mutation {
     /// sessions hold or use are skipped. Each lease normally lasts until the session releases it. However, if the
     /// session opens a leased file, the lease ends when the file is closed. This mutation requires the same feature
     /// level as `Batch`.
-    Hold {
+    #[serde(rename = "Hold")] // The name in the released formats.
+    LeaseInAdvance {
         /// The inodes, at most `MAX_OPERATIONS_PER_BATCH`.
         inodes: Vec<InodeId>,
     },
@@ -422,7 +423,7 @@ crate::requests! {
     V2 CommitStored -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
     V2 Batch -> (Vec<(u32, Attributes)>, Vec<(u32, FsError)>): { Batch { stored, refused } => (stored, refused) }
     V2 ReserveInodes -> (InodeId, u32): { InodeNumbers { first, count } => (first, count) }
-    V2 Hold -> Vec<InodeId>: { Held { inodes } => inodes }
+    V2 LeaseInAdvance -> Vec<InodeId>: { Leased { inodes } => inodes }
     V3 AccessedStrictly | RemoveIf -> (): { Done => () }
     V3 CopyFromSnapshot -> u64: { Ranged { done, .. } => done }
     V3 Publish -> Attributes: { Node { attributes, .. } => attributes }
@@ -538,7 +539,7 @@ impl Mutation {
             | Self::AccessedStrictly { .. }
             | Self::Batch { .. }
             | Self::ReserveInodes { .. }
-            | Self::Hold { .. } => ([None, None], None),
+            | Self::LeaseInAdvance { .. } => ([None, None], None),
         }
     }
 
@@ -745,8 +746,9 @@ pub enum MutationResult {
         /// The length of the range.
         count: u32,
     },
-    /// The result of a `Hold`.
-    Held {
+    /// The result of a `LeaseInAdvance`.
+    #[serde(rename = "Held")] // The name in the released formats.
+    Leased {
         /// The requested inodes on which the session now holds the exclusive lease.
         inodes: Vec<InodeId>,
     },

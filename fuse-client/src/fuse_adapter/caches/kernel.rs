@@ -27,7 +27,7 @@ use super::notifier::{InvalidateResult, Notifier};
 use super::overdue_pages::OverduePages;
 use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
-use crate::fuse_adapter::locking::release_barrier::ReleaseBarrier;
+use crate::fuse_adapter::locking::background_requests::BackgroundRequests;
 use crate::fuse_adapter::mounting::abilities::Agreement;
 use crate::fuse_adapter::traffic::rate_limits::{Exemption, RateLimits, Resource};
 use cairn_client::kernel::kernel_caches::KernelCaches;
@@ -63,7 +63,7 @@ pub(crate) struct Kernel {
     pub(crate) page_locks: PageLocks,
     pub(crate) overdue_pages: OverduePages,
     pub(crate) recent_replies: RecentReplies,
-    pub(crate) releases: Arc<ReleaseBarrier>,
+    pub(crate) releases: Arc<BackgroundRequests>,
     /// The rate limits, if the mount has any.
     pub(crate) limits: Option<Arc<RateLimits>>,
     changes: ChangeTracker,
@@ -333,10 +333,10 @@ impl Kernel {
 
     /// Returns a wait for the writebacks that the kernel has begun and does not wait for itself.
     fn writebacks(&self, of: Option<InodeId>) -> impl Future<Output = ()> + use<> {
-        let barrier = self.agreement.get().is_some_and(|agreed| agreed.copies_pages()).then(|| self.releases.clone());
+        let requests = self.agreement.get().is_some_and(|agreed| agreed.copies_pages()).then(|| self.releases.clone());
         async move {
-            if let Some(barrier) = barrier {
-                barrier.pass_writebacks(of).await;
+            if let Some(requests) = requests {
+                requests.pass_writebacks(of).await;
             }
         }
     }

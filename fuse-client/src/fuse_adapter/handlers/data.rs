@@ -22,7 +22,7 @@ use crate::fuse_adapter::callers::caller_groups::groups_of;
 use crate::fuse_adapter::convert::{allocate_mode, goes_past_pages, inode, open_options};
 use crate::fuse_adapter::dispatch::{Call, Core, query};
 use crate::fuse_adapter::handover::adoption::watch_write;
-use crate::fuse_adapter::locking::release_barrier::Background;
+use crate::fuse_adapter::locking::background_requests::Background;
 use crate::fuse_adapter::replies::{reply_data, reply_empty, reply_offset, reply_written};
 
 /// The maximum number of bytes that one copy_file_range request copies. The value is below 4 GiB, and is a multiple of

@@ -160,7 +160,7 @@ impl FuseAdapter {
         let respond = move |result| match result {
             Ok(answer) => reply_space(reply, answer),
             // EBUSY tells the helper program of `umount` that the pending changes could not be stored.
-            Err(_) if stores_first && guard.is_holding() => reply.error(Errno::EBUSY),
+            Err(_) if stores_first && guard.is_keeping_busy() => reply.error(Errno::EBUSY),
             Err(errno) => reply.error(errno),
         };
         self.run(call, work, respond, drop);

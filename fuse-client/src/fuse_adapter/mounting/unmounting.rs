@@ -37,7 +37,7 @@ pub(crate) struct UnmountGuard {
     mount_point: OnceLock<PathBuf>,
     /// An open descriptor of the mount point for each process whose unmount must fail. The descriptor keeps the mount
     /// busy.
-    holds: Mutex<HashMap<u32, OwnedFd>>,
+    descriptors: Mutex<HashMap<u32, OwnedFd>>,
 }
 
 impl UnmountGuard {
@@ -48,12 +48,12 @@ impl UnmountGuard {
 
     /// Returns whether the client must call [`Self::store`] before it responds to this process.
     pub(crate) fn applies(&self, core: &Filesystem, pid: u32) -> bool {
-        (core.unstored.may_have_any() || self.is_holding()) && unmounts(pid) && !is_forced(pid)
+        (core.unstored.may_have_any() || self.is_keeping_busy()) && unmounts(pid) && !is_forced(pid)
     }
 
     /// Returns whether the client is keeping the mount busy, so that an unmount would fail.
-    pub(crate) fn is_holding(&self) -> bool {
-        !self.holds.lock().is_empty()
+    pub(crate) fn is_keeping_busy(&self) -> bool {
+        !self.descriptors.lock().is_empty()
     }
 
     /// Stores all changes. The client keeps the mount busy until the changes are stored or the process `pid` exits. A
@@ -61,24 +61,24 @@ impl UnmountGuard {
     pub(crate) async fn store(self: &Arc<Self>, core: &Arc<Filesystem>, pid: u32) -> Result<(), ClientError> {
         if core.unstored.has_any() {
             // One unmount sends several requests, and only the first request gets the long timeout.
-            let timeout = if self.is_holding() { UNMOUNT_TIMEOUT } else { STORE_TIMEOUT };
-            if let Err(error) = self.hold(pid) {
+            let timeout = if self.is_keeping_busy() { UNMOUNT_TIMEOUT } else { STORE_TIMEOUT };
+            if let Err(error) = self.keep_busy(pid) {
                 tracing::warn!(%error, "cannot keep the mount busy until all changes are stored");
             }
             core.store_within(timeout).await.inspect_err(|error| {
                 tracing::warn!(%error, "refused an unmount because the last changes could not be stored");
             })?;
         }
-        self.holds.lock().clear();
+        self.descriptors.lock().clear();
         Ok(())
     }
 
-    fn hold(self: &Arc<Self>, pid: u32) -> io::Result<()> {
+    fn keep_busy(self: &Arc<Self>, pid: u32) -> io::Result<()> {
         let Some(path) = self.mount_point.get() else { return Ok(()) };
         // The mount point is opened with O_PATH, so that the kernel sends no request to this client, either now or when
         // the descriptor is closed.
         let root = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        self.holds.lock().insert(pid, root);
+        self.descriptors.lock().insert(pid, root);
         let guard = self.clone();
         cairn_runtime::task::spawn(async move {
             if exit_of(pid).await.is_err() {
@@ -86,7 +86,7 @@ impl UnmountGuard {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
-            guard.holds.lock().remove(&pid);
+            guard.descriptors.lock().remove(&pid);
         });
         Ok(())
     }

@@ -15,7 +15,7 @@ use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::convert::{bytes, open_options};
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::handlers::attributes::AttributesReply;
-use crate::fuse_adapter::locking::release_barrier::Background;
+use crate::fuse_adapter::locking::background_requests::Background;
 use crate::fuse_adapter::replies::{reply_data, reply_offset, reply_xattr};
 
 /// The kernel adds this flag (`__FMODE_EXEC`) when it opens a file to execute it.

@@ -29,7 +29,7 @@ pub(crate) enum Table {
     /// `{inode}` → the progress of removing the extents that are no longer part of the file.
     Garbage = 0x19,
     /// `{inode}` → the session that holds the exclusive lease. That session normally has the file open for writing. The
-    /// exceptions are leases on directories, and leases that were acquired with `Mutation::Hold`.
+    /// exceptions are leases on directories, and leases that were acquired with `Mutation::LeaseInAdvance`.
     Exclusive = 0x1a,
     /// `{inode}{session}{kind u8}{owner u64}{start u64}` → lock.
     Lock = 0x1b,

@@ -58,7 +58,7 @@ pub(crate) fn appoint_manager(state: &mut State<'_, '_>, certificate: &str) -> R
             state.put(key, &Granted { is_manager: true, ..granted });
             Ok(Outcome::Done)
         }
-        _ => Ok(Outcome::Fenced),
+        _ => Ok(Outcome::NotApplicable),
     }
 }
 

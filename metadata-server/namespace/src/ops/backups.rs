@@ -35,7 +35,7 @@ pub(crate) fn end(state: &mut State<'_, '_>, backup: BackupId) -> Result<Outcome
             Ok(Outcome::Done)
         }
         Some(_) => Ok(Outcome::Done),
-        None => Ok(Outcome::Fenced),
+        None => Ok(Outcome::NotApplicable),
     }
 }
 

@@ -44,7 +44,7 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
         // These mutations change no file. The operations of a batch are recorded one by one.
         Mutation::Open { .. }
         | Mutation::AcquireExclusive { .. }
-        | Mutation::Hold { .. }
+        | Mutation::LeaseInAdvance { .. }
         | Mutation::GiveUpExclusive { .. }
         | Mutation::Release { .. }
         | Mutation::CreateUnnamed { .. }

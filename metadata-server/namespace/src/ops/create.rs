@@ -81,7 +81,7 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
     directory::insert(state, new.parent, new.name.as_bytes(), NewEntry { inode: id, kind, cookie: new.cookie })?;
     let exclusive = match new.open {
         Some(mode) => opens::register_made(state, session, id, mode, new.exclusive_lease)?,
-        None => kind == NodeKind::Directory && new.exclusive_lease && opens::hold_unopened(state, session, id)?,
+        None => kind == NodeKind::Directory && new.exclusive_lease && opens::lease_unopened(state, session, id)?,
     };
     Ok(MutationResult::Node { attributes: inode.attributes(id), created: true, exclusive })
 }

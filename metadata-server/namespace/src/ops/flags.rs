@@ -72,7 +72,7 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
         Mutation::Batch { .. }
         | Mutation::Open { mode: OpenMode::Read, .. }
         | Mutation::AcquireExclusive { .. }
-        | Mutation::Hold { .. }
+        | Mutation::LeaseInAdvance { .. }
         | Mutation::GiveUpExclusive { .. }
         | Mutation::Release { .. }
         | Mutation::SetLock { .. }

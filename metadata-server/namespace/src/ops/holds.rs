@@ -34,7 +34,7 @@ pub(crate) fn place(
         None => !ends_with_session,
     };
     if !is_valid {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     }
     let session = sender.filter(|_| ends_with_session);
     let before = Holds::from_iter(holds::of_holder(state.view(), holder)?);

@@ -25,8 +25,8 @@ pub(crate) fn record_keys(
     if let Some(token) = token {
         let mounts: Vec<String> =
             new.iter().filter(|key| key.role == Role::Mount).map(|key| key.name.clone()).collect();
-        if super::use_token(state, token, &mounts)? == Outcome::Fenced {
-            return Ok(Outcome::Fenced);
+        if super::use_token(state, token, &mounts)? == Outcome::NotApplicable {
+            return Ok(Outcome::NotApplicable);
         }
         for key in new {
             revoke_keys(state, key.role, &key.name)?;

@@ -48,7 +48,7 @@ pub(crate) fn mutate(
 ) -> Result<Outcome, StorageError> {
     let session = read::plain::<Session>(state.view(), &keys::session(stamp.session))?;
     let Some(session) = session.filter(|session| session.epoch == stamp.epoch) else {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     };
     if stamp.slot.0 >= session.slots || stamp.sequence == 0 {
         return Ok(Outcome::BadSequence);
@@ -270,7 +270,7 @@ pub(crate) fn perform(
         Mutation::AccessedStrictly { accesses } => accessed::accessed(state, accesses, AccessRule::Strict),
         Mutation::Batch { operations } => batch(state, session, operations, keep_open),
         Mutation::ReserveInodes { count } => inode_numbers::reserve(state, session, *count),
-        Mutation::Hold { inodes } => opens::hold(state, session, inodes),
+        Mutation::LeaseInAdvance { inodes } => opens::lease_in_advance(state, session, inodes),
     }?;
     claim_uses::note_mutation(state, session, mutation)?;
     Ok(result)

@@ -46,7 +46,7 @@ pub(super) fn acquire_exclusive(
 ) -> Result<MutationResult, Fault> {
     let inode = read::requested_inode(state.view(), id)?;
     if inode.is_directory() && state.features()?.has(Feature::OperationLog) {
-        let exclusive = hold_unopened(state, session, id)?;
+        let exclusive = lease_unopened(state, session, id)?;
         return opened(state, id, &inode, exclusive);
     }
     let inode = read::regular(inode)?;
@@ -61,7 +61,11 @@ pub(super) fn acquire_exclusive(
 
 /// Acquires exclusive leases for a session that is about to perform namespace operations locally. Skips inodes that
 /// another session holds, and files that are open or have more than one link.
-pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[InodeId]) -> Result<MutationResult, Fault> {
+pub(super) fn lease_in_advance(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    inodes: &[InodeId],
+) -> Result<MutationResult, Fault> {
     if !state.features()?.has(Feature::OperationLog) {
         return Err(FsError::NotSupported.into());
     }
@@ -73,16 +77,16 @@ pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[Inod
         let Some(inode) = read::inode(state.view(), *id)? else { continue };
         let is_free = read::exclusive_holder(state.view(), *id)?.is_none_or(|holder| holder == session);
         let has_one_name = || Ok::<_, StorageError>(inode.links == 1 && !is_open(state.view(), *id)?);
-        if is_free && (inode.is_directory() || has_one_name()?) && hold_unopened(state, session, *id)? {
+        if is_free && (inode.is_directory() || has_one_name()?) && lease_unopened(state, session, *id)? {
             held.push(*id);
         }
     }
-    Ok(MutationResult::Held { inodes: held })
+    Ok(MutationResult::Leased { inodes: held })
 }
 
 /// Acquires the exclusive lease on an inode that is not open. The lease lasts until it is released or the session ends.
 /// Returns whether the session now holds the lease.
-pub(super) fn hold_unopened(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
+pub(super) fn lease_unopened(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
     if !state.features()?.has(Feature::OperationLog) {
         return Ok(false);
     }

@@ -19,13 +19,13 @@ use crate::{ancestry, keys, read};
 /// Applies `Action::ChangeRestore`.
 pub(crate) fn change(state: &mut State<'_, '_>, change: &RestoreChange) -> Result<Outcome, StorageError> {
     if !state.features()?.has(Feature::Restores) {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     }
     match *change {
         RestoreChange::Begin { session, directory, granted, growth } => {
             let view = state.view();
             if read::raw(view, &keys::session(session))?.is_none() || !is_directory_within(view, directory, granted)? {
-                return Ok(Outcome::Fenced);
+                return Ok(Outcome::NotApplicable);
             }
             let allowance = excess(view, granted, growth)?;
             state.put(keys::restore(session), &Restore { directory, granted, allowance });
@@ -33,7 +33,7 @@ pub(crate) fn change(state: &mut State<'_, '_>, change: &RestoreChange) -> Resul
         RestoreChange::End { session } => end(state, session)?,
         RestoreChange::AddSettings { directory, granted, settings } => {
             if directory == granted || !is_directory_within(state.view(), directory, granted)? {
-                return Ok(Outcome::Fenced);
+                return Ok(Outcome::NotApplicable);
             }
             add_settings(state, directory, settings)?;
         }

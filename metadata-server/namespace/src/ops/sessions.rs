@@ -116,10 +116,10 @@ pub(crate) fn resume_session(
     let expired = read::plain::<ExpiredSession>(state.view(), &keys::expired_session(session))?;
     let record = read::plain::<Session>(state.view(), &keys::session(session))?.or(expired.map(|old| old.session));
     let (Some(record), Some(next)) = (record, epoch.0.checked_add(1).map(SessionEpoch)) else {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     };
     if !state.features()?.has(Feature::Claims) || ![epoch, next].contains(&record.epoch) {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     }
     state.delete(keys::expired_session(session));
     state.delete(keys::idle_session(session));
@@ -135,7 +135,7 @@ pub(crate) fn set_idle(
     is_idle: bool,
 ) -> Result<Outcome, StorageError> {
     if read::plain::<Session>(state.view(), &keys::session(session))?.is_none_or(|record| record.epoch != epoch) {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     }
     match is_idle && state.features()?.has(Feature::IdleSessions) {
         true => state.put(keys::idle_session(session), &Marker),

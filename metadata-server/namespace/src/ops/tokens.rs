@@ -36,10 +36,10 @@ pub(crate) fn put_token(
 pub(crate) fn use_token(state: &mut State<'_, '_>, token: TokenId, mounts: &[String]) -> Result<Outcome, StorageError> {
     let key = keys::token(token);
     let Some(Token { mut terms, appointment }) = read::plain::<Token>(state.view(), &key)? else {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     };
     if terms.until < state.time {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     }
     terms.uses = terms.uses.saturating_sub(1);
     let grant = terms.grant;

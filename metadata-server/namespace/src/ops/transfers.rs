@@ -33,7 +33,7 @@ pub(crate) fn expect(
     directory: InodeId,
     within_s: Option<u64>,
 ) -> Result<Outcome, StorageError> {
-    let Some(old) = current(state, directory)? else { return Ok(Outcome::Fenced) };
+    let Some(old) = current(state, directory)? else { return Ok(Outcome::NotApplicable) };
     // A script that repeats the command must not postpone the alert.
     let since = match old.expectation {
         Expectation::Within { since, .. } => since.min(state.time),

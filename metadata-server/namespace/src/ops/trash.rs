@@ -22,7 +22,7 @@ const EXTENTS_PER_ENTRY: usize = 4;
 /// Applies `Action::ChangeTrash`.
 pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<Outcome, StorageError> {
     let Some(cluster) = state.cluster()?.filter(|cluster| Features::of(Some(*cluster)).has(Feature::Trash)) else {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     };
     let (mut keep_s, mut totals) = (cluster.trash_keep_s.unwrap_or(0), index::totals(state.view())?);
     let (before, mut outcome) = (totals, Outcome::Done);
@@ -37,7 +37,7 @@ pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<
             match read::inode(state.view(), *directory)?.filter(|inode| inode.is_directory()) {
                 Some(_) if *excluded => state.put(keys::trash_exclusion(*directory), &Marker),
                 Some(_) => state.delete(keys::trash_exclusion(*directory)),
-                None => return Ok(Outcome::Fenced),
+                None => return Ok(Outcome::NotApplicable),
             }
         }
         TrashChange::Purge { entries, limit } => {

@@ -137,10 +137,10 @@ pub(crate) fn set_quota(
     manager: Option<InodeId>,
 ) -> Result<Outcome, StorageError> {
     let Some(inode) = read::inode(state.view(), directory)?.filter(Inode::is_directory) else {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     };
     if state.usage_stage()? == Stage::Off || !ancestry::is_managed_by(state.view(), directory, manager)? {
-        return Ok(Outcome::Fenced);
+        return Ok(Outcome::NotApplicable);
     }
     let before = rows::get(state.view(), directory)?;
     let after = UsageRow { quota, ..before.unwrap_or(UsageRow::new(inode.parent)) };

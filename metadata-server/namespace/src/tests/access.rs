@@ -127,13 +127,13 @@ fn a_token_is_used_as_often_and_as_long_as_it_says() {
     let join = |token, mount: &str| Action::UseToken { token, mounts: vec![mount.to_owned()] };
     assert_eq!(machine.act(join(twice, "a")), Outcome::Done);
     assert_eq!(machine.act(join(twice, "b")), Outcome::Done);
-    assert_eq!(machine.act(join(twice, "c")), Outcome::Fenced);
+    assert_eq!(machine.act(join(twice, "c")), Outcome::NotApplicable);
     assert_eq!(["a", "b"].map(|name| access::grant_of(&machine.base, name).unwrap()), [Some(grant); 2]);
     assert_eq!(access::grant_of(&machine.base, "c").unwrap(), Some(Grant::ALL), "nothing was said of it");
 
     let given = terms(&machine, 5, -1);
     machine.act(Action::PutToken { token: soon_over, terms: given });
-    assert_eq!(machine.act(join(soon_over, "d")), Outcome::Fenced);
+    assert_eq!(machine.act(join(soon_over, "d")), Outcome::NotApplicable);
     machine.act(Action::PutToken { token: twice, terms: None });
     assert!(tokens::all(&machine.base).unwrap().is_empty(), "what is over goes with the next change");
     machine.check();

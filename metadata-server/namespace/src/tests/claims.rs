@@ -198,7 +198,10 @@ fn an_expired_session_resumes_in_the_next_epoch_with_its_slots_and_claims() {
     assert_eq!([scene.resume(2), scene.resume(1), scene.resume(1), scene.resume(2)], [None, Some(2), Some(2), Some(3)]);
     assert_eq!(scene.resume(1), None);
     assert_eq!(claims::sequences(&scene.machine.base, scene.holder).unwrap(), [4, 0, 0, 0]);
-    assert_eq!(scene.machine.change(stamp(scene.holder, 0, 5), rename_in(ROOT, "file", "late")), Outcome::Fenced);
+    assert_eq!(
+        scene.machine.change(stamp(scene.holder, 0, 5), rename_in(ROOT, "file", "late")),
+        Outcome::NotApplicable
+    );
     let owner = LockOwner { kind: LockKind::Flock, id: 1 };
     let lock = LockRequest { inode: scene.file, owner, range: LockRange::WHOLE, write: true, pid: 1 };
     let restore = Mutation::SetLock { lock, ticket: 0, behind: false };
@@ -229,8 +232,9 @@ fn an_expiry_removes_at_most_eight_old_sessions() {
     old.iter().for_each(|session| drop(scene.machine.act(Action::ExpireSession { session: *session })));
     scene.machine.clock += WEEK;
     scene.machine.act(Action::ExpireSession { session: scene.holder });
-    let mut stays =
-        |session| scene.machine.act(Action::ResumeSession { session, epoch: SessionEpoch(1) }) != Outcome::Fenced;
+    let mut stays = |session| {
+        scene.machine.act(Action::ResumeSession { session, epoch: SessionEpoch(1) }) != Outcome::NotApplicable
+    };
     assert_eq!([stays(old[7]), stays(old[8])], [false, true]);
 }
 
@@ -267,7 +271,7 @@ fn a_logged_last_close_needs_no_recall_of_the_session_that_has_unlinked_the_file
     let mut machine = Machine::at_level(Feature::Claims.level());
     let (reader, remover) = (machine.open_session(), machine.open_session());
     let file = machine.create(remover, ROOT, "file", NewNode::File, None).inode;
-    machine.mutate(remover, Mutation::Hold { inodes: vec![file] }).unwrap();
+    machine.mutate(remover, Mutation::LeaseInAdvance { inodes: vec![file] }).unwrap();
     machine.act(with_fences(stamp(remover, 1, 1), unlink(ROOT, "file"), &[ROOT, file], Some(&[reader])));
     assert_eq!(read::exclusive_holder(&machine.base, file).unwrap(), Some(remover));
     let mut scene = Scene { machine, holder: reader, other: remover, file };

@@ -51,7 +51,7 @@ fn sequences_slots_and_epochs_are_checked() {
         assert_eq!(outcome, Outcome::BadSequence, "slot {slot}, sequence {sequence}");
     }
     for epoch in [SessionEpoch(0), SessionEpoch(2)] {
-        assert_eq!(machine.change(Stamp { epoch, ..stamp(session, 0, 1) }, unlink(ROOT, "a")), Outcome::Fenced);
+        assert_eq!(machine.change(Stamp { epoch, ..stamp(session, 0, 1) }, unlink(ROOT, "a")), Outcome::NotApplicable);
     }
     assert!(machine.base == before, "nothing changed");
 }
@@ -72,7 +72,7 @@ fn a_session_that_ends_lets_go_of_all_it_had() {
     assert_eq!(machine.attributes(kept), Err(FsError::Stale));
     assert_eq!(machine.attributes(shared).unwrap().links, 0, "the other session has it open");
     assert_eq!(cluster::session(&machine.base, one).unwrap(), None);
-    assert_eq!(machine.change(stamp(one, 1, 1), unlink(ROOT, "c")), Outcome::Fenced);
+    assert_eq!(machine.change(stamp(one, 1, 1), unlink(ROOT, "c")), Outcome::NotApplicable);
     assert_eq!(machine.act(Action::EndSession { session: one }), Outcome::Done, "ending twice is fine");
     machine.mutate(two, Mutation::Release { opens: vec![(shared, OpenMode::Read)] }).unwrap();
     assert_eq!(machine.attributes(shared), Err(FsError::Stale));

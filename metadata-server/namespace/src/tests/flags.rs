@@ -27,13 +27,13 @@ fn flags_need_their_level_and_exclude_exclusive_leases() {
     for invalid in [flags(directory, ""), flags(directory, "x"), flags(fifo, "i")] {
         assert_eq!(files.attempt(invalid), Err(FsError::Invalid));
     }
-    assert!(files.hold(directory));
+    assert!(files.lease_in_advance(directory));
     assert_eq!(files.attempt(flags(directory, "a")), Err(FsError::Locked));
     files.mutate(Mutation::GiveUpExclusive { inodes: vec![directory] });
     files.mutate(flags(directory, "a"));
     let (file, _) = files.file(ROOT, "file");
     files.mutate(flags(file, "a"));
-    assert!(!files.lease(file) && !files.hold(directory));
+    assert!(!files.lease(file) && !files.lease_in_advance(directory));
 }
 
 #[test]

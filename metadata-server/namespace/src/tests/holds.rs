@@ -134,7 +134,7 @@ fn random_holds_do_what_the_model_does() {
                     let ends = [Action::EndSession { session }, Action::ExpireSession { session }];
                     files.machine.act(ends.choose(rng).unwrap().clone());
                     model.holds.retain(|hold| hold.session != Some(session));
-                    assert_eq!(files.machine.act(place(&sender, HoldMode::Replace, "t", &[])), Outcome::Fenced);
+                    assert_eq!(files.machine.act(place(&sender, HoldMode::Replace, "t", &[])), Outcome::NotApplicable);
                     senders[index] = client(&mut files, &sender.0.name);
                 }
                 _ => {
@@ -209,7 +209,10 @@ fn holds_begin_at_their_level_and_only_in_an_own_session() {
     assert!(files.machine.base == before);
     files.machine.raise_to(Feature::Holds.level());
     for sender in [(vault.0, other.1), administrator()] {
-        assert_eq!(files.machine.act(place(&sender, HoldMode::ReplaceInSession, "t", &[snapshot])), Outcome::Fenced);
+        assert_eq!(
+            files.machine.act(place(&sender, HoldMode::ReplaceInSession, "t", &[snapshot])),
+            Outcome::NotApplicable
+        );
     }
     assert_eq!(files.machine.act(hold), PLACED);
     assert_eq!(files.machine.act(Action::DeleteSnapshot { snapshot }), Outcome::Held);

@@ -81,7 +81,7 @@ fn joining_uses_the_token_and_replaces_earlier_keys() {
     let mut machine = Machine::at_level(Feature::KeyRecords.level());
     let (keys, token) = ([1, 2, 3].map(|number| key(Role::Mount, "a", number)), token(&mut machine, 2));
     let outcomes = keys.each_ref().map(|key| record(&mut machine, key, token));
-    assert_eq!(outcomes, [Outcome::Done, Outcome::Done, Outcome::Fenced]);
+    assert_eq!(outcomes, [Outcome::Done, Outcome::Done, Outcome::NotApplicable]);
     assert_eq!(
         keys.map(|key| admit(&machine, &key)),
         [Err(NotAdmitted::Revoked), Ok(()), Err(NotAdmitted::Unrecorded)]

@@ -135,7 +135,11 @@ fn the_end_of_a_session_frees_its_locks_in_the_same_step() {
     assert_eq!(machine.mutate(two, set(wanted)), DONE);
     assert!(held(&machine.base, other).unwrap().is_empty());
     machine.check();
-    assert_eq!(machine.change(stamp(one, 0, 99), set(wanted)), Outcome::Fenced, "an ended session locks nothing");
+    assert_eq!(
+        machine.change(stamp(one, 0, 99), set(wanted)),
+        Outcome::NotApplicable,
+        "an ended session locks nothing"
+    );
 }
 
 #[test]

@@ -265,7 +265,7 @@ impl Model {
             Mutation::SetLock { .. } | Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => {
                 panic!("locks have a model of their own")
             }
-            Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::Hold { .. } => {
+            Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::LeaseInAdvance { .. } => {
                 panic!("mounts make these, and are tested with them")
             }
         }

@@ -25,7 +25,7 @@ pub(super) fn with_trash(keep_s: u64) -> Files {
 }
 
 pub(super) fn change(files: &mut Files, change: TrashChange) {
-    assert_ne!(files.machine.act(Action::ChangeTrash(change)), Outcome::Fenced);
+    assert_ne!(files.machine.act(Action::ChangeTrash(change)), Outcome::NotApplicable);
 }
 
 pub(super) fn summary(files: &Files) -> TrashSummary {

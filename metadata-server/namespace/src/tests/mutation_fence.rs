@@ -221,7 +221,7 @@ fn a_batch_that_closes_removed_files_is_planned_with_them() {
 
 /// Who is about to change names gets the leases of what nobody misses, and they end with the inode.
 #[test]
-fn to_change_names_a_session_holds_what_nobody_else_uses() {
+fn to_change_names_a_session_leases_what_nobody_else_uses() {
     let mut two = Two::new();
     two.machine.raise_to(Feature::OperationLog.level());
     let (one, session) = (two.one, two.two);
@@ -231,9 +231,9 @@ fn to_change_names_a_session_holds_what_nobody_else_uses() {
     assert!(two.open_exclusively(one, held));
     two.machine.mutate(one, link(linked, ROOT, "second")).unwrap();
     let inodes = vec![ROOT, free, open, held, linked, unfenced, InodeId(99)];
-    let hold = Mutation::Hold { inodes };
-    let Outcome::Mutated { result: Ok(MutationResult::Held { inodes }), changed, .. } =
-        two.apply(&hold, &[ROOT, free, open, held, linked], None)
+    let in_advance = Mutation::LeaseInAdvance { inodes };
+    let Outcome::Mutated { result: Ok(MutationResult::Leased { inodes }), changed, .. } =
+        two.apply(&in_advance, &[ROOT, free, open, held, linked], None)
     else {
         panic!("it cannot fail")
     };

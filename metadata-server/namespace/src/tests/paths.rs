@@ -25,7 +25,7 @@ fn every_name_of_a_file_is_found_whatever_the_size_of_the_parts() {
     let wanted = BTreeSet::from([file, top, InodeId(99_999)]);
     // The names are found without the index, while the index is being built, and with the complete index.
     let raise = Action::RaiseFeatureLevel { level: Feature::AccessControl.level() };
-    for action in [Action::barrier(), raise, Action::IndexNames { limit: 2 }, Action::IndexNames { limit: 100 }] {
+    for action in [Action::no_op(), raise, Action::IndexNames { limit: 2 }, Action::IndexNames { limit: 100 }] {
         machine.act(action);
         for most in [1, 2, 3, 100] {
             let (mut found, mut after) = (Vec::new(), None);

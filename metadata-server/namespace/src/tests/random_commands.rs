@@ -119,7 +119,7 @@ impl Run {
                 let key = (self.session(*session), SlotId(u16::from(*slot)));
                 let Some((stamp, mutation, outcome)) = self.slots.get(&key).cloned() else { return };
                 let expected = match outcome {
-                    _ if !self.sessions.contains(&key.0) => Outcome::Fenced,
+                    _ if !self.sessions.contains(&key.0) => Outcome::NotApplicable,
                     Outcome::Mutated { result, changed, .. } => Outcome::Mutated { result, changed, remembered: true },
                     other => other,
                 };
@@ -129,12 +129,12 @@ impl Run {
                 let session = self.session(*session);
                 let mut stamp = self.next_stamp(session, SlotId(u16::from(*slot)));
                 stamp.sequence += u64::from(*ahead) - 1;
-                let fenced = !self.sessions.contains(&session);
+                let has_ended = !self.sessions.contains(&session);
                 let mutation = Mutation::Release { opens: Vec::new() };
-                let expected = if fenced { Outcome::Fenced } else { Outcome::BadSequence };
+                let expected = if has_ended { Outcome::NotApplicable } else { Outcome::BadSequence };
                 assert_eq!(self.apply(tx, bare(stamp, mutation.clone())), expected);
                 stamp = Stamp { epoch: SessionEpoch(0), ..self.next_stamp(session, SlotId(0)) };
-                assert_eq!(self.apply(tx, bare(stamp, mutation)), Outcome::Fenced, "an old epoch");
+                assert_eq!(self.apply(tx, bare(stamp, mutation)), Outcome::NotApplicable, "an old epoch");
             }
             Step::OpenSession => self.open_session(tx),
             Step::EndSession { session } => {
@@ -245,10 +245,10 @@ impl Run {
     fn change(&mut self, tx: &mut Transaction<'_>, session: SessionId, slot: SlotId, mutation: Mutation) {
         let stamp = self.next_stamp(session, slot);
         if !self.sessions.contains(&session) {
-            assert_eq!(self.apply(tx, bare(stamp, mutation)), Outcome::Fenced);
+            assert_eq!(self.apply(tx, bare(stamp, mutation)), Outcome::NotApplicable);
             return;
         }
-        let (outcome, openers) = self.fenced(tx, stamp, &mutation);
+        let (outcome, openers) = self.apply_with_fences(tx, stamp, &mutation);
         let Outcome::Mutated { result: answer, changed, .. } = outcome.clone() else {
             panic!("{mutation:?}: {outcome:?}")
         };
@@ -282,7 +282,12 @@ impl Run {
     /// Applies a change as a leader does: first, now and then, without fences, which must be refused if it
     /// changes what was there; then with those of the plan, after others have given up what they hold
     /// exclusively. Answers who was said to have the file open whose last name goes, too.
-    fn fenced(&mut self, tx: &mut Transaction<'_>, stamp: Stamp, mutation: &Mutation) -> (Outcome, Vec<SessionId>) {
+    fn apply_with_fences(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        stamp: Stamp,
+        mutation: &Mutation,
+    ) -> (Outcome, Vec<SessionId>) {
         let last = self.model.last_inode;
         let asks = plan(tx, mutation).unwrap().iter().any(|touch| touch.take);
         if self.clock % 4 == 0 && !asks {
@@ -443,7 +448,7 @@ fn comparable(answer: &Answer, exact: bool) -> Answer {
             | MutationResult::LockRefused
             | MutationResult::Batch { .. }
             | MutationResult::InodeNumbers { .. }
-            | MutationResult::Held { .. },
+            | MutationResult::Leased { .. },
         )
         | Err(_) => {}
     }

@@ -52,7 +52,7 @@ fn an_exemption_covers_one_session_in_one_directory_until_it_ends() {
         limit(&mut files, directory, Quota { bytes: Some(0), inodes: Some(0) });
     }
     assert_eq!(files.attempt(move_to(top, "moved", nested)), REFUSED);
-    assert_eq!(begin(&mut files, top, beside, Usage::default()), Outcome::Fenced, "outside the grant");
+    assert_eq!(begin(&mut files, top, beside, Usage::default()), Outcome::NotApplicable, "outside the grant");
     assert_eq!(begin(&mut files, top, ROOT, Usage::default()), Outcome::Done);
     assert_eq!(files.attempt(move_to(top, "moved", nested)), Ok(()));
     assert_eq!(files.attempt(creation(top, "new", NewNode::Directory)), Ok(()));
@@ -66,7 +66,7 @@ fn an_exemption_covers_one_session_in_one_directory_until_it_ends() {
     assert_eq!(files.attempt(creation(top, "late", NewNode::File)), REFUSED);
     begin(&mut files, top, ROOT, Usage::default());
     files.machine.act(Action::EndSession { session });
-    assert_eq!(begin(&mut files, top, ROOT, Usage::default()), Outcome::Fenced);
+    assert_eq!(begin(&mut files, top, ROOT, Usage::default()), Outcome::NotApplicable);
     files.machine.check();
 }
 
@@ -99,7 +99,7 @@ fn level_6_has_no_exemption_and_keeps_no_settings() {
     let snapshot = files.snapshot(top);
     limit(&mut files, removed, QUOTA);
     limit(&mut files, top, Quota { bytes: None, inodes: Some(0) });
-    assert_eq!(begin(&mut files, top, ROOT, Usage::default()), Outcome::Fenced);
+    assert_eq!(begin(&mut files, top, ROOT, Usage::default()), Outcome::NotApplicable);
     assert_eq!(files.attempt(creation(top, "new", NewNode::File)), REFUSED);
     files.mutate(remove_directory(top, "removed"));
     let last = restores::last_settings(&files.machine.base, ROOT, snapshot, removed).unwrap();
@@ -132,7 +132,7 @@ fn the_last_settings_of_a_removed_directory_stay_as_long_as_a_snapshot_shows_it(
 
     let (copy, own) = (files.directory(top, "copy"), Quota { bytes: Some(1), inodes: None });
     limit(&mut files, copy, own);
-    for (granted, outcome) in [(beside, Outcome::Fenced), (copy, Outcome::Fenced), (top, Outcome::Done)] {
+    for (granted, outcome) in [(beside, Outcome::NotApplicable), (copy, Outcome::NotApplicable), (top, Outcome::Done)] {
         let add = RestoreChange::AddSettings { directory: copy, granted, settings };
         assert_eq!(files.machine.act(Action::ChangeRestore(add)), outcome);
     }

@@ -95,7 +95,7 @@ fn the_search_for_leases_visits_each_directory_once() {
     for depth in [100, 400] {
         let mut files = Files::at_level(NEW);
         let (empty, chain) = (files.directory(ROOT, "empty"), chain(&mut files, depth));
-        files.mutate(Mutation::Hold { inodes: chain.clone() });
+        files.mutate(Mutation::LeaseInAdvance { inodes: chain.clone() });
         for (directory, expected) in [(empty, &chain[..0]), (chain[0], &chain[..]), (chain[60], &chain[60..])] {
             let reads = cost(&files, |live| {
                 let held = cluster::held_within(live, directory).unwrap();

@@ -236,7 +236,7 @@ fn totals_are_exact_down_to_the_depth_below_which_nothing_grows() {
     assert_eq!(files.attempt(move_to(free, "file", too_deep)), REFUSED);
 
     // What a client has acknowledged is stored at any depth, and the client then loses its lease.
-    assert!(files.hold(too_deep));
+    assert!(files.lease_in_advance(too_deep));
     files.batch(vec![creation(too_deep, "logged", NewNode::Directory)]);
     assert!(reports::may_forbid_leases(&files.machine.base).unwrap());
     assert_eq!(reports::leases_to_withdraw(&files.machine.base).unwrap(), [(too_deep, files.session)]);

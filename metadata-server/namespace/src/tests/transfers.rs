@@ -116,12 +116,12 @@ fn nothing_is_recorded_for_a_removed_directory_or_below_the_feature_level() {
     let mut files = Files::at_level(Feature::BackupRecords.level() - 1);
     let copy = files.directory(ROOT, "copy");
     let snapshot = receive(&mut files, copy, "monday");
-    assert_eq!((expect(&mut files, copy, Some(1)), after(&files, copy, 0)), (Outcome::Fenced, None));
+    assert_eq!((expect(&mut files, copy, Some(1)), after(&files, copy, 0)), (Outcome::NotApplicable, None));
     files.machine.raise_to(Feature::BackupRecords.level());
     publish(&mut files, snapshot, "monday");
     assert_eq!(after(&files, copy, 0).unwrap().transfers, 1);
     files.mutate(remove_directory(ROOT, "copy"));
     publish(&mut files, snapshot, "monday");
-    assert_eq!((expect(&mut files, copy, Some(1)), after(&files, copy, 0)), (Outcome::Fenced, None));
+    assert_eq!((expect(&mut files, copy, Some(1)), after(&files, copy, 0)), (Outcome::NotApplicable, None));
     files.machine.check();
 }

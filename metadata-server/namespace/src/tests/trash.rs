@@ -147,7 +147,7 @@ fn the_trash_costs_few_keys_and_none_while_it_is_off() {
 fn the_trash_needs_level_8() {
     let mut files = Files::at_level(7);
     let before = files.machine.base.clone();
-    assert_eq!(files.machine.act(Action::ChangeTrash(TrashChange::Set { keep_s: DAY })), Outcome::Fenced);
+    assert_eq!(files.machine.act(Action::ChangeTrash(TrashChange::Set { keep_s: DAY })), Outcome::NotApplicable);
     assert!(files.machine.base == before);
     assert_eq!(list_for(&files, ROOT, ROOT), Err(FsError::NotSupported));
 }
@@ -209,7 +209,7 @@ fn a_file_is_marked_if_writes_may_be_missing_or_follow_its_removal() {
     files.machine.act(Action::ExpireSession { session: other });
     let cases = [
         vec![open(closed, Write), close(closed, Write), unlink(ROOT, "closed")],
-        vec![Mutation::Hold { inodes: vec![held] }, unlink(ROOT, "held")],
+        vec![Mutation::LeaseInAdvance { inodes: vec![held] }, unlink(ROOT, "held")],
         vec![open(reader, Read), unlink(ROOT, "reader"), close(reader, Read)],
         vec![open(writer, Write), unlink(ROOT, "+writer"), close(writer, Write)],
         vec![open(changed, Read), unlink(ROOT, "+changed"), truncate(changed, 1)],

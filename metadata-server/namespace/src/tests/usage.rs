@@ -55,8 +55,8 @@ impl Files {
         matches!(self.machine.mutate(self.session, open), Ok(MutationResult::Opened { exclusive: true, .. }))
     }
 
-    pub(super) fn hold(&mut self, inode: InodeId) -> bool {
-        self.mutate(Mutation::Hold { inodes: vec![inode] });
+    pub(super) fn lease_in_advance(&mut self, inode: InodeId) -> bool {
+        self.mutate(Mutation::LeaseInAdvance { inodes: vec![inode] });
         cluster::exclusive_holder(&self.machine.base, inode).unwrap().is_some()
     }
 
@@ -251,7 +251,9 @@ fn what_a_client_has_acknowledged_is_stored_and_its_leases_are_withdrawn() {
     let [limited, free] = ["limited", "free"].map(|name| files.directory(ROOT, name));
     let [(leased, _), (other, _), (outside, _)] =
         [(limited, "a"), (limited, "b"), (free, "c")].map(|(at, name)| files.file(at, name));
-    assert!(files.lease(leased) && files.lease(outside) && files.hold(limited) && files.hold(free));
+    assert!(
+        files.lease(leased) && files.lease(outside) && files.lease_in_advance(limited) && files.lease_in_advance(free)
+    );
     let to_withdraw = |files: &Files| {
         Vec::from_iter(reports::leases_to_withdraw(&files.machine.base).unwrap().into_iter().map(|(inode, _)| inode))
     };
@@ -268,9 +270,9 @@ fn what_a_client_has_acknowledged_is_stored_and_its_leases_are_withdrawn() {
     assert_eq!(files.attempt(allocation(leased, 0, 2000)), REFUSED, "no client acknowledges this in advance");
 
     files.mutate(Mutation::GiveUpExclusive { inodes: vec![limited, leased] });
-    assert!(!files.lease(leased) && !files.lease(other) && !files.hold(limited));
+    assert!(!files.lease(leased) && !files.lease(other) && !files.lease_in_advance(limited));
     files.set_quota(limited, None, None);
-    assert!(files.lease(other) && files.hold(limited));
+    assert!(files.lease(other) && files.lease_in_advance(limited));
     files.check();
 }
 
@@ -353,7 +355,7 @@ fn a_manager_reaches_only_what_lies_strictly_below_its_directory() {
     };
     let (manager, quota) = (Some(granted), Quota { bytes: Some(1), inodes: None });
     for directory in [ROOT, granted, outside] {
-        assert_eq!(files.machine.act(Action::SetQuota { directory, quota, manager }), Outcome::Fenced);
+        assert_eq!(files.machine.act(Action::SetQuota { directory, quota, manager }), Outcome::NotApplicable);
         files.machine.act(snapshot(directory, "a", 1, None));
         assert_eq!(files.machine.act(snapshot(directory, "a", 1, manager)), Outcome::Snapshot(Err(FsError::NotFound)));
     }

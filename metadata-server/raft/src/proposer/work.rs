@@ -67,7 +67,7 @@ fn units(mutation: &Mutation) -> usize {
         Mutation::CopyRange { length, .. } | Mutation::CopyFromTrash { length, .. } => {
             (length / COPIED_EXTENT_BYTES).min(MAX_EXTENTS_PER_MESSAGE as u64) as usize
         }
-        Mutation::Hold { inodes } | Mutation::GiveUpExclusive { inodes } => inodes.len(),
+        Mutation::LeaseInAdvance { inodes } | Mutation::GiveUpExclusive { inodes } => inodes.len(),
         Mutation::Release { opens } => opens.len(),
         Mutation::Accessed { accesses } | Mutation::AccessedStrictly { accesses } => accesses.len(),
         _ => 0,
@@ -115,6 +115,6 @@ mod tests {
         }
         times.record(size, Duration::from_secs(10));
         assert!(times.estimate(size) < Duration::from_millis(150));
-        assert_eq!(times.estimate(Size::of(&Action::barrier())), FIRST_UNIT_TIME);
+        assert_eq!(times.estimate(Size::of(&Action::no_op())), FIRST_UNIT_TIME);
     }
 }

@@ -62,7 +62,7 @@ impl Access {
         let mut is_owner = self.is_owner(context, session, certificate)?;
         if is_owner.is_none() {
             if session > access::last_session(&*context.fresh_view().await?).map_err(broken)? {
-                return Err(ServiceError::SessionFenced { session });
+                return Err(ServiceError::SessionEnded { session });
             }
             is_owner = self.is_owner(context, session, certificate)?;
         }

@@ -12,13 +12,22 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// The leader's state for changes of the access list.
 #[derive(Default)]
 pub(crate) struct KeyChanges {
-    /// This lock is held from the validation of a change until the change is applied.
-    pub(crate) lock: tokio::sync::Mutex<()>,
+    changing: tokio::sync::Mutex<()>,
     /// Metadata servers that have their certificates, but are not members yet.
     joining: parking_lot::Mutex<BTreeMap<String, Instant>>,
 }
 
+/// Excludes other changes of the access list until it is dropped.
+pub(crate) struct Changing<'k> {
+    _guard: tokio::sync::MutexGuard<'k, ()>,
+}
+
 impl KeyChanges {
+    /// Waits for other changes. The result must live from the validation of a change until the change is applied.
+    pub(crate) async fn lock(&self) -> Changing<'_> {
+        Changing { _guard: self.changing.lock().await }
+    }
+
     /// Records that a metadata server has received its certificate.
     pub(crate) fn is_joining(&self, name: &str) {
         self.joining.lock().insert(name.to_owned(), Instant::now());

@@ -11,6 +11,7 @@ use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::tunables;
 
 use super::access_lists;
+use super::key_changes::Changing;
 use crate::errors::unavailable;
 use crate::leader::context::{Context, unexpected};
 use crate::leader::leadership::Term;
@@ -23,9 +24,10 @@ pub(crate) fn are_recorded(list: &AccessList) -> bool {
 }
 
 /// Records keys that were checked against `list`. If a join token is given, consumes one use of the token. Returns
-/// false if the token can no longer be used. The caller holds `KeyChanges::lock`.
+/// false if the token can no longer be used.
 pub(crate) async fn record(
     context: &Context,
+    _: &Changing<'_>,
     request: RequestId,
     list: &AccessList,
     keys: Vec<NamedKey>,
@@ -36,7 +38,7 @@ pub(crate) async fn record(
     access_lists::refresh(context, true).await?;
     match outcome {
         Outcome::Done => Ok(true),
-        Outcome::Fenced => Ok(false),
+        Outcome::NotApplicable => Ok(false),
         Outcome::BadSequence => Err(unavailable("the access list has just changed; try again")),
         other => Err(unexpected(&other)),
     }
@@ -54,8 +56,12 @@ pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> 
 }
 
 /// Adds the keys that this server has seen to the cluster's records. If `only` is given, adds only the keys with that
-/// role and name. The caller holds `KeyChanges::lock`.
-pub(crate) async fn record_seen(context: &Context, only: Option<(Role, &str)>) -> Result<(), ServiceError> {
+/// role and name.
+pub(crate) async fn record_seen(
+    context: &Context,
+    changing: &Changing<'_>,
+    only: Option<(Role, &str)>,
+) -> Result<(), ServiceError> {
     loop {
         let list = access_lists::current(context).await?.whole;
         let mut keys = unrecorded(context, &list);
@@ -66,7 +72,7 @@ pub(crate) async fn record_seen(context: &Context, only: Option<(Role, &str)>) -
             return Ok(());
         }
         tracing::info!(?keys, "recording keys at their first use");
-        record(context, RequestId::random(), &list, keys, None).await?;
+        record(context, changing, RequestId::random(), &list, keys, None).await?;
         if is_complete {
             return Ok(());
         }
@@ -85,8 +91,8 @@ impl Worker for KeyRecords {
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let list = context.access_lists.lists.borrow().whole.clone();
         if are_recorded(&list) && !unrecorded(context, &list).is_empty() {
-            let _changing = leader.keys.lock.lock().await;
-            record_seen(context, None).await.map_err(Failure::expected)?;
+            let changing = leader.keys.lock().await;
+            record_seen(context, &changing, None).await.map_err(Failure::expected)?;
             return Ok(Next::After(Self::INTERVAL + leader.chunk_servers.pace().recording_pause()));
         }
         Ok(Next::Idle)

@@ -53,7 +53,7 @@ impl IdleRecord {
             let (session, epoch) = self.session;
             let outcome = context.propose(Action::SetIdle { session, epoch, is_idle }).await?;
             if outcome != Outcome::Done {
-                return Err(ServiceError::SessionFenced { session });
+                return Err(ServiceError::SessionEnded { session });
             }
             *self.recorded = Some(is_idle);
         }

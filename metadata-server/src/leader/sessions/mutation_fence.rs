@@ -124,7 +124,7 @@ impl MutationFence {
         work: impl FnOnce(&mut LeaseTable, MutationId) -> Result<Readiness, ServiceError>,
     ) -> Result<Self, ServiceError> {
         let (id, readiness) =
-            leader.leases.begin(sender, work).ok_or(ServiceError::SessionFenced { session: sender })?;
+            leader.leases.begin(sender, work).ok_or(ServiceError::SessionEnded { session: sender })?;
         let mut fence = Self::waiting(leader, Some(sender), id);
         fence.readiness = readiness?;
         Ok(fence)

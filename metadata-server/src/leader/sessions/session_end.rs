@@ -47,7 +47,7 @@ pub(crate) async fn evict(
     session: SessionId,
 ) -> Result<(), ServiceError> {
     leader.transitions.lock().await.evicted.insert(session);
-    if let Some(until) = leader.leases.with(|table| table.fence(session)) {
+    if let Some(until) = leader.leases.with(|table| table.begin_ending(session)) {
         wait_until(context, leader, until.shared).await?;
         // The session can begin no further mutation, but a pending one may still acquire an exclusive lease. It does so
         // before it leaves the table, so the table is checked before the state.
@@ -89,14 +89,14 @@ pub(crate) async fn expire_if_silent(
     let mut transitions = leader.transitions.lock().await;
     let Some(overdue) = leader.sessions.overdue(session, timeout, now) else { return Ok(()) };
     // The timeouts are longer than any lease, but a keep-alive may have arrived just now.
-    let is_fenced = leader.leases.with(|table| {
+    let is_ending = leader.leases.with(|table| {
         let is_renewed = table.expiry(session).is_some_and(|until| now < until.shared);
         if !is_renewed {
-            table.fence(session);
+            table.begin_ending(session);
         }
         !is_renewed
     });
-    if !is_fenced {
+    if !is_ending {
         return Ok(());
     }
     leader.sessions.set_expiring(session);

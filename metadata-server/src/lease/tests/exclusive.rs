@@ -175,8 +175,11 @@ fn a_holder_that_does_not_release_is_evicted_when_it_uses_nothing_any_more() {
     assert!(table.drain().contains(&Output::Evict(A)));
     assert_eq!(table.poll(query, ms(end + 1)), Readiness::Wait { until: None });
     assert_eq!(table.drain(), [], "once");
-    assert_eq!(table.fence(A).map(|until| (until.shared, until.exclusive)), Some((ms(11_000 + SHARED), ms(end))));
-    assert_eq!(renew(&mut table, A, end), Renewal::Fenced);
+    assert_eq!(
+        table.begin_ending(A).map(|until| (until.shared, until.exclusive)),
+        Some((ms(11_000 + SHARED), ms(end)))
+    );
+    assert_eq!(renew(&mut table, A, end), Renewal::Ended);
     assert!(!grant(&mut table, A, Y, end));
     table.drain();
     table.end_session(A);
@@ -192,7 +195,7 @@ fn a_silent_holder_is_evicted_an_exclusive_lease_after_its_last_sign_of_life() {
     assert_eq!(table.poll(query, ms(5000)), wait(3000 + EXCLUSIVE));
     table.poll(query, ms(3000 + EXCLUSIVE));
     assert!(table.drain().contains(&Output::Evict(A)));
-    assert_eq!(table.fence(A).map(|until| until.exclusive), Some(ms(3000 + EXCLUSIVE)));
+    assert_eq!(table.begin_ending(A).map(|until| until.exclusive), Some(ms(3000 + EXCLUSIVE)));
 }
 
 #[test]

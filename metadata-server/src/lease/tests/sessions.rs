@@ -26,10 +26,10 @@ fn an_expiry_never_goes_back() {
 fn unknown_sessions_get_nothing() {
     let mut table = table();
     let stranger = SessionId(9);
-    assert_eq!(table.keep_alive(stranger, epoch(1), ms(0), ms(0)), Renewal::Fenced);
+    assert_eq!(table.keep_alive(stranger, epoch(1), ms(0), ms(0)), Renewal::Ended);
     assert!(!grant(&mut table, stranger, X, 0));
     assert_eq!(table.recall_done(stranger, 1, false, ms(0)), None);
-    assert_eq!(table.fence(stranger), None);
+    assert_eq!(table.begin_ending(stranger), None);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_resumed_session_starts_an_epoch_that_it_has_never_had_and_keeps_unlinked_fi
         let mut table = table();
         table.return_leases(A, epoch(1), 9, &[X]);
         grant(&mut table, A, Y, 0);
-        table.fence(A);
+        table.begin_ending(A);
         if has_ended {
             table.end_session(A);
         }

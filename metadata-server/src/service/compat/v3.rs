@@ -35,7 +35,7 @@ pub(in crate::service) async fn end_session_on_conflict(
         "the buffered changes of an older client conflict with another client's; ending its session"
     );
     session_end::evict(context, leader, request, session).await?;
-    Err(ServiceError::SessionFenced { session })
+    Err(ServiceError::SessionEnded { session })
 }
 
 /// Checks that no process runs an older version, which cannot find blocks in a pool with a label or a code.

@@ -254,7 +254,7 @@ impl Check<'_> {
                 self.ensure_writable()?;
                 self.retain(accesses, |(inode, _)| *inode, Need::Read)
             }
-            Mutation::Hold { inodes } => {
+            Mutation::LeaseInAdvance { inodes } => {
                 self.ensure_writable()?;
                 self.retain(inodes, |inode| *inode, Need::Write)
             }

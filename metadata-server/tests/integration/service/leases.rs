@@ -177,14 +177,14 @@ async fn an_exclusive_holder_that_does_nothing_is_evicted_if_the_level_has_no_cl
     assert_eq!(reader.size(one).await, 0);
     assert!(sent.elapsed() >= Duration::from_millis(1500), "{:?}", sent.elapsed());
     assert!(sent.elapsed() < Duration::from_millis(3000), "{:?}", sent.elapsed());
-    assert_eq!(stopped.keep_alive().await, Err(ServiceError::SessionFenced { session: stopped.session }));
+    assert_eq!(stopped.keep_alive().await, Err(ServiceError::SessionEnded { session: stopped.session }));
     let late = stopped.client.metadata(stopped.change(write(one, b"late"))).await;
-    assert_eq!(late, Err(ServiceError::SessionFenced { session: stopped.session }));
+    assert_eq!(late, Err(ServiceError::SessionEnded { session: stopped.session }));
     // One that keeps alive gets no longer.
     let start = Instant::now();
     assert_eq!(reader.size(two).await, 0);
     assert!(start.elapsed() < Duration::from_millis(4000), "{:?}", start.elapsed());
-    assert_eq!(deaf.keep_alive().await, Err(ServiceError::SessionFenced { session: deaf.session }));
+    assert_eq!(deaf.keep_alive().await, Err(ServiceError::SessionEnded { session: deaf.session }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -368,7 +368,7 @@ async fn an_administrator_sees_leases_and_ends_sessions() {
     assert!(matches!(ask(LeasesOf::Path(b"/absent".to_vec())).await, Err(ServiceError::Invalid { .. })));
     let evict = |session| admin.admin(AdminRequest::EvictSession { session });
     assert_eq!(evict(one.session).await, Ok(AdminReply::Done));
-    assert_eq!(one.keep_alive().await, Err(ServiceError::SessionFenced { session: one.session }));
+    assert_eq!(one.keep_alive().await, Err(ServiceError::SessionEnded { session: one.session }));
     assert_eq!(ask(LeasesOf::Path(b"file".to_vec())).await.unwrap().inode.unwrap().exclusive, None);
     assert!(matches!(evict(one.session).await, Err(ServiceError::Invalid { .. })), "it is gone");
 }

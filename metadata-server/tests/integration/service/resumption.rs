@@ -20,8 +20,8 @@ async fn exists(cluster: &Cluster, mount: &Mount) -> bool {
     cluster.client(Role::Admin, "root").admin(AdminRequest::Leases(LeasesOf::Session(mount.session))).await.is_ok()
 }
 
-fn fenced(mount: &Mount) -> Option<ServiceError> {
-    Some(ServiceError::SessionFenced { session: mount.session })
+fn ended(mount: &Mount) -> Option<ServiceError> {
+    Some(ServiceError::SessionEnded { session: mount.session })
 }
 
 fn lock(inode: InodeId) -> LockRequest {
@@ -48,13 +48,13 @@ async fn a_session_expires_after_five_minutes_and_only_its_owner_resumes_it() {
     sleep(10 * SECOND).await;
     assert!(!exists(&cluster, &silent).await);
     let holdings = |after| MetadataRequest::Holdings { session: silent.session, after };
-    assert_eq!(silent.client.metadata(holdings(None)).await.err(), fenced(&silent));
+    assert_eq!(silent.client.metadata(holdings(None)).await.err(), ended(&silent));
     let stolen =
         stranger.metadata(MetadataRequest::ResumeSession { session: silent.session, epoch: silent.epoch }).await;
     assert!(matches!(stolen, Err(ServiceError::Forbidden { .. })), "{stolen:?}");
 
     let resumed = silent.resume().await.unwrap();
-    assert_eq!(silent.keep_alive().await.err(), fenced(&silent), "the former epoch is over");
+    assert_eq!(silent.keep_alive().await.err(), ended(&silent), "the former epoch is over");
     assert!(!resumed.keep_alive().await.unwrap() && resumed.generation() != silent.generation());
     assert_eq!(resumed.renew(ReserveReport::default()).await, Ok(Some(0)), "the lease has become a claim");
     assert_eq!(silent.resume().await.unwrap().epoch, resumed.epoch);
@@ -72,7 +72,7 @@ async fn without_claims_a_session_ends_after_thirty_seconds_for_good() {
     let cluster = Cluster::start_before_claims(quick()).await;
     let silent = cluster.renewed_mount("silent").await;
     silent.create("file", None).await;
-    assert_eq!(silent.resume().await.err(), fenced(&silent));
+    assert_eq!(silent.resume().await.err(), ended(&silent));
     sleep(29 * SECOND).await;
     assert!(exists(&cluster, &silent).await);
     sleep(3 * SECOND).await;
@@ -140,10 +140,10 @@ async fn a_session_that_is_being_evicted_is_not_resumed() {
     let (evicted, ()) = tokio::join!(admin.admin(AdminRequest::EvictSession { session: mount.session }), async {
         sleep(SECOND).await;
         assert!(exists(&cluster, &mount).await);
-        assert_eq!(mount.resume().await.err(), fenced(&mount));
+        assert_eq!(mount.resume().await.err(), ended(&mount));
     });
     assert_eq!(evicted, Ok(AdminReply::Done));
-    assert_eq!(mount.resume().await.err(), fenced(&mount));
+    assert_eq!(mount.resume().await.err(), ended(&mount));
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,6 +155,6 @@ async fn an_expired_session_can_be_evicted() {
     assert!(!exists(&cluster, &mount).await);
     let evict = || admin.admin(AdminRequest::EvictSession { session: mount.session });
     assert_eq!(evict().await, Ok(AdminReply::Done));
-    assert_eq!(mount.resume().await.err(), fenced(&mount));
+    assert_eq!(mount.resume().await.err(), ended(&mount));
     assert!(evict().await.is_err(), "nothing is left of the session");
 }

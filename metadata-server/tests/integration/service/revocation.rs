@@ -98,9 +98,9 @@ async fn a_conflict_is_an_error_for_a_new_client_and_ends_the_session_of_an_olde
         other.mutate(Mutation::Open { inode, mode: OpenMode::Write, exclusive_lease: false }).await.unwrap();
         other.mutate(write(inode, b"newer")).await.unwrap();
         if is_older {
-            let fenced = ServiceError::SessionFenced { session: frozen.session };
-            assert_eq!(frozen.client.metadata(frozen.change(write(inode, b"old"))).await, Err(fenced.clone()));
-            assert_eq!(frozen.resume().await.err(), Some(fenced));
+            let ended = ServiceError::SessionEnded { session: frozen.session };
+            assert_eq!(frozen.client.metadata(frozen.change(write(inode, b"old"))).await, Err(ended.clone()));
+            assert_eq!(frozen.resume().await.err(), Some(ended));
         } else {
             assert_eq!(frozen.mutate(write(inode, b"old")).await, Err(FsError::Conflict));
         }

@@ -100,10 +100,10 @@ async fn a_silent_session_ends_and_its_open_files_go() {
     let begun = tokio::time::Instant::now();
     until("the end of the open file", || async { alive.query(Query::Attributes { inode }).await.err() }).await;
     assert!(begun.elapsed() < Duration::from_secs(9), "{:?}", begun.elapsed());
-    let fenced = Err(ServiceError::SessionFenced { session: silent.session });
-    assert_eq!(silent.try_query(Query::Attributes { inode: InodeId::ROOT }).await, fenced);
+    let ended = Err(ServiceError::SessionEnded { session: silent.session });
+    assert_eq!(silent.try_query(Query::Attributes { inode: InodeId::ROOT }).await, ended);
     let change = silent.change(create("late", None));
-    assert_eq!(silent.client.metadata(change).await, fenced);
+    assert_eq!(silent.client.metadata(change).await, ended);
     alive.keep_alive().await.unwrap();
 }
 

@@ -149,7 +149,7 @@ pub(super) fn take(model: &Locks, cluster: &mut Cluster, step: Step) {
             leader::keep_alive(model, cluster, 1);
         }
         Step::Failover => leader::failover(cluster),
-        Step::Evict { mount } => _ = cluster.table.fence(session(mount)),
+        Step::Evict { mount } => _ = cluster.table.begin_ending(session(mount)),
         Step::EndSession { mount } => leader::end_session(cluster, mount),
         Step::BeginRevocation { mount } => _ = cluster.table.begin_revocation(session(mount), 1, cluster.now),
         Step::Revoke { mount } => leader::revoke(cluster, mount),

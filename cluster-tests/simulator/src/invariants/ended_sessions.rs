@@ -1,5 +1,5 @@
-//! A fenced session changes nothing. This applies to a session that has ended, to an expired session until it is
-//! resumed, and to a session epoch after the next one has begun.
+//! A session that has ended changes nothing. This also applies to an expired session until it is resumed, and to a
+//! session epoch after the next one has begun.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use cairn_proto::ids::{SessionEpoch, SessionId};
 
 /// For each session, the valid epoch, if any, from each log position onward.
 #[derive(Default)]
-pub(crate) struct FencedSessions {
+pub(crate) struct EndedSessions {
     epochs: BTreeMap<SessionId, BTreeMap<usize, Option<SessionEpoch>>>,
 }
 
-impl FencedSessions {
+impl EndedSessions {
     /// Checks a command that a server has applied.
     pub(crate) fn applied(
         &mut self,
@@ -27,10 +27,10 @@ impl FencedSessions {
             (Action::ResumeSession { session, .. }, Outcome::Session { epoch, .. }) => (session, Some(*epoch)),
             (Action::Mutate { stamp, mutation, .. }, _) => {
                 let (_, valid) = self.epochs.get(&stamp.session)?.range(..position).next_back()?;
-                let is_fenced = *valid != Some(stamp.epoch);
-                return (is_fenced && (*outcome != Outcome::Fenced || !changes.is_empty())).then(|| {
+                let has_ended = *valid != Some(stamp.epoch);
+                return (has_ended && (*outcome != Outcome::NotApplicable || !changes.is_empty())).then(|| {
                     format!(
-                        "fenced sessions: session {} was fenced, and then did {mutation:?}: {outcome:?}",
+                        "ended sessions: session {} had ended, and then did {mutation:?}: {outcome:?}",
                         stamp.session
                     )
                 });

@@ -48,7 +48,7 @@ pub(super) enum Need {
 type Waiter = (Need, oneshot::Sender<Result<(), ServiceError>>);
 
 /// Confirms leadership for reads.
-pub(super) struct ReadBarrier {
+pub(super) struct LeadershipCheck {
     waiters: mpsc::Sender<Waiter>,
     timeout: Duration,
     shared: Arc<Shared>,
@@ -68,8 +68,8 @@ struct Shared {
     timeout: Duration,
 }
 
-impl ReadBarrier {
-    /// Starts the task that runs the rounds. The task ends when the barrier is dropped.
+impl LeadershipCheck {
+    /// Starts the task that runs the rounds. The task ends when this value is dropped.
     pub(super) fn start(
         raft: RaftHandle,
         clock: Arc<dyn Clock>,

@@ -1,5 +1,5 @@
-//! The planted bug that accepts a flush from a fenced session. The records that the end of a session removes are saved,
-//! and are restored while a commit of that session is applied.
+//! The planted bug that accepts a flush from a session that has ended. The records that the end of a session removes
+//! are saved, and are restored while a commit of that session is applied.
 
 use std::collections::BTreeMap;
 
@@ -38,11 +38,11 @@ impl Reopened {
             Action::Mutate { stamp, mutation, .. } if has_commits(mutation) => stamp,
             _ => return namespace::apply(tx, command),
         };
-        let fenced = {
+        let has_ended = {
             let mut own = Transaction::new(&*tx);
-            namespace::apply(&mut own, command)? == Outcome::Fenced
+            namespace::apply(&mut own, command)? == Outcome::NotApplicable
         };
-        let Some(kept) = self.0.get(&stamp.session).filter(|_| fenced) else { return namespace::apply(tx, command) };
+        let Some(kept) = self.0.get(&stamp.session).filter(|_| has_ended) else { return namespace::apply(tx, command) };
         let current = kept.keys().map(|key| tx.get(key)).collect::<Result<Vec<_>, _>>()?;
         kept.iter().for_each(|(key, value)| tx.put(key.clone(), value.clone()));
         let outcome = namespace::apply(tx, command)?;

@@ -26,9 +26,9 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// request in it.
 const LONGEST_QUEUE: u64 = 4096;
 
-/// The barrier of one mount.
+/// The background requests of one mount.
 #[derive(Debug, Default)]
-pub(crate) struct ReleaseBarrier {
+pub(crate) struct BackgroundRequests {
     /// The FUSE device and the threads that read it, once the file system is mounted.
     queue: OnceLock<(OwnedFd, Arc<Readers>)>,
     /// The requests that have no reply yet by their order of arrival, and the number of the next one.
@@ -43,7 +43,7 @@ pub(crate) enum Background {
 }
 
 /// A request that is in progress until this value is dropped.
-pub(crate) struct Pending(Arc<ReleaseBarrier>, u64);
+pub(crate) struct Pending(Arc<BackgroundRequests>, u64);
 
 impl Drop for Pending {
     fn drop(&mut self) {
@@ -51,7 +51,7 @@ impl Drop for Pending {
     }
 }
 
-impl ReleaseBarrier {
+impl BackgroundRequests {
     /// Sets the queue to monitor. This is called once, before requests are served.
     pub(crate) fn mounted(&self, device: OwnedFd, readers: Arc<Readers>) {
         self.queue.get_or_init(|| (device, readers));

@@ -2,8 +2,8 @@
 //! features of a level only once the whole cluster has reached that level.
 //!
 //! Level 1 is the level of the first version of Cairn. From level 2 on, the state may contain data from the protocol
-//! version `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 7 are released and must not change. A
-//! new command or record, or a change to a command's behaviour, needs level 8.
+//! version `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 8 are released and must not change. A
+//! new command or record, or a change to a command's behaviour, needs level 9.
 
 use super::records::Cluster;
 use super::{keys, read};

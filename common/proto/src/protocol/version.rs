@@ -19,7 +19,7 @@ pub enum WireVersion {
     V3,
     /// `cairn/4`, which must not change because it was released with version 0.4.0.
     V4,
-    /// `cairn/5`, to which new messages belong.
+    /// `cairn/5`, which must not change because it was released with version 0.5.0.
     V5,
 }
 

@@ -8,6 +8,8 @@ mod blocks;
 mod objects;
 mod protection;
 mod snapshots;
+mod trash;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -103,6 +105,7 @@ const RELEASE_0_1_0: Release = Release { commit: "5f01e99", feature_level: 1 };
 const RELEASE_0_2_0: Release = Release { commit: "9e65546", feature_level: 5 };
 const RELEASE_0_3_0: Release = Release { commit: "a51d6af3", feature_level: 6 };
 const RELEASE_0_4_0: Release = Release { commit: "829d8e24", feature_level: 7 };
+const RELEASE_0_5_0: Release = Release { commit: "190caac7", feature_level: 8 };
 
 impl Release {
     fn file(&self, name: &str) -> PathBuf {
@@ -215,7 +218,27 @@ fn a_killed_server_of_0_3_0_keeps_its_snapshots_quotas_objects_volumes_fields_an
 
 #[test]
 fn killed_servers_of_0_4_0_keep_their_shards_holds_flags_rules_fields_and_metrics() {
-    let (release, shape) = (&RELEASE_0_4_0, Shape { chunk: 3, replicas: 2, ..Shape::of(1) });
+    use_coded_cluster(&RELEASE_0_4_0, |_| (), |_, _| ());
+}
+
+#[test]
+fn killed_servers_of_0_5_0_also_keep_their_trash_and_a_watchers_position() {
+    let release = &RELEASE_0_5_0;
+    let inspect = |cluster: &DevCluster| {
+        trash::check(cluster, &cluster.mount(1), release);
+        watch::check_cursor(cluster, release);
+    };
+    use_coded_cluster(release, inspect, |cluster, mount| trash::check(cluster, mount, release));
+}
+
+/// Uses everything in the cluster `coded`, which releases have stored since 0.4.0. `inspect` gets the upgraded cluster,
+/// and `inspect_restored` gets it with a mount after the restore of its backup.
+fn use_coded_cluster(
+    release: &Release,
+    inspect: impl FnOnce(&DevCluster),
+    inspect_restored: impl FnOnce(&DevCluster, &Path),
+) {
+    let shape = Shape { chunk: 3, replicas: 2, ..Shape::of(1) };
     let cluster = open_and_change(release, "coded", shape, |cluster| {
         administration::evict_stored_sessions(cluster);
         check_fields_with_locks(cluster, release);
@@ -228,9 +251,11 @@ fn killed_servers_of_0_4_0_keep_their_shards_holds_flags_rules_fields_and_metric
     protection::check_hold(&cluster, "last", "late");
     protection::check_flags(&cluster.mount(1));
     objects::check_settings(&cluster, &release.handles());
+    inspect(&cluster);
     use_and_restore(cluster, release, "coded.txt", |cluster, mount| {
         protection::check_hold(cluster, "first", "audit");
         protection::check_flags(mount);
+        inspect_restored(cluster, mount);
     });
 }
 

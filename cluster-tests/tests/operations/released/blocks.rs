@@ -1,4 +1,4 @@
-//! Checks the coded and compressed blocks that release 0.4.0 has stored.
+//! Checks the coded and compressed blocks that releases have stored since 0.4.0.
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, wait_until};
 use cairn_cluster_tests::oracle::listing;

@@ -1,4 +1,4 @@
-//! Checks the holds and the file flags that release 0.4.0 has stored.
+//! Checks the holds and the file flags that releases have stored since 0.4.0.
 
 use std::fs::{self, File};
 use std::path::Path;

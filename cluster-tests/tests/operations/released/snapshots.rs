@@ -18,7 +18,7 @@ fn stored(release: &Release, snapshot: &str) -> Vec<String> {
 }
 
 /// Removes the columns with these positions from a listing.
-fn without(columns: &[usize], lines: &[String]) -> Vec<String> {
+pub(super) fn without(columns: &[usize], lines: &[String]) -> Vec<String> {
     let shorten = |line: &String| {
         let kept = line.split(' ').enumerate().filter(|(column, _)| !columns.contains(column));
         Vec::from_iter(kept.map(|(_, word)| word)).join(" ")

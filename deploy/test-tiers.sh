@@ -93,6 +93,7 @@ RELEASE_PARTS=(
     'models binary(models)'
     'planted-bugs test(/^planted_bugs::/)'
     'simulation binary(simulator)'
+    "upgrade-0.5.0 ($UPGRADES) & test(_0_5_0)"
     "upgrade-0.4.0 ($UPGRADES) & test(_0_4_0)"
     "upgrade-0.3.0 ($UPGRADES) & test(_0_3_0)"
     "upgrade-older $UPGRADES"

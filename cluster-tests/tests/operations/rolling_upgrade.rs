@@ -146,6 +146,19 @@ impl Upgraded {
         }
     }
 
+    /// Switches the trash on, writes the file `/removed`, and removes it.
+    fn put_text_into_trash(&self) {
+        self.formerly(&["trash", "set", "--keep", "24h"]);
+        write_synced(self.path("mount1/removed"), varied_text());
+        fs::remove_file(self.path("mount1/removed")).expect("unlink");
+        sync(self.path("mount1"));
+    }
+
+    /// Reads the file of [`Self::put_text_into_trash`].
+    fn check_restored_text(&self) {
+        assert!(fs::read_to_string(self.path("mount1/removed")).expect("read") == varied_text(), "it has other bytes");
+    }
+
     /// Updates the old mount, and checks that its successor sees everything that it wrote.
     fn update_mount(&self) {
         let [first, second] = ["mount1", "mount2"].map(|name| self.path(name));
@@ -249,12 +262,25 @@ fn a_cluster_is_updated_from_0_3_0_while_it_is_used() {
 
 #[test]
 fn a_cluster_is_updated_from_0_4_0_while_it_is_used() {
-    let cluster = Upgraded::start("0.4.0");
+    update_with_shards_and_holds(&Upgraded::start("0.4.0"), "0.4.0");
+}
+
+#[test]
+fn a_cluster_is_updated_from_0_5_0_while_it_is_used() {
+    let cluster = Upgraded::start("0.5.0");
+    cluster.put_text_into_trash();
+    update_with_shards_and_holds(&cluster, "0.5.0");
+    cluster.now(&["trash", "restore", "/removed"]);
+    cluster.check_restored_text();
+}
+
+/// Updates a release that has erasure codes and holds.
+fn update_with_shards_and_holds(cluster: &Upgraded, release: &str) {
     cluster.create_coded_directory();
     cluster.write_text("mount1", "before");
     cluster.formerly(&["snapshot", "create", "/", "before"]);
     cluster.formerly(&["snapshot", "hold", "/", "before", "--tag", "audit"]);
-    cluster.update_servers("0.4.0");
+    cluster.update_servers(release);
 
     let refused = cluster.call(&["snapshot", "delete", "/", "before"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("audit"), "{refused:?}");
@@ -271,21 +297,35 @@ fn a_cluster_is_updated_from_0_4_0_while_it_is_used() {
     cluster.check_text("mount1", "before");
 }
 
-/// The feature level has not changed, so the release must read everything that today's programs have stored.
 #[test]
 fn an_update_from_0_4_0_is_rolled_back() {
-    let cluster = Upgraded::start("0.4.0");
+    update_and_roll_back("0.4.0", |_| ());
+}
+
+#[test]
+fn an_update_from_0_5_0_is_rolled_back() {
+    let cluster = update_and_roll_back("0.5.0", Upgraded::put_text_into_trash);
+    cluster.formerly(&["trash", "restore", "/removed"]);
+    cluster.check_restored_text();
+}
+
+/// Calls `change` between an update and its rollback. The feature level has not changed, so the release must read
+/// everything that today's programs have stored.
+fn update_and_roll_back(release: &str, change: impl FnOnce(&Upgraded)) -> Upgraded {
+    let cluster = Upgraded::start(release);
     cluster.formerly(&["dev", "down"]);
     cluster.now(&["dev", "up"]);
+    change(&cluster);
     cluster.create_coded_directory();
     cluster.write_text("mount1", "updated");
     for name in ["mount1"].into_iter().chain(CHUNK).chain(METADATA) {
         cluster.stop_when_allowed(name);
         cluster.formerly(&["dev", "up"]);
     }
-    METADATA.iter().chain(&CHUNK).for_each(|name| cluster.wait_for_release(name, "0.4.0"));
+    METADATA.iter().chain(&CHUNK).for_each(|name| cluster.wait_for_release(name, release));
     cluster.check_text("mount1", "updated");
     cluster.write_text("mount1", "rolled-back");
+    cluster
 }
 
 #[test]

@@ -86,6 +86,11 @@ fn a_bad_release_stalls_the_rollout_and_ends_no_mount() {
 }
 
 #[test]
+fn a_bad_release_does_not_displace_a_pod_of_0_5_0() {
+    upgrade_from(&released_programs("0.5.0"));
+}
+
+#[test]
 fn a_bad_release_does_not_displace_a_pod_of_0_4_0() {
     upgrade_from(&released_programs("0.4.0"));
 }

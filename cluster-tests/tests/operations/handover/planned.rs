@@ -1,14 +1,15 @@
 //! A planned handover keeps everything that applications have open, and the mount stays consistent with other mounts.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Locker, SharedMapping, errno, free_address, http, open, own_loopback, program, released_programs, run,
-    said, wait_for, wait_until,
+    DevCluster, Locker, SharedMapping, errno, free_address, http, names, open, own_loopback, program,
+    released_programs, run, said, wait_for, wait_until,
 };
 use cairn_runtime::mount_control::Ending;
 use rustix::mount::{UnmountFlags, unmount};
@@ -229,8 +230,17 @@ fn a_mount_of_an_inode_keeps_its_root_when_the_directory_is_renamed() {
 }
 
 #[test]
+fn a_client_of_0_5_0_hands_its_mount_over_and_takes_it_back() {
+    hand_over_and_back("0.5.0");
+}
+
+#[test]
 fn a_client_of_0_4_0_hands_its_mount_over_and_takes_it_back() {
-    let (cluster, old, new) = (small_cluster(), released_programs("0.4.0").join("cairn-mount"), program("cairn-mount"));
+    hand_over_and_back("0.4.0");
+}
+
+fn hand_over_and_back(release: &str) {
+    let (cluster, old, new) = (small_cluster(), released_programs(release).join("cairn-mount"), program("cairn-mount"));
     let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
     keeps_everything(&cluster, &mut client, |client| {
         for build in [&new, &old, &new] {
@@ -240,6 +250,58 @@ fn a_client_of_0_4_0_hands_its_mount_over_and_takes_it_back() {
             assert!(client.runs(build));
         }
     });
+}
+
+/// The two programs take turns, so each of them reads the journal of the other.
+#[test]
+fn a_client_of_0_5_0_and_todays_keep_each_others_changes_locks_and_deleted_files_after_crashes() {
+    let (cluster, old, new) = (small_cluster(), released_programs("0.5.0").join("cairn-mount"), program("cairn-mount"));
+    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
+    let (here, there) = (client.point.clone(), cluster.mount(1));
+    let mut holder = Locker::with("f", "w", &here.join("locked"));
+    holder.expect("posix f wr 0 10 try", "ok");
+    holder.expect("flock f ex try", "ok");
+    let [written, unlinked] = ["written", "unlinked"].map(|name| open(&here.join(name)));
+    let mut log = File::options().append(true).create(true).open(here.join("log")).expect("open");
+    fs::remove_file(here.join("unlinked")).expect("unlink");
+
+    // A client may store its changes before it is killed, so one round in each direction might not test the journal.
+    for (round, successor) in [&new, &old, &new, &old, &new].into_iter().enumerate() {
+        let (text, large) = (round.to_string(), round.to_string().repeat(300_000));
+        let directory = here.join(&text);
+        client.wait_until_supervised();
+        client.install(successor);
+        client.replace_by(|_, pid| {
+            // The client changes a directory that it has created without asking the leader.
+            fs::create_dir(&directory).expect("mkdir");
+            for (name, contents) in [("draft", &text), ("obsolete", &text), ("large", &large)] {
+                fs::write(directory.join(name), contents).expect("write");
+            }
+            fs::rename(directory.join("draft"), directory.join("small")).expect("rename");
+            fs::remove_file(directory.join("obsolete")).expect("unlink");
+            for file in [&written, &unlinked] {
+                file.write_all_at(text.as_bytes(), round as u64).expect("write");
+            }
+            log.write_all(text.as_bytes()).expect("append");
+            signal(pid, Signal::KILL);
+        });
+        assert!(client.runs(successor));
+        for file in [&written, &unlinked, &log, &File::open(&directory).expect("open")] {
+            file.sync_all().expect("nothing is lost");
+        }
+        let stored = |name: &str| fs::read_to_string(there.join(&text).join(name)).expect("read");
+        assert_eq!(names(&there.join(&text)), ["large", "small"]);
+        assert!(stored("small") == text && stored("large") == large, "round {round} has stored other bytes");
+    }
+
+    let stored = |name: &str| fs::read_to_string(there.join(name)).expect("read");
+    assert_eq!([stored("written"), stored("log"), read(&unlinked)], ["01234"; 3]);
+    let mut remote = Locker::with("f", "w", &there.join("locked"));
+    remote.refused("posix f wr 0 10 try", libc::EAGAIN);
+    remote.refused("flock f sh try", libc::EAGAIN);
+    holder.expect("close f", "ok");
+    remote.expect("posix f wr 0 10 wait", "ok");
+    remote.expect("flock f ex wait", "ok");
 }
 
 #[test]

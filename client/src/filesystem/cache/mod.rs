@@ -25,8 +25,8 @@ use self::pages::PageCache;
 use self::recent_recalls::RecentRecalls;
 use self::unlinked_inodes::UnlinkedInodes;
 use super::shared::Shared;
-use crate::cluster::ClientError;
-use crate::lease::{KernelCached, KnownName, ListingEntries};
+use crate::cluster::{ClientError, LeaseTime};
+use crate::lease::{KernelCached, KnownName, LeaseCache, ListingEntries};
 use crate::open_files::{FileInner, FileState, OpenReference};
 use crate::xattrs::origin;
 use crate::xattrs::xattr_names::check_name;
@@ -82,6 +82,11 @@ impl MetadataCache {
         &self.listed_files
     }
 
+    /// Reads from the lease cache, and counts a hit if there is a result.
+    pub(super) fn serve<T>(&self, read: impl FnOnce(&mut LeaseCache, &LeaseTime) -> Option<T>) -> Option<T> {
+        self.shared.leases.read_cached(read).inspect(|_| self.shared.leases.hit())
+    }
+
     /// Returns the cached result of a lookup, with TTLs.
     pub fn cached_name(&self, parent: InodeId, name: &Name) -> Option<CachedName> {
         let (known, name_ttl) = self.shared.leases.read_cached(|cache, time| {
@@ -109,11 +114,8 @@ impl MetadataCache {
         }
         // The file is not in use, so the lease cache has its current attributes. An application may open and change the
         // file after the check above, but the kernel itself tracks those changes.
-        let (attributes, ttl) = self.shared.leases.read_cached(|cache, time| {
-            let attributes = cache.attributes(inode, time)?;
-            Some((attributes, cache.attribute_ttl(inode, time)))
-        })?;
-        self.shared.leases.hit();
+        let (attributes, ttl) =
+            self.serve(|cache, time| Some((cache.attributes(inode, time)?, cache.attribute_ttl(inode, time))))?;
         Some((attributes, self.unless_unleased(inode, ttl)))
     }
 
@@ -130,12 +132,10 @@ impl MetadataCache {
 
     /// Returns the attributes of an inode, including the effects of uncommitted writes.
     pub fn try_attributes(&self, inode: InodeId) -> Option<Attributes> {
-        if let Some(file) = self.shared.files.get(inode) {
-            return self.try_attributes_of(&file);
+        match self.shared.files.get(inode) {
+            Some(file) => self.try_attributes_of(&file),
+            None => self.serve(|cache, time| cache.attributes(inode, time)),
         }
-        let attributes = self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time))?;
-        self.shared.leases.hit();
-        Some(attributes)
     }
 
     /// Works like [`Self::try_attributes`], for a file that is in use.
@@ -163,9 +163,7 @@ impl MetadataCache {
 
     /// Returns the target of a symlink.
     pub fn try_read_link(&self, inode: InodeId) -> Option<Bytes> {
-        let target = self.shared.leases.read_cached(|cache, time| cache.target(inode, time))?;
-        self.shared.leases.hit();
-        Some(target)
+        self.serve(|cache, time| cache.target(inode, time))
     }
 
     /// Returns an extended attribute, or the error for the application if the attribute does not exist.
@@ -184,8 +182,7 @@ impl MetadataCache {
                 return Some(Err(FsError::NoAttribute.into()));
             }
         }
-        let value = self.shared.leases.read_cached(|cache, time| cache.xattr(inode, name, time))?;
-        self.shared.leases.hit();
+        let value = self.serve(|cache, time| cache.xattr(inode, name, time))?;
         Some(value.ok_or(ClientError::Fs(FsError::NoAttribute)))
     }
 

@@ -169,13 +169,9 @@ impl PageCache {
     /// Returns whether a lease covers the pages of a file that the kernel fills now. Such pages are invalidated when
     /// the lease ends.
     fn covers_pages(&self, inode: InodeId) -> bool {
-        let shared = self.shared.leases.read_cached(|cache, time| cache.leased_version(inode, time)).is_some();
-        shared
-            || self
-                .shared
-                .files
-                .get(inode)
-                .is_some_and(|file| file.lock().exclusive_lease.covers_pages(&self.shared.leases.time()))
+        let Shared { leases, files, .. } = &*self.shared;
+        leases.read_cached(|cache, time| cache.leased_version(inode, time)).is_some()
+            || files.get(inode).is_some_and(|file| file.lock().exclusive_lease.covers_pages(&leases.time()))
     }
 
     /// Returns the data version of all pages that the kernel has of a file, or `None` if some pages may be stale.

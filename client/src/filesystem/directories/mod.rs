@@ -83,13 +83,6 @@ pub(super) struct Page {
     fresh: bool,
 }
 
-/// The information that is returned for an entry in addition to its name.
-struct EntryReply {
-    attributes: Option<Attributes>,
-    /// The kernel's TTL for the name and the attributes.
-    ttl: Duration,
-}
-
 /// A directory entry in the form that the kernel needs.
 #[derive(Clone, Debug)]
 pub struct ListedEntry<'a> {
@@ -108,73 +101,14 @@ pub struct ListedEntry<'a> {
 }
 
 /// The information that a listing includes in addition to the names.
-trait Detail: Sync {
-    /// Whether the listing includes attributes.
-    const ATTRIBUTES: bool;
-    /// Returns the attributes and the TTL to report for each entry in a range. Both depend on the current leases.
-    fn replies(
-        &self,
-        cache: &MetadataCache,
-        directory: InodeId,
-        entries: &ListingEntries,
-        places: Range<usize>,
-    ) -> Vec<EntryReply>;
-    /// Signals that none of the results of `replies` was used.
-    fn counted_nothing(&self) {}
-}
-
-/// A listing with only names and file types.
-struct NamesOnly;
-
-/// A listing with attributes that the caller must not cache.
-struct WithAttributes;
-
-/// A listing with attributes that the kernel may cache.
-struct ForKernel<F> {
-    counting: F,
-}
-
-impl Detail for NamesOnly {
-    const ATTRIBUTES: bool = false;
-
-    fn replies(&self, _: &MetadataCache, _: InodeId, _: &ListingEntries, places: Range<usize>) -> Vec<EntryReply> {
-        places.map(|_| EntryReply { attributes: None, ttl: Duration::ZERO }).collect()
-    }
-}
-
-impl Detail for WithAttributes {
-    const ATTRIBUTES: bool = true;
-
-    fn replies(
-        &self,
-        cache: &MetadataCache,
-        _: InodeId,
-        entries: &ListingEntries,
-        places: Range<usize>,
-    ) -> Vec<EntryReply> {
-        let attributes = |entry: &ListingEntry| cache.try_attributes(entry.inode);
-        entries[places].iter().map(|entry| EntryReply { attributes: attributes(entry), ttl: Duration::ZERO }).collect()
-    }
-}
-
-impl<F: Fn(bool) + Sync> Detail for ForKernel<F> {
-    const ATTRIBUTES: bool = true;
-
-    fn replies(
-        &self,
-        cache: &MetadataCache,
-        directory: InodeId,
-        entries: &ListingEntries,
-        places: Range<usize>,
-    ) -> Vec<EntryReply> {
-        (self.counting)(true);
-        let cached = cache.cached_entries(directory, entries, places);
-        cached.into_iter().map(|(attributes, ttl)| EntryReply { attributes, ttl }).collect()
-    }
-
-    fn counted_nothing(&self) {
-        (self.counting)(false);
-    }
+#[derive(Clone, Copy)]
+enum Detail<'c> {
+    /// Only the file types.
+    NamesOnly,
+    /// Attributes that the caller must not cache.
+    WithAttributes,
+    /// Attributes that the kernel may cache. [`Directories::list_for_kernel`] explains the function.
+    ForKernel(&'c (dyn Fn(bool) + Sync)),
 }
 
 impl Page {
@@ -203,6 +137,11 @@ impl Stream {
         if self.is_by_hash || cookie != self.position {
             *self = Self { position: cookie, up_to: self.up_to, parent: self.parent, ..Self::default() };
         }
+    }
+
+    /// Returns the largest cookie to ask for. A listing whose beginning is unknown has no limit.
+    fn last_cookie(&self) -> u64 {
+        if self.up_to == 0 { u64::MAX } else { self.up_to }
     }
 
     /// Returns the offset that follows an entry of this listing.
@@ -264,11 +203,8 @@ impl Directories {
         plus: bool,
         take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
     ) -> Result<(), ClientError> {
-        if plus {
-            self.list_with(caller, handle, after, WithAttributes, take).await
-        } else {
-            self.list_with(caller, handle, after, NamesOnly, take).await
-        }
+        let detail = if plus { Detail::WithAttributes } else { Detail::NamesOnly };
+        self.list_with(caller, handle, after, detail, take).await
     }
 
     /// Works like [`Self::list`], but includes attributes, and TTLs for the names and attributes. This function calls
@@ -282,15 +218,15 @@ impl Directories {
         counting: impl Fn(bool) + Send + Sync,
         take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
     ) -> Result<(), ClientError> {
-        self.list_with(caller, handle, after, ForKernel { counting }, take).await
+        self.list_with(caller, handle, after, Detail::ForKernel(&counting), take).await
     }
 
-    async fn list_with<D: Detail>(
+    async fn list_with(
         &self,
         caller: Caller,
         handle: u64,
         after: u64,
-        detail: D,
+        detail: Detail<'_>,
         mut take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
     ) -> Result<(), ClientError> {
         let (directory, mut files) = (self.handles.get(handle)?, Vec::new());
@@ -304,15 +240,15 @@ impl Directories {
         Ok(())
     }
 
-    async fn pass_entries<D: Detail>(
+    async fn pass_entries(
         &self,
         caller: Caller,
         directory: &DirectoryHandle,
         after: u64,
-        detail: D,
+        detail: Detail<'_>,
         mut take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
     ) -> Result<(), ClientError> {
-        let inode = directory.inode;
+        let (inode, plus) = (directory.inode, !matches!(detail, Detail::NamesOnly));
         let mut stream = directory.stream.lock().await;
         // `fresh` is true if the entries' attributes were fetched during this call, rather than during an earlier call.
         let mut fresh = false;
@@ -320,7 +256,7 @@ impl Directories {
             if !self.shared.settings.no_directory_atime {
                 self.access_times.accessed(inode);
             }
-            (*stream, fresh) = self.begin(caller.request, inode, D::ATTRIBUTES).await?;
+            (*stream, fresh) = self.begin(caller.request, inode, plus).await?;
         }
         let mut taken = 0;
         for (cookie, inode) in [(DOT, inode), (DOT_DOT, stream.parent.unwrap_or(inode))] {
@@ -335,20 +271,19 @@ impl Directories {
         self.seek_listing(caller.request, inode, &mut stream, DirectoryOffset::decode(after)).await?;
         // The kernel always asks for attributes in the first request of a listing. In later requests, it asks for
         // attributes only if the application has accessed some of the listed files.
-        stream.wants_attributes |= D::ATTRIBUTES && after > 0;
+        stream.wants_attributes |= plus && after > 0;
         loop {
             while stream.next < stream.entries.len() {
                 let until = stream.entries.len().min(stream.next + LOOKED_UP_AT_ONCE);
                 let entries = stream.entries.clone();
-                let replies = detail.replies(&self.cache, inode, &entries, stream.next..until);
-                for EntryReply { attributes, ttl } in replies {
+                for (attributes, ttl) in self.details(detail, inode, &entries, stream.next..until) {
                     let entry = &entries[stream.next];
                     let page_attributes = || {
                         let attributes = stream.page_attributes.get(stream.next).copied().flatten();
                         attributes.filter(|_| fresh).map(|fresh| self.cache.observe(fresh))
                     };
-                    let attributes = if D::ATTRIBUTES { attributes.or_else(page_attributes) } else { None };
-                    if D::ATTRIBUTES && attributes.is_none() {
+                    let attributes = if plus { attributes.or_else(page_attributes) } else { None };
+                    if plus && attributes.is_none() {
                         break;
                     }
                     let (inode, cookie, kind) = (entry.inode, stream.offset_after(entry), entry.kind);
@@ -364,7 +299,9 @@ impl Directories {
                     if taken > 0 {
                         return Ok(());
                     }
-                    detail.counted_nothing();
+                    if let Detail::ForKernel(counting) = detail {
+                        counting(false);
+                    }
                     self.fetch_attributes(caller.request, inode, &mut stream, fresh).await?;
                     fresh = true;
                 }
@@ -373,12 +310,30 @@ impl Directories {
             if stream.end || taken > 0 {
                 return Ok(());
             }
-            let (after, up_to) = (stream.position, stream.up_to);
-            let up_to = if up_to == 0 { u64::MAX } else { up_to };
-            let plus = D::ATTRIBUTES || std::mem::take(&mut stream.wants_attributes);
-            let page = self.page(caller.request, inode, after, up_to, tunables().page_entries, plus).await?;
+            let plus = plus || std::mem::take(&mut stream.wants_attributes);
+            let page = self.page(caller.request, inode, stream.position, stream.last_cookie(), plus).await?;
             fresh = page.fresh;
             stream.continue_with(page);
+        }
+    }
+
+    /// Returns the attributes and the TTL to report for each entry in a range. Both depend on the current leases.
+    fn details(
+        &self,
+        detail: Detail<'_>,
+        directory: InodeId,
+        entries: &ListingEntries,
+        places: Range<usize>,
+    ) -> Vec<(Option<Attributes>, Duration)> {
+        match detail {
+            Detail::NamesOnly => vec![(None, Duration::ZERO); places.len()],
+            Detail::WithAttributes => {
+                entries[places].iter().map(|entry| (self.cache.try_attributes(entry.inode), Duration::ZERO)).collect()
+            }
+            Detail::ForKernel(counting) => {
+                counting(true);
+                self.cache.cached_entries(directory, entries, places)
+            }
         }
     }
 
@@ -417,7 +372,7 @@ impl Directories {
         }
         let (mut all, mut next, mut up_to) = (Vec::new(), Some(0), u64::MAX);
         while let Some(after) = next {
-            let page = self.page(request, inode, after, up_to, tunables().page_entries, false).await?;
+            let page = self.page(request, inode, after, up_to, false).await?;
             all.extend(page.entries.iter().filter(|entry| entry.cookie > after).cloned());
             (next, up_to) = (page.next, up_to.min(page.up_to));
         }
@@ -457,7 +412,7 @@ impl Directories {
         // The attributes that arrived with the entries may be outdated, so they are fetched again for all entries at
         // once.
         if !stream.is_by_hash {
-            let up_to = if stream.up_to == 0 { u64::MAX } else { stream.up_to };
+            let up_to = stream.last_cookie();
             let page = self.fetch_page(request, inode, stream.position, up_to, tunables().page_entries, true).await?;
             stream.continue_with(page);
             return Ok(());
@@ -493,10 +448,7 @@ impl Directories {
     /// Returns all entries of a directory, if they are cached.
     fn cached_listing(&self, inode: InodeId) -> Option<WholeListing> {
         let most = tunables().numbered_listing_entries;
-        self.shared
-            .leases
-            .read_cached(|cache, time| cache.whole_listing(inode, most, time))
-            .inspect(|_| self.shared.leases.hit())
+        self.cache.serve(|cache, time| cache.whole_listing(inode, most, time))
     }
 
     /// Returns the parent of a directory.
@@ -533,7 +485,6 @@ impl Directories {
         inode: InodeId,
         after: u64,
         up_to: u64,
-        limit: u32,
         plus: bool,
     ) -> Result<Page, ClientError> {
         let cached = self.shared.leases.read_cached(|cache, time| cache.whole_listing(inode, 0, time));
@@ -545,7 +496,7 @@ impl Directories {
                 return Ok(page);
             }
         }
-        self.fetch_page(request, inode, after, up_to, limit, plus).await
+        self.fetch_page(request, inode, after, up_to, tunables().page_entries, plus).await
     }
 
     /// Returns the entries that follow `after`. If more entries remain, also returns the cookie at which to continue.
@@ -564,7 +515,7 @@ impl Directories {
             entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
             return Ok((entries, None));
         }
-        let page = self.page(request, inode, after, u64::MAX, tunables().page_entries, true).await?;
+        let page = self.page(request, inode, after, u64::MAX, true).await?;
         Ok((page.entries.iter().filter(|entry| entry.cookie > after).cloned().collect(), page.next))
     }
 

@@ -7,7 +7,6 @@ use cairn_runtime::boxed;
 use super::Delegations;
 use super::operation_log::Waiting;
 use crate::calls::context::user;
-use crate::cluster::ClientError;
 use crate::lease::{Circumstances, InUse, MutationScope};
 
 /// Indicates that the client is still applying the response to a flush of a file that the mutation affects. The caller
@@ -15,15 +14,6 @@ use crate::lease::{Circumstances, InUse, MutationScope};
 struct Unsettled;
 
 impl Delegations {
-    /// Waits until the operation log has room for another operation.
-    pub(crate) async fn store_log_if_full(&self) -> Result<(), ClientError> {
-        let (is_full, newest) = {
-            let log = self.log.lock();
-            (log.is_on() && log.is_full(), log.newest())
-        };
-        if is_full { self.store_log(newest).await } else { Ok(()) }
-    }
-
     /// Performs a mutation locally if this client is allowed to. Returns `None` if the cluster must perform it. Call
     /// [`Self::store_log_if_full`] first.
     #[boxed]

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Delegations;
-use super::operation_log::{Next, Sending, Waiting};
+use super::operation_log::{LogState, Next, Sending, Waiting};
 use super::replay::{BatchOutcome, is_only_copy, send_batch, subjects};
 use crate::calls::context::user;
 use crate::cluster::{Changed, ClientError};
@@ -86,33 +86,41 @@ impl Delegations {
         }
     }
 
-    /// Stores the operation log if it has many operations or if the oldest operation has waited for the flush interval.
-    pub(crate) async fn store_log_if_due(&self) -> Result<(), ClientError> {
-        let (is_due, newest) = {
-            let log = self.log.lock();
-            (log.is_due(self.shared.settings.flush_interval), log.newest())
-        };
-        if is_due { self.store_log(newest).await } else { Ok(()) }
+    /// Works like [`Self::store_log`] for the operation that `choose` returns, if any.
+    async fn store_log_up_to(&self, choose: impl FnOnce(&LogState) -> Option<u64>) -> Result<(), ClientError> {
+        let Some(number) = choose(&self.log.lock()) else { return Ok(()) };
+        self.store_log(number).await
     }
 
-    /// Waits until the cluster has stored the changes that this client has made locally for applications.
+    /// Waits until the operation log has room for another operation.
+    pub(crate) async fn store_log_if_full(&self) -> Result<(), ClientError> {
+        self.store_log_up_to(|log| (log.is_on() && log.is_full()).then_some(log.newest())).await
+    }
+
+    /// Stores the operation log if it has many operations or if the oldest operation has waited for the flush interval.
+    pub(crate) async fn store_log_if_due(&self) -> Result<(), ClientError> {
+        self.store_log_up_to(|log| log.is_due(self.shared.settings.flush_interval).then_some(log.newest())).await
+    }
+
+    /// Waits until the cluster has stored the changes that this client has made locally for applications. All later
+    /// operations are flushes and releases, which need no ordering relative to namespace operations on other files.
     pub(crate) async fn store_local_changes(&self) -> Result<(), ClientError> {
-        let newest = self.log.lock().newest_made();
-        self.store_log(newest).await
+        self.store_log(self.log_position().made).await
     }
 
     /// Waits until the cluster has stored all operations.
     pub(crate) async fn store_whole_log(&self) -> Result<(), ClientError> {
-        let newest = self.log.lock().newest();
-        self.store_log(newest).await
+        self.store_log_up_to(|log| Some(log.newest())).await
+    }
+
+    /// Waits until the cluster has stored the operations that affect an inode.
+    pub(crate) async fn store_log_of(&self, inode: InodeId) -> Result<(), ClientError> {
+        self.store_log_up_to(|log| log.newest_of(inode)).await
     }
 
     /// Waits until the cluster has stored the operations that could affect the result of a query.
     pub(crate) async fn store_log_for(&self, query: &Query) -> Result<(), ClientError> {
-        match query.inode() {
-            Some(shown) => self.store_log_of(shown).await,
-            None => Ok(()),
-        }
+        self.store_log_up_to(|log| log.newest_of(query.inode()?)).await
     }
 
     /// If the queried inode has unsent changes, ensures that the response is not cached for that inode. Such changes
@@ -143,15 +151,6 @@ impl Delegations {
                 None
             }
             _ => None,
-        }
-    }
-
-    /// Waits until the cluster has stored the operations that affect an inode.
-    pub(crate) async fn store_log_of(&self, inode: InodeId) -> Result<(), ClientError> {
-        let newest = self.log.lock().newest_of(inode);
-        match newest {
-            Some(newest) => self.store_log(newest).await,
-            None => Ok(()),
         }
     }
 

@@ -314,12 +314,6 @@ impl LogState {
         self.newest
     }
 
-    /// Returns the number of the newest change that this client has made locally for an application. All later
-    /// operations are flushes and releases, which need no ordering relative to namespace operations on other files.
-    pub(super) fn newest_made(&self) -> u64 {
-        self.newest_made
-    }
-
     /// Returns the current position of the log.
     pub(super) fn position(&self) -> LogPosition {
         let sent = self.newest - self.waiting.len() as u64;

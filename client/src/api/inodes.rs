@@ -61,22 +61,18 @@ calls! {
 impl Client {
     /// Returns the attributes of an inode.
     pub fn attributes(&self, inode: InodeId) -> Call<Attributes> {
-        match self.serving.core().cache.try_attributes(inode) {
-            Some(known) => Box::pin(ready(Ok(known))),
-            None => {
-                self.run("stat", move |core, caller| async move { core.reader.attributes(caller.request, inode).await })
-            }
+        if let Some(known) = self.serving.core().cache.try_attributes(inode) {
+            return Box::pin(ready(Ok(known)));
         }
+        self.run("stat", move |core, caller| async move { core.reader.attributes(caller.request, inode).await })
     }
 
     /// Returns the attributes of an entry.
     pub fn lookup(&self, parent: InodeId, name: Name) -> Call<Attributes> {
-        match self.serving.core().cache.try_lookup(parent, &name) {
-            Some(known) => Box::pin(ready(known)),
-            None => {
-                self.run("lookup", move |core, caller| async move { core.lookups.lookup(caller, parent, name).await })
-            }
+        if let Some(known) = self.serving.core().cache.try_lookup(parent, &name) {
+            return Box::pin(ready(known));
         }
+        self.run("lookup", move |core, caller| async move { core.lookups.lookup(caller, parent, name).await })
     }
 
     /// Creates or replaces an entry together with its contents, in one step.

@@ -109,7 +109,7 @@ impl Client {
 
     /// Returns whether the certificate's grant includes the user root.
     pub fn may_act_as_root(&self) -> bool {
-        self.serving.core().settings().grant.grant.users.0 == 0
+        self.grant().has_root()
     }
 
     /// Returns whether the certificate's grant confines the client to a subdirectory.

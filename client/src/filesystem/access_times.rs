@@ -92,15 +92,18 @@ impl AccessTimes {
         }
     }
 
-    /// Sends the unsent access times to the cluster if there are many, or if some have waited for `delay`.
+    /// Sends the unsent access times to the cluster if they fill a message, or if some have waited for `delay`.
     #[boxed]
     pub async fn send_accesses(&self, delay: Duration) {
         let unsent = self.shared.leases.lock().accesses().len();
-        if !self.is_due(unsent, delay) {
+        let has_waited = self.waiting_since.lock().is_some_and(|since| since.elapsed() >= delay);
+        let is_due = unsent > 0 && (has_waited || unsent >= tunables().leases_per_message);
+        if !is_due {
             return;
         }
         let _sending = self.sending.lock().await;
-        self.reset_timer();
+        // All earlier access times have been sent or are about to be sent.
+        *self.waiting_since.lock() = None;
         // This call sends only the access times that are pending now. If it also sent the times of later reads, a busy
         // reader could keep the call running forever under `strictatime`.
         let unsent = self.shared.leases.lock().accesses().first(usize::MAX);
@@ -149,17 +152,5 @@ impl AccessTimes {
     /// Records that an access time is waiting to be sent.
     fn note(&self) {
         self.waiting_since.lock().get_or_insert_with(Instant::now);
-    }
-
-    /// Returns whether the unsent access times should be sent now, because they fill a message or have waited for
-    /// `longest`. `many` is the number of unsent access times.
-    fn is_due(&self, many: usize, longest: Duration) -> bool {
-        let waited = self.waiting_since.lock().is_some_and(|since| since.elapsed() >= longest);
-        many > 0 && (waited || many >= tunables().leases_per_message)
-    }
-
-    /// Resets the timer, because all earlier access times have been sent or are about to be sent.
-    fn reset_timer(&self) {
-        *self.waiting_since.lock() = None;
     }
 }

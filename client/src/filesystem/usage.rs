@@ -1,6 +1,5 @@
 //! The usage of directories, and the space that their quotas leave, as applications see them.
 
-use bytes::Bytes;
 use cairn_proto::protocol::metadata::Statfs;
 use cairn_proto::protocol::quotas::{TightestLimits, Usage};
 
@@ -36,29 +35,13 @@ impl Space {
     }
 }
 
-/// An extended attribute that shows the usage of a directory. It is not listed, and it cannot be changed.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum UsageAttribute {
-    Bytes,
-    Inodes,
-}
-
-impl UsageAttribute {
-    pub(super) fn named(name: &[u8]) -> Option<Self> {
-        match name {
-            b"cairn.rbytes" => Some(Self::Bytes),
-            b"cairn.rinodes" => Some(Self::Inodes),
-            _ => None,
-        }
-    }
-
-    /// Returns the value as a decimal number.
-    pub(super) fn value(self, used: Usage) -> Bytes {
-        let number = match self {
-            Self::Bytes => used.bytes,
-            Self::Inodes => used.inodes,
-        };
-        number.to_string().into()
+/// If an extended attribute shows the usage of a directory, returns the function that selects its number. Such an
+/// attribute is not listed, and it cannot be changed.
+pub(super) fn usage_attribute(name: &[u8]) -> Option<fn(Usage) -> u64> {
+    match name {
+        b"cairn.rbytes" => Some(|used| used.bytes),
+        b"cairn.rinodes" => Some(|used| used.inodes),
+        _ => None,
     }
 }
 

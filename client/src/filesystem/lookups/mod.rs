@@ -22,7 +22,7 @@ use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::router::Router;
 use super::shared::Shared;
-use super::usage::{Space, UsageAttribute};
+use super::usage::{Space, usage_attribute};
 use crate::cluster::ClientError;
 use crate::xattrs::xattr_names::{flags_in, join_names};
 
@@ -63,22 +63,14 @@ impl Lookups {
         let file = self.shared.files.get(inode);
         let asked = file.as_ref().map(|file| file.lock().known.marks());
         let fresh = match self.router.ask(request, typed!(Query::Attributes { inode })).await {
-            Ok(fresh) => fresh,
-            Err(error) => return self.unlinked_or(inode, error),
+            // A removed inode may still be in use.
+            Err(error @ ClientError::Fs(FsError::Stale)) => return self.cache.gone(inode).ok_or(error),
+            result => result?,
         };
         Ok(match file.zip(asked) {
             Some((file, asked)) => file.observe_answer(fresh, asked),
             None => self.cache.observe(fresh),
         })
-    }
-
-    /// Returns the attributes of a removed inode that is still in use, if the error is `Stale`. Otherwise returns the
-    /// error.
-    fn unlinked_or(&self, inode: InodeId, error: ClientError) -> Result<Attributes, ClientError> {
-        match error {
-            ClientError::Fs(FsError::Stale) => self.cache.gone(inode).ok_or(error),
-            _ => Err(error),
-        }
     }
 
     /// Returns the target of a symlink.
@@ -95,9 +87,9 @@ impl Lookups {
     /// Returns the value of an extended attribute.
     #[boxed]
     pub async fn xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
-        if let Some(attribute) = UsageAttribute::named(&name) {
+        if let Some(number) = usage_attribute(&name) {
             let used = Box::pin(self.router.usage(caller.request, inode)).await?.used;
-            return Ok(attribute.value(used.ok_or(FsError::NoAttribute)?));
+            return Ok(number(used.ok_or(FsError::NoAttribute)?).to_string().into());
         }
         if let Some(answer) = self.cache.try_xattr(inode, &name) {
             return answer;

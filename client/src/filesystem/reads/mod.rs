@@ -71,12 +71,7 @@ component! {
         writeback: Arc<Writeback>,
         data: DataReader,
     } with {
-        next_files: NextFiles = NextFiles {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            router: router.clone(),
-            blocks: data.blocks.clone(),
-        },
+        next_files: Arc<NextFiles> = NextFiles::new(shared, cache, router, &data.blocks),
     }
 }
 

@@ -15,13 +15,14 @@ use crate::filesystem::cache::listed_files::{FilePage, InRun};
 use crate::filesystem::router::Router;
 use crate::filesystem::shared::Shared;
 
-/// The read-ahead across the files of a directory.
-#[derive(Clone)]
-pub(super) struct NextFiles {
-    pub(super) shared: Arc<Shared>,
-    pub(super) cache: Arc<MetadataCache>,
-    pub(super) router: Arc<Router>,
-    pub(super) blocks: Arc<BlockReader>,
+component! {
+    /// The read-ahead across the files of a directory.
+    pub(super) struct NextFiles {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        router: Arc<Router>,
+        blocks: Arc<BlockReader>,
+    }
 }
 
 impl NextFiles {
@@ -63,7 +64,7 @@ impl NextFiles {
     }
 
     /// Records a read of a file with this size, and starts the fetches that are due. This function never waits.
-    pub(super) fn advance(&self, file: InodeId, read: Range<u64>, size: u64) {
+    pub(super) fn advance(self: &Arc<Self>, file: InodeId, read: Range<u64>, size: u64) {
         let header = tunables().header_bytes;
         if size > header {
             let passes_header = read.contains(&header);
@@ -84,7 +85,7 @@ impl NextFiles {
     }
 
     /// Starts to fetch at most `bytes` of small files into the block cache.
-    async fn prefetch(self, files: HashSet<InodeId>, pages: Vec<FilePage>, mut bytes: u64) {
+    async fn prefetch(self: Arc<Self>, files: HashSet<InodeId>, pages: Vec<FilePage>, mut bytes: u64) {
         let is_skimming = self.cache.listed_files().lock().is_skimming();
         let longest = if is_skimming { tunables().header_bytes } else { tunables().read_ahead_after_bytes };
         for page in pages {

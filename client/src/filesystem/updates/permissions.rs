@@ -126,10 +126,7 @@ impl Updates {
             return Ok(());
         }
         let file = self.lookups.attributes(caller.request, inode).await?;
-        if !is_at_stake(caller, &file) {
-            return Ok(());
-        }
-        if groups.await.keep_setgid(&file) {
+        if !is_at_stake(caller, &file) || groups.await.keep_setgid(&file) {
             return Ok(());
         }
         let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };

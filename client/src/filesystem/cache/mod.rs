@@ -3,7 +3,7 @@
 
 mod granted;
 pub(super) mod listed_files;
-pub(super) mod pages;
+pub mod pages;
 mod recent_recalls;
 mod unlinked_inodes;
 
@@ -63,7 +63,7 @@ component! {
 
 impl MetadataCache {
     /// Returns the client's record of the kernel's cached pages.
-    pub(super) fn pages(&self) -> &Arc<PageCache> {
+    pub fn pages(&self) -> &Arc<PageCache> {
         &self.pages
     }
 

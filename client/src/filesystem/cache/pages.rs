@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_proto::ids::{DataVersion, InodeId};
+use cairn_runtime::boxed;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -32,7 +33,7 @@ const STALE_AT_MOST: Duration = Duration::from_secs(1);
 
 component! {
     /// The client's record of the kernel's cached pages, per file.
-    pub(crate) struct PageCache {
+    pub struct PageCache {
         shared: Arc<Shared>,
     } with {
         /// The files for which the kernel may have pages that no lease covers.
@@ -97,7 +98,7 @@ impl FileCounts {
 
 /// Counts an operation as in progress until this guard is dropped.
 #[derive(Debug)]
-pub(crate) struct InProgress {
+pub struct InProgress {
     counts: FileCounts,
     inode: InodeId,
 }
@@ -225,7 +226,7 @@ impl PageCache {
 
     /// Returns the open files whose pages may have been stale for too long. Returns none while the client is cut off,
     /// because it could not read the pages again.
-    pub(crate) fn overdue(&self) -> Vec<InodeId> {
+    pub fn overdue(&self) -> Vec<InodeId> {
         if !self.shared.leases.time().shared_valid() {
             return Vec::new();
         }
@@ -243,7 +244,8 @@ impl PageCache {
     }
 
     /// Invalidates the pages of a file if they are still overdue, and nothing else is about to drop them.
-    pub(crate) async fn drop_overdue(&self, inode: InodeId) {
+    #[boxed]
+    pub async fn drop_overdue(&self, inode: InodeId) {
         if self.writes.has_any(inode) || self.invalidations.has_any(inode) || self.has_inherited(inode) {
             return;
         }
@@ -311,7 +313,7 @@ impl PageCache {
     }
 
     /// Counts a READ as waiting for a rate limit.
-    pub(crate) fn read_is_delayed(&self, inode: InodeId) -> InProgress {
+    pub fn read_is_delayed(&self, inode: InodeId) -> InProgress {
         self.delayed_reads.begin(inode)
     }
 
@@ -328,7 +330,7 @@ impl PageCache {
 
     /// Records a READ that fills pages. Must be called before any data is read, because a GETATTR that arrives in the
     /// meantime waits for the READ.
-    pub(crate) fn reads_into_pages(&self, inode: InodeId) {
+    pub fn reads_into_pages(&self, inode: InodeId) {
         // The end of the read shows whether its pages can become stale.
         self.record_fill(inode, || None);
     }
@@ -429,7 +431,7 @@ impl PageCache {
 
     /// Returns whether a reply must make the kernel drop pages that no lease covers. This is called just before the
     /// client replies to the GETATTR that precedes a cached read.
-    pub(crate) fn answer_drops_pages(&self, inode: InodeId) -> bool {
+    pub fn answer_drops_pages(&self, inode: InodeId) -> bool {
         let mut unleased = self.unleased.lock();
         let Some(pages) = unleased.get_mut(&inode) else { return false };
         pages.stale_since = pages.stale_since.map(|_| Instant::now());

@@ -6,41 +6,37 @@ use std::ops::{Deref, DerefMut};
 
 use parking_lot::MutexGuard;
 
-/// A state that a panic may leave half changed.
-pub trait Interruptible {
-    /// Records that a panic has interrupted a change of the state.
-    fn interrupted(&mut self);
-}
+use super::file_inner::FileInner;
 
 /// Exclusive access to a file's state.
 #[derive(Debug)]
-pub struct FileGuard<'f, S: Interruptible> {
-    state: MutexGuard<'f, S>,
+pub struct FileGuard<'f> {
+    state: MutexGuard<'f, FileInner>,
     /// Whether the lock was taken by a destructor during a panic that started elsewhere.
     is_cleanup: bool,
 }
 
-impl<'f, S: Interruptible> FileGuard<'f, S> {
-    pub(super) fn new(state: MutexGuard<'f, S>) -> Self {
+impl<'f> FileGuard<'f> {
+    pub(super) fn new(state: MutexGuard<'f, FileInner>) -> Self {
         Self { state, is_cleanup: std::thread::panicking() }
     }
 }
 
-impl<S: Interruptible> Deref for FileGuard<'_, S> {
-    type Target = S;
+impl Deref for FileGuard<'_> {
+    type Target = FileInner;
 
-    fn deref(&self) -> &S {
+    fn deref(&self) -> &FileInner {
         &self.state
     }
 }
 
-impl<S: Interruptible> DerefMut for FileGuard<'_, S> {
-    fn deref_mut(&mut self) -> &mut S {
+impl DerefMut for FileGuard<'_> {
+    fn deref_mut(&mut self) -> &mut FileInner {
         &mut self.state
     }
 }
 
-impl<S: Interruptible> Drop for FileGuard<'_, S> {
+impl Drop for FileGuard<'_> {
     fn drop(&mut self) {
         if !self.is_cleanup && std::thread::panicking() {
             self.state.interrupted();

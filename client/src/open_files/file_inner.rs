@@ -12,7 +12,6 @@ use cairn_proto::tunables::tunables;
 use super::buffered_changes::BufferedChanges;
 use super::extent_map::ExtentMap;
 use super::failures::Failures;
-use super::file_guard::Interruptible;
 use super::known_attributes::{KnownAttributes, StaleMarks};
 use super::lone_writes::WriteHistory;
 use super::page_origins::PageOrigins;
@@ -289,11 +288,10 @@ impl FileInner {
     pub(super) fn is_idle(&self) -> bool {
         self.buffer.is_clean() && !self.is_open() && !self.registrations.iter().any(Registration::needs_release)
     }
-}
 
-impl Interruptible for FileInner {
-    /// Records a failure and marks the cached state as stale, because data may have been lost.
-    fn interrupted(&mut self) {
+    /// Records that a panic has interrupted a change. That is a failure and makes the cached state stale, because data
+    /// may have been lost.
+    pub(super) fn interrupted(&mut self) {
         self.extents = ExtentMap::default();
         self.known.mark_stale();
         let reason =

@@ -106,7 +106,7 @@ impl FileState {
     }
 
     /// Locks the mutable part of the state.
-    pub fn lock(&self) -> FileGuard<'_, FileInner> {
+    pub fn lock(&self) -> FileGuard<'_> {
         FileGuard::new(self.inner.lock())
     }
 

@@ -260,8 +260,7 @@ impl BufferedChanges {
 
     /// Discards the changes.
     pub(crate) fn discard(&mut self) {
-        self.dirty.clear();
-        (self.pending, self.since) = (None, None);
+        (self.dirty, self.pending, self.since) = (DirtyMap::default(), None, None);
     }
 
     /// Records that the changes have moved into the operation log.

@@ -68,12 +68,6 @@ struct Run {
     is_synced: bool,
 }
 
-impl Run {
-    fn end(&self) -> u64 {
-        self.start + self.bytes.len() as u64
-    }
-}
-
 /// A range of a file that a commit includes.
 #[derive(Clone, Debug)]
 pub struct Committing {
@@ -105,6 +99,12 @@ impl Segment {
 
     fn is_synced(&self) -> bool {
         matches!(self, Self::Synced { is_stored: true, .. } | Self::Frozen { is_synced: true, .. })
+    }
+
+    /// Returns what a commit needs of a frozen segment that begins at `offset`.
+    fn committing(&self, offset: u64) -> Option<Committing> {
+        let Self::Frozen { block_offset, upload, .. } = self else { return None };
+        Some(Committing { offset, length: self.len(), block_offset: *block_offset, upload: upload.clone() })
     }
 
     /// Splits off and returns the first `length` bytes.
@@ -246,12 +246,15 @@ impl DirtyMap {
         self.insert(offset, Segment::Open(bytes));
     }
 
+    /// Returns the segments that begin within `[from, to)`, after the one that continues past `from`.
+    fn overlapping(&self, from: u64, to: u64) -> impl Iterator<Item = (&u64, &Segment)> {
+        let first = self.segments.range(..from).next_back().filter(|(start, segment)| *start + segment.len() > from);
+        first.into_iter().chain(self.segments.range(from..to.max(from)))
+    }
+
     /// Removes the bytes `[from, to)`.
     fn cut(&mut self, from: u64, to: u64) {
-        let first = self.segments.range(..from).next_back();
-        let first = first.filter(|(start, segment)| *start + segment.len() > from).map(|(start, _)| *start);
-        let starts: Vec<u64> =
-            first.into_iter().chain(self.segments.range(from..to.max(from)).map(|(start, _)| *start)).collect();
+        let starts: Vec<u64> = self.overlapping(from, to).map(|(start, _)| *start).collect();
         for start in starts {
             let Some(mut segment) = self.remove(start) else { continue };
             let end = start + segment.len();
@@ -290,28 +293,18 @@ impl DirtyMap {
         Some(segment)
     }
 
-    /// Discards all dirty bytes.
-    pub fn clear(&mut self) {
-        *self = Self::default();
-    }
-
     /// Returns the dirty bytes within `[from, to)`, in ascending order.
     pub fn snapshot(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
-        let first = self.segments.range(..from).next_back();
-        first
-            .into_iter()
-            .chain(self.segments.range(from..to.max(from)))
-            .filter_map(|(start, segment)| {
-                let (begin, end) = ((*start).max(from), (start + segment.len()).min(to));
-                (begin < end).then(|| (begin, segment.copy(begin - start, end - start)))
-            })
-            .collect()
+        let part = |(start, segment): (&u64, &Segment)| {
+            let (begin, end) = ((*start).max(from), (start + segment.len()).min(to));
+            (begin < end).then(|| (begin, segment.copy(begin - start, end - start)))
+        };
+        self.overlapping(from, to).filter_map(part).collect()
     }
 
     /// Returns whether any byte within `[from, to)` is not on stable storage.
     pub fn owes(&self, from: u64, to: u64) -> bool {
-        let first = self.segments.range(..from).next_back().filter(|(start, segment)| *start + segment.len() > from);
-        first.into_iter().chain(self.segments.range(from..to.max(from))).any(|(_, segment)| !segment.is_synced())
+        self.overlapping(from, to).any(|(_, segment)| !segment.is_synced())
     }
 
     /// Returns the bytes that are not on stable storage, in ascending order.
@@ -409,10 +402,9 @@ impl DirtyMap {
             let Some(segment) = self.remove(start) else { continue };
             let is_synced = segment.is_synced();
             let (Segment::Open(bytes) | Segment::Synced { bytes, .. }) = segment else { continue };
+            let starts_window = start.is_multiple_of(tunables().block_bytes);
             match runs.last_mut() {
-                Some(run)
-                    if run.end() == start && run.start / tunables().block_bytes == start / tunables().block_bytes =>
-                {
+                Some(run) if run.start + run.bytes.len() as u64 == start && !starts_window => {
                     run.bytes.extend_from_slice(&bytes);
                     run.is_synced &= is_synced;
                 }
@@ -470,21 +462,15 @@ impl DirtyMap {
 
     /// Returns the number of bytes that could be committed now, starting at the first dirty byte.
     pub fn stored_prefix_bytes(&self) -> u64 {
-        let last = self.stored_prefix().last();
-        let end = last.map_or(0, |(offset, bytes, ..)| self.end_of_whole_writes(offset + bytes.len() as u64));
-        self.stored_prefix().map(|(offset, bytes, ..)| end.saturating_sub(offset).min(bytes.len() as u64)).sum()
-    }
-
-    /// Returns `end`, or the beginning of the write that continues past the block boundary at `end`.
-    fn end_of_whole_writes(&self, end: u64) -> u64 {
-        self.split_writes.get(&end).copied().unwrap_or(end)
+        self.whole_writes(self.stored_prefix().collect()).iter().map(|part| part.length).sum()
     }
 
     /// Prepares ranges in ascending order for a commit that leaves later data buffered. If the last range ends inside
     /// a write, that write is omitted, so that a crash cannot preserve only a part of it. The write's bytes stay in
     /// their uploads, and the next commit references the same blocks again.
     pub fn whole_writes(&self, mut parts: Vec<Committing>) -> Vec<Committing> {
-        let end = parts.last().map_or(0, |last| self.end_of_whole_writes(last.offset + last.length));
+        let Some(end) = parts.last().map(|last| last.offset + last.length) else { return parts };
+        let end = self.split_writes.get(&end).copied().unwrap_or(end);
         parts.retain_mut(|part| {
             part.length = part.length.min(end.saturating_sub(part.offset));
             part.length > 0
@@ -492,42 +478,23 @@ impl DirtyMap {
         parts
     }
 
-    fn stored_prefix(&self) -> impl Iterator<Item = (u64, &Bytes, u32, &Arc<Upload>)> {
-        let waits = |(_, segment): &(&u64, &Segment)| segment.is_frozen() || !segment.is_synced();
-        self.segments.iter().filter(waits).map_while(|(start, segment)| match segment {
-            Segment::Frozen { bytes, block_offset, upload, .. } if upload.is_stored() => {
-                Some((*start, bytes, *block_offset, upload))
-            }
-            _ => None,
-        })
+    fn stored_prefix(&self) -> impl Iterator<Item = Committing> {
+        let waiting = self.segments.iter().filter(|(_, segment)| segment.is_frozen() || !segment.is_synced());
+        waiting.map_while(|(start, segment)| segment.committing(*start).filter(|part| part.upload.is_stored()))
     }
 
     /// Returns up to `limit` extents that can be committed now. The extents are the stored runs that begin at the first
     /// dirty byte. A new file size therefore never becomes visible before the data that it covers (guarantee P3).
     pub fn committable(&self, limit: usize) -> (Vec<NewExtent>, Vec<Committing>) {
-        let parts = self.stored_prefix().take(limit).map(|(offset, bytes, block_offset, upload)| Committing {
-            offset,
-            length: bytes.len() as u64,
-            block_offset,
-            upload: upload.clone(),
-        });
-        self.whole_writes(parts.collect()).into_iter().filter_map(|part| Some((part.extent()?.0, part))).unzip()
+        let parts = self.whole_writes(self.stored_prefix().take(limit).collect());
+        parts.into_iter().filter_map(|part| Some((part.extent()?.0, part))).unzip()
     }
 
     /// Returns all ranges that belong to uploads, whether or not the uploads are complete. A flush must commit all of
     /// these ranges. This includes ranges that are overwritten before the commit, because the newer bytes become
     /// durable only later.
     pub fn frozen(&self) -> Vec<Committing> {
-        let part = |(start, segment): (&u64, &Segment)| match segment {
-            Segment::Frozen { bytes, block_offset, upload, .. } => Some(Committing {
-                offset: *start,
-                length: bytes.len() as u64,
-                block_offset: *block_offset,
-                upload: upload.clone(),
-            }),
-            _ => None,
-        };
-        self.segments.iter().filter_map(part).collect()
+        self.segments.iter().filter_map(|(start, segment)| segment.committing(*start)).collect()
     }
 
     /// Removes the committed ranges, except for bytes that were overwritten in the meantime.

@@ -304,13 +304,9 @@ impl ExtentMap {
             return;
         }
         let (mut start, mut end) = (from, to);
-        let before = self.covered.range(..=to).rev();
-        let touching: Vec<u64> = before.take_while(|(_, end)| **end >= from).map(|(start, _)| *start).collect();
-        for other in touching {
-            if let Some(other_end) = self.covered.remove(&other) {
-                start = start.min(other);
-                end = end.max(other_end);
-            }
+        while let Some((&first, &last)) = self.covered.range(..=to).next_back().filter(|(_, end)| **end >= from) {
+            self.covered.remove(&first);
+            (start, end) = (start.min(first), end.max(last));
         }
         self.covered.insert(start, end);
     }

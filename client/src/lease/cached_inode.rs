@@ -93,9 +93,8 @@ impl CachedInode {
         self.complete || self.ranges.covers(name)
     }
 
-    /// Records what a name refers to. Returns the change in the number of cached names.
-    pub(super) fn set_name(&mut self, name: Name, inode: Option<InodeId>) -> isize {
-        let before = self.names_known();
+    /// Records what a name refers to.
+    pub(super) fn set_name(&mut self, name: Name, inode: Option<InodeId>) {
         let known = if inode.is_none() && self.would_be_cached(&name) {
             self.names.remove(&name)
         } else {
@@ -107,7 +106,6 @@ impl CachedInode {
         if known.flatten() != inode {
             self.forget_listing();
         }
-        self.names_known() as isize - before as isize
     }
 
     /// Drops all names if the directory has no room for `more` names. The dropped names are recorded in a Bloom filter.
@@ -126,25 +124,21 @@ impl CachedInode {
     }
 
     /// Adds entries that are consecutive in the order of their names. `start` and `end` say whether they include the
-    /// directory's first and last entry. Returns the change in the number of cached names.
-    pub(super) fn add_neighbors(&mut self, names: Vec<(Name, InodeId)>, start: bool, end: bool) -> isize {
-        let before = self.names_known();
+    /// directory's first and last entry.
+    pub(super) fn add_neighbors(&mut self, names: Vec<(Name, InodeId)>, start: bool, end: bool) {
         let (first, last) = (names.first().map(|(name, _)| name), names.last().map(|(name, _)| name));
         if !self.complete && (first.is_some() || (start && end)) {
             self.make_room(names.len());
             self.ranges.add(first.filter(|_| !start), last.filter(|_| !end));
             self.names.extend(names.into_iter().map(|(name, inode)| (name, Some(inode))));
         }
-        self.names_known() as isize - before as isize
     }
 
-    /// Removes a name from the cache. Returns the change in the number of cached names.
-    pub(super) fn forget_name(&mut self, name: &Name) -> isize {
-        let before = self.names_known();
+    /// Removes a name from the cache.
+    pub(super) fn forget_name(&mut self, name: &Name) {
         (self.complete, self.ranges) = (false, NameRanges::default());
         self.forget_listing();
         self.names.remove(name);
-        self.names_known() as isize - before as isize
     }
 
     /// Returns the memory usage of the directory's entries, as a number of cached names.
@@ -152,10 +146,10 @@ impl CachedInode {
         self.names.len() + self.ranges.weight()
     }
 
-    /// Records that the directory is empty.
-    pub(super) fn set_empty(&mut self) {
+    /// Records that this is a new, empty directory in `parent`.
+    pub(super) fn set_empty(&mut self, parent: InodeId) {
         self.names.clear();
-        self.complete = true;
+        (self.parent, self.complete) = (Some(parent), true);
         (self.listing, self.numbered) = (Some(Listing::empty()), None);
     }
 
@@ -164,12 +158,12 @@ impl CachedInode {
         (self.listing, self.numbered) = (None, None);
     }
 
-    /// Adds the page of entries that follows the cookie `after`. Returns the change in the number of cached names.
-    pub(super) fn add_page(&mut self, after: u64, entries: &[DirectoryEntry], end: bool) -> isize {
+    /// Adds the page of entries that follows the cookie `after`.
+    pub(super) fn add_page(&mut self, after: u64, entries: &[DirectoryEntry], end: bool) {
         // A complete listing stays cached, because reading its first page again adds nothing.
         let is_whole = self.listing.as_ref().is_some_and(|listing| listing.whole().is_some());
         if is_whole && self.complete {
-            return 0;
+            return;
         }
         if after == 0 {
             self.listing = Some(Listing::default());
@@ -178,7 +172,6 @@ impl CachedInode {
         if continued == Some(None) {
             self.listing = None;
         }
-        let before = self.names_known();
         match &self.listing {
             Some(listing) if continued == Some(Some(true)) => {
                 (self.complete, self.ranges) = (true, NameRanges::default());
@@ -193,7 +186,6 @@ impl CachedInode {
                 self.names.extend(entries.iter().map(|entry| (entry.name.clone(), Some(entry.inode))));
             }
         }
-        self.names_known() as isize - before as isize
     }
 
     /// Locates the page of the listing that contains this name or may contain it. Returns the cookie after which the

@@ -3,7 +3,7 @@
 //! invalidates the responses to earlier requests for that inode. A mark is kept only while such an earlier request may
 //! be in flight.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairn_proto::ids::{InodeId, LeaseGeneration};
 
@@ -20,7 +20,7 @@ pub struct InFlightRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct InFlightRequests {
     last: u64,
-    open: BTreeMap<u64, ()>,
+    open: BTreeSet<u64>,
     recalled: Marks,
     changed: Marks,
 }
@@ -34,7 +34,7 @@ struct Marks {
 impl InFlightRequests {
     pub(super) fn begin(&mut self, epoch: LeaseGeneration) -> InFlightRequest {
         self.last += 1;
-        self.open.insert(self.last, ());
+        self.open.insert(self.last);
         InFlightRequest { moment: self.last, epoch }
     }
 
@@ -68,7 +68,7 @@ impl InFlightRequests {
 
     pub(super) fn end(&mut self, request: InFlightRequest) {
         self.open.remove(&request.moment);
-        let Some(oldest) = self.open.first_key_value().map(|(moment, ())| *moment) else {
+        let Some(oldest) = self.open.first().copied() else {
             // No request is in flight, so the marks and the counter can be reset.
             *self = Self::default();
             return;
@@ -89,8 +89,7 @@ impl Marks {
     }
 
     fn forget_before(&mut self, oldest: u64) {
-        while let Some((moment, inode)) = self.in_order.front().copied().filter(|(moment, _)| *moment < oldest) {
-            self.in_order.pop_front();
+        while let Some((moment, inode)) = self.in_order.pop_front_if(|(moment, _)| *moment < oldest) {
             if self.newest.get(&inode) == Some(&moment) {
                 self.newest.remove(&inode);
             }

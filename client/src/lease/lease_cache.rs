@@ -10,7 +10,7 @@
 //! The client serves a cached entry until the leases expire. It does not serve the entry while it has a mutation of the
 //! inode in flight. A recall drops the entry.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Range};
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ const EVICTION_SCAN_LIMIT: usize = 256;
 const INHERITED_ACLS: usize = 4;
 
 /// The size limits of the cache.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CacheLimits {
     /// The maximum number of cached inodes. The inodes of open files may exceed it.
     pub inodes: usize,
@@ -57,12 +57,12 @@ pub struct CacheLimits {
 }
 
 /// The cache of metadata under shared leases.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LeaseCache {
     limits: CacheLimits,
     pub(super) epoch: LeaseGeneration,
     pub(super) inodes: BTreeMap<InodeId, CachedInode>,
-    names_known: usize,
+    pub(super) names_known: usize,
     /// The number of file bytes in cached inline extents.
     inline_bytes: usize,
     pub(super) requests: InFlightRequests,
@@ -79,7 +79,7 @@ pub struct LeaseCache {
     pins: BTreeMap<InodeId, u32>,
     /// The inodes whose leases the client is returning. Nothing is cached for these inodes until the leader confirms
     /// the return.
-    returning: BTreeMap<InodeId, ()>,
+    returning: BTreeSet<InodeId>,
     /// The evicted inodes whose leases still have to be returned.
     surplus: VecDeque<InodeId>,
     kernel: KernelRecords,
@@ -97,27 +97,7 @@ pub struct LeaseCache {
 impl LeaseCache {
     /// Creates an empty cache that has no lease epoch yet.
     pub fn new(limits: CacheLimits) -> Self {
-        Self {
-            limits,
-            epoch: LeaseGeneration(0),
-            inodes: BTreeMap::new(),
-            names_known: 0,
-            inline_bytes: 0,
-            requests: InFlightRequests::default(),
-            exclusive_requests: InFlightRequests::default(),
-            giving_up: InFlightMutations::default(),
-            mutating: InFlightMutations::default(),
-            unpredicted: InFlightMutations::default(),
-            mutating_names: InFlightMutations::default(),
-            pins: BTreeMap::new(),
-            returning: BTreeMap::new(),
-            surplus: VecDeque::new(),
-            kernel: KernelRecords::default(),
-            accesses: UnsentAccesses::default(),
-            last: LastAttributes::default(),
-            inherited_acls: VecDeque::new(),
-            hand: InodeId(0),
-        }
+        Self { limits, ..Self::default() }
     }
 
     /// Returns the number of cached inodes.
@@ -152,7 +132,7 @@ impl LeaseCache {
         let unused = self.inodes.keys().filter(|inode| !self.pins.contains_key(inode));
         let cached = self.inodes.values().filter_map(|cached| cached.attributes);
         SavedCache {
-            surplus: unused.chain(self.returning.keys()).copied().collect(),
+            surplus: unused.chain(&self.returning).copied().collect(),
             kernel_acls: self.kernel.acls.iter().copied().collect(),
             last_attributes: self.last.all().chain(cached.filter(|known| known.kind != NodeKind::File)).collect(),
         }
@@ -161,8 +141,8 @@ impl LeaseCache {
     /// Continues the lease epoch of a predecessor in an empty cache.
     pub(crate) fn restore(&mut self, epoch: LeaseGeneration, saved: SavedCache) {
         self.epoch = epoch;
-        self.returning = saved.surplus.iter().map(|inode| (*inode, ())).collect();
-        self.surplus = self.returning.keys().copied().collect();
+        self.returning = saved.surplus.into_iter().collect();
+        self.surplus = self.returning.iter().copied().collect();
         self.kernel.acls = saved.kernel_acls.into_iter().collect();
         saved.last_attributes.into_iter().for_each(|attributes| self.last.keep(attributes));
     }
@@ -245,45 +225,25 @@ impl LeaseCache {
         }
         let cached = self.inodes.entry(inode).or_default();
         cached.used = true;
-        let more_names = match fact {
-            Fact::Attributes(attributes) => {
-                cached.set_attributes(self.accesses.shown(attributes), sequence);
-                0
-            }
+        let names_before = cached.names_known();
+        match fact {
+            Fact::Attributes(attributes) => cached.set_attributes(self.accesses.shown(attributes), sequence),
             Fact::Name { name, inode, .. } => cached.set_name(name, inode),
-            Fact::Parent { parent, .. } => {
-                cached.parent = Some(parent);
-                0
-            }
-            Fact::Target { target, .. } => {
-                cached.target = Some(target);
-                0
-            }
-            Fact::Xattr { name, value, .. } => {
-                cached.set_xattr(name, value);
-                0
-            }
-            Fact::XattrNames { names, .. } => {
-                cached.set_xattr_names(names);
-                0
-            }
+            Fact::Parent { parent, .. } => cached.parent = Some(parent),
+            Fact::Target { target, .. } => cached.target = Some(target),
+            Fact::Xattr { name, value, .. } => cached.set_xattr(name, value),
+            Fact::XattrNames { names, .. } => cached.set_xattr_names(names),
             Fact::Page { after, entries, end, .. } => cached.add_page(after, &entries, end),
             Fact::Neighbors { names, start, end, .. } => cached.add_neighbors(names, start, end),
             Fact::Extents { version, extents, .. } => {
-                let more = cached.set_extents(version, extents);
-                self.inline_bytes = self.inline_bytes.saturating_add_signed(more);
-                0
+                self.inline_bytes = self.inline_bytes.saturating_add_signed(cached.set_extents(version, extents));
             }
-        };
-        self.count_names(more_names);
+        }
+        self.names_known = (self.names_known + cached.names_known()).saturating_sub(names_before);
     }
 
     pub(super) fn is_returning(&self, inode: InodeId) -> bool {
-        self.returning.contains_key(&inode)
-    }
-
-    pub(super) fn count_names(&mut self, more: isize) {
-        self.names_known = self.names_known.saturating_add_signed(more);
+        self.returning.contains(&inode)
     }
 
     // --- Reads from the cache.
@@ -514,8 +474,7 @@ impl LeaseCache {
             cached.pages_of = Some(after);
         }
         if let Some(extents) = extents {
-            let more = cached.set_extents(after, extents);
-            self.inline_bytes = self.inline_bytes.saturating_add_signed(more);
+            self.inline_bytes = self.inline_bytes.saturating_add_signed(cached.set_extents(after, extents));
         }
         self.evict();
     }
@@ -589,8 +548,7 @@ impl LeaseCache {
     /// Records a read by an application. Returns whether the read updates the access time, according to the cached
     /// attributes. If no attributes are cached, the read updates the access time only under `strictatime`.
     pub fn accessed(&mut self, inode: InodeId, at: Timestamp, rule: AccessRule) -> bool {
-        let known = self.inodes.get(&inode).and_then(|cached| cached.attributes);
-        let is_due = known.map_or(rule == AccessRule::Strict, |attributes| attributes.access_is_due(at, rule));
+        let is_due = self.remembered(inode).map_or(rule == AccessRule::Strict, |known| known.access_is_due(at, rule));
         if is_due {
             self.note_access(inode, at);
         }
@@ -748,7 +706,7 @@ impl LeaseCache {
                 continue;
             }
             self.forget_all_but_pages(inode);
-            self.returning.insert(inode, ());
+            self.returning.insert(inode);
             self.surplus.push_back(inode);
         }
     }

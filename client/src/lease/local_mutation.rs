@@ -12,6 +12,7 @@ use cairn_proto::protocol::publication::{DELETED_LABEL, IMPLICIT_LABEL, LABEL_XA
 use super::cached_inode::{CachedInode, KnownName};
 use super::in_flight_requests::InFlightRequest;
 use super::lease_cache::LeaseCache;
+use crate::cluster::LeaseTime;
 
 /// The items that a mutation affects, as far as this client can know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,6 +34,9 @@ pub struct LocalMutation {
     request: InFlightRequest,
     scope: MutationScope,
 }
+
+/// The cached lookup results for the old and the new name of a rename, at the time when the rename begins.
+pub type NamesBefore = (Option<KnownName>, Option<KnownName>);
 
 /// The effect of a mutation on cached facts other than attributes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,7 +82,11 @@ impl MutationScope {
     pub fn of(mutation: &Mutation, cache: &LeaseCache) -> Self {
         let mut scope = Self::default();
         scope.inodes.extend(mutation.inode());
-        mutation.entries().for_each(|(parent, name)| scope.name(parent, name, cache));
+        for (parent, name) in mutation.entries() {
+            scope.inodes.push(parent);
+            scope.inodes.extend(cache.guess(parent, name));
+            scope.names.push((parent, name.clone()));
+        }
         scope.flushes = match mutation {
             Mutation::Commit { .. }
             | Mutation::CommitStored { .. }
@@ -93,22 +101,11 @@ impl MutationScope {
         scope.names.dedup();
         scope
     }
-
-    fn name(&mut self, parent: InodeId, name: &Name, cache: &LeaseCache) {
-        self.inodes.push(parent);
-        self.inodes.extend(cache.guess(parent, name));
-        self.names.push((parent, name.clone()));
-    }
 }
 
 impl NameEffect {
-    /// Returns the effects of a mutation with this result. For a rename, `before` holds the inodes that the old and the
-    /// new name referred to before the rename.
-    pub fn of(
-        mutation: &Mutation,
-        result: &MutationResult,
-        before: (Option<KnownName>, Option<KnownName>),
-    ) -> Vec<Self> {
+    /// Returns the effects of a mutation with this result.
+    pub fn of(mutation: &Mutation, result: &MutationResult, before: NamesBefore) -> Vec<Self> {
         match (mutation, result) {
             (Mutation::Create { parent, name, node, .. }, MutationResult::Node { attributes, created, .. }) => {
                 let mut effects = vec![Self::Name(*parent, name.clone(), Some(attributes.inode))];
@@ -199,6 +196,12 @@ impl LeaseCache {
         }
     }
 
+    /// Returns what the names of a rename refer to. Other mutations need neither name.
+    pub(crate) fn names_before(&mut self, mutation: &Mutation, time: &LeaseTime) -> NamesBefore {
+        let Mutation::Rename { parent, name, new_parent, new_name, .. } = mutation else { return (None, None) };
+        (self.name(*parent, name, time), self.name(*new_parent, new_name, time))
+    }
+
     /// Registers a mutation that is about to be sent. From now on, the items that it affects are not served from
     /// memory.
     pub fn begin_mutation(&mut self, scope: MutationScope) -> LocalMutation {
@@ -254,7 +257,7 @@ impl LeaseCache {
             let held = effects.held.iter().find(|attributes| attributes.inode == *inode);
             match held {
                 Some(attributes) if keeps && !self.requests.was_recalled(&mutation.request, *inode) => {
-                    self.keep(*inode, effects.sequence, attributes, contested.contains(inode));
+                    self.keep(*inode, effects.sequence, attributes, contested.inodes.contains(inode));
                     kept.push(*inode);
                 }
                 _ => self.mark_stale(*inode),
@@ -325,33 +328,18 @@ impl LeaseCache {
 
     fn apply(&mut self, inode: InodeId, effect: NameEffect, contested: &Contested) {
         let Some(cached) = self.inodes.get_mut(&inode) else { return };
-        let more_names = match effect {
+        let names_before = cached.names_known();
+        match effect {
             NameEffect::Moved { inode, to: (parent, name), .. } => {
                 return self.apply(parent, NameEffect::Name(parent, name, Some(inode)), contested);
             }
-            NameEffect::Name(parent, name, stands_for) => {
-                if contested.names.contains(&(parent, name.clone())) {
-                    cached.forget_name(&name)
-                } else {
-                    cached.set_name(name, stands_for)
-                }
+            NameEffect::Name(parent, name, _) if contested.names.contains(&(parent, name.clone())) => {
+                cached.forget_name(&name);
             }
+            NameEffect::Name(_, name, stands_for) => cached.set_name(name, stands_for),
             NameEffect::Unknown(_, name) => cached.forget_name(&name),
-            NameEffect::New { parent, node, .. } => {
-                match node {
-                    NewNode::Directory => {
-                        cached.parent = Some(parent);
-                        cached.set_empty();
-                    }
-                    NewNode::Symlink(target) => cached.target = Some(target),
-                    NewNode::File
-                    | NewNode::Fifo
-                    | NewNode::Socket
-                    | NewNode::CharDevice(_)
-                    | NewNode::BlockDevice(_) => {}
-                }
-                0
-            }
+            NameEffect::New { parent, node: NewNode::Directory, .. } => return cached.set_empty(parent),
+            NameEffect::New { node: NewNode::Symlink(target), .. } => cached.target = Some(target),
             NameEffect::Xattr(_, name, value) => {
                 // The cluster ends these labels when it sets an attribute.
                 let label = cached.xattr(LABEL_XATTR).flatten().unwrap_or_default();
@@ -360,25 +348,14 @@ impl LeaseCache {
                 }
                 cached.forget_xattr(&name);
                 cached.set_xattr(name, value);
-                0
             }
-            NameEffect::UnknownXattrs(_) => {
-                cached.forget_xattrs();
-                0
-            }
-            NameEffect::UnknownCapability(_) => {
-                if cached.xattr(CAPABILITY_XATTR) != Some(None) {
-                    cached.forget_xattr(CAPABILITY_XATTR);
-                }
-                0
-            }
-            NameEffect::UnknownAcl(_, kind) => {
-                cached.forget_xattr(kind.xattr_name().as_bytes());
-                0
-            }
-            NameEffect::Renamed => 0,
-        };
-        self.count_names(more_names);
+            NameEffect::UnknownXattrs(_) => cached.forget_xattrs(),
+            NameEffect::UnknownCapability(_) if cached.xattr(CAPABILITY_XATTR) == Some(None) => {}
+            NameEffect::UnknownCapability(_) => cached.forget_xattr(CAPABILITY_XATTR),
+            NameEffect::UnknownAcl(_, kind) => cached.forget_xattr(kind.xattr_name().as_bytes()),
+            NameEffect::New { .. } | NameEffect::Renamed => {}
+        }
+        self.names_known = (self.names_known + cached.names_known()).saturating_sub(names_before);
     }
 
     fn end_mutation(&mut self, mutation: &LocalMutation) -> Contested {
@@ -405,10 +382,4 @@ impl LeaseCache {
 struct Contested {
     inodes: Vec<InodeId>,
     names: Vec<(InodeId, Name)>,
-}
-
-impl Contested {
-    fn contains(&self, inode: &InodeId) -> bool {
-        self.inodes.contains(inode)
-    }
 }

@@ -23,7 +23,7 @@ use cairn_proto::protocol::metadata::{
 use super::cached_inode::KnownName;
 use super::delegations::DelegatedInodes;
 use super::lease_cache::LeaseCache;
-use super::local_mutation::{MutationScope, NameEffect};
+use super::local_mutation::{MutationScope, NameEffect, NamesBefore};
 
 /// Returns the most bytes that moving a file can add to a quota, or `None` if the client does not know that.
 pub fn moved_bytes(file: &Attributes) -> Option<u64> {
@@ -93,12 +93,7 @@ impl LeaseCache {
         mutation: &Mutation,
         given: &Circumstances<'_>,
     ) -> Option<LoggedMutation> {
-        let before = match mutation {
-            Mutation::Rename { parent, name, new_parent, new_name, .. } => {
-                (self.name(*parent, name, given.leases), self.name(*new_parent, new_name, given.leases))
-            }
-            _ => (None, None),
-        };
+        let before = self.names_before(mutation, given.leases);
         let mut draft = Draft { cache: self, held, given, changed: BTreeMap::new(), acls: Vec::new(), added_bytes: 0 };
         let result = draft.mutation(mutation, before)?;
         let Draft { changed, acls, added_bytes: added, .. } = draft;
@@ -150,11 +145,7 @@ impl LeaseCache {
 }
 
 impl Draft<'_> {
-    fn mutation(
-        &mut self,
-        mutation: &Mutation,
-        before: (Option<KnownName>, Option<KnownName>),
-    ) -> Option<MutationResult> {
+    fn mutation(&mut self, mutation: &Mutation, before: NamesBefore) -> Option<MutationResult> {
         match mutation {
             Mutation::Create { parent, name, node, mode, umask, uid, gid, open, exclusive_lease, exclusive: _ } => {
                 let rights = (*mode & 0o7777, *umask, *uid, *gid);
@@ -331,7 +322,7 @@ impl Draft<'_> {
         (parent, name): (InodeId, &Name),
         (new_parent, new_name): (InodeId, &Name),
         mode: RenameMode,
-        before: (Option<KnownName>, Option<KnownName>),
+        before: NamesBefore,
     ) -> Option<MutationResult> {
         let (Some(KnownName::Present(moved)), Some(target)) = before else { return None };
         if mode.keeps_old_name() || (parent, name) == (new_parent, new_name) || !self.is_expected() {

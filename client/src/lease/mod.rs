@@ -35,6 +35,6 @@ pub use kernel_records::KernelCached;
 pub use last_attributes::LastAttributes;
 pub use lease_cache::{CacheLimits, LeaseCache};
 pub use listing::{ListingEntries, ListingEntry, NAME_HASHES, WholeListing, by_name_hash};
-pub use local_mutation::{LocalMutation, MutationScope, NameEffect};
+pub use local_mutation::{LocalMutation, MutationScope, NameEffect, NamesBefore};
 pub use logged_mutation::{Circumstances, InUse, LoggedMutation, moved_bytes};
 pub use turn::{FileLocking, Turn};

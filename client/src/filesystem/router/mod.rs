@@ -23,18 +23,18 @@ use cairn_runtime::boxed;
 
 use self::mutation_properties::{Follows, MutationProperties, Shortcut, Visible, WritesBack};
 use self::room_requests::RoomRequests;
-use self::suspended_entries::{Before, SuspendedEntries};
+use self::suspended_entries::SuspendedEntries;
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::shared::Shared;
 use crate::calls::context::Context;
 use crate::calls::order::Order;
 use crate::calls::release_task::{forbid_in_release, is_release};
+use crate::cluster::ClientError;
 use crate::cluster::slot_pool::SlotClass;
-use crate::cluster::{Changed, ClientError};
 use crate::handover::WatchedWrite;
-use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
-use crate::lease_manager::{LeaseManager, LeaseRelease};
+use crate::lease::DelegatedInodes;
+use crate::lease_manager::LeaseRelease;
 
 component! {
     /// Decides how each query and mutation is carried out.
@@ -287,9 +287,7 @@ impl Router {
             self.cache.update_open_files(&changed.effects, committed);
             self.delegations.mark_moved_as_seen(mutation, &changed.effects.changed);
         }
-        if let Some((change, before)) = suspended.take_change() {
-            settle(&self.shared.leases, change, mutation, before, &outcome);
-        }
+        suspended.settle(mutation, &outcome);
         drop(settling);
         if let Ok(changed) = &outcome {
             // The mutation may have changed inodes that the client did not expect, if the client's cached names were
@@ -393,26 +391,5 @@ impl Router {
                 tracing::warn!(%request, %error, "cannot release exclusive leases");
             }
         }
-    }
-}
-
-fn settle(
-    leases: &LeaseManager,
-    change: LocalMutation,
-    mutation: &Mutation,
-    before: Before,
-    outcome: &Result<Changed, ClientError>,
-) {
-    let mut cache = leases.lock();
-    match outcome {
-        Ok(Changed { result: Ok(result), effects }) => {
-            // A rename onto another name of the same inode changes nothing. Both names remain, regardless of what was
-            // cached for those names.
-            let before = if effects.changed.is_empty() { (None, None) } else { before };
-            cache.mutation_made(change, effects, NameEffect::of(mutation, result, before));
-        }
-        Ok(Changed { result: Err(_), .. }) => cache.mutation_refused(change),
-        // The call has timed out, the session has ended or there is a bug.
-        Err(_) => cache.mutation_unknown(change),
     }
 }

@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 
 use crate::backend::Backend;
 use crate::calls::context::{Deadline, user};
-use crate::cluster::{Changed, ClientError, LeaseTime, SenderMemory};
+use crate::cluster::{Changed, ClientError, SenderMemory};
 use crate::filesystem::shared::Shared;
 use crate::handover::{Outcome, WatchedWrite};
 use crate::kernel::kernel_caches::KernelCaches;
-use crate::lease::{KnownName, LeaseCache, LocalMutation, MutationScope};
+use crate::lease::{LocalMutation, MutationScope, NameEffect, NamesBefore};
 use crate::lease_manager::LeaseManager;
 use crate::open_files::{OpenFiles, OpenReference};
 
@@ -41,12 +41,9 @@ pub(super) struct SuspendedEntries {
     inner: Mutex<Inner>,
 }
 
-/// The cached lookup results for the old and the new name of a rename, at the time when the rename is sent.
-pub(super) type Before = (Option<KnownName>, Option<KnownName>);
-
 struct Inner {
     /// The in-flight mutation, or `None` once the response has arrived.
-    change: Option<(LocalMutation, Before)>,
+    change: Option<(LocalMutation, NamesBefore)>,
     covered: Vec<Covered>,
     /// The files that applications have open for reading, possibly without the cluster's knowledge.
     readers: Vec<OpenReference>,
@@ -66,7 +63,7 @@ impl SuspendedEntries {
         let (Shared { leases, files, .. }, kernel) = (shared, shared.kernel());
         let (change, inodes) = {
             let mut cache = leases.lock();
-            let before = names_before(mutation, &mut cache, &leases.time());
+            let before = cache.names_before(mutation, &leases.time());
             let scope = MutationScope::of(mutation, &cache);
             let inodes = scope.inodes.clone();
             ((cache.begin_mutation(scope), before), inodes)
@@ -118,9 +115,21 @@ impl SuspendedEntries {
         self.inner.lock().covered.iter().map(|covered| covered.inode).collect()
     }
 
-    /// Removes and returns the in-flight mutation, so that the caller can apply the response to the cache.
-    pub(super) fn take_change(&self) -> Option<(LocalMutation, Before)> {
-        self.inner.lock().change.take()
+    /// Ends the suspension, and applies the outcome of the mutation to the cache.
+    pub(super) fn settle(&self, mutation: &Mutation, outcome: &Result<Changed, ClientError>) {
+        let Some((change, before)) = self.inner.lock().change.take() else { return };
+        let mut cache = self.leases.lock();
+        match outcome {
+            Ok(Changed { result: Ok(result), effects }) => {
+                // A rename onto another name of the same inode changes nothing. Both names remain, regardless of what
+                // was cached for those names.
+                let before = if effects.changed.is_empty() { (None, None) } else { before };
+                cache.mutation_made(change, effects, NameEffect::of(mutation, result, before));
+            }
+            Ok(Changed { result: Err(_), .. }) => cache.mutation_refused(change),
+            // The call has timed out, the session has ended or there is a bug.
+            Err(_) => cache.mutation_unknown(change),
+        }
     }
 
     /// Handles files that lost their last name through the mutation while an application had them open. Records that
@@ -184,15 +193,6 @@ impl SenderMemory for SuspendedEntries {
         }
         self.add(&inodes);
         self.invalidate_kernel(&inodes).await;
-    }
-}
-
-fn names_before(mutation: &Mutation, cache: &mut LeaseCache, time: &LeaseTime) -> Before {
-    match mutation {
-        Mutation::Rename { parent, name, new_parent, new_name, .. } => {
-            (cache.name(*parent, name, time), cache.name(*new_parent, new_name, time))
-        }
-        _ => (None, None),
     }
 }
 

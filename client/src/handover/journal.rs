@@ -252,7 +252,7 @@ impl Journal {
         let place = match index.places.get(&key) {
             Some(place) => *place,
             None if may_add => {
-                let Some(place) = index.free.pop().or_else(|| self.unused_place()) else { return };
+                let Some(place) = self.free_place(&mut index) else { return };
                 index.places.insert(key, place);
                 place
             }
@@ -273,8 +273,11 @@ impl Journal {
         words[0].store(key.0, Release);
     }
 
-    /// Returns a place that has never held an entry. The caller holds the lock of the index.
-    fn unused_place(&self) -> Option<usize> {
+    /// Returns a place for a new entry.
+    fn free_place(&self, index: &mut Index) -> Option<usize> {
+        if let Some(place) = index.free.pop() {
+            return Some(place);
+        }
         let used = self.used();
         if used < self.capacity {
             self.set(Word::Used, used as u64 + 1);
@@ -366,27 +369,26 @@ impl JournalLink {
         self.0.write().take()
     }
 
+    fn change(&self, change: impl FnOnce(&Journal)) {
+        if let Some(journal) = &*self.0.read() {
+            change(journal);
+        }
+    }
+
     /// Adds or changes an entry.
     pub(crate) fn put(&self, entry: Entry) {
-        if let Some(journal) = &*self.0.read() {
-            journal.put(entry, true);
-        }
+        self.change(|journal| journal.put(entry, true));
     }
 
     /// Changes an entry unless it has been removed.
     pub(crate) fn update(&self, entry: Entry) {
-        if let Some(journal) = &*self.0.read() {
-            journal.put(entry, false);
-        }
+        self.change(|journal| journal.put(entry, false));
     }
 
     /// Adds the record of a write. The record is `None` without a journal.
     pub(crate) fn keep_write(&self, inode: InodeId, offset: u64, data: &[u8]) -> Result<Option<Kept>, NoRoom> {
-        let journal = self.0.read();
-        journal
-            .as_ref()
-            .map(|journal| journal.changes.add(write_head(inode, offset), data, true).ok_or(NoRoom))
-            .transpose()
+        let Some(journal) = &*self.0.read() else { return Ok(None) };
+        journal.changes.add(write_head(inode, offset), data, true).map(Some).ok_or(NoRoom)
     }
 
     /// Adds the record of lost data that is not saved yet, if the journal has room for it.
@@ -401,9 +403,7 @@ impl JournalLink {
 
     /// Records what the cluster has done with a predecessor's write.
     pub(crate) fn settle_write(&self, write: SentWrite, outcome: Outcome) {
-        if let Some(journal) = &*self.0.read() {
-            journal.writes.set(write.record, outcome);
-        }
+        self.change(|journal| journal.writes.set(write.record, outcome));
     }
 
     /// Adds the record of another change. `change` is called only if there is a journal.
@@ -419,35 +419,25 @@ impl JournalLink {
 
     /// Removes the record of a change.
     pub(crate) fn forget(&self, kept: Kept) {
-        if let Some(journal) = &*self.0.read() {
-            journal.changes.remove(kept);
-        }
+        self.change(|journal| journal.changes.remove(kept));
     }
 
     /// Returns the memory of removed records to the system, if no record has been added since the previous call.
     pub(crate) fn trim(&self) {
-        if let Some(journal) = &*self.0.read() {
-            journal.changes.trim();
-        }
+        self.change(|journal| journal.changes.trim());
     }
 
     pub(super) fn set_position(&self, position: Position) {
-        if let Some(journal) = &*self.0.read() {
-            journal.set_position(position);
-        }
+        self.change(|journal| journal.set_position(position));
     }
 
     pub(super) fn set_epoch(&self, epoch: SessionEpoch) {
-        if let Some(journal) = &*self.0.read() {
-            journal.set(Word::Epoch, epoch.0.into());
-        }
+        self.change(|journal| journal.set(Word::Epoch, epoch.0.into()));
     }
 
     /// Removes an entry if it exists.
     pub(crate) fn remove(&self, key: Key) {
-        if let Some(journal) = &*self.0.read() {
-            journal.remove(key);
-        }
+        self.change(|journal| journal.remove(key));
     }
 }
 

@@ -111,11 +111,6 @@ impl Record {
         Self::decode_within::<MAX_RECORD_BYTES>(bytes)
     }
 
-    /// Returns the grant (access rule) of the session.
-    pub fn grant(&self) -> KnownGrant {
-        self.grant
-    }
-
     pub(crate) fn encode(&self) -> Result<Vec<u8>, HandoverError> {
         self.encode_within::<MAX_RECORD_BYTES>()
     }

@@ -194,17 +194,13 @@ impl Connector {
     pub async fn connect(&self) -> Result<Arc<Filesystem>, StartError> {
         let deadline = tokio::time::Instant::now() + START_TIMEOUT;
         loop {
-            match self.connect_once().await {
+            match self.connect_after(None).await {
                 Err(error) if error.is_timeout() && tokio::time::Instant::now() < deadline => {
                     tracing::warn!(%error, "no session yet; retrying");
                 }
                 result => return result,
             }
         }
-    }
-
-    async fn connect_once(&self) -> Result<Arc<Filesystem>, StartError> {
-        self.connect_after(None).await
     }
 
     /// Works like [`Self::connect`], but resumes the session of a predecessor if that is possible.
@@ -303,7 +299,7 @@ impl Connector {
         let (transport, clock) = (self.transport.clone(), Arc::new(SystemClock));
         let resumed = MetadataClient::resume(transport, self.metadata.clone(), clock, events, &record).await;
         let backend = self.backend(resumed.map_err(|error| self.no_session(error))?);
-        let settings = self.settings_of_session(record.grant(), record.session.key.root);
+        let settings = self.settings_of_session(record.grant, record.session.key.root);
         let (filesystem, leftovers) = Filesystem::resume(backend, settings, received, record, snapshots).await;
         filesystem.set_kernel(kernel);
         filesystem.inherit_losses(journal);

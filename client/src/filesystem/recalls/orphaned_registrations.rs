@@ -21,14 +21,6 @@ use crate::open_files::lease_guards::Registering;
 /// The interval at which the client checks whether the leader has renewed its leases.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One page of the list of files that this client is registered as reading. The server may return fewer files than were
-/// requested, so only an empty response marks the end of the list.
-struct RegistrationPage {
-    inodes: Vec<InodeId>,
-    /// The largest inode number that the page covers.
-    complete_to: InodeId,
-}
-
 impl Recalls {
     /// Adopts the registrations that the leader made while this client was unresponsive.
     pub(super) async fn take_over_orphaned_registrations(self: Arc<Self>, generation: LeaseGeneration) {
@@ -58,20 +50,21 @@ impl Recalls {
     async fn find_orphaned_registrations(&self) -> Result<usize, ClientError> {
         let (mut after, mut count) = (InodeId(0), 0);
         loop {
-            let Some(page) = self.open_registrations(after).await? else { return Ok(count) };
-            let unknown: Vec<_> = page.inodes.iter().filter_map(|inode| self.lock_if_unregistered(*inode)).collect();
-            let mut complete_to = page.complete_to;
+            let page = self.open_registrations(after).await?;
+            let Some(mut complete_to) = page.last().copied() else { return Ok(count) };
+            let unknown: Vec<_> = page.iter().filter_map(|inode| self.lock_if_unregistered(*inode)).collect();
             if !unknown.is_empty() {
                 // Query again now that the registrations are locked, because some may have been released since the
                 // first query.
-                let Some(still) = self.open_registrations(after).await? else { return Ok(count) };
-                for (_, locked) in unknown.iter().filter(|(_, locked)| still.inodes.contains(&locked.file.inode)) {
+                let still = self.open_registrations(after).await?;
+                let Some(&last) = still.last() else { return Ok(count) };
+                for (_, locked) in unknown.iter().filter(|(_, locked)| still.contains(&locked.file.inode)) {
                     locked.file.lock().registration(OpenMode::Read).confirm();
                     count += 1;
                 }
                 // The second query may cover fewer inodes than the first, if new registrations have pushed some entries
                 // to the next page. The next iteration must not skip those entries.
-                complete_to = complete_to.min(still.complete_to);
+                complete_to = complete_to.min(last);
             }
             after = complete_to;
         }
@@ -86,14 +79,14 @@ impl Recalls {
         (!is_known).then_some((reference, registering))
     }
 
-    /// Returns the page of registrations that follows `after`, or `None` if there are no more registrations.
-    async fn open_registrations(&self, after: InodeId) -> Result<Option<RegistrationPage>, ClientError> {
+    /// Returns the next page of the files that this client is registered as reading. The server may return fewer files
+    /// than were requested, so only an empty page marks the end of the list.
+    async fn open_registrations(&self, after: InodeId) -> Result<Vec<InodeId>, ClientError> {
         let query = typed!(Query::KeptForReaders {
             session: self.shared.backend.session(),
             after,
             limit: tunables().registrations_page,
         });
-        let inodes = self.router.ask(RequestId::random(), query).await?;
-        Ok(inodes.last().copied().map(|complete_to| RegistrationPage { inodes, complete_to }))
+        self.router.ask(RequestId::random(), query).await
     }
 }

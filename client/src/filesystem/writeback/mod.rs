@@ -34,7 +34,7 @@ use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
 use crate::loss_reports::Loss;
 use crate::open_files::dirty_map::Committing;
-use crate::open_files::{Changing, FileInner, FileState};
+use crate::open_files::{Changing, FileState};
 
 /// The delay before a replay that has failed is repeated.
 const REPLAY_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -49,48 +49,27 @@ struct Committed {
     written: Vec<Extent>,
 }
 
-/// Returns what is lost if a file's buffered changes are discarded.
-pub(super) fn loss_of(inode: InodeId, file: &FileInner) -> Option<Loss> {
-    file.buffer.unstored().map(|lost| Loss::File { inode, owner: lost.attributes.owner, data: lost.writes })
-}
-
-/// Uploads and commits the changes that files have buffered.
-pub struct Writeback {
-    shared: Arc<Shared>,
-    delegations: Arc<Delegations>,
-    router: Arc<Router>,
-    access_times: Arc<AccessTimes>,
-    blocks: Arc<BlockReader>,
-    reservation: Arc<SpaceReservation>,
-    uploads: UploadSlots,
-    flush_queue: FlushQueue,
-    discards: Arc<Discards>,
+component! {
+    /// Uploads and commits the changes that files have buffered.
+    pub struct Writeback {
+        shared: Arc<Shared>,
+        delegations: Arc<Delegations>,
+        router: Arc<Router>,
+        access_times: Arc<AccessTimes>,
+        blocks: Arc<BlockReader>,
+    } with {
+        reservation: Arc<SpaceReservation> = shared.backend.space_reservation(),
+        uploads: UploadSlots = {
+            let uploads = UploadSlots::new(shared.settings.uploads_at_once, shared.settings.dirty_limit_bytes);
+            shared.backend.space_reservation().set_limit(uploads.buffered_bytes_max());
+            uploads
+        },
+        flush_queue: FlushQueue = FlushQueue::new(shared.settings.uploads_at_once),
+        discards: Arc<Discards> = Arc::default(),
+    }
 }
 
 impl Writeback {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        delegations: &Arc<Delegations>,
-        router: &Arc<Router>,
-        access_times: &Arc<AccessTimes>,
-        blocks: &Arc<BlockReader>,
-    ) -> Arc<Self> {
-        let reservation = shared.backend.space_reservation();
-        let uploads = UploadSlots::new(shared.settings.uploads_at_once, shared.settings.dirty_limit_bytes);
-        reservation.set_limit(uploads.buffered_bytes_max());
-        Arc::new(Self {
-            shared: shared.clone(),
-            delegations: delegations.clone(),
-            router: router.clone(),
-            access_times: access_times.clone(),
-            blocks: blocks.clone(),
-            reservation,
-            uploads,
-            flush_queue: FlushQueue::new(shared.settings.uploads_at_once),
-            discards: Arc::default(),
-        })
-    }
-
     /// Commits all buffered changes of a file.
     pub(super) async fn flush_file(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
         if !file.is_dirty() {
@@ -215,27 +194,20 @@ impl Writeback {
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         drop(permits.uploading.take());
-        match stored {
-            // Commit all data that this flush has handed to uploads, even if applications have overwritten some of that
-            // data in the meantime. The flush must make the older bytes durable, because the newer bytes are only in
-            // memory.
-            Ok(_) => match self.commit_parts(request, file, &owed).await {
-                Ok(()) => {
-                    if let Some(mark) = all_writes {
-                        file.lock().buffer.stored(&self.shared.journal, mark);
-                    }
-                    self.send_pending(request, file).await
-                }
-                Err(error) => Err(error),
-            },
+        if let Err(error) = stored {
             // The attribute changes are sent even though the upload has failed, because they need no chunk server. If
             // another client is waiting for this flush, that client proceeds despite the error. The attribute changes
             // must be stored before that client makes its own changes.
-            Err(error) => {
-                cancel_signal();
-                self.send_pending(request, file).await.and(Err(error))
-            }
+            cancel_signal();
+            return self.send_pending(request, file).await.and(Err(error));
         }
+        // Commit all data that this flush has handed to uploads, even if applications have overwritten some of that
+        // data in the meantime. The flush must make the older bytes durable, because the newer bytes are only in memory.
+        self.commit_parts(request, file, &owed).await?;
+        if let Some(mark) = all_writes {
+            file.lock().buffer.stored(&self.shared.journal, mark);
+        }
+        self.send_pending(request, file).await
     }
 
     /// Handles a failed flush. Keeps the data if the flush can be retried, and discards it otherwise.
@@ -258,11 +230,8 @@ impl Writeback {
         loop {
             let parts = {
                 let inner = file.lock();
-                inner
-                    .buffer
-                    .dirty()
-                    .is_ascending()
-                    .then(|| inner.buffer.dirty().committable(tunables().extents_per_message).1)
+                let dirty = inner.buffer.dirty();
+                dirty.is_ascending().then(|| dirty.committable(tunables().extents_per_message).1)
             };
             match parts {
                 None => return self.flush_locked(request, file).await,
@@ -281,12 +250,11 @@ impl Writeback {
         parts: &[Committing],
     ) -> Result<(), ClientError> {
         let committed = loop {
-            let (extents, generations): (Vec<NewExtent>, Vec<Generation>) =
-                parts.iter().filter_map(Committing::extent).unzip();
+            let extents = Vec::from_iter(parts.iter().filter_map(Committing::extent));
             if extents.is_empty() {
                 return Ok(());
             }
-            let answer = self.commit_extents(request, file, extents, generations).await;
+            let answer = self.commit_extents(request, file, extents).await;
             // The loop ends because each retry uses a newer partition table, newer replicas, or the default pool.
             match answer.as_ref().err().and_then(Refusal::of) {
                 Some(refusal) => {
@@ -312,9 +280,9 @@ impl Writeback {
         &self,
         request: RequestId,
         file: &FileState,
-        extents: Vec<NewExtent>,
-        generations: Vec<Generation>,
+        extents: Vec<(NewExtent, Generation)>,
     ) -> Result<Committed, ClientError> {
+        let (extents, generations): (Vec<_>, Vec<_>) = extents.into_iter().unzip();
         let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
         let minimum_size = written.last().map_or(0, Extent::end);
         let (mtime, clear_suid_sgid) = file.lock().buffer.effects_of_commit();
@@ -374,8 +342,10 @@ impl Writeback {
         let report = {
             let mut inner = file.lock();
             // The report takes its copy of the data before the journal's records of the writes are removed.
-            let report =
-                loss_of(file.inode, &inner).map(|lost| self.shared.report_losses(error.to_string(), vec![lost]));
+            let report = inner.buffer.unstored().map(|lost| {
+                let loss = Loss::File { inode: file.inode, owner: lost.attributes.owner, data: lost.writes };
+                self.shared.report_losses(error.to_string(), vec![loss])
+            });
             inner.buffer.discard();
             if report.is_some() {
                 inner.record_failure(error.clone());

@@ -6,8 +6,7 @@
 
 use std::sync::Arc;
 
-use cairn_proto::extent::NewExtent;
-use cairn_proto::ids::{Generation, InodeId, RequestId};
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
@@ -184,10 +183,13 @@ impl Writeback {
             }
             inner.buffer.sync_inline()?
         };
-        let committed = match extents.is_empty() {
-            true => Ok(()),
-            false => self.commit_inline(request, file, extents).await,
-        };
+        let mut committed = Ok(());
+        if !extents.is_empty() {
+            let answer = self.commit_extents(request, file, extents).await;
+            let mut inner = file.lock();
+            inner.buffer.synced(answer.is_ok());
+            committed = answer.map(|it| self.shared.files.committed(&mut inner, it.written, it.attributes));
+        }
         self.shared.files.note_changes(file);
         let result = match committed {
             Ok(()) if wanted == SyncScope::Everything => self.send_pending(request, file).await,
@@ -197,18 +199,5 @@ impl Writeback {
             self.flush_failed(file, error).await;
         }
         Some(result)
-    }
-
-    async fn commit_inline(
-        &self,
-        request: RequestId,
-        file: &Changing<'_>,
-        extents: Vec<(NewExtent, Generation)>,
-    ) -> Result<(), ClientError> {
-        let (extents, generations) = extents.into_iter().unzip();
-        let committed = self.commit_extents(request, file, extents, generations).await;
-        let mut inner = file.lock();
-        inner.buffer.synced(committed.is_ok());
-        committed.map(|committed| self.shared.files.committed(&mut inner, committed.written, committed.attributes))
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::lock_spans;
+use cairn_proto::lock_spans::LockSpan;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockRange, LockRequest};
 use cairn_proto::tunables::tunables;
 use tokio::sync::futures::Notified;
@@ -88,16 +88,16 @@ impl LockTable {
         let Some(file) = files.get_mut(&inode) else { return ToReport::Nothing };
         match file.keeper {
             Keeper::Reporting => return ToReport::Wait,
-            Keeper::Cluster | Keeper::Asked(_) => file.keeper = Keeper::Cluster,
+            Keeper::Cluster | Keeper::Asked(_) => {}
             Keeper::Mount => {
                 let locks = file.all(inode);
                 if !locks.is_empty() {
                     file.keeper = Keeper::Reporting;
                     return ToReport::Locks(LockReport { table: self.clone(), inode, keeper: Keeper::Mount, locks });
                 }
-                file.keeper = Keeper::Cluster;
             }
         }
+        file.keeper = Keeper::Cluster;
         if file.is_over() {
             files.remove(&inode);
         }
@@ -176,13 +176,7 @@ impl FileLocks {
             let spans = locks.held.lock().spans.clone();
             spans.into_iter().map(|span| (*owner, span))
         });
-        let lock = |(owner, span): (_, lock_spans::LockSpan)| LockRequest {
-            inode,
-            owner,
-            range: span.range,
-            write: span.write,
-            pid: span.pid,
-        };
+        let lock = |(owner, LockSpan { range, write, pid })| LockRequest { inode, owner, range, write, pid };
         of_owner.map(lock).collect()
     }
 

@@ -48,7 +48,7 @@ struct FileLocks {
 /// The locks of one owner on one file.
 #[derive(Debug, Default)]
 pub struct OwnedLocks {
-    /// Held while a change to these locks is in flight, until its outcome is definite.
+    /// The lock of [`ChangingLocks`].
     changing: Arc<tokio::sync::Mutex<()>>,
     held: Mutex<Held>,
 }
@@ -90,9 +90,16 @@ impl Held {
 #[derive(Debug)]
 pub struct Using {
     table: Arc<LockTable>,
-    inode: InodeId,
-    owner: LockOwner,
+    pub(crate) inode: InodeId,
+    pub(crate) owner: LockOwner,
     locks: Arc<OwnedLocks>,
+}
+
+/// The right to change an owner's locks. It is kept until the outcome of the change is definite.
+#[derive(Debug)]
+pub struct ChangingLocks {
+    pub(crate) owned: Using,
+    _guard: OwnedMutexGuard<()>,
 }
 
 /// A session may hold only a limited number of locked ranges. This value reserves capacity for the ranges that one
@@ -202,13 +209,7 @@ impl LockTable {
     /// Records that an open file has been released. Returns the owners that acquired their locks only through that open
     /// file.
     pub fn handle_is_gone(&self, inode: InodeId, handle: u64) -> Vec<LockOwner> {
-        let files = self.files.lock();
-        let Some(file) = files.get(&inode) else { return Vec::new() };
-        let gone = file.owners.iter().filter(|(_, locks)| {
-            let mut held = locks.held.lock();
-            held.handles.remove(&handle) && held.handles.is_empty()
-        });
-        gone.map(|(owner, _)| *owner).collect()
+        self.owners_where(inode, |held| held.handles.remove(&handle) && held.handles.is_empty())
     }
 
     /// Returns the process that has acquired an owner's first lock, if the owner holds any.
@@ -239,10 +240,13 @@ impl LockTable {
 
     /// Returns the owners that still have locks on a file although their open files have been released.
     pub fn closed_owners(&self, inode: InodeId) -> Vec<LockOwner> {
+        self.owners_where(inode, |held| held.is_closed())
+    }
+
+    fn owners_where(&self, inode: InodeId, matches: impl Fn(&mut Held) -> bool) -> Vec<LockOwner> {
         let files = self.files.lock();
-        let Some(file) = files.get(&inode) else { return Vec::new() };
-        let closed = file.owners.iter().filter(|(_, locks)| locks.held.lock().is_closed());
-        closed.map(|(owner, _)| *owner).collect()
+        let owners = files.get(&inode).into_iter().flat_map(|file| &file.owners);
+        owners.filter(|(_, locks)| matches(&mut locks.held.lock())).map(|(owner, _)| *owner).collect()
     }
 
     fn replace(&self, spans: &mut Vec<LockSpan>, by: Vec<LockSpan>) {
@@ -267,9 +271,9 @@ impl LockTable {
 }
 
 impl Using {
-    /// Acquires the guard that the caller must hold while a change is in flight.
-    pub async fn changing(&self) -> OwnedMutexGuard<()> {
-        self.locks.changing.clone().lock_owned().await
+    /// Waits until the owner's earlier changes are complete.
+    pub async fn changing(self) -> ChangingLocks {
+        ChangingLocks { _guard: self.locks.changing.clone().lock_owned().await, owned: self }
     }
 
     /// Returns whether the owner has locked any byte of a range.

@@ -78,14 +78,13 @@ impl Locks {
         &self,
         request: RequestId,
         owned: &Using,
-        inode: InodeId,
         range: LockRange,
     ) -> Result<bool, ClientError> {
         loop {
             let keeper_changed = self.shared.locks.keeper_changed();
             match owned.unlock_locally(range) {
                 Decision::Wait => keeper_changed.await,
-                Decision::ReportFirst => self.report_locks(request, inode).await?,
+                Decision::ReportFirst => self.report_locks(request, owned.inode).await?,
                 decision => return Ok(decision == Decision::Made),
             }
         }

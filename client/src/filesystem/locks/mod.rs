@@ -18,7 +18,7 @@ use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
 use cairn_proto::typed;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::watch;
 
 use self::kept_locks::Attempt;
 use self::owners::{LockCall, LockOrigin};
@@ -33,7 +33,7 @@ use crate::calls::detached_call::run_detached;
 use crate::calls::release_task::as_release;
 use crate::cluster::ClientError;
 use crate::lease::FileLease;
-use crate::lock_table::{OWN_SESSION, Using};
+use crate::lock_table::{ChangingLocks, OWN_SESSION, Using};
 use crate::open_files::{FileHandle, FileState};
 
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
@@ -55,10 +55,9 @@ pub enum Locked {
 /// A lock that is being granted, or has just been. While this value exists, the lock's owner cannot change any of its
 /// locks on the file.
 struct GivenLock {
-    owned: Using,
+    changing: ChangingLocks,
     /// The locks that the owner held in the range before this lock was granted.
     replaced: Vec<LockSpan>,
-    _changing: OwnedMutexGuard<()>,
 }
 
 /// The handle through which an application requests a lock.
@@ -276,7 +275,7 @@ impl Locks {
             if caller.strong_count() == 0 {
                 return Ok(None);
             }
-            let replaced = owned.held_within(lock.range);
+            let replaced = changing.owned.held_within(lock.range);
             let is_downgrade = !lock.write && replaced.iter().any(|span| span.write);
             if is_downgrade {
                 self.shared.await_writebacks(lock.inode).await;
@@ -290,8 +289,8 @@ impl Locks {
             {
                 self.router.submit(request, carrying.retain(lock.inode, lock.owner, lock.range, false)).await?;
             }
-            let given = GivenLock { owned, replaced, _changing: changing };
-            Ok(self.lock_owned(request, &given, handle, lock, attempt).await?.then_some(given))
+            let is_given = self.lock_owned(request, &changing, handle, lock, attempt).await?;
+            Ok(is_given.then_some(GivenLock { changing, replaced }))
         })
     }
 
@@ -313,7 +312,7 @@ impl Locks {
     async fn lock_owned(
         &self,
         request: RequestId,
-        GivenLock { owned, .. }: &GivenLock,
+        ChangingLocks { owned, .. }: &ChangingLocks,
         handle: u64,
         lock: LockRequest,
         attempt: Attempt,
@@ -377,14 +376,14 @@ impl Locks {
                 added = lock_spans::replace(&added, range, None);
                 if write != lock.write {
                     let before = LockRequest { range, write, pid, ..*lock };
-                    let restored = self.lock_owned(request, given, handle, before, Attempt::Once).await;
+                    let restored = self.lock_owned(request, &given.changing, handle, before, Attempt::Once).await;
                     if restored != Ok(true) {
                         tracing::error!(%request, ?restored, "cannot restore the previous type of a lock");
                     }
                 }
             }
             for span in added {
-                if let Err(error) = self.unlock_owned(request, &given.owned, lock.inode, lock.owner, span.range).await {
+                if let Err(error) = self.unlock_owned(request, &given.changing, span.range).await {
                     tracing::error!(%request, %error, "cannot release a lock that was acquired too late");
                 }
             }
@@ -414,28 +413,27 @@ impl Locks {
         // An unlock that changes nothing does not wait for an attempt of the owner, which may have been interrupted.
         let owned = self.shared.locks.find(inode, owner).filter(|owned| owned.holds_any(range));
         let Some(owned) = owned else { return Ok(()) };
-        let _changing = owned.changing().await;
-        if !owned.holds_any(range) || !is_due(&owned) {
+        let changing = owned.changing().await;
+        if !changing.owned.holds_any(range) || !is_due(&changing.owned) {
             return Ok(());
         }
         // The next holder must see what the application has stored into a mapping that it has since removed.
         self.shared.await_writebacks(inode).await;
         let file = self.shared.files.get(inode);
         let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
-        self.unlock_owned(request, &owned, inode, owner, range).await
+        self.unlock_owned(request, &changing, range).await
     }
 
     async fn unlock_owned(
         self: &Arc<Self>,
         request: RequestId,
-        owned: &Using,
-        inode: InodeId,
-        owner: LockOwner,
+        ChangingLocks { owned, .. }: &ChangingLocks,
         range: LockRange,
     ) -> Result<(), ClientError> {
+        let Using { inode, owner, .. } = *owned;
         let _reserved = owned.reserve(range, None)?;
         let carrying = self.carry_changes(request, inode, !owned.is_closed()).await;
-        if self.unlock_locally(request, owned, inode, range).await? {
+        if self.unlock_locally(request, owned, range).await? {
             return Ok(());
         }
         let unlock = match &carrying {

@@ -23,7 +23,7 @@ use super::shared::Shared;
 use super::updates::Updates;
 use crate::cluster::ClientError;
 use crate::handover::Key;
-use crate::open_files::lone_writes::LoneWrites;
+use crate::open_files::lone_writes::{LoneWrites, WriteHistory};
 use crate::open_files::{FileHandle, FileState, HandleTable, KernelPages, OpenOptions, OpenReference};
 
 component! {
@@ -75,7 +75,7 @@ impl Handles {
     /// Opens a file under its shared lease if a lone write is expected, and then returns its attributes.
     fn open_for_lone_write(&self, reference: &mut OpenReference) -> Option<Attributes> {
         let (inode, lease_time) = (reference.file().inode, self.shared.settings.write_release_delay);
-        reference.file().lock().history.opened();
+        reference.file().lock().history = WriteHistory::Opened;
         if !self.cache.may_write_unregistered() || !self.lone_writes.lock().predict(inode, lease_time) {
             return None;
         }
@@ -256,7 +256,7 @@ impl Handles {
         if let Some(closed) = self.table.remove(handle) {
             self.shared.journal.remove(Key::handle(handle));
             if closed.writable {
-                let history = closed.file().lock().history.close();
+                let history = std::mem::take(&mut closed.file().lock().history);
                 self.lone_writes.lock().closed(history);
             }
             self.locks.release_locks(closed.file().inode, handle);

@@ -263,11 +263,6 @@ impl LockTable {
     pub fn ticket(&self) -> u64 {
         self.tickets.fetch_add(1, Ordering::Relaxed) + 1
     }
-
-    /// Returns the number of lock owners, summed over all files.
-    pub fn count(&self) -> usize {
-        self.files.lock().values().map(|file| file.owners.len()).sum()
-    }
 }
 
 impl Using {

@@ -22,15 +22,6 @@ pub(crate) enum WriteHistory {
 }
 
 impl WriteHistory {
-    pub(crate) fn opened(&mut self) {
-        *self = Self::Opened;
-    }
-
-    /// Ends the history, and returns it.
-    pub(crate) fn close(&mut self) -> Self {
-        std::mem::take(self)
-    }
-
     /// Returns whether a write of this length could be a lone one.
     pub(crate) fn allows(self, bytes: usize) -> bool {
         self == Self::Opened && bytes as u64 <= tunables().synced_inline_bytes

@@ -210,6 +210,7 @@ impl Registrations {
     }
 
     /// Sends the release of files' exclusive leases, which the client has stopped using, and then ends the phase.
+    /// The future must be polled to completion, because the phase must not end while the release is in flight.
     pub(super) async fn send_release(&self, request: RequestId, leases: LeaseRelease<'_>, sending: Vec<Releasing>) {
         debug_assert!(leases.inodes().iter().eq(sending.iter().map(|sending| &sending.file.inode)));
         self.router.release_exclusive(request, leases).await;

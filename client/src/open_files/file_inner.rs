@@ -238,19 +238,22 @@ impl FileInner {
         if changes.is_unstored {
             self.buffer.update_journal(journal, inode);
         }
-        self.put_in_journal(inode, journal, changes);
-        if !changes.is_unstored {
-            self.buffer.update_journal(journal, inode);
-        }
-    }
-
-    /// Replaces the file's entry in the journal. The default value needs no entry.
-    pub(super) fn put_in_journal(&mut self, inode: InodeId, journal: &JournalLink, changes: Changes) {
         if std::mem::replace(&mut self.in_journal, changes) != changes {
             match changes == Changes::default() {
                 true => journal.remove(Key::changes(inode)),
                 false => journal.put(Entry::Changes(inode, changes)),
             }
+        }
+        if !changes.is_unstored {
+            self.buffer.update_journal(journal, inode);
+        }
+    }
+
+    /// Removes the journal's entry of a state that is being forgotten. `in_journal` keeps its value, so that a late call
+    /// of [`Self::note_changes`] finds nothing new, and leaves the entry of the file's next state alone.
+    pub(super) fn leave_journal(&self, inode: InodeId, journal: &JournalLink) {
+        if self.in_journal != Changes::default() {
+            journal.remove(Key::changes(inode));
         }
     }
 

@@ -17,7 +17,7 @@ use super::file_state::FileState;
 use super::lease_guards::Registering;
 use super::unreported_losses::UnreportedLosses;
 use crate::cluster::ClientError;
-use crate::handover::{Changes, JournalLink};
+use crate::handover::JournalLink;
 use crate::lease_manager::LeaseManager;
 
 /// The files that are in use or were used recently.
@@ -97,10 +97,10 @@ impl OpenFiles {
         if !is_current {
             return;
         }
-        let mut inner = file.lock();
+        let inner = file.lock();
         if inner.is_idle() {
             files.remove(&file.inode);
-            inner.put_in_journal(file.inode, &self.journal, Changes::default());
+            inner.leave_journal(file.inode, &self.journal);
         }
     }
 
@@ -275,17 +275,43 @@ impl Drop for OpenReference {
 #[cfg(test)]
 mod tests {
     use cairn_proto::clock::SystemClock;
+    use rustix::fs::{MemfdFlags, memfd_create};
 
     use super::*;
     use crate::cluster::lease_clock::LeaseClock;
+    use crate::handover::{Entry, Journal};
     use crate::settings::MountSettings;
+
+    fn files(journal: JournalLink) -> Arc<OpenFiles> {
+        let clock = Arc::new(LeaseClock::new(Arc::new(SystemClock)));
+        let leases = Arc::new(LeaseManager::new(clock, MountSettings::default().cache));
+        Arc::new(OpenFiles::new(leases, journal, true))
+    }
+
+    #[test]
+    fn a_state_that_was_forgotten_leaves_the_journal_to_its_successor() {
+        let journal = Journal::new(memfd_create("journal", MemfdFlags::CLOEXEC).unwrap().into()).unwrap();
+        let link = JournalLink::default();
+        link.attach_session(&journal, Default::default(), Vec::new, || {});
+        let (files, inode) = (files(link), InodeId(7));
+        let entries = || Vec::from_iter(journal.known_entries().filter(|entry| matches!(entry, Entry::Changes(..))));
+        let old = files.reference(inode, OpenMode::Write);
+        files.record_loss([inode], &ClientError::MappingProtected);
+        assert_eq!(entries().len(), 1);
+        let forgotten = old.file().clone();
+        drop(old);
+        assert_eq!(entries(), []);
+        let (new, time) = (files.reference(inode, OpenMode::Write), Default::default());
+        new.file().lock().buffer.add_changes(None, &Default::default(), time, time);
+        files.mark_dirty(new.file());
+        files.note_changes(&forgotten);
+        assert_eq!(entries(), [Entry::Changes(inode, new.file().lock().changes())]);
+    }
 
     /// If one file had two state objects, neither object would see the dirty bytes of the other.
     #[test]
     fn a_state_that_was_forgotten_does_not_take_its_successor_with_it() {
-        let clock = Arc::new(LeaseClock::new(Arc::new(SystemClock)));
-        let leases = Arc::new(LeaseManager::new(clock, MountSettings::default().cache));
-        let files = Arc::new(OpenFiles::new(leases, JournalLink::default(), true));
+        let files = files(JournalLink::default());
         let old = files.reference(InodeId(7), OpenMode::Write).file().clone();
         assert!(files.get(InodeId(7)).is_none(), "nobody uses it, and the cluster does not know of it");
         let reference = files.reference(InodeId(7), OpenMode::Read);

@@ -49,6 +49,11 @@ impl<S: Copy + Eq + Hash> Order<S> {
         let all = subjects.into_iter().filter_map(|subject| calls.get(&subject)).flatten();
         all.filter(|call| call.borrow().has_passed()).cloned().collect()
     }
+
+    /// Returns all calls that are late now.
+    pub(crate) fn all_late(&self) -> Late {
+        self.0.lock().values().flatten().filter(|call| call.borrow().has_passed()).cloned().collect()
+    }
 }
 
 impl FromIterator<watch::Receiver<Deadline>> for Late {

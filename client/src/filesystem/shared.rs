@@ -12,6 +12,7 @@ use super::returned_pages::ReturnedPages;
 use crate::backend::Backend;
 use crate::calls::context::check_deadline;
 use crate::calls::detached_call::Bound;
+use crate::calls::order::Order;
 use crate::cluster::ClientError;
 use crate::handover::JournalLink;
 use crate::kernel::kernel_caches::{KernelCaches, NoKernel};
@@ -35,6 +36,8 @@ pub(super) struct Shared {
     pub(super) unlocks: RecentUnlocks,
     pub(super) unsaved: Unsaved,
     pub(super) journal: JournalLink,
+    /// The changes that have been sent, by the inodes that they affect. Only these can take effect when they are late.
+    pub(super) sent: Arc<Order<InodeId>>,
     pub(super) returned_pages: Arc<ReturnedPages>,
     /// Whether a handover or a recovery is in progress, so that the kernel cannot be notified. Recalls and idle
     /// leases wait.
@@ -57,6 +60,7 @@ impl Shared {
             leases,
             locks: Arc::new(LockTable::new(journal.clone())),
             journal,
+            sent: Arc::default(),
             returned_pages: Arc::default(),
             paused: watch::Sender::new(is_paused),
             kernel: RwLock::new(Arc::new(NoKernel)),
@@ -83,10 +87,17 @@ impl Shared {
         self.returned_pages.late(inode).ended_within(self.settings.call_timeout).await
     }
 
-    /// Waits for the writebacks that must precede an unlock of a file, however long they take.
+    /// Waits until the changes of an inode that have timed out have an outcome.
+    pub(super) async fn wait_for_late_changes(&self, inode: InodeId) -> Result<(), ClientError> {
+        self.sent.late([inode]).ended_within(self.settings.call_timeout).await
+    }
+
+    /// Waits for the writebacks and the late changes that must precede an unlock of a file, however long they take. A lock
+    /// can protect any file.
     pub(super) async fn await_writebacks(&self, inode: InodeId) {
         self.kernel().await_writebacks().await;
         self.returned_pages.late(inode).ended().await;
+        self.sent.all_late().ended().await;
     }
 
     /// Waits before a new change is sent again after a `Conflict`. The cluster cannot tell such a change from one that

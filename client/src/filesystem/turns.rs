@@ -8,26 +8,16 @@ use cairn_proto::protocol::metadata::RecallOptions;
 
 use super::shared::Shared;
 use crate::lease::{FileLocking, ReleasePhase, Turn};
-use crate::open_files::FileState;
 use crate::open_files::lease_guards::Releasing;
+use crate::open_files::{AtEnd, FileState};
 
 /// The interval at which the client checks whether its turn is over.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Marks a write or a lock request as in progress, so that its waiting does not count as a pause.
-pub(super) struct Call<'c>(&'c Shared, &'c FileState);
-
-impl<'c> Call<'c> {
-    pub(super) fn begin(shared: &'c Shared, file: &'c FileState) -> Self {
-        file.lock().exclusive_lease.turn().begin_call();
-        Self(shared, file)
-    }
-}
-
-impl Drop for Call<'_> {
-    fn drop(&mut self) {
-        self.1.lock().exclusive_lease.turn().end_call(self.0.leases.time().now);
-    }
+pub(super) fn begin_call(shared: &Shared, file: &FileState) -> impl Send {
+    file.lock().exclusive_lease.turn().begin_call();
+    AtEnd::new(file, |inner| inner.exclusive_lease.turn().end_call(shared.leases.time().now))
 }
 
 /// Waits until the turn is over, if the recall's ticket allows that. The client has not acted on the recall yet, so

@@ -22,12 +22,12 @@ use super::lookups::Lookups;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
-use super::turns::Call;
+use super::turns::begin_call;
 use super::updates::Updates;
 use super::writeback::Writeback;
 use super::writeback::background_flush::Scope;
 use crate::blocks::upload::{Refusal, Upload};
-use crate::calls::context::check_deadline;
+use crate::calls::context::{Context, check_deadline};
 use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::handover::WatchedWrite;
 use crate::lease::FileLease;
@@ -124,7 +124,8 @@ impl Writer {
     pub(super) fn try_buffer(&self, write: Write, data: &[u8]) -> Result<Buffering> {
         // The writeback of a mapping waits only for other writebacks, because a recall may be waiting for it.
         let must_follow = self.shared.returned_pages.has_any(write.file.inode)
-            || (!matches!(write.requires, Requires::CurrentPages) && self.router.has_late_change(write.file.inode));
+            || (!matches!(write.requires, Requires::CurrentPages)
+                && !self.shared.sent.late([write.file.inode]).is_empty());
         if must_follow || self.shared.backend.has_session_ended() {
             return Ok(Buffering::MustWait);
         }
@@ -148,7 +149,7 @@ impl Writer {
     #[boxed]
     pub(super) async fn perform<'w>(&'w self, write: Write<'w>, data: &Bytes, failures: Followed) -> Result<()> {
         let (file, Followed(failures)) = (write.file, failures);
-        let _call = Call::begin(&self.shared, file);
+        let _call = begin_call(&self.shared, file);
         let is_lone = is_unregistered(file) && file.lock().history.allows(data.len());
         if !is_lone && self.buffer_under_lease(write, data, true).await? == Buffering::Done {
             return Ok(());
@@ -169,13 +170,13 @@ impl Writer {
     pub(super) async fn follow_late_changes(&self, file: &FileState) -> Result<Followed> {
         let failures = file.lock().failures.count();
         self.shared.wait_for_late_pages(file.inode).await?;
-        self.router.wait_for_late_changes(file.inode).await.map(|()| Followed(failures))
+        self.shared.wait_for_late_changes(file.inode).await.map(|()| Followed(failures))
     }
 
     /// Buffers the modified pages of a mapping if they are current. That needs the exclusive lease, which is requested
     /// only if `may_ask` is set.
     pub(super) async fn buffer_pages(&self, write: Write<'_>, pages: &[u8], may_ask: bool) -> Result<Buffering> {
-        let _call = Call::begin(&self.shared, write.file);
+        let _call = begin_call(&self.shared, write.file);
         self.buffer_under_lease(write, pages, may_ask).await
     }
 
@@ -184,7 +185,7 @@ impl Writer {
     pub(super) async fn write_parts<'w>(&'w self, whole: Write<'w>, parts: &[(u64, Bytes)]) -> Result<()> {
         let file = whole.file;
         let failures = file.lock().failures.count();
-        let _call = Call::begin(&self.shared, file);
+        let _call = begin_call(&self.shared, file);
         let mut unbuffered = Vec::new();
         for (offset, data) in parts {
             let part = Write { place: Place::At(*offset), requires: Requires::Nothing, ..whole };
@@ -319,6 +320,7 @@ impl Writer {
         self.writeback.flush_for_other(request, file).await?;
         check_deadline("write")?;
         check_no_loss(file, failures)?;
+        let _sent = Context::current().deadline.map(|deadline| self.shared.sent.enter(vec![file.inode], deadline));
         self.commit_direct(Write { place, ..write }, &pieces, &ordering).await?;
         file.lock().exclusive_lease.turn().wrote(self.shared.leases.time().now);
         Ok(())

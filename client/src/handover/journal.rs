@@ -396,9 +396,10 @@ impl JournalLink {
         self.0.read().as_ref()?.changes.add(refused_head(inode, offset), data, true)
     }
 
-    /// Works like [`Self::keep_refused`] for the pages of a late writeback.
+    /// Works like [`Self::keep_refused`] for the pages of a late writeback. Without room, only their loss is recorded.
     pub(crate) fn keep_returned(&self, inode: InodeId, offset: u64, pages: &[u8]) -> Option<Kept> {
-        self.0.read().as_ref()?.changes.add(returned_head(inode, offset), pages, true)
+        let (journal, head) = (self.0.read().clone()?, returned_head(inode, offset));
+        journal.changes.add(head, pages, true).or_else(|| journal.changes.add(head, &[], false))
     }
 
     /// Records what the cluster has done with a predecessor's write.

@@ -19,8 +19,7 @@ use crate::filesystem::kernel_writes::KernelWrite;
 use crate::filesystem::writeback::SyncScope;
 use crate::filesystem::{Caller, Filesystem};
 
-/// A fatal signal ends a request only after this time. The kernel's cached entries have then expired, so it does not
-/// keep one that the late call changes. This is also the shortest call timeout.
+/// A fatal signal ends a request only after this time, within which a healthy cluster usually responds.
 pub const KILLABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// How a request waits. It ends early if it times out, or if its caller is killed.
@@ -100,7 +99,7 @@ impl Request {
         let waited = tokio::select! {
             biased;
             result = &mut work => return respond(result),
-            waited = early_end(&serving, wait, killed), if wait != Wait::ForLock => waited,
+            waited = early_end(&serving, is_followed || wait == Wait::Release, killed), if wait != Wait::ForLock => waited,
         };
         // Until the response, the kernel keeps the order. The table therefore needs only the requests that are late.
         let subjects = subjects.into_iter().flatten().filter(|_| is_followed).collect();
@@ -115,14 +114,14 @@ impl Request {
     }
 }
 
-/// Completes when a request has timed out or its caller is killed, and returns how long it has waited.
-async fn early_end(serving: &Serving, wait: Wait, killed: impl Future<Output = ()>) -> Duration {
+/// Completes when a request has timed out or its caller is killed, and returns how long it has waited. As long as the
+/// cluster responds, a process ends only after the requests with which it `changes` files or releases locks.
+async fn early_end(serving: &Serving, changes: bool, killed: impl Future<Output = ()>) -> Duration {
     let (begun, bound) = (Instant::now(), serving.core().bound());
     let is_killed = async {
         tokio::time::sleep(KILLABLE_AFTER).await;
         killed.await;
-        // If the cluster responds, a process has released its locks by the time it has ended.
-        while wait == Wait::Release && !serving.core().may_have_lost_its_session() {
+        while changes && !serving.core().may_have_lost_its_session() {
             tokio::time::sleep(KILLABLE_AFTER).await;
         }
     };

@@ -26,7 +26,7 @@ use super::delegations::Delegations;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
-use super::turns::Call;
+use super::turns::begin_call;
 use super::writeback::Writeback;
 use crate::backend::unexpected;
 use crate::calls::detached_call::run_detached;
@@ -259,7 +259,7 @@ impl Locks {
             self.finish_releases(request, lock.inode, Some(handle), matters).await;
             let file = self.shared.files.get(lock.inode);
             let owned = self.enter(file.as_deref(), &lock).await;
-            let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
+            let _call = file.as_deref().map(|file| begin_call(&self.shared, file));
             if let Some(file) = &file
                 && !owned.holds_any(LockRange::WHOLE)
                 && self.wants_lease(file, &lock)
@@ -420,7 +420,7 @@ impl Locks {
         // The next holder must see what the application has stored into a mapping that it has since removed.
         self.shared.await_writebacks(inode).await;
         let file = self.shared.files.get(inode);
-        let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
+        let _call = file.as_deref().map(|file| begin_call(&self.shared, file));
         self.unlock_owned(request, &changing, range).await
     }
 

@@ -28,7 +28,6 @@ use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::shared::Shared;
 use crate::calls::context::Context;
-use crate::calls::order::Order;
 use crate::calls::release_task::{forbid_in_release, is_release};
 use crate::cluster::ClientError;
 use crate::cluster::slot_pool::SlotClass;
@@ -44,8 +43,6 @@ component! {
         delegations: Arc<Delegations>,
     } with {
         room_requests: Arc<RoomRequests> = Arc::default(),
-        /// The changes that have been sent, by the inodes that they affect.
-        sent: Arc<Order<InodeId>> = Arc::default(),
     }
 }
 
@@ -53,16 +50,6 @@ impl Router {
     /// Returns the calls that wait for the release of closed files.
     pub(super) fn room_requests(&self) -> Arc<RoomRequests> {
         self.room_requests.clone()
-    }
-
-    /// Returns whether a change of the inode has timed out and may still take effect.
-    pub(super) fn has_late_change(&self, inode: InodeId) -> bool {
-        !self.sent.late([inode]).is_empty()
-    }
-
-    /// Waits until such changes have an outcome.
-    pub(super) async fn wait_for_late_changes(&self, inode: InodeId) -> Result<(), ClientError> {
-        self.sent.late([inode]).ended_within(self.shared.settings.call_timeout).await
     }
 
     /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
@@ -78,7 +65,7 @@ impl Router {
                 | Query::LiesWithin { .. }
         );
         if let Some(inode) = query.inode() {
-            self.wait_for_late_changes(inode).await?;
+            self.shared.wait_for_late_changes(inode).await?;
         }
         loop {
             self.delegations.store_log_for(&query).await?;
@@ -219,7 +206,7 @@ impl Router {
         let is_asked_for = matches!(properties.visible, Visible::AtOnce);
         let deadline = Context::current().deadline.filter(|_| is_asked_for);
         for inode in mutation.entries().map(|(parent, _)| parent).chain(mutation.inode()).filter(|_| is_asked_for) {
-            self.wait_for_late_changes(inode).await?;
+            self.shared.wait_for_late_changes(inode).await?;
         }
         if properties.shortcut == Shortcut::Local {
             if let Some(result) = self.perform_locally(mutation, &expected_dentries).await? {
@@ -271,7 +258,7 @@ impl Router {
             }
             _ => match self.store_log_before(properties.follows).await {
                 Ok(()) => {
-                    _sent = deadline.map(|deadline| self.sent.enter(suspended.inodes(), deadline));
+                    _sent = deadline.map(|deadline| self.shared.sent.enter(suspended.inodes(), deadline));
                     self.shared.backend.submit(request, mutation.clone(), suspended.clone()).await
                 }
                 Err(error) => Err(error),

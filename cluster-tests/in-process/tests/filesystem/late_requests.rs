@@ -165,17 +165,43 @@ fn no_late_call_overtakes_a_later_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fatal_signal_ends_only_a_request_that_has_waited_and_no_release_while_the_cluster_responds() {
+async fn while_the_cluster_responds_a_fatal_signal_ends_only_a_slow_request_that_changes_nothing() {
     let cluster = MemoryCluster::start().await;
     let serving = Arc::new(Serving::new(mount(&cluster).await.filesystem));
-    for (wait, share, ends) in
-        [(Wait::UntilDeadline, 0.9, false), (Wait::UntilDeadline, 1.1, true), (Wait::Release, 3.0, false)]
-    {
+    for (need, wait, share, ends) in [
+        (Need::Nothing, Wait::UntilDeadline, 0.9, false),
+        (Need::Nothing, Wait::UntilDeadline, 1.1, true),
+        (Need::Write, Wait::UntilDeadline, 3.0, false),
+        (Need::Nothing, Wait::Release, 3.0, false),
+    ] {
         let work = async move |_| {
             sleep(KILLABLE_AFTER.mul_f64(share)).await;
             Ok(())
         };
-        let result = request(&serving, (InodeId::ROOT, Need::Nothing, wait), Some(Duration::ZERO), work).await;
-        assert_eq!(result.is_err(), ends, "{wait:?} for {share} of the time");
+        let result = request(&serving, (InodeId::ROOT, need.clone(), wait), Some(Duration::ZERO), work).await;
+        assert_eq!(result.is_err(), ends, "{need:?}, {wait:?} for {share} of the time");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_passes_on_only_after_a_late_write_to_any_file() {
+    let cluster = MemoryCluster::start().await;
+    let (core, other) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let ((locked, holder), (inode, handle)) = (stored(&core, "lock", b"").await, stored(&core, "data", b"0").await);
+    let held = lock(locked, OWNER, 0);
+    core.lock(REQUEST, holder, held).await.expect("lock");
+    // The write is not buffered, because the client has just lost its lease.
+    other.reader.attributes(REQUEST, inode).await.expect("stat");
+    let commits = cluster.commits.lock().await;
+    let program = Program { serving: Arc::new(Serving::new(core.clone())), subject: Subject::Data, inode, handle };
+    assert!(matches!(program.set(1, None).await, Err(ClientError::TimedOut { .. })));
+    let unlock = async {
+        core.locks.unlock(REQUEST, locked, held.owner, held.range).await.expect("unlock");
+        cluster.contents(inode)
+    };
+    let (contents, ()) = tokio::join!(unlock, async {
+        sleep(SECOND).await;
+        drop(commits);
+    });
+    assert_eq!(contents, [1]);
 }

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -26,12 +27,12 @@ impl Interrupts {
         self.0.lock().remove(&unique);
     }
 
-    /// Completes when the caller of a request has any signal.
-    pub(crate) async fn signaled(&self, unique: u64) {
+    /// Begins to wait until the caller of a request has any signal.
+    pub(crate) fn signaled(&self, unique: u64) -> impl Future<Output = ()> {
         let (sender, delivered) = oneshot::channel();
         self.0.lock().insert(unique, sender);
-        let _waiting = Waiting(self, unique);
-        let _ = delivered.await;
+        let waiting = Waiting(self, unique);
+        delivered.map(move |_| drop(waiting))
     }
 
     /// Completes when the caller has a fatal signal. Applications do not expect a file to fail at other signals, so this

@@ -88,9 +88,10 @@ impl LockQueue {
         waiting: WaitingLock,
     ) -> Result<End, ClientError> {
         let (mut suspension, mut end) = (self.is_suspended.subscribe(), Ok(End::Signal));
+        let signaled = self.interrupts.signaled(waiting.unique);
         let ended = async {
             end = tokio::select! {
-                _ = join(self.interrupts.signaled(waiting.unique), tokio::time::sleep(SHORTEST_WAIT)) => Ok(End::Signal),
+                _ = join(signaled, tokio::time::sleep(SHORTEST_WAIT)) => Ok(End::Signal),
                 end = self.poll_for_signal(waiting.asked.task) => end,
                 _ = suspension.wait_for(|is_suspended| *is_suspended) => Ok(End::Suspension),
             }

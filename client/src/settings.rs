@@ -112,9 +112,6 @@ pub struct MountSettings {
     /// How long a file stays registered as open for writing, with its exclusive lease, after its last close. The
     /// registration and the lease are never released before the data has been flushed.
     pub write_release_delay: Duration,
-    /// The maximum number of closed files that stay registered as open. Above this number, registrations are released
-    /// without delay.
-    pub idle_registrations_max: usize,
     /// The size limits of the metadata cache. A cached inode takes about 600 bytes, and a directory entry about 100
     /// bytes.
     pub cache: CacheLimits,
@@ -122,8 +119,6 @@ pub struct MountSettings {
     pub idle_after: Option<Duration>,
     /// The timeout of one request from the kernel.
     pub call_timeout: Duration,
-    /// The longest time that an unmount takes to release files and close the session, after everything is stored.
-    pub shutdown_timeout: Duration,
     /// The local directory in which the client saves acknowledged changes that it could not store. With `None`, the
     /// client only reports such changes.
     pub recovery_directory: Option<PathBuf>,
@@ -176,11 +171,9 @@ impl Default for MountSettings {
             kernel_read_ahead_kib: 128,
             read_release_delay: Duration::from_secs(1),
             write_release_delay: Duration::from_secs(1),
-            idle_registrations_max: tunables().idle_registrations,
             cache: CacheLimits { inodes: tunables().cached_inodes, names: tunables().cached_names },
             idle_after: Some(limits::IDLE_AFTER),
             call_timeout: limits::CALL_TIMEOUT,
-            shutdown_timeout: Duration::from_secs(3),
             recovery_directory: None,
         }
     }

@@ -2,15 +2,7 @@
 //! hash, and no failure of the disk fails a read.
 //!
 //! A program calls [`prepare`], and sets `MountSettings::disk_cache` to `Some(DiskCache::new(settings))`. The
-//! `Connector` derives the scope of each session. The `Filesystem` then offers these calls:
-//!
-//! ```text
-//! async fn warm(request: RequestId, inode: InodeId, from: u64) -> Result<Warmed, CacheError>
-//! async fn warm_in_snapshot(request: RequestId, file: (SnapshotId, InodeId), from: u64) -> Result<Warmed, CacheError>
-//! async fn cached_share(request: RequestId, inode: InodeId, from: u64) -> Result<CachedShare, CacheError>
-//! async fn cached_share_in_snapshot(request, file: (SnapshotId, InodeId), from) -> Result<CachedShare, CacheError>
-//! fn disk_cache_status() -> Option<CacheStatus>
-//! ```
+//! `Connector` derives the scope of each session. [`Warming`](crate::filesystem::warming) then fills the cache.
 //!
 //! A call of `warm` fails if its own data is not in the cache at its end, but it may evict what earlier calls have
 //! stored. A command must therefore check all its files with `cached_share` before it reports success.

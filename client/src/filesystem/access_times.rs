@@ -12,7 +12,6 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{AccessRule, Mutation};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
-use cairn_runtime::persistent;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -27,10 +26,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends access times to the cluster until the file system is dropped.
 pub(super) async fn run(access_times: Weak<AccessTimes>) {
-    persistent::run("access times", || send_periodically(access_times.clone())).await;
-}
-
-async fn send_periodically(access_times: Weak<AccessTimes>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(access_times) = access_times.upgrade() else { return };

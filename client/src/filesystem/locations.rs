@@ -7,10 +7,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_proto::extent::{Extent, ExtentContent};
-use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::ids::RequestId;
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Query, QueryResult};
+use cairn_proto::protocol::metadata::Query;
 use cairn_runtime::boxed;
 
 use super::router::Router;
@@ -19,6 +19,7 @@ use super::writeback::Writeback;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::cluster::extent_page::ExtentPage;
+use crate::snapshots::Located;
 
 /// The number of extents that one query requests. With full blocks, they cover 1 GiB.
 const PAGE_EXTENTS: u32 = 256;
@@ -45,35 +46,21 @@ impl Locations {
     /// Returns one page of consecutive ranges that begins at the offset `from`. The page is empty only at the end of
     /// the file. Buffered data is stored first, because it has no location until then.
     #[boxed]
-    pub async fn locations(&self, request: RequestId, inode: InodeId, from: u64) -> Result<Vec<Location>, ClientError> {
-        self.writeback.flush_inode(request, inode).await?;
-        let query = query(inode, from)?;
-        self.page(&query, from, &self.router.query(request, query.clone()).await?)
-    }
-
-    /// Works like [`Self::locations`], for a file in a snapshot.
-    #[boxed]
-    pub async fn locations_in_snapshot(
-        &self,
-        request: RequestId,
-        (snapshot, inode): (SnapshotId, InodeId),
-        from: u64,
-    ) -> Result<Vec<Location>, ClientError> {
-        let query = query(inode, from)?;
-        self.page(&query, from, &self.shared.backend.query_at(request, snapshot, query.clone()).await?)
-    }
-
-    fn page(&self, query: &Query, from: u64, result: &QueryResult) -> Result<Vec<Location>, ClientError> {
-        let page = ExtentPage::of(query, result).ok_or_else(|| unexpected("a query for extents"))?;
+    pub async fn locations(&self, request: RequestId, file: Located, from: u64) -> Result<Vec<Location>, ClientError> {
+        let ((snapshot, inode), needed_to) = (file, from.checked_add(1).ok_or(FsError::Invalid)?);
+        // This query always gets the next extent, however large the hole before that extent is.
+        let query = Query::SomeExtents { inode, from, to: u64::MAX, needed_to, spare: PAGE_EXTENTS };
+        let result = match snapshot {
+            Some(snapshot) => self.shared.backend.query_at(request, snapshot, query.clone()).await?,
+            None => {
+                self.writeback.flush_inode(request, inode).await?;
+                self.router.query(request, query.clone()).await?
+            }
+        };
+        let page = ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))?;
         let covered = from..page.covered().end.min(page.file_size());
         Ok(locate(page.extents(), covered, &self.shared.backend.partition_table()))
     }
-}
-
-/// Returns the query for one page. It always gets the next extent, however large the hole before that extent is.
-fn query(inode: InodeId, from: u64) -> Result<Query, FsError> {
-    let needed_to = from.checked_add(1).ok_or(FsError::Invalid)?;
-    Ok(Query::SomeExtents { inode, from, to: u64::MAX, needed_to, spare: PAGE_EXTENTS })
 }
 
 /// Divides `covered` into the ranges of the extents and of the holes between them.

@@ -43,10 +43,9 @@ pub mod warming;
 pub mod writeback;
 pub mod writes;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRequest};
 use cairn_runtime::boxed;
@@ -192,17 +191,17 @@ impl Filesystem {
         let flags = Flags::new(&router, &lookups, &recalls);
         let resting = Resting::new(&shared, &cache, &delegations, &router, &recalls);
         shared.backend.metadata().rest_with(Arc::<Resting>::downgrade(&resting));
-        cairn_runtime::task::spawn(writeback::background_flush::run(Arc::downgrade(&writeback)));
+        keep_running("the flusher", &writeback, writeback::background_flush::run);
         cairn_runtime::task::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
-        cairn_runtime::task::spawn(registrations::release_idle::run(Arc::downgrade(&registrations)));
+        keep_running("releasing idle files", &registrations, registrations::release_idle::run);
         let files = Arc::downgrade(&shared.files);
         let is_needed = move || files.upgrade().is_some_and(|files| files.any_contended());
         cairn_runtime::task::spawn(block_reader::clear_when_idle(Arc::downgrade(&blocks), is_needed));
-        cairn_runtime::task::spawn(access_times::run(Arc::downgrade(&access_times)));
+        keep_running("access times", &access_times, access_times::run);
         // Without directory delegations, the client does not use the operation log.
         if shared.settings.delays_names {
-            cairn_runtime::task::spawn(delegation_policy::background::run(Arc::downgrade(&policy)));
-            cairn_runtime::task::spawn(delegation_policy::background::reserve_numbers(Arc::downgrade(&policy)));
+            keep_running("the operation log", &policy, delegation_policy::background::run);
+            keep_running("reserving inode numbers", &policy, delegation_policy::background::reserve_numbers);
         }
         cairn_runtime::task::spawn(recalls::session_events::run(
             Arc::downgrade(&recalls),
@@ -328,12 +327,6 @@ impl Filesystem {
         self.shared.backend.space_reservation().granted()
     }
 
-    /// Works like [`Reader::try_read`], but takes a handle number.
-    pub fn try_read_of(&self, handle: u64, offset: u64, length: u32) -> Option<Bytes> {
-        let handle = self.handles.table().get(handle).ok()?;
-        self.reader.try_read(&handle, offset, length)
-    }
-
     /// Buffers a write without waiting. Returns `None` if the write has to wait.
     pub fn try_write(&self, caller: Caller, handle: u64, offset: u64, data: &[u8]) -> Option<Result<u32, ClientError>> {
         let outcome =
@@ -372,16 +365,6 @@ impl Filesystem {
         self.handles.handle(handle).ok()?.user()
     }
 
-    /// Records a READ that fills pages. Must be called before any data is read.
-    pub fn reads_into_pages(&self, inode: InodeId) {
-        self.cache.pages().reads_into_pages(inode);
-    }
-
-    /// Records that such a READ waits for a rate limit, until the result is dropped.
-    pub fn delay_read(&self, inode: InodeId) -> impl Send + Sync + use<> {
-        self.cache.pages().read_is_delayed(inode)
-    }
-
     /// Returns whether the kernel must not learn a file's size yet, because it may still have the old last page.
     pub fn is_growing(&self, inode: InodeId) -> bool {
         self.shared.files.get(inode).is_some_and(|file| file.lock().pages.is_growing())
@@ -399,20 +382,13 @@ impl Filesystem {
     pub fn may_have_raced_pages(&self, inode: InodeId) -> bool {
         self.shared.files.get(inode).is_some_and(|file| file.lock().pages.are_read_and_written())
     }
+}
 
-    /// Returns whether the reply to a GETATTR must make the kernel drop pages that no lease covers.
-    pub fn answer_drops_pages(&self, inode: InodeId) -> bool {
-        self.cache.pages().answer_drops_pages(inode)
-    }
-
-    /// Returns the open files whose pages may have been stale for too long.
-    pub fn with_overdue_pages(&self) -> Vec<InodeId> {
-        self.cache.pages().overdue()
-    }
-
-    /// Makes the kernel drop the pages of a file if they are still overdue. Returns after a fixed time at the latest.
-    #[boxed]
-    pub async fn drop_overdue_pages(&self, inode: InodeId) {
-        self.cache.pages().drop_overdue(inode).await;
-    }
+/// Starts the background work of a component, and starts it again after a panic.
+fn keep_running<C: Send + Sync + 'static, F>(what: &'static str, component: &Arc<C>, work: fn(Weak<C>) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let component = Arc::downgrade(component);
+    cairn_runtime::task::spawn(cairn_runtime::persistent::run(what, move || work(component.clone())));
 }

@@ -12,7 +12,7 @@ use super::Filesystem;
 use super::delegations::replay;
 use super::handover::replay::all_losses;
 use super::registrations::release_idle::release_idle;
-use crate::calls::detached_call::{Bound, keep, run_detached};
+use crate::calls::detached_call::{keep, run_detached};
 use crate::cluster::ClientError;
 use crate::loss_reports::{self, LAST_SAVE_TIMEOUT};
 use crate::open_files::WHOLE_MOUNT;
@@ -20,6 +20,8 @@ use crate::open_files::WHOLE_MOUNT;
 /// How long an unmount waits to store pending changes while the cluster makes no progress. This timeout is longer than
 /// a leader election takes.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time that an unmount takes to release files and close the session, after everything is stored.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The client has shut down without storing everything that it had acknowledged to applications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,8 +45,8 @@ impl Filesystem {
         run_detached(self.shared.bound().of(timeout), "the flush before an unmount", flush, keep).await
     }
 
-    /// Stores all pending changes, and then shuts the file system down within `settings.shutdown_timeout`. Time in
-    /// which data is being transferred does not count towards the timeout.
+    /// Stores all pending changes, and then shuts the file system down within [`CLOSE_TIMEOUT`]. Time in which
+    /// data is being transferred does not count towards the timeout.
     pub fn shut_down(self: &Arc<Self>) -> BoxFuture<'_, Result<(), Unstored>> {
         Box::pin(async {
             self.close(if self.unstored.has_any() { self.store_within(STORE_TIMEOUT).await } else { Ok(()) }).await
@@ -56,8 +58,7 @@ impl Filesystem {
         if let Err(error) = &stored {
             tracing::error!(%error, "the last flush failed");
         }
-        let bound = self.shared.settings.shutdown_timeout;
-        let deadline = Instant::now() + bound;
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
         let filesystem = self.clone();
         let release = async move {
             // Data that fsync stored inline in the metadata is converted into blocks by this flush.
@@ -66,13 +67,8 @@ impl Filesystem {
             filesystem.access_times.send_accesses(Duration::ZERO).await;
             flushed
         };
-        let released = run_detached(
-            Bound::new(bound.mul_f64(0.8), self.shared.backend.transport()),
-            "the release of open files",
-            release,
-            keep,
-        );
-        if let Err(error) = released.await {
+        let bound = self.shared.bound().of(CLOSE_TIMEOUT.mul_f64(0.8));
+        if let Err(error) = run_detached(bound, "the release of open files", release, keep).await {
             tracing::warn!(%error, "cannot release files; the cluster releases them when the session ends");
         }
         // A timeout or a lack of space leaves the changes buffered, where the inventory finds them. Any other error
@@ -80,7 +76,7 @@ impl Filesystem {
         let is_kept = matches!(stored, Ok(()) | Err(ClientError::TimedOut { .. } | ClientError::NoSpace { .. }));
         let is_complete = is_kept && !self.unstored.has_any();
         let bytes = self.report_losses().await;
-        let left = deadline.saturating_duration_since(Instant::now()).max(bound.mul_f64(0.2));
+        let left = deadline.saturating_duration_since(Instant::now()).max(CLOSE_TIMEOUT.mul_f64(0.2));
         if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.backend.metadata().close(left)).await {
             tracing::warn!(%error, "cannot close the session; it will expire automatically");
         }

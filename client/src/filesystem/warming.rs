@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_proto::extent::Extent;
-use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Query;
 use cairn_runtime::boxed;
@@ -20,12 +20,10 @@ use crate::blocks::block_reader::{Needed, needed_ranges};
 use crate::cluster::ClientError;
 use crate::cluster::extent_page::ExtentPage;
 use crate::disk_cache::{BlockRange, CacheError, CachedShare, DiskCache, Origin, SHARE_BYTES, WARM_BYTES, Warmed};
+use crate::snapshots::Located;
 
 /// The number of ranges that one call fetches at once.
 const RANGES_AT_ONCE: usize = 8;
-
-/// A live file, or a file in a snapshot.
-type File = (Option<SnapshotId>, InodeId);
 
 /// The stored data of a part of a file.
 struct Part {
@@ -73,46 +71,7 @@ impl Warming {
     /// Stores up to [`WARM_BYTES`] of a file from the offset `from` in the disk cache, and waits for the disk. Data
     /// that the cache has already is verified, and counts as used.
     #[boxed]
-    pub async fn warm(&self, request: RequestId, inode: InodeId, from: u64) -> Result<Warmed, CacheError> {
-        self.warm_file(request, (None, inode), from).await
-    }
-
-    /// Works like [`Self::warm`], for a file in a snapshot.
-    #[boxed]
-    pub async fn warm_in_snapshot(
-        &self,
-        request: RequestId,
-        (snapshot, inode): (SnapshotId, InodeId),
-        from: u64,
-    ) -> Result<Warmed, CacheError> {
-        self.warm_file(request, (Some(snapshot), inode), from).await
-    }
-
-    /// Returns how much the disk cache has of up to [`SHARE_BYTES`] of a file from the offset `from`. This reads no
-    /// data, and does not count as a use.
-    #[boxed]
-    pub async fn cached_share(&self, request: RequestId, inode: InodeId, from: u64) -> Result<CachedShare, CacheError> {
-        let cache = self.cache()?;
-        self.part(request, (None, inode), from, SHARE_BYTES).await?.share_in(cache).await
-    }
-
-    /// Works like [`Self::cached_share`], for a file in a snapshot.
-    #[boxed]
-    pub async fn cached_share_in_snapshot(
-        &self,
-        request: RequestId,
-        (snapshot, inode): (SnapshotId, InodeId),
-        from: u64,
-    ) -> Result<CachedShare, CacheError> {
-        let cache = self.cache()?;
-        self.part(request, (Some(snapshot), inode), from, SHARE_BYTES).await?.share_in(cache).await
-    }
-
-    fn cache(&self) -> Result<&DiskCache, CacheError> {
-        self.shared.settings.disk_cache.as_ref().ok_or(CacheError::NoCache)
-    }
-
-    async fn warm_file(&self, request: RequestId, file: File, from: u64) -> Result<Warmed, CacheError> {
+    pub async fn warm(&self, request: RequestId, file: Located, from: u64) -> Result<Warmed, CacheError> {
         match self.warm_once(request, file, from).await {
             // The file may have changed, or its blocks may have moved.
             Err(CacheError::Client(ClientError::NoReplica { .. })) => {
@@ -123,7 +82,19 @@ impl Warming {
         }
     }
 
-    async fn warm_once(&self, request: RequestId, file: File, from: u64) -> Result<Warmed, CacheError> {
+    /// Returns how much the disk cache has of up to [`SHARE_BYTES`] of a file from the offset `from`. This reads no
+    /// data, and does not count as a use.
+    #[boxed]
+    pub async fn cached_share(&self, request: RequestId, file: Located, from: u64) -> Result<CachedShare, CacheError> {
+        let cache = self.cache()?;
+        self.part(request, file, from, SHARE_BYTES).await?.share_in(cache).await
+    }
+
+    fn cache(&self) -> Result<&DiskCache, CacheError> {
+        self.shared.settings.disk_cache.as_ref().ok_or(CacheError::NoCache)
+    }
+
+    async fn warm_once(&self, request: RequestId, file: Located, from: u64) -> Result<Warmed, CacheError> {
         let cache = self.cache()?;
         let part = self.part(request, file, from, WARM_BYTES).await?;
         let calls = Vec::from_iter(part.ranges.iter().map(|needed| self.warm_range(request, cache, needed)));
@@ -153,7 +124,7 @@ impl Warming {
 
     /// Finds the data in at most `length` bytes from the offset `from`. The part is shorter if its extents do not fit
     /// into one response.
-    async fn part(&self, request: RequestId, file: File, from: u64, length: u64) -> Result<Part, ClientError> {
+    async fn part(&self, request: RequestId, file: Located, from: u64, length: u64) -> Result<Part, ClientError> {
         let ((snapshot, inode), to) = (file, from.checked_add(length).ok_or(FsError::Invalid)?);
         let query = Query::SomeExtents { inode, from, to: u64::MAX, needed_to: to, spare: 0 };
         let result = match snapshot {

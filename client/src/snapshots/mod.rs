@@ -15,4 +15,4 @@ pub use file::SnapshotFile;
 pub use listing::SnapshotEntry;
 pub use reader::SnapshotReader;
 pub use tags::{Node, TTL, is_tagged, owner_of_snapshots};
-pub use tree::{Access, SnapshotTree};
+pub use tree::{Access, Located, SnapshotTree};

@@ -16,11 +16,14 @@ use parking_lot::Mutex;
 use super::file::SnapshotFile;
 use super::listing::{Listing, SnapshotEntry};
 use super::reader::SnapshotReader;
-use super::tags::{Node, Tags, owner_of_snapshots, snapshots_of};
+use super::tags::{Node, Tags, is_tagged, owner_of_snapshots, snapshots_of};
 use crate::cluster::ClientError;
 use crate::handover::{Entry, Journal, JournalLink, Key, SavedSnapshots};
 
 type Result<T> = std::result::Result<T, ClientError>;
+
+/// The snapshot that contains a file, unless it is live, and the file's inode in the cluster.
+pub type Located = (Option<SnapshotId>, InodeId);
 
 /// The purpose for which a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,10 +145,13 @@ impl SnapshotTree {
         self.tags.until_low().await
     }
 
-    /// Returns the snapshot that contains an inode, and the inode's number in the cluster.
-    pub fn origin(&self, number: InodeId) -> Result<(SnapshotId, InodeId)> {
-        let (tag, inode) = self.tags.resolve(number)?;
-        Ok((tag.snapshot, inode))
+    /// Returns the file that the kernel knows by a number, which may be a live one. A `.snapshots` directory has none.
+    pub fn locate(&self, number: InodeId) -> Result<Located> {
+        if owner_of_snapshots(number).is_some() {
+            return Err(FsError::IsDirectory.into());
+        }
+        let tagged = is_tagged(number).then(|| self.tags.resolve(number)).transpose()?;
+        Ok(tagged.map_or((None, number), |(tag, inode)| (Some(tag.snapshot), inode)))
     }
 
     /// Returns the target of a symlink.

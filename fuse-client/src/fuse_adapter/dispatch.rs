@@ -112,6 +112,11 @@ impl FuseAdapter {
         call.caller
     }
 
+    /// Makes the owner of a new inode the caller of its request. A mapped owner says nothing about privileges.
+    pub(crate) fn creating(&self, call: Call, fuser::Owner { uid, gid }: fuser::Owner, umask: u32) -> Call {
+        Call { caller: Caller { uid, gid, umask, keeps_suid_sgid: uid == 0 && !self.maps_ids, ..call.caller }, ..call }
+    }
+
     /// Runs `work` once on a usable `Filesystem`.
     pub(crate) fn perform<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send>(
         &self,

@@ -29,7 +29,6 @@ use fuser::{
 
 use super::FuseAdapter;
 use super::caches::late_lookups::request_arrived;
-use super::callers::caller_ids::creator;
 use super::convert::{self, bytes, inode, kernel_write, new_node, time_change};
 use super::handlers::flags::sets_flags;
 use super::handover::adoption::may_be_done_already;
@@ -186,15 +185,12 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = checked!(new_node(mode, rdev), reply);
-                adapter.make(call, creator(owner, umask, adapter.maps_ids), (parent, name), node, mode, reply)
+                adapter.make(adapter.creating(call, owner, umask), (parent, name), node, mode, reply)
             };
         mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry)
             needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
-            else {
-                let caller = creator(owner, umask, adapter.maps_ids);
-                adapter.make(call, caller, (parent, name), NewNode::Directory, mode, reply)
-            };
+            else adapter.make(adapter.creating(call, owner, umask), (parent, name), NewNode::Directory, mode, reply);
         unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS);
         rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
@@ -204,7 +200,7 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = NewNode::Symlink(bytes(target.as_os_str()));
-                adapter.make(call, creator(owner, 0, adapter.maps_ids), (parent, name), node, 0o777, reply)
+                adapter.make(adapter.creating(call, owner, 0), (parent, name), node, 0o777, reply)
             };
         rename(
             parent: INodeNo, name: &OsStr, newparent: INodeNo, newname: &OsStr, flags: RenameFlags,
@@ -285,7 +281,7 @@ impl fuser::Filesystem for Guarded {
             reply: ReplyCreate
         ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
-            else adapter.make_file(call, creator(owner, umask, adapter.maps_ids), (parent, name), mode, flags, reply);
+            else adapter.make_file(adapter.creating(call, owner, umask), (parent, name), mode, flags, reply);
         getlk(
             ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, reply: ReplyLock
         ) needs Need::Handle(fh.0),
@@ -337,7 +333,7 @@ impl fuser::Filesystem for Guarded {
         ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             if !adapter.abilities.makes_unnamed => reply.error(Errno::ENOSYS),
-            else adapter.make_unnamed(call, creator(owner, umask, adapter.maps_ids), parent, mode, flags, reply);
+            else adapter.make_unnamed(adapter.creating(call, owner, umask), parent, mode, flags, reply);
         syncfs(ino: INodeNo, reply: ReplyEmpty) needs Need::Nothing, else reply.error(Errno::ENOSYS);
     }
 }

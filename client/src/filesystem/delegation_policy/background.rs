@@ -8,7 +8,6 @@ use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
-use cairn_runtime::persistent;
 
 use super::DelegationPolicy;
 use crate::cluster::ClientError;
@@ -21,10 +20,6 @@ const RESERVE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Stores the operation log in the background until the file system is dropped.
 pub(crate) async fn run(policy: Weak<DelegationPolicy>) {
-    persistent::run("the operation log", || store_periodically(policy.clone())).await;
-}
-
-async fn store_periodically(policy: Weak<DelegationPolicy>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(policy) = policy.upgrade() else { return };
@@ -39,10 +34,6 @@ async fn store_periodically(policy: Weak<DelegationPolicy>) {
 /// Reserves inode numbers whenever few are left. The first reservation is made when the client first has an opportunity
 /// to use a delegation or to grant a lock locally.
 pub(crate) async fn reserve_numbers(policy: Weak<DelegationPolicy>) {
-    persistent::run("reserving inode numbers", || replenish_numbers(policy.clone())).await;
-}
-
-async fn replenish_numbers(policy: Weak<DelegationPolicy>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(policy) = policy.upgrade() else { return };

@@ -9,7 +9,6 @@ use std::time::Duration;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{Mutation, OpenMode};
 use cairn_proto::tunables::tunables;
-use cairn_runtime::persistent;
 use tokio::time::Instant;
 
 use super::Registrations;
@@ -28,10 +27,6 @@ type Candidate = (Registering, OpenMode);
 
 /// Releases idle registrations until the file system is dropped.
 pub(crate) async fn run(registrations: Weak<Registrations>) {
-    persistent::run("releasing idle files", || release_periodically(registrations.clone())).await;
-}
-
-async fn release_periodically(registrations: Weak<Registrations>) {
     let mut took = Duration::ZERO;
     loop {
         let interval = (took * SCAN_INTERVAL_RATIO.0).clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL_RATIO.1);
@@ -67,7 +62,7 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
 /// Releases one batch, which has at most one registration of each file, and returns its size. Puts the others back.
 async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>, OpenMode)>, all: bool) -> usize {
     let settings = &registrations.shared.settings;
-    let crowded = idle.len() > settings.idle_registrations_max;
+    let crowded = idle.len() > tunables().idle_registrations;
     let (mut batch, mut later): (Vec<Candidate>, Vec<_>) = (Vec::new(), Vec::new());
     for (file, mode) in idle {
         let delay = match mode {

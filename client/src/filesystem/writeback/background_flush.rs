@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_proto::ids::RequestId;
-use cairn_runtime::persistent;
 use tokio::time::Instant;
 
 use super::Writeback;
@@ -26,10 +25,6 @@ const SCAN_INTERVAL_RATIO: u32 = 30;
 
 /// Runs the background flush until the file system is dropped.
 pub(crate) async fn run(writeback: Weak<Writeback>) {
-    persistent::run("the flusher", || flush_due_files(writeback.clone())).await;
-}
-
-async fn flush_due_files(writeback: Weak<Writeback>) {
     loop {
         let began = {
             let Some(writeback) = writeback.upgrade() else { return };

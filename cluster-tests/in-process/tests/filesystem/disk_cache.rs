@@ -155,11 +155,8 @@ async fn an_open_file_of_a_deleted_snapshot_becomes_stale_although_it_is_cached(
     let (inode, snapshot) = (site.files[0].0, site.cluster.create_snapshot("/", "s").await);
     let reader = site.mount(LARGE, 0).await.filesystem;
     let whole = 100 * KIB as u64;
-    assert_eq!(reader.warming.warm_in_snapshot(REQUEST, (snapshot, inode), 0).await.unwrap().fetched_bytes, whole);
-    assert_eq!(
-        reader.warming.cached_share_in_snapshot(REQUEST, (snapshot, inode), 0).await.unwrap().cached_bytes,
-        whole
-    );
+    assert_eq!(reader.warming.warm(REQUEST, (Some(snapshot), inode), 0).await.unwrap().fetched_bytes, whole);
+    assert_eq!(reader.warming.cached_share(REQUEST, (Some(snapshot), inode), 0).await.unwrap().cached_bytes, whole);
     let file = SnapshotFile::open(reader.snapshots(), REQUEST, snapshot, inode).await.unwrap();
     let read = async || file.read(reader.snapshots(), REQUEST, 0, MIB as u32).await.map(|data| data.len());
     for (seconds, queries) in [(4, 0), (1, 1), (4, 0)] {
@@ -203,7 +200,10 @@ async fn a_suspended_cache_is_used_again_when_its_disk_recovers() {
     site.epoch(&reader, MIB).await;
     site.disk.set_state(DiskState::Failing);
     assert_eq!(site.epoch(&reader, MIB).await, 300 * KIB);
-    assert!(matches!(reader.warming.warm(REQUEST, site.files[0].0, 0).await, Err(CacheError::DiskFailing { .. })));
+    assert!(matches!(
+        reader.warming.warm(REQUEST, (None, site.files[0].0), 0).await,
+        Err(CacheError::DiskFailing { .. })
+    ));
     site.disk.set_state(DiskState::Working);
     sleep(Duration::from_millis(1100)).await;
     assert_eq!(site.epoch(&reader, MIB).await, 0);
@@ -215,15 +215,15 @@ async fn warming_proceeds_in_parts_and_stores_data_that_is_only_in_memory() {
     let client = site.mount(LARGE, 12 * MIB).await.filesystem;
     let ((inode, handle), kib) = (create(&client, "sparse").await, KIB as u64);
     write(&client, handle, WARM_BYTES - 32 * kib, &contents(0, 96 * KIB)).await;
-    let share = async || client.warming.cached_share(REQUEST, inode, 0).await.unwrap();
-    let warm = async |from| client.warming.warm(REQUEST, inode, from).await.unwrap();
+    let share = async || client.warming.cached_share(REQUEST, (None, inode), 0).await.unwrap();
+    let warm = async |from| client.warming.warm(REQUEST, (None, inode), from).await.unwrap();
     assert_eq!(warm(0).await, Warmed { next: Some(WARM_BYTES), fetched_bytes: 32 * kib, cached_bytes: 0 });
     assert_eq!(share().await, CachedShare { next: None, total_bytes: 96 * kib, cached_bytes: 32 * kib });
     assert_eq!(warm(WARM_BYTES).await, Warmed { next: None, fetched_bytes: 64 * kib, cached_bytes: 0 });
     assert_eq!(warm(WARM_BYTES).await, Warmed { next: None, fetched_bytes: 0, cached_bytes: 64 * kib });
     assert_eq!((share().await.cached_bytes, warm(2 * WARM_BYTES).await), (96 * kib, Warmed::default()));
-    assert!(matches!(client.warming.warm(REQUEST, inode, u64::MAX).await, Err(CacheError::Client(_))));
-    assert!(matches!(site.writer.warming.warm(REQUEST, inode, 0).await, Err(CacheError::NoCache)));
+    assert!(matches!(client.warming.warm(REQUEST, (None, inode), u64::MAX).await, Err(CacheError::Client(_))));
+    assert!(matches!(site.writer.warming.warm(REQUEST, (None, inode), 0).await, Err(CacheError::NoCache)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -236,8 +236,8 @@ async fn warming_skips_a_hole_in_one_step() {
     truncate(&client, inode, 2 * FAR).await;
     // The second client has not cached the extents.
     for client in &[client, site.mount(LARGE, 1 << 20).await.filesystem] {
-        assert_eq!(client.warming.warm(REQUEST, inode, 0).await.unwrap().next, Some(FAR));
-        assert_eq!(client.warming.cached_share(REQUEST, inode, FAR).await.unwrap().next, None);
+        assert_eq!(client.warming.warm(REQUEST, (None, inode), 0).await.unwrap().next, Some(FAR));
+        assert_eq!(client.warming.cached_share(REQUEST, (None, inode), FAR).await.unwrap().next, None);
     }
 }
 
@@ -246,11 +246,11 @@ async fn warming_fails_if_a_file_evicts_its_own_beginning() {
     let site = Site::of(&[6 * MIB]).await;
     let inode = site.files[0].0;
     let small = site.mount(6 * MIB as u64, 0).await.filesystem;
-    assert!(matches!(small.warming.warm(REQUEST, inode, 0).await, Err(CacheError::DoesNotFit)));
+    assert!(matches!(small.warming.warm(REQUEST, (None, inode), 0).await, Err(CacheError::DoesNotFit)));
     // The first client would evict what the second one stores.
     let site = Site { disk: Arc::default(), ..site };
     let large = site.mount((6 * MIB + 64 * KIB) as u64, 0).await.filesystem;
-    assert_eq!(large.warming.warm(REQUEST, inode, 0).await.unwrap().next, None);
+    assert_eq!(large.warming.warm(REQUEST, (None, inode), 0).await.unwrap().next, None);
     site.fetched();
     assert_eq!(site.epoch(&large, 128 * KIB).await, 0);
 }
@@ -259,7 +259,7 @@ async fn warming_fails_if_a_file_evicts_its_own_beginning() {
 async fn small_files_are_warmed_concurrently() {
     let site = Site::of(&[[100 * KIB, 100]; 20].concat()).await;
     let client = site.mount(LARGE, 0).await.filesystem;
-    let calls = site.files.iter().map(|(inode, _)| client.warming.warm(REQUEST, *inode, 0));
+    let calls = site.files.iter().map(|(inode, _)| client.warming.warm(REQUEST, (None, *inode), 0));
     let warmed = futures::future::try_join_all(calls).await.unwrap();
     assert_eq!(warmed.iter().map(|part| part.fetched_bytes as usize).sum::<usize>(), 2000 * KIB);
     assert_eq!([site.fetched(), site.epoch(&client, MIB).await], [2000 * KIB, 0]);

@@ -172,7 +172,7 @@ async fn pages_from_before_the_crash_are_dropped_and_never_stored() {
     let (new, leftovers) = old.crash_and_recover(&cluster).await;
     let (now, kernel) = (&new.mount.filesystem, Arc::new(RecordingKernel::default()));
     now.set_kernel(kernel.clone());
-    let store = || slow_write(&now, mapped_write(inode, handle), Bytes::from_static(b"map"));
+    let store = || slow_write(now, mapped_write(inode, handle), Bytes::from_static(b"map"));
     assert_eq!(store().await, Ok(3), "no application waits for the reply");
     assert!(reports_loss(&sync(now, handle).await));
     assert_eq!(read(now, handle).await, b"bytes");

@@ -82,8 +82,8 @@ async fn an_open_file_keeps_its_pages_until_its_data_changes() {
         let served = Served::new().await;
         served.call(what).await;
         // A page fault follows the recall.
-        served.server.reads_into_pages(served.model);
-        assert!(!served.dropped() && !served.server.answer_drops_pages(served.model), "{what}");
+        served.server.cache.pages().reads_into_pages(served.model);
+        assert!(!served.dropped() && !served.server.cache.pages().answer_drops_pages(served.model), "{what}");
         if what == "unlink" {
             assert_eq!(read(&served.server, served.handle).await, b"weights");
             continue;

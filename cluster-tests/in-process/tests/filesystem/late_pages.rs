@@ -57,7 +57,7 @@ impl Mapped {
     }
 
     async fn fault(&self) -> Vec<u8> {
-        self.client.reads_into_pages(self.inode);
+        self.client.cache.pages().reads_into_pages(self.inode);
         let handle = self.client.handles.handle(self.handle).expect("open");
         self.client.reader.read_pages(REQUEST, &handle, 0, 4096).await.expect("read").to_vec()
     }

@@ -474,7 +474,7 @@ async fn the_kernel_forgets_before_another_mount_changes_what_it_was_told() {
     for (size, is_read) in [(2, false), (3, true), (4, false)] {
         a.reader.attributes(RequestId::random(), inode).await.unwrap();
         if is_read {
-            a.reads_into_pages(inode);
+            a.cache.pages().reads_into_pages(inode);
         }
         truncate(&b, inode, size).await;
         assert_eq!(take(), Vec::from_iter(is_read.then_some(("pages", inode))), "at the size {size}");

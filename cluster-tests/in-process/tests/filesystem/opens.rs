@@ -300,7 +300,7 @@ async fn an_idle_exclusive_lease_outlasts_a_delayed_read_unless_it_is_recalled()
     let (cluster, a, b) = two_mounts().await;
     for (text, is_recalled) in [("kept", false), ("recalled", true)] {
         let (inode, writer) = create_synced(&a, text, b"bytes").await;
-        let delayed = a.delay_read(inode);
+        let delayed = a.cache.pages().read_is_delayed(inode);
         a.handles.release(writer);
         tokio::time::sleep(QUIET).await;
         assert!(cluster.exclusive_holder(inode).is_some(), "{text}");

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::handover_support::{RecordingKernel, SECOND};
 
 async fn fill_pages(reader: &Arc<Filesystem>, inode: InodeId, handle: u64) {
-    reader.reads_into_pages(inode);
+    reader.cache.pages().reads_into_pages(inode);
     read(reader, handle).await;
 }
 
@@ -34,17 +34,17 @@ async fn pages_are_overdue_a_second_after_the_last_attempt_to_drop_them() {
 
     for _ in 0..2 {
         sleep(SECOND * 9 / 10).await;
-        assert_eq!(reader.with_overdue_pages(), []);
-        reader.drop_overdue_pages(inode).await;
+        assert_eq!(reader.cache.pages().overdue(), []);
+        reader.cache.pages().drop_overdue(inode).await;
         assert!(kernel.pages.lock().is_empty());
-        reader.reads_into_pages(inode);
-        assert!(reader.answer_drops_pages(inode));
+        reader.cache.pages().reads_into_pages(inode);
+        assert!(reader.cache.pages().answer_drops_pages(inode));
     }
     sleep(SECOND).await;
-    assert_eq!(reader.with_overdue_pages(), [inode]);
-    reader.drop_overdue_pages(inode).await;
+    assert_eq!(reader.cache.pages().overdue(), [inode]);
+    reader.cache.pages().drop_overdue(inode).await;
     assert_eq!(*kernel.pages.lock(), [inode]);
-    assert!(!reader.answer_drops_pages(inode));
+    assert!(!reader.cache.pages().answer_drops_pages(inode));
 }
 
 #[tokio::test(start_paused = true)]
@@ -57,6 +57,6 @@ async fn a_read_that_obtains_a_lease_leaves_no_overdue_pages() {
     sleep(10 * SECOND).await;
     fill_pages(&reader, inode, handle).await;
     sleep(2 * SECOND).await;
-    assert_eq!(reader.with_overdue_pages(), []);
-    assert!(reader.answer_drops_pages(inode), "the read began without a lease");
+    assert_eq!(reader.cache.pages().overdue(), []);
+    assert!(reader.cache.pages().answer_drops_pages(inode), "the read began without a lease");
 }

@@ -61,13 +61,15 @@ impl Library {
     async fn read(&self, number: u64, range: Range<u64>, piece: u64) -> usize {
         let (handle, mut waits) = (self.reader.handles.handle(number).expect("a handle"), 0);
         for at in range.step_by(piece as usize) {
-            let data = match self.reader.try_read_of(number, at, piece as u32) {
-                Some(data) => data.to_vec(),
-                None => {
-                    waits += 1;
-                    self.reader.reader.read(RequestId::random(), &handle, at, piece as u32).await.expect("read")
-                }
-            };
+            let data =
+                match self.reader.reader.try_read(&self.reader.handles.handle(number).expect("open"), at, piece as u32)
+                {
+                    Some(data) => data.to_vec(),
+                    None => {
+                        waits += 1;
+                        self.reader.reader.read(RequestId::random(), &handle, at, piece as u32).await.expect("read")
+                    }
+                };
             assert!(data == contents(handle.file().inode, at..at + piece), "wrong data at {at}");
             sleep(Duration::from_millis(1)).await;
         }

@@ -119,7 +119,7 @@ async fn exclusive_recall(delay: Duration) -> (u128, bool) {
     let took = milliseconds_of(stat).await;
     assert_eq!(cluster.contents(inode), b"buffered");
     sync(&holder, handle).await.expect("nothing was lost");
-    let is_unleased = holder.answer_drops_pages(inode);
+    let is_unleased = holder.cache.pages().answer_drops_pages(inode);
     assert_eq!(kernel.attributes.lock().contains(&inode), is_unleased, "a read must first ask for the attributes");
     (took, is_unleased)
 }
@@ -144,7 +144,7 @@ async fn shared_recall(delay: Duration) -> (u128, bool) {
     let took = milliseconds_of(truncate(&other, inode, 1)).await;
     sleep(Duration::from_secs(3)).await;
     assert_eq!(reader.leases.read().generation, epoch, "the reader keeps its other leases");
-    (took, reader.filesystem.answer_drops_pages(inode))
+    (took, reader.filesystem.cache.pages().answer_drops_pages(inode))
 }
 
 #[tokio::test(start_paused = true)]
@@ -163,10 +163,10 @@ async fn every_read_drops_the_pages_until_the_invalidation_has_finished() {
     chmod(&other, inode, 0o600).await;
     sleep(Duration::from_secs(1)).await;
     holder.reader.attributes(RequestId::random(), inode).await.expect("stat");
-    assert_eq!([(); 4].map(|()| holder.answer_drops_pages(inode)), [true; 4]);
+    assert_eq!([(); 4].map(|()| holder.cache.pages().answer_drops_pages(inode)), [true; 4]);
     assert_eq!(holder.cache.attribute_ttl(inode), Duration::ZERO);
     sleep(Duration::from_secs(5)).await;
-    assert_eq!([(); 3].map(|()| holder.answer_drops_pages(inode)), [true, true, false]);
+    assert_eq!([(); 3].map(|()| holder.cache.pages().answer_drops_pages(inode)), [true, true, false]);
     assert!(holder.cache.attribute_ttl(inode) > Duration::ZERO);
 }
 
@@ -191,7 +191,7 @@ async fn a_new_epoch_has_one_time_limit_for_all_files() {
     until("a new epoch", || reader.leases.read().generation != epoch).await;
     let took = milliseconds_of(until("valid leases", || reader.leases.read().shared_valid())).await;
     assert!(took < 1000, "{took} ms");
-    assert!(files.iter().all(|(inode, _)| reader.filesystem.answer_drops_pages(*inode)));
+    assert!(files.iter().all(|(inode, _)| reader.filesystem.cache.pages().answer_drops_pages(*inode)));
 }
 
 #[tokio::test(start_paused = true)]

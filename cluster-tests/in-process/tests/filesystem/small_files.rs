@@ -49,7 +49,7 @@ impl Listed {
     async fn read(&self, inode: InodeId) -> (Vec<u8>, bool) {
         let number = self.reader.handles.open(caller(), inode, read_only()).await.expect("open");
         let (handle, length) = (self.reader.handles.handle(number).expect("a handle"), self.size as u32);
-        let result = match self.reader.try_read_of(number, 0, length) {
+        let result = match self.reader.reader.try_read(&self.reader.handles.handle(number).expect("open"), 0, length) {
             Some(data) => (data.to_vec(), false),
             None => (self.reader.reader.read(RequestId::random(), &handle, 0, length).await.expect("read"), true),
         };

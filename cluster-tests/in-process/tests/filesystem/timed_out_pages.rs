@@ -160,9 +160,9 @@ async fn later_requests_for_the_file_wait() {
     let (client, inode, handle) = (&mapped.client, mapped.inode, mapped.handle);
     try_write(client, handle, 7, b"!").await.expect("write");
     read(client, handle).await;
-    assert!(client.try_read_of(handle, 0, 8).is_some());
+    assert!(client.reader.try_read(&client.handles.handle(handle).expect("open"), 0, 8).is_some());
     let go = mapped.return_page("A......!").await;
-    assert!(client.try_read_of(handle, 0, 8).is_none());
+    assert!(client.reader.try_read(&client.handles.handle(handle).expect("open"), 0, 8).is_none());
     let newer = client.kernel_writes.try_write(caller(), &mapped_write(inode, handle), b"B......!", None);
     assert_eq!(newer, Buffering::MustWait);
     for need in [Need::Handle(handle), Need::Change(inode), Need::Data(inode, None), Need::Emptying(inode, None)] {

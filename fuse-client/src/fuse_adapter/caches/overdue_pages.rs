@@ -83,9 +83,9 @@ impl OverduePages {
             }
             let core = serving.core();
             // One file at a time, so that the notifying threads stay available for recalls.
-            for inode in core.with_overdue_pages() {
+            for inode in core.cache.pages().overdue() {
                 if let Some(_running) = self.begin_invalidation(inode) {
-                    core.drop_overdue_pages(inode).await;
+                    core.cache.pages().drop_overdue(inode).await;
                 }
             }
         }

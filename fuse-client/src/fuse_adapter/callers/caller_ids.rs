@@ -4,7 +4,7 @@
 use cairn_client::calls::context::UNKNOWN_ID;
 use cairn_client::filesystem::Caller;
 use cairn_proto::ids::RequestId;
-use fuser::{Owner, Request};
+use fuser::Request;
 
 use super::caller_task::CallerTask;
 
@@ -16,11 +16,6 @@ pub(crate) fn caller(request: &Request) -> Caller {
 /// Returns the caller as /proc describes it. A caller that the client cannot see is unknown and has no privileges.
 pub(crate) fn process_of(task: CallerTask) -> Caller {
     with_ids(task.status().and_then(|status| status.uid().zip(status.gid())))
-}
-
-/// Returns the caller of a request that creates an inode. A mapped owner says nothing about privileges.
-pub(crate) fn creator(Owner { uid, gid }: Owner, umask: u32, maps_ids: bool) -> Caller {
-    Caller { umask, keeps_suid_sgid: uid == 0 && !maps_ids, ..with_ids(Some((uid, gid))) }
 }
 
 fn with_ids(ids: Option<(u32, u32)>) -> Caller {

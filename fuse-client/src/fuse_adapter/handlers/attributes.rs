@@ -75,7 +75,7 @@ impl FuseAdapter {
             && !self.core().is_growing(inode(ino))
         {
             call.served(true);
-            if reads && self.core().answer_drops_pages(inode(ino)) {
+            if reads && self.core().cache.pages().answer_drops_pages(inode(ino)) {
                 return reply.send(Duration::ZERO, &as_if_modified(attributes));
             }
             return reply.send(self.kernel.attribute_ttl(attributes.inode, ttl, call.begun), &attributes);
@@ -110,7 +110,7 @@ impl FuseAdapter {
         };
         let respond = move |result: Result<Attributes, Errno>| {
             match result {
-                Ok(attributes) if reads && ttls.core().answer_drops_pages(attributes.inode) => {
+                Ok(attributes) if reads && ttls.core().cache.pages().answer_drops_pages(attributes.inode) => {
                     reply.send(Duration::ZERO, &as_if_modified(attributes));
                 }
                 Ok(attributes) => reply.send(ttls.attributes(&attributes), &attributes),

@@ -66,7 +66,7 @@ impl FuseAdapter {
         let rest = || handle.as_ref().map_or(0, |handle| handle.file().lock().shown_size().saturating_sub(offset));
         let (is_delayed, settle) = self.limit_read(&mut call, (fh, fills_pages.then(|| inode(ino))), size, &rest);
         if fills_pages {
-            core.reads_into_pages(inode(ino));
+            core.cache.pages().reads_into_pages(inode(ino));
         }
         let cached = handle.filter(|_| !is_delayed && call.request.is_first()).and_then(|handle| match fills_pages {
             true => core.reader.try_read_pages(&handle, offset, size),
@@ -82,7 +82,7 @@ impl FuseAdapter {
         let (first, request) = (Arc::downgrade(&core), call.caller.request);
         let work = move |core: Core| {
             if fills_pages && first.as_ptr() != Arc::as_ptr(&core) {
-                core.reads_into_pages(inode(ino));
+                core.cache.pages().reads_into_pages(inode(ino));
             }
             async move {
                 let handle = core.handles.handle(fh.0)?;
@@ -94,7 +94,7 @@ impl FuseAdapter {
         };
         let pending = self.kernel.releases.begin(Background::Read { handle: fh.0 });
         let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
-        let delayed = (is_delayed && fills_pages).then(|| core.delay_read(inode(ino)));
+        let delayed = (is_delayed && fills_pages).then(|| core.cache.pages().read_is_delayed(inode(ino)));
         self.query(call, work, move |result| {
             let length = result.as_ref().map_or(0, Bytes::len);
             measured.transferred(length, 0);

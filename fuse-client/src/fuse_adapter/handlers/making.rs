@@ -15,56 +15,31 @@ use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::convert::{file_attr, inode, name, open_options};
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::{checked, reply_made};
-use cairn_client::filesystem::Caller;
 
 /// A directory and a name in it, as the kernel sends them.
 type Place<'a> = (INodeNo, &'a OsStr);
 
 impl FuseAdapter {
     /// Handles MKNOD, MKDIR and SYMLINK.
-    pub(crate) fn make(
-        &self,
-        call: Call,
-        caller: Caller,
-        (parent, child): Place<'_>,
-        node: NewNode,
-        mode: u32,
-        reply: ReplyEntry,
-    ) {
-        let (parent, child) = (inode(parent), checked!(name(child), reply));
+    pub(crate) fn make(&self, call: Call, (parent, child): Place<'_>, node: NewNode, mode: u32, reply: ReplyEntry) {
+        let (caller, parent, child) = (call.caller, inode(parent), checked!(name(child), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
         let work = async move |core: Core| core.names.make_node(caller, parent, made, node, mode).await;
         self.perform(call, work, move |result| reply_made(reply, &ttls, parent, &child, result));
     }
 
     /// Handles CREATE.
-    pub(crate) fn make_file(
-        &self,
-        call: Call,
-        caller: Caller,
-        at: Place<'_>,
-        mode: u32,
-        flags: i32,
-        reply: ReplyCreate,
-    ) {
-        let (parent, child, options) = (inode(at.0), checked!(name(at.1), reply), open_options(flags));
-        let place = Some((parent, child.clone()));
+    pub(crate) fn make_file(&self, call: Call, (parent, child): Place<'_>, mode: u32, flags: i32, reply: ReplyCreate) {
+        let (caller, parent, child) = (call.caller, inode(parent), checked!(name(child), reply));
+        let (place, options) = (Some((parent, child.clone())), open_options(flags));
         let work = async move |core: Core| core.handles.create(caller, parent, child, mode, options).await;
         self.make_and_open(call, place, work, reply);
     }
 
     /// Handles TMPFILE.
-    pub(crate) fn make_unnamed(
-        &self,
-        call: Call,
-        caller: Caller,
-        at: INodeNo,
-        mode: u32,
-        flags: i32,
-        reply: ReplyCreate,
-    ) {
-        let work =
-            async move |core: Core| core.handles.create_unnamed(caller, inode(at), mode, open_options(flags)).await;
+    pub(crate) fn make_unnamed(&self, call: Call, parent: INodeNo, mode: u32, flags: i32, reply: ReplyCreate) {
+        let (caller, options) = (call.caller, open_options(flags));
+        let work = async move |core: Core| core.handles.create_unnamed(caller, inode(parent), mode, options).await;
         self.make_and_open(call, None, work, reply);
     }
 

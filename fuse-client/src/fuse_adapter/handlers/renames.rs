@@ -70,25 +70,20 @@ impl FuseAdapter {
             }
         };
         let (in_flight, calls) = (self.in_flight.clone(), self.kernel.moved.calls.clone());
-        self.perform(
-            call,
-            move |core| calls.during(work(core)),
-            move |result| {
-                // The kernel moves the entries only after a successful response.
-                let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));
-                match uncovered {
-                    Ok(uncovered) if !uncovered.is_empty() => {
-                        cairn_runtime::task::spawn(in_flight.during(async move {
-                            for name in uncovered {
-                                name.wait_until_safe(ttls.core(), caller).await;
-                            }
-                            reply.ok();
-                        }));
+        // The kernel moves the entries only after a successful response.
+        let is_exchange = mode == RenameMode::Exchange;
+        let respond = move |result: Result<(), Errno>| match result.map(|()| renamed(&ttls, &old, &new, is_exchange)) {
+            Ok(uncovered) if !uncovered.is_empty() => {
+                cairn_runtime::task::spawn(in_flight.during(async move {
+                    for name in uncovered {
+                        name.wait_until_safe(ttls.core(), caller).await;
                     }
-                    other => reply_empty(reply, other.map(drop)),
-                }
-            },
-        );
+                    reply.ok();
+                }));
+            }
+            other => reply_empty(reply, other.map(drop)),
+        };
+        self.perform(call, move |core| calls.during(work(core)), respond);
     }
 }
 

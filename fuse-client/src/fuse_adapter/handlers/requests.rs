@@ -140,8 +140,8 @@ impl FuseAdapter {
     }
 
     pub(crate) fn statfs(&self, mut call: Call, ino: INodeNo, reply: ReplyStatfs) {
-        let (Call { begun, caller, thread, .. }, of) = (&call, reported_inode(inode(ino)));
-        let (begun, caller, pid, guard) = (*begun, *caller, *thread, self.unmount_guard.clone());
+        let Call { begun, caller, thread: pid, .. } = call;
+        let (of, guard) = (reported_inode(inode(ino)), self.unmount_guard.clone());
         let stores_first = guard.applies(&self.core(), pid);
         let preparation = self.prepare_layer(call.task(), inode(ino));
         let (space, known) = (self.space.clone(), self.space.fresh(of, begun).filter(|_| !stores_first));

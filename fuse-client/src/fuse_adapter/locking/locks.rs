@@ -28,11 +28,8 @@ impl FuseAdapter {
             return self.run(call, move |admission| queue.wait(admission, request, waiting), respond, drop);
         }
         // The `Filesystem` releases a lock that is granted after this work has been canceled.
-        self.perform(
-            call,
-            async move |core| core.lock(request, asked.handle, asked.lock(&core, write).await?).await,
-            |result| reply_empty(reply, result),
-        );
+        let work = async move |core: Core| core.lock(request, asked.handle, asked.lock(&core, write).await?).await;
+        self.perform(call, work, |result| reply_empty(reply, result));
     }
 
     fn unlock(&self, call: Call, asked: KernelLockRequest, reply: ReplyEmpty) {

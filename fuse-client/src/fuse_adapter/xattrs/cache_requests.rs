@@ -16,7 +16,7 @@ use cairn_client::cluster::ClientError;
 use cairn_client::disk_cache::{CacheError, CachedShare, Warmed};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::lifecycle::request::Admission;
-use cairn_client::snapshots::{SnapshotTree, is_tagged, owner_of_snapshots};
+use cairn_client::snapshots::SnapshotTree;
 use cairn_client::xattrs::cache_attributes::{self, PART_BYTES, Part, STATE_BYTES};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
@@ -148,14 +148,10 @@ impl Job {
         request: RequestId,
     ) -> Result<Outcome, ClientError> {
         let Self { inode, offset, warms } = self;
-        let result = match (is_tagged(inode), warms) {
-            _ if owner_of_snapshots(inode).is_some() => Err(ClientError::Fs(FsError::IsDirectory).into()),
-            (true, true) => core.warming.warm_in_snapshot(request, tree.origin(inode)?, offset).await.map(warmed),
-            (true, false) => {
-                core.warming.cached_share_in_snapshot(request, tree.origin(inode)?, offset).await.map(examined)
-            }
-            (false, true) => core.warming.warm(request, inode, offset).await.map(warmed),
-            (false, false) => core.warming.cached_share(request, inode, offset).await.map(examined),
+        let result = match tree.locate(inode) {
+            Ok(file) if warms => core.warming.warm(request, file, offset).await.map(warmed),
+            Ok(file) => core.warming.cached_share(request, file, offset).await.map(examined),
+            Err(error) => Err(error.into()),
         };
         let error = match result {
             Ok(part) => return Ok(Ok(part)),

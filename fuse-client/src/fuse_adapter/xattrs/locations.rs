@@ -5,7 +5,6 @@
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::locations::Location;
-use cairn_client::snapshots::{is_tagged, owner_of_snapshots};
 use cairn_proto::ids::InodeId;
 use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
@@ -24,14 +23,8 @@ impl FuseAdapter {
         let (tree, request) = (self.snapshots.clone(), call.caller.request);
         let offset = checked!(parse_offset(offset).ok_or(Errno::EINVAL), reply);
         let work = async move |core: Core| {
-            let found = if owner_of_snapshots(inode).is_some() {
-                Err(FsError::IsDirectory.into())
-            } else if is_tagged(inode) {
-                core.locations.locations_in_snapshot(request, tree.origin(inode)?, offset).await
-            } else {
-                core.locations.locations(request, inode, offset).await
-            };
-            match found {
+            let found = async { core.locations.locations(request, tree.locate(inode)?, offset).await };
+            match found.await {
                 Err(ClientError::Fs(FsError::IsDirectory)) => Err(FsError::NoAttribute.into()),
                 found => Ok(value(&found?)),
             }

@@ -6,11 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_client::settings::MountSettings;
+use cairn_cluster_tests::harness::Running;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NewNode;
 
 use super::handover_support::{REQUEST, SECOND, lock, stored};
-use crate::memory_cluster::{Kernel, MemoryCluster, caller, impatient, make_directory, mount_as, name, until};
+use crate::memory_cluster::{
+    Kernel, MemoryCluster, caller, impatient, make_directory, mount_as, mount_under, name, until,
+};
 
 const INTERRUPT: u32 = 36;
 const OWNER: u32 = 7;
@@ -61,7 +64,6 @@ fn requests([file, directory, link]: [InodeId; 3], [open, listing]: [u32; 2]) ->
         ("flush", 25, file, body(&[open, 0, 0, 0, OWNER + 1, 0], "")),
         // This one releases a lock.
         ("flush", 25, file, body(&[open, 0, 0, 0, OWNER, 0], "")),
-        ("opendir", 27, directory, body(&[0, 0], "")),
         ("readdir", 28, directory, listed.clone()),
         ("readdirplus", 44, directory, listed),
         ("fsyncdir", 30, directory, body(&[listing, 0, 0, 0], "")),
@@ -80,55 +82,62 @@ fn requests([file, directory, link]: [InodeId; 3], [open, listing]: [u32; 2]) ->
     ]
 }
 
-/// Returns a mount whose session is uncertain, and the requests for it.
-async fn cut_off(call_timeout: Duration) -> (Kernel, Vec<Request>, impl Sized) {
+/// Returns mounts whose sessions are uncertain, each with the requests for it.
+async fn cut_off(call_timeout: Duration) -> ([(Kernel, Vec<Request>); 2], impl Sized) {
     let cluster = MemoryCluster::start().await;
-    let client = mount_as(&cluster, MountSettings { call_timeout, ..impatient(false) }).await;
+    let settings = MountSettings { call_timeout, ..impatient(false) };
+    cluster.grant("guest", "/", false, (1000, 1000)).await;
+    let (client, guest) = (mount_as(&cluster, settings.clone()).await, mount_under(&cluster, "guest", settings).await);
     let core = client.filesystem.clone();
     let (file, open) = stored(&core, "file", b"data").await;
     let directory = make_directory(&core, InodeId::ROOT, "directory", 0o755).await;
     let link = core.names.make_node(caller(), directory, name("link"), NewNode::Symlink("target".into()), 0o777).await;
     core.lock(REQUEST, open, lock(file, OWNER.into(), 0)).await.expect("lock");
     let handles = [open, core.directories.open_directory(directory)].map(|handle| handle as u32);
-    cluster.cut_off(client.session, true);
-    until("the session is uncertain", || core.may_have_lost_its_session()).await;
-    (Kernel::mount(core), requests([file, directory, link.expect("symlink").inode], handles), (cluster, client))
+    let mounts = [client, guest];
+    mounts.iter().for_each(|mount| cluster.cut_off(mount.session, true));
+    until("the sessions are uncertain", || mounts.iter().all(|it| it.filesystem.may_have_lost_its_session())).await;
+    let [client, guest] = mounts.each_ref().map(|mount| Kernel::mount(mount.filesystem.clone()));
+    let requests = requests([file, directory, link.expect("symlink").inode], handles);
+    // Only under a grant without root does the client need the cluster to open a directory.
+    ([(client, requests), (guest, vec![("opendir", 27, directory, body(&[0, 0], ""))])], (cluster, mounts))
+}
+
+/// Sends all requests from a process. Returns for each its mount, its name, whether it waits for a lock, and its number.
+fn send<'k>(mounts: &'k [(Kernel, Vec<Request>)], process: &Running) -> Vec<(&'k Kernel, &'static str, bool, u64)> {
+    let all = mounts.iter().flat_map(|(kernel, requests)| requests.iter().map(move |request| (kernel, request)));
+    Vec::from_iter(all.map(|(kernel, (what, operation, inode, body))| {
+        (kernel, *what, *operation == 33, kernel.send_from(process.id(), *operation, inode.0, body))
+    }))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_of_request_ends_by_its_timeout_and_by_a_fatal_signal() {
-    let ((timed, requests, _first), (endless, others, _second)) =
-        tokio::join!(cut_off(5 * SECOND), cut_off(3600 * SECOND));
+    let ((timed, _first), (endless, _second)) = tokio::join!(cut_off(5 * SECOND), cut_off(3600 * SECOND));
     let table = include_str!("../../../../fuse-client/src/fuse_adapter/guarded.rs").split("|adapter, call|").nth(1);
     let starts = table.expect("the table").lines().filter_map(|line| line.strip_prefix("        ")?.split_once('('));
     let handled = starts.map(|(name, _)| name).filter(|name| name.chars().all(|it| it.is_lowercase() || it == '_'));
-    let tested = requests.iter().map(|request| request.0).chain(IMMEDIATE);
+    let tested = timed.iter().flat_map(|(_, requests)| requests).map(|request| request.0).chain(IMMEDIATE);
     assert_eq!(BTreeSet::from_iter(handled), BTreeSet::from_iter(tested));
 
-    let mut process = Command::new("sleep").arg("600").spawn().expect("sleep");
-    let send = |kernel: &Kernel, requests: &[Request]| {
-        Vec::from_iter(requests.iter().map(|(what, operation, inode, body)| {
-            (*what, *operation == 33, kernel.send_from(process.id(), *operation, inode.0, body))
-        }))
-    };
-    let (timing_out, interrupted) = (send(&timed, &requests), send(&endless, &others));
-    for (.., unique) in &interrupted {
-        endless.send(INTERRUPT, 0, &unique.to_ne_bytes());
+    let mut process = Running::start(Command::new("sleep").arg("600"));
+    let (timing_out, interrupted) = (send(&timed, &process), send(&endless, &process));
+    for (kernel, .., unique) in &interrupted {
+        kernel.send(INTERRUPT, 0, &unique.to_ne_bytes());
     }
-    for (what, _, unique) in timing_out {
-        assert_eq!(timed.answer(unique).map(|answer| answer.0), Some(libc::ETIMEDOUT), "{what}");
+    for (kernel, what, _, unique) in timing_out {
+        assert_eq!(kernel.answer(unique).map(|answer| answer.0), Some(libc::ETIMEDOUT), "{what}");
     }
     // By now, the other caller has had a harmless signal for seconds. That ends only a wait for a lock.
-    for &(what, waits_for_lock, unique) in &interrupted {
+    for &(kernel, what, waits_for_lock, unique) in &interrupted {
         match waits_for_lock {
-            true => assert_eq!(endless.answer(unique).map(|answer| answer.0), Some(libc::EINTR), "{what}"),
-            false => assert!(!endless.has_answered(unique), "{what}"),
+            true => assert_eq!(kernel.answer(unique).map(|answer| answer.0), Some(libc::EINTR), "{what}"),
+            false => assert!(!kernel.has_answered(unique), "{what}"),
         }
     }
     // Until it is reaped, the process shows the signal like one that waits in the kernel.
     process.kill().expect("kill");
-    for (what, _, unique) in interrupted.into_iter().filter(|(_, waits_for_lock, _)| !waits_for_lock) {
-        assert!(endless.answer(unique).is_some_and(|answer| answer.0 != 0), "{what}");
+    for (kernel, what, _, unique) in interrupted.into_iter().filter(|(_, _, waits_for_lock, _)| !waits_for_lock) {
+        assert!(kernel.answer(unique).is_some_and(|answer| answer.0 != 0), "{what}");
     }
-    process.wait().expect("wait");
 }

@@ -53,9 +53,10 @@ pub(super) fn kinds<T: DeserializeOwned>() -> BTreeSet<String> {
     variants.into_values().map(|variant| variant.name).collect()
 }
 
-/// The name of the variant of a value.
+/// The serialized name of the variant of a value.
 pub(super) fn kind_of(value: &impl std::fmt::Debug) -> String {
-    format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
+    let name: String = format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
+    if name == "LeaseInAdvance" { "Hold".to_owned() } else { name }
 }
 
 pub(super) fn lock(inode: InodeId, kind: LockKind, write: bool) -> LockRequest {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::Running;
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::metadata::NewNode;
 
 use super::handover_support::{REQUEST, SECOND, lock, stored};
@@ -85,16 +86,17 @@ fn requests([file, directory, link]: [InodeId; 3], [open, listing]: [u32; 2]) ->
 /// Returns mounts whose sessions are uncertain, each with the requests for it.
 async fn cut_off(call_timeout: Duration) -> ([(Kernel, Vec<Request>); 2], impl Sized) {
     let cluster = MemoryCluster::start().await;
+    cluster.administer(&AdminRequest::FeatureLevel { raise: true }).await.expect("the newest level");
     let settings = MountSettings { call_timeout, ..impatient(false) };
-    cluster.grant("guest", "/", false, (1000, 1000)).await;
-    let (client, guest) = (mount_as(&cluster, settings.clone()).await, mount_under(&cluster, "guest", settings).await);
+    let client = mount_as(&cluster, settings.clone()).await;
     let core = client.filesystem.clone();
     let (file, open) = stored(&core, "file", b"data").await;
     let directory = make_directory(&core, InodeId::ROOT, "directory", 0o755).await;
     let link = core.names.make_node(caller(), directory, name("link"), NewNode::Symlink("target".into()), 0o777).await;
     core.lock(REQUEST, open, lock(file, OWNER.into(), 0)).await.expect("lock");
     let handles = [open, core.directories.open_directory(directory)].map(|handle| handle as u32);
-    let mounts = [client, guest];
+    cluster.grant("guest", "/", false, (1000, 1000)).await;
+    let mounts = [client, mount_under(&cluster, "guest", settings).await];
     mounts.iter().for_each(|mount| cluster.cut_off(mount.session, true));
     until("the sessions are uncertain", || mounts.iter().all(|it| it.filesystem.may_have_lost_its_session())).await;
     let [client, guest] = mounts.each_ref().map(|mount| Kernel::mount(mount.filesystem.clone()));

@@ -186,12 +186,12 @@ async fn while_the_cluster_responds_a_fatal_signal_ends_only_a_slow_request_that
 #[tokio::test(start_paused = true)]
 async fn a_lock_passes_on_only_after_a_late_write_to_any_file() {
     let cluster = MemoryCluster::start().await;
-    let (core, other) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    // No write is buffered.
+    cluster.granted.store(0, Ordering::SeqCst);
+    let core = mount_as(&cluster, impatient(false)).await.filesystem;
     let ((locked, holder), (inode, handle)) = (stored(&core, "lock", b"").await, stored(&core, "data", b"0").await);
     let held = lock(locked, OWNER, 0);
     core.lock(REQUEST, holder, held).await.expect("lock");
-    // The write is not buffered, because the client has just lost its lease.
-    other.reader.attributes(REQUEST, inode).await.expect("stat");
     let commits = cluster.commits.lock().await;
     let program = Program { serving: Arc::new(Serving::new(core.clone())), subject: Subject::Data, inode, handle };
     assert!(matches!(program.set(1, None).await, Err(ClientError::TimedOut { .. })));

@@ -1,5 +1,7 @@
 //! Parses the identity of a thread in /proc/TID/status.
 
+const ENDING: [i32; 5] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGKILL, libc::SIGTERM];
+
 /// The contents of the file.
 pub(crate) struct TaskStatus(pub(crate) String);
 
@@ -24,16 +26,23 @@ impl TaskStatus {
         u64::from_str_radix(self.field(name), 16).ok()
     }
 
-    /// Returns whether a pending signal asks the process to end. Linux turns other fatal signals into SIGKILL.
-    pub(crate) fn is_asked_to_end(&self) -> bool {
-        let [own, shared, blocked] = ["SigPnd:", "ShdPnd:", "SigBlk:"].map(|name| self.mask(name).unwrap_or(0));
-        let ending = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGKILL, libc::SIGTERM];
-        ending.into_iter().any(|signal| (own | shared) & !blocked & (1_u64 << (signal - 1)) != 0)
+    /// Returns whether one of these signals is pending, and is in none of the sets with these names.
+    fn has_pending(&self, signals: &[i32], unless_in: &[&str]) -> bool {
+        let union = |names: &[&str]| names.iter().fold(0, |all, name| all | self.mask(name).unwrap_or(0));
+        let pending = union(&["SigPnd:", "ShdPnd:"]) & !union(unless_in);
+        signals.iter().any(|signal| pending & (1 << (signal - 1)) != 0)
     }
 
-    /// Returns whether a fatal signal is pending. Linux turns those that write no core dump into SIGKILL.
+    /// Returns whether a pending signal asks the process to end. Linux turns other fatal signals into SIGKILL.
+    pub(crate) fn is_asked_to_end(&self) -> bool {
+        self.has_pending(&ENDING, &["SigBlk:"])
+    }
+
+    /// Returns whether such a signal is certain to end the process, or is ending it: a process that closes its files
+    /// shows only the original signal. A debugger can suppress all signals but SIGKILL.
     pub(crate) fn is_killed(&self) -> bool {
-        ["SigPnd:", "ShdPnd:"].iter().any(|name| self.mask(name).is_some_and(|it| it & (1 << (libc::SIGKILL - 1)) != 0))
+        let is_traced = self.numbers("TracerPid:").next() != Some(0);
+        self.has_pending(if is_traced { &[libc::SIGKILL] } else { &ENDING }, &["SigBlk:", "SigCgt:", "SigIgn:"])
     }
 
     /// Returns the ID of the thread's process.
@@ -70,6 +79,13 @@ mod tests {
     fn neither_a_timer_nor_a_blocked_signal_asks_a_process_to_end() {
         let texts = ["SigPnd: 100", "ShdPnd: 2", "ShdPnd: 2000", "ShdPnd: 2\nSigBlk: 2"];
         assert_eq!(texts.map(|text| TaskStatus(text.to_owned()).is_asked_to_end()), [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_signal_kills_unless_it_is_handled_or_a_debugger_may_suppress_it() {
+        let is_killed = |tracer, sets| TaskStatus(format!("TracerPid: {tracer}\n{sets}")).is_killed();
+        assert!(is_killed(0, "ShdPnd: 2") && is_killed(0, "SigPnd: 4") && is_killed(7, "SigPnd: 100"));
+        assert!(!is_killed(7, "ShdPnd: 2") && !is_killed(0, "ShdPnd: 2\nSigCgt: 2") && !is_killed(0, "ShdPnd: 10000"));
     }
 
     #[test]

@@ -30,15 +30,18 @@ ENVIRONMENT = {
 }
 
 
-def run(*command):
+def run(*command, warnings=None):
     done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise OSError(f"{command[0]} has exited with {done.returncode}: {done.stderr}{done.stdout}")
+    if warnings is not None:
+        warnings.append(done.stderr)
     return done.stdout
 
 
-def git(directory, *arguments):
-    return run("git", "-C", directory / "repository", "-c", "gc.auto=0", "-c", "maintenance.auto=false", *arguments)
+def git(directory, *arguments, warnings=None):
+    options = ("-c", "gc.auto=0", "-c", "maintenance.auto=false")
+    return run("git", "-C", directory / "repository", *options, *arguments, warnings=warnings)
 
 
 def content(number):
@@ -49,7 +52,7 @@ class Applications:
     """Each method is one step. After a failure, the next step first does what a user would do to continue."""
 
     def __init__(self, directory, source):
-        self.directory, self.source = directory, source
+        self.directory, self.source, self.warnings = directory, source, []
         (directory / "repository").mkdir(parents=True)
         git(directory, "init", "--template=")
         self.log = os.open(directory / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
@@ -61,12 +64,14 @@ class Applications:
         self.database.executescript("pragma journal_mode=wal; pragma synchronous=normal")
 
     def git(self, number, has_failed):
-        if has_failed:
+        # If a call on one of its lock files times out, Git may leave the file, print a warning and exit with 0.
+        if has_failed or any("Connection timed out" in warning for warning in self.warnings):
             for lock in (self.directory / "repository/.git").rglob("*.lock"):
                 lock.unlink()
+        self.warnings.clear()
         (self.directory / "repository/file").write_bytes(content(number))
-        git(self.directory, "add", "file")
-        git(self.directory, "commit", "-m", str(number))
+        git(self.directory, "add", "file", warnings=self.warnings)
+        git(self.directory, "commit", "-m", str(number), warnings=self.warnings)
 
     def copy(self, number, _):
         self.source.write_bytes(content(number))

@@ -14,9 +14,9 @@ use crate::storage::{ReadView, StorageError};
 /// support a higher level.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The newest feature level that this software version supports.
-pub const NEWEST_FEATURE_LEVEL: u32 = 8;
+pub const NEWEST_FEATURE_LEVEL: u32 = 9;
 /// The newest level that a leader raises a cluster to.
-pub const OFFERED_FEATURE_LEVEL: u32 = 8;
+pub const OFFERED_FEATURE_LEVEL: u32 = 9;
 
 /// A behaviour of the state machine that is enabled from a certain level on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //! acknowledged is there, whole; nothing is there that was never written; and of what was not
 //! synced the newest is lost, not the middle. Then the same with the power gone.
 
+use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
@@ -80,4 +81,24 @@ fn fsync_survives_kill_of_every_process() {
 #[test]
 fn fsync_survives_power_loss() {
     rounds("power loss", size(5, 5, 200), true);
+}
+
+#[test]
+fn a_marker_that_follows_an_fsync_of_a_directory_survives_only_with_the_data() {
+    let cluster = DevCluster::start();
+    let results = cluster.mount(1).join("results");
+    let contents = |number: u8| vec![number + 1; 20_000];
+    fs::create_dir(&results).expect("mkdir");
+    for number in 0..10 {
+        fs::write(results.join(number.to_string()), contents(number)).expect("write");
+    }
+    File::open(&results).and_then(|directory| directory.sync_all()).expect("fsync");
+    // This stores the marker's name and no other file's data.
+    File::create(results.join("DONE")).and_then(|marker| marker.sync_all()).expect("the marker");
+    cluster.kill9_all(&cluster.everything());
+    cluster.up();
+    assert!(results.join("DONE").exists());
+    for number in 0..10 {
+        assert!(fs::read(results.join(number.to_string())).expect("read") == contents(number), "file {number}");
+    }
 }

@@ -1,0 +1,186 @@
+"""A file is replaced again and again, while other processes read it."""
+
+import contextlib
+import os
+import stat
+from collections.abc import Callable
+
+from calls import (
+    LINE,
+    LINUX,
+    RENAME_EXCHANGE,
+    opened,
+    read,
+    read_all,
+    renameat2,
+    require_lines,
+    text,
+    version_of,
+    write,
+)
+from rounds import Round, Worker, shared_numbers
+from tally import require
+
+# Saves this version as `state`.
+Save = Callable[[Worker, int], None]
+# Returns the version that `state` has.
+Look = Callable[[Worker], int]
+
+
+def save_beside_readers(round: Round, saves: int, save: Save, look: Look) -> None:
+    """A reader gets no older version than the last one whose saving had returned."""
+    saved = shared_numbers(1)
+
+    def writer(worker: Worker) -> None:
+        for version in range(1, saves + 1):
+            save(worker, version)
+            saved[0] = version
+            worker.count()
+
+    def reader(worker: Worker) -> None:
+        for _ in worker.watch():
+            with worker.operation():
+                least = saved[0]
+                seen = look(worker)
+                require(seen >= least, "a reader gets a replaced version", f"{seen} after {least} was saved")
+
+    round.run([writer], [reader] * 4)
+
+
+def look_at_file(lines: int) -> Look:
+    def look(worker: Worker) -> int:
+        path = worker.path("state")
+        if worker.random.random() < 0.3:
+            size = os.stat(path).st_size
+            require(size == lines * LINE, "stat shows the wrong size", size)
+        with opened(path) as file:
+            if worker.random.random() < 0.3:
+                size = os.fstat(file).st_size
+                require(size == lines * LINE, "fstat shows the wrong size", size)
+            return version_of(read_all(file), lines)
+
+    return look
+
+
+def rename_over(worker: Worker, data: bytes) -> None:
+    new = worker.path(f"new-{worker.rank}")
+    write(new, data, os.O_EXCL, syncs=worker.random.random() < 0.05)
+    os.rename(new, worker.path("state"))
+
+
+def replace_with(round: Round, saves: int, lines: int, save: Callable[[Worker, bytes], None]) -> None:
+    write(round.path("state"), text(0, lines))
+    save_beside_readers(round, saves, lambda worker, version: save(worker, text(version, lines)), look_at_file(lines))
+
+
+def replace_small(round: Round) -> None:
+    """A small file is replaced by renaming. Every open and stat finds a complete version that is not outdated."""
+    replace_with(round, round.amount(20, 200), round.random.choice([1, 31, 200]), rename_over)
+
+
+def replace_large(round: Round) -> None:
+    """The same with a file of 50 to 300 KB."""
+    replace_with(round, round.amount(3, 20), round.random.choice([3200, 19000]), rename_over)
+
+
+def replace_with_backup(round: Round) -> None:
+    """The same, but the old version first gets a second link as a backup, as in `dpkg` and `vipw`."""
+
+    def save(worker: Worker, data: bytes) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(worker.path("backup"))
+        os.link(worker.path("state"), worker.path("backup"))
+        rename_over(worker, data)
+
+    replace_with(round, round.amount(8, 100), 31, save)
+
+
+def replace_exchange(round: Round) -> None:
+    """The same with RENAME_EXCHANGE, after which the old version is removed."""
+
+    def save(worker: Worker, data: bytes) -> None:
+        write(worker.path("new"), data, os.O_EXCL)
+        renameat2(worker.path("new"), worker.path("state"), RENAME_EXCHANGE)
+        os.unlink(worker.path("new"))
+
+    replace_with(round, round.amount(8, 100), 31, save)
+
+
+def replace_contended(round: Round) -> None:
+    """Several writers replace one file by renaming, and read it. Each finds a complete version."""
+    saves, look = round.amount(4, 50), look_at_file(31)
+    write(round.path("state"), text(0, 31))
+
+    def work(worker: Worker) -> None:
+        for number in range(1, saves + 1):
+            rename_over(worker, text(number * 10 + worker.rank, 31))
+            with worker.operation():
+                version, rank = divmod(look(worker), 10)
+                require(version > 0 and (rank != worker.rank or version == number), "a writer gets a replaced version")
+
+    round.run([work] * round.crowd)
+
+
+def replace_symlink(round: Round) -> None:
+    """A symbolic link is replaced by renaming, as with `ln -sfn`. Every readlink and lstat finds a current one."""
+
+    def save(worker: Worker, version: int) -> None:
+        os.symlink(str(version), worker.path("new"))
+        os.rename(worker.path("new"), worker.path("state"))
+
+    def look(worker: Worker) -> int:
+        if worker.random.random() < 0.3:
+            require(stat.S_ISLNK(os.lstat(worker.path("state")).st_mode), "lstat shows no link")
+        return int(os.readlink(worker.path("state")))
+
+    os.symlink("0", round.path("state"))
+    save_beside_readers(round, round.amount(10, 200), save, look)
+
+
+def rewrite_beside_readers(round: Round, removes: bool) -> None:
+    # All versions are equally long. Otherwise even ext4 can combine an old page with a new size, and show zeros.
+    saves, lines = round.amount(10, 150), round.random.choice([1, 31, 625])
+    write(round.path("state"), text(0, lines))
+
+    def writer(worker: Worker) -> None:
+        for version in range(1, saves + 1):
+            if removes:
+                os.unlink(worker.path("state"))
+            write(worker.path("state"), text(version, lines))
+            worker.count()
+            worker.pause()
+
+    def reader(worker: Worker) -> None:
+        for is_last in worker.watch():
+            with worker.operation(), contextlib.suppress(*[FileNotFoundError] * (removes and not is_last)):
+                data = read(worker.path("state"))
+                if is_last:
+                    require(version_of(data, lines) == saves, "a reader gets a replaced version")
+                elif b"\0" in data and worker.view != 0 and LINUX < (6, 6):
+                    worker.tally.excused["zeros beside another client's change of the size, before Linux 6.6"] += 1
+                else:
+                    require_lines(data)
+
+    round.run([writer], [reader] * 4)
+
+
+def rewrite_truncate(round: Round) -> None:
+    """A file is rewritten as by `echo >file`. A reader may find it short, but gets only bytes that were written."""
+    rewrite_beside_readers(round, removes=False)
+
+
+def rewrite_unlink(round: Round) -> None:
+    """A file is removed and written again, as by `install` and linkers. A reader may also find it missing."""
+    rewrite_beside_readers(round, removes=True)
+
+
+PROTOCOLS = [
+    replace_small,
+    replace_large,
+    replace_with_backup,
+    replace_exchange,
+    replace_contended,
+    replace_symlink,
+    rewrite_truncate,
+    rewrite_unlink,
+]

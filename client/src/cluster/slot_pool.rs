@@ -34,6 +34,7 @@ impl SlotClass {
             | Mutation::Release { .. }
             | Mutation::Unlock { .. }
             | Mutation::RetainLocks { .. }
+            | Mutation::RetainFile { .. }
             | Mutation::Accessed { .. }
             | Mutation::AccessedStrictly { .. }
             | Mutation::ReserveInodes { .. } => true,

@@ -101,6 +101,8 @@ pub enum Feature {
     CheckedContents,
     /// Removed names and their inodes may be kept in the trash.
     Trash,
+    /// A session may retain all locks on a file in place of its exclusive lease.
+    RetainedFiles,
 }
 
 impl Feature {
@@ -137,6 +139,7 @@ impl Feature {
             | Self::EmptyPools
             | Self::CheckedContents
             | Self::Trash => 8,
+            Self::RetainedFiles => 9,
         }
     }
 }

@@ -164,6 +164,7 @@ impl Plan<'_> {
             | Mutation::SetLock { .. }
             | Mutation::Unlock { .. }
             | Mutation::RetainLocks { .. }
+            | Mutation::RetainFile { .. }
             | Mutation::Accessed { .. }
             | Mutation::AccessedStrictly { .. }
             | Mutation::ReserveInodes { .. } => {}

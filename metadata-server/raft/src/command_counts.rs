@@ -136,7 +136,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::ReserveInodes { .. } => "reserve_inodes",
         Mutation::LeaseInAdvance { .. } => "hold", // The released value of the label.
         Mutation::SetLock { .. } => "set_lock",
-        Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => "unlock",
+        Mutation::Unlock { .. } | Mutation::RetainLocks { .. } | Mutation::RetainFile { .. } => "unlock",
         Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } => "accessed",
         Mutation::CreateUnnamed { .. } => "create_unnamed",
     }

@@ -185,6 +185,9 @@ async fn answer(
             if matches!(mutation, Mutation::CopyFromSnapshot { .. }) {
                 context.require(Feature::Snapshots)?;
             }
+            if matches!(mutation, Mutation::RetainFile { .. }) {
+                context.require(Feature::RetainedFiles)?;
+            }
             if matches!(mutation, Mutation::CopyFromTrash { .. }) {
                 context.require(Feature::Trash)?;
             }

@@ -136,7 +136,7 @@ impl MutationProperties {
             Mutation::SetLock { lock, .. } => {
                 Self { follows: Follows::Inode(lock.inode), writes_back: WritesBack::Locks(lock.inode), ..base }
             }
-            Mutation::Unlock { inode, .. } | Mutation::RetainLocks { inode, .. } => {
+            Mutation::Unlock { inode, .. } | Mutation::RetainLocks { inode, .. } | Mutation::RetainFile { inode } => {
                 Self { follows: Follows::Inode(inode), after_timeout: Send, ..base }
             }
             Mutation::ReserveInodes { .. } | Mutation::LeaseInAdvance { .. } => {

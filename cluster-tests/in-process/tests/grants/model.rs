@@ -282,7 +282,8 @@ impl Model {
             Mutation::GiveUpExclusive { .. }
             | Mutation::Release { .. }
             | Mutation::Unlock { .. }
-            | Mutation::RetainLocks { .. } => Allowed,
+            | Mutation::RetainLocks { .. }
+            | Mutation::RetainFile { .. } => Allowed,
             Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::LeaseInAdvance { .. } => {
                 only_if(!self.terms.read_only)
             }

@@ -146,6 +146,7 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::Link { inode: parent, parent: other.directory, name: name("link") },
         Mutation::Unlock { inode, owners: vec![owner], range: LockRange::WHOLE },
         Mutation::RetainLocks { inode, owner, range: LockRange::WHOLE, unlock: true },
+        Mutation::RetainFile { inode },
         Mutation::Accessed { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::AccessedStrictly { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::CopyFromTrash { source: TrashKey { parent, name: name(ENTRY), id: 1 }, inode, offset: 0, length: 1 },

@@ -403,6 +403,14 @@ pub enum Mutation {
         /// As in `CopyRange`.
         length: u64,
     },
+    // The following variants were added in cairn/6.
+    /// Makes the session's lock of [`LockOwner::RETAINED`] a write lock on the whole file. It takes the place of the
+    /// session's exclusive lease or claim, which has kept other sessions from the file's locks so far. Without either,
+    /// nothing is retained. It requires feature level 9.
+    RetainFile {
+        /// The file.
+        inode: InodeId,
+    },
 }
 
 crate::requests! {
@@ -429,6 +437,7 @@ crate::requests! {
     V3 Publish -> Attributes: { Node { attributes, .. } => attributes }
     V5 RetainLocks -> (): { Done => () }
     V5 CopyFromTrash -> u64: { Ranged { done, .. } => done }
+    V6 RetainFile -> (): { Done => () }
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -535,6 +544,7 @@ impl Mutation {
             | Self::SetLock { .. }
             | Self::Unlock { .. }
             | Self::RetainLocks { .. }
+            | Self::RetainFile { .. }
             | Self::Accessed { .. }
             | Self::AccessedStrictly { .. }
             | Self::Batch { .. }

@@ -51,6 +51,7 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
         | Mutation::SetLock { .. }
         | Mutation::Unlock { .. }
         | Mutation::RetainLocks { .. }
+        | Mutation::RetainFile { .. }
         | Mutation::Accessed { .. }
         | Mutation::AccessedStrictly { .. }
         | Mutation::ReserveInodes { .. }

@@ -78,6 +78,7 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
         | Mutation::SetLock { .. }
         | Mutation::Unlock { .. }
         | Mutation::RetainLocks { .. }
+        | Mutation::RetainFile { .. }
         | Mutation::Accessed { .. }
         | Mutation::AccessedStrictly { .. }
         | Mutation::ReserveInodes { .. } => Ok(()),

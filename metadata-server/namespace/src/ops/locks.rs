@@ -109,6 +109,26 @@ pub(super) fn retain(
     write_spans(state, session, inode, LockOwner::RETAINED, &before, hull.as_slice())
 }
 
+/// Retains all locks on a file for a session that is about to release its exclusive lease or its claim.
+pub(super) fn retain_file(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    inode: InodeId,
+) -> Result<MutationResult, Fault> {
+    if !state.features()?.has(Feature::RetainedFiles) {
+        return Err(FsError::NotSupported.into());
+    }
+    let view = state.view();
+    let is_exclusive =
+        read::exclusive_holder(view, inode)? == Some(session) || crate::claims::is_held(view, session, inode)?;
+    if is_exclusive && read::inode(view, inode)?.is_some_and(|found| found.is_file()) {
+        let before = spans_of(&locks::held_by(view, inode, session)?, session, LockOwner::RETAINED);
+        let whole = LockSpan { range: LockRange::WHOLE, write: true, pid: 0 };
+        write_spans(state, session, inode, LockOwner::RETAINED, &before, &[whole])?;
+    }
+    Ok(MutationResult::Done)
+}
+
 /// Removes all locks of a session that ends.
 pub(super) fn drop_all(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
     for key in read::keys_of(state.view(), keys::session_locks(session))? {

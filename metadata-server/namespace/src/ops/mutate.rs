@@ -145,7 +145,10 @@ pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
         Mutation::Release { .. } | Mutation::GiveUpExclusive { .. } => false,
         // Locks need no fence, because no client caches the locks of other clients. `plan` handles the holder of an
         // exclusive lease separately.
-        Mutation::SetLock { .. } | Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => false,
+        Mutation::SetLock { .. }
+        | Mutation::Unlock { .. }
+        | Mutation::RetainLocks { .. }
+        | Mutation::RetainFile { .. } => false,
         // An access time update is not important enough to justify a lease recall.
         Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::ReserveInodes { .. } => false,
         _ => true,
@@ -266,6 +269,7 @@ pub(crate) fn perform(
             locks::retain(state, session, *inode, *owner, *range)?;
             locks::unlock(state, session, *inode, unlock.then_some(*owner).as_slice(), *range)
         }
+        Mutation::RetainFile { inode } => locks::retain_file(state, session, *inode),
         Mutation::Accessed { accesses } => accessed::accessed(state, accesses, AccessRule::Relative),
         Mutation::AccessedStrictly { accesses } => accessed::accessed(state, accesses, AccessRule::Strict),
         Mutation::Batch { operations } => batch(state, session, operations, keep_open),

@@ -210,6 +210,28 @@ fn after_1024_lookups_every_name_counts_as_read() {
 }
 
 #[test]
+fn only_a_lease_or_a_claim_can_become_a_retained_lock_on_the_whole_file() {
+    for (has_lease, has_claim) in [(true, false), (false, true), (false, false)] {
+        let mut scene = Scene::at_level(9);
+        let (inode, range) = (scene.file, LockRange::WHOLE);
+        if has_claim {
+            scene.revoke();
+        } else if !has_lease {
+            scene.give_up_file();
+        }
+        scene.machine.mutate(scene.holder, Mutation::RetainFile { inode }).unwrap();
+        scene.give_up_file();
+        scene.machine.check();
+        assert!(scene.is_granted(scene.holder, 0, true));
+        assert_eq!(scene.is_granted(scene.other, 1, false), !has_lease && !has_claim);
+        let pass_on = Mutation::Unlock { inode, owners: vec![LockOwner::RETAINED], range };
+        scene.machine.mutate(scene.holder, pass_on).unwrap();
+        assert!(scene.is_granted(scene.other, 1, true));
+        scene.machine.check();
+    }
+}
+
+#[test]
 fn a_retained_lock_blocks_only_other_sessions() {
     let granted = at_levels(|mut scene| {
         let (inode, range) = (scene.file, LockRange::WHOLE);

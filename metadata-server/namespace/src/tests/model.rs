@@ -262,7 +262,10 @@ impl Model {
             | Mutation::RemoveIf { .. } => {
                 panic!("the model runs below the feature level of this mutation")
             }
-            Mutation::SetLock { .. } | Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => {
+            Mutation::SetLock { .. }
+            | Mutation::Unlock { .. }
+            | Mutation::RetainLocks { .. }
+            | Mutation::RetainFile { .. } => {
                 panic!("locks have a model of their own")
             }
             Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::LeaseInAdvance { .. } => {

@@ -38,3 +38,13 @@ fn linux_6_12_as_root() {
 fn linux_6_12_as_a_user() {
     pass_in_guest("6.12", 1001, &TESTS);
 }
+
+/// This is the last release that ignores some invalidations of directory entries.
+#[test]
+fn linux_7_1_3_shows_no_old_names() {
+    let tests = [
+        "kernel_caches::the_other_mounts_last_call_is_seen_at_once",
+        "two_mounts::each_mount_sees_the_others_last_step",
+    ];
+    pass_in_guest("7.1.3", 0, &tests);
+}

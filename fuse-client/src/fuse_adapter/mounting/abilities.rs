@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use cairn_client::open_files::{FileHandle, KernelPages};
 
+use super::kernel_release::may_ignore_invalid_names;
+
 /// The maximum size of one write request from the kernel, in bytes.
-const MAX_WRITE_BYTES: u32 = 1 << 20;
+pub(crate) const MAX_WRITE_BYTES: u32 = 1 << 20;
 /// The maximum number of background requests (read-ahead and asynchronous direct I/O) that the kernel keeps in flight.
 pub(crate) const MAX_BACKGROUND: u16 = 128;
 /// The environment variable that limits the client to the features of a given Linux version.
@@ -112,9 +114,9 @@ pub(crate) struct Abilities {
     pub(crate) checks_flags: bool,
     /// The kernel supports O_TMPFILE (Linux 6.1).
     pub(crate) makes_unnamed: bool,
-    /// The client can expire a cached directory entry, which makes the kernel look the entry up again (Linux 6.2). A
-    /// file system that is mounted on the entry stays mounted. Without this feature, the kernel must not cache
-    /// directory entries.
+    /// The client can expire a cached directory entry, which makes the kernel look the entry up again (Linux 6.2,
+    /// except 6.19 to 7.1.3). A file system that is mounted on the entry stays mounted. Without this feature, the kernel
+    /// must not cache directory entries.
     pub(crate) expires_names: bool,
     /// Applications can create shared memory mappings of a file even if its reads and writes bypass the page cache
     /// (Linux 6.6). Without this feature, files that may be mapped must use the page cache.
@@ -152,15 +154,21 @@ impl Abilities {
                 "idmap needs Linux 6.12 or later, and a mount by root or with allow_other; otherwise omit the option",
             ));
         }
+        // Only the agreement keeps a successor of release 0.5.0 from letting such a kernel cache entries.
+        if may_ignore_invalid_names(&rustix::system::uname().release().to_string_lossy(), config.kernel_abi().1) {
+            tracing::info!("the kernel will not cache directory entries, because it may ignore their invalidation");
+            used.remove(InitFlags::FUSE_HAS_EXPIRE_ONLY);
+        }
+        let agreed = config.capabilities() & used;
         let abilities = Self {
             reports_privileges: minor >= 33 && config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok(),
             checks_flags: minor >= 34,
             makes_unnamed: minor >= 37,
             // The client does not need to request this capability, so it only checks whether the kernel has it.
-            expires_names: minor >= 38 && config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
+            expires_names: minor >= 38 && agreed.contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
             maps_past_pages: minor >= 39 && config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok(),
             requests_birth: minor >= 39,
-            agreement: Agreement { minor, capabilities: (config.capabilities() & used).bits() },
+            agreement: Agreement { minor, capabilities: agreed.bits() },
         };
         tracing::info!(minor, pretended, ?abilities, "negotiated the FUSE capabilities with the kernel");
         Ok(abilities)

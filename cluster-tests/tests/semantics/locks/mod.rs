@@ -4,6 +4,7 @@ mod counters;
 mod ends;
 mod failures;
 mod kinds;
+mod request_timeout;
 mod unseen;
 mod waits;
 

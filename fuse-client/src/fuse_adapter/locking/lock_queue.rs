@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::lock_request::KernelLockRequest;
+use super::request_timeout::longest_wait;
 use crate::fuse_adapter::caches::notifier::message;
 use crate::fuse_adapter::callers::caller_task::CallerTask;
 use crate::fuse_adapter::callers::interrupts::Interrupts;
@@ -56,6 +57,7 @@ pub(crate) struct LockQueue {
     is_suspended: watch::Sender<bool>,
     suspended: Mutex<Vec<WaitingLock>>,
     interrupts: Arc<Interrupts>,
+    longest_wait: Option<Duration>,
     /// Whether another process has served the mount before.
     pub(crate) is_adopted: AtomicBool,
 }
@@ -71,7 +73,16 @@ pub(crate) enum End {
 impl LockQueue {
     pub(crate) fn new(serving: Arc<Serving>, in_flight: InFlight, interrupts: Arc<Interrupts>) -> Self {
         let (device, is_suspended, suspended, is_adopted) = Default::default();
-        Self { serving, in_flight, device, is_suspended, suspended, interrupts, is_adopted }
+        Self {
+            serving,
+            in_flight,
+            device,
+            is_suspended,
+            suspended,
+            interrupts,
+            longest_wait: longest_wait(),
+            is_adopted,
+        }
     }
 
     /// Sets the descriptor from which the requests are read.
@@ -79,8 +90,9 @@ impl LockQueue {
         self.device.get_or_init(|| device);
     }
 
-    /// Waits for the lock, a signal or a suspension. There is no overall timeout. The wait for a session has one, and so
-    /// has each attempt. The `Filesystem` releases a lock that is granted after the wait has ended.
+    /// Waits for the lock, a signal or a suspension. There is no overall timeout, unless the kernel has one. The wait
+    /// for a session has one, and so has each attempt. The `Filesystem` releases a lock that is granted after the wait
+    /// has ended.
     pub(crate) async fn wait(
         self: Arc<Self>,
         admission: Admission,
@@ -93,6 +105,7 @@ impl LockQueue {
             end = tokio::select! {
                 _ = join(signaled, tokio::time::sleep(SHORTEST_WAIT)) => Ok(End::Signal),
                 end = self.poll_for_signal(waiting.asked.task) => end,
+                error = self.time_limit() => Err(error),
                 _ = suspension.wait_for(|is_suspended| *is_suspended) => Ok(End::Suspension),
             }
         };
@@ -138,6 +151,14 @@ impl LockQueue {
                 return Ok(Locked::Interrupted);
             }
         }
+    }
+
+    /// Completes when a wait must end, so that the kernel does not abort the mount.
+    async fn time_limit(&self) -> ClientError {
+        let Some(waited) = self.longest_wait else { return std::future::pending().await };
+        tokio::time::sleep(waited).await;
+        let tried = "the kernel's timeout for FUSE requests allows no longer wait".to_owned();
+        ClientError::TimedOut { what: "lock", waited, tried }
     }
 
     /// Completes when the caller has a signal for which no interrupt may arrive. That is so only after a handover: the

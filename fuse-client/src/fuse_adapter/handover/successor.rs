@@ -16,7 +16,6 @@ use cairn_client::snapshots::SnapshotTree;
 use cairn_runtime::held_mount::{HeldMount, SUCCESSOR_TIMEOUT};
 use cairn_runtime::mount_control::{self, Channel, Request};
 
-use super::adoption::resend_requests;
 use super::memory_files::{Description, MemoryFiles};
 use super::steps::{confirm, confirmed, refuse};
 use super::transferable::Transferable;
@@ -224,11 +223,8 @@ impl Offered {
         self.files.attach_threads(&mut adapter)?;
         adapter.watch_writes(&self.journal);
         let lock_queue = adapter.lock_queue.clone();
-        if has_crashed {
-            resend_requests(self.device.as_fd())?;
-        }
         let Description { agreement, device, .. } = self.description.clone();
-        let mounted = adopt(adapter, path, self.device.as_fd(), agreement, device)?;
+        let mounted = adopt(adapter, path, self.device.as_fd(), agreement, device, has_crashed)?;
         cairn_runtime::task::spawn(async move { core.drop_leftovers(leftovers).await });
         waiting_locks.into_iter().for_each(|waiting| lock_queue.begin_again(waiting));
         Ok(mounted)

@@ -54,7 +54,7 @@ pub fn mount(adapter: FuseAdapter, path: &Path, is_transferable: bool) -> io::Re
     let settings = filesystem.settings();
     // The kernel caches nothing until requests are served.
     filesystem.set_kernel(adapter.kernel.clone());
-    serve(adapter, &path, |adapter| {
+    serve(adapter, &path, false, |adapter| {
         let config = mount_call::config(settings, is_transferable);
         let session = mount_call::mount(adapter, &path, settings, config).map_err(mount_point::explained)?;
         Ok((session, mount_table::at(&path)?.map(|entry| entry.device)))
@@ -68,19 +68,22 @@ pub(crate) fn adopt(
     connection: BorrowedFd<'_>,
     agreement: Agreement,
     device: Option<String>,
+    has_crashed: bool,
 ) -> io::Result<Mounted> {
     let config = mount_call::config(adapter.core().settings(), true);
     (adapter.maps_ids, adapter.refuses_handles) = (agreement.maps_ids(), false);
     adapter.kernel.adopted();
     adapter.lock_queue.is_adopted.store(true, Ordering::Relaxed);
     let connect = |adapter| Ok((adoption::adopt(adapter, connection, agreement, config)?, device));
-    Ok(Mounted { is_adopted: true, ..serve(adapter, path, connect)? })
+    Ok(Mounted { is_adopted: true, ..serve(adapter, path, has_crashed, connect)? })
 }
 
 /// Starts serving the session that `connect` creates. `connect` also returns the device number of the mount.
+/// `has_crashed` says whether a previous client has died with unanswered requests.
 fn serve(
     adapter: FuseAdapter,
     path: &Path,
+    has_crashed: bool,
     connect: impl FnOnce(Guarded) -> io::Result<(Session<Guarded>, Option<String>)>,
 ) -> io::Result<Mounted> {
     let (serving, snapshots) = (adapter.serving.clone(), adapter.snapshots.clone());
@@ -111,6 +114,11 @@ fn serve(
     if kernel.limits.is_some() {
         let rates = serving.core().settings().rates;
         tracing::info!(rates.read_bytes, rates.write_bytes, rates.operations, "rate limits per second; 0 means none");
+    }
+    // This must precede the first read, and should be close to it. Before Linux 6.12.96, 6.18.39 and 7.1.4, the kernel
+    // uses freed memory if the caller of an interrupted request is killed in between.
+    if has_crashed {
+        adoption::resend_requests(connection.as_fd())?;
     }
     let (session, path) = (Some(session.spawn()?), path.to_owned());
     Ok(Mounted {

@@ -5,15 +5,25 @@
 //! thread, and uses at most one request's worth of it. mimalloc would clear a reused block, and so make it resident.
 
 use std::alloc::{GlobalAlloc, Layout};
-use std::ptr::{copy_nonoverlapping, null_mut};
+use std::ptr::{copy_nonoverlapping, null_mut, without_provenance_mut};
 
 use mimalloc::MiMalloc;
-use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
+use parking_lot::Mutex;
+use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
 /// The size from which a block gets its own mapping, in bytes.
 const MAPPED_BYTES: usize = 16 << 20;
 /// The alignment that a mapping has on every architecture.
 const MAPPING_ALIGNMENT: usize = 4096;
+
+/// The blocks that have their own mappings.
+struct Mappings {
+    addresses: Vec<usize>,
+    /// The number of bytes that are resident at the start of each block, if that is more than a page.
+    resident: usize,
+}
+
+static MAPPINGS: Mutex<Mappings> = Mutex::new(Mappings { addresses: Vec::new(), resident: 0 });
 
 /// The allocator.
 #[derive(Debug)]
@@ -23,11 +33,26 @@ fn is_mapped(size: usize, alignment: usize) -> bool {
     size >= MAPPED_BYTES && alignment <= MAPPING_ALIGNMENT
 }
 
-/// Returns zeroed memory. The first page is resident, and the others become resident only when they are used.
+/// Makes the request buffers of all present and future threads resident for requests with this much data.
 ///
 /// A thread that has just been killed can still take a request from the kernel's queue, but the kernel no longer
 /// handles its page faults. If the thread's buffer were not resident, the kernel would fail the request with EIO and
-/// not keep it for a successor. Every request that a successor may repeat fits into one page.
+/// not keep it for a successor. Except for a WRITE, every request that a successor may repeat fits into one page.
+pub(crate) fn expect_requests_with(data_bytes: usize) {
+    let (mut mappings, bytes) = (MAPPINGS.lock(), (data_bytes + MAPPING_ALIGNMENT).min(MAPPED_BYTES));
+    if mappings.resident < bytes {
+        mappings.resident = bytes;
+        mappings.addresses.iter().for_each(|address| populate(*address, bytes));
+    }
+}
+
+/// Makes the start of a block in [`MAPPINGS`] resident. That fails before Linux 5.14, which cannot resend requests.
+fn populate(address: usize, bytes: usize) {
+    // SAFETY: The call changes no contents, so another thread may be using the block.
+    let _ = unsafe { madvise(without_provenance_mut(address), bytes, Advice::LinuxPopulateWrite) };
+}
+
+/// Returns zeroed memory. Its start is resident ([`expect_requests_with`]), and the rest only once it is used.
 #[cold]
 fn map(size: usize) -> *mut u8 {
     // SAFETY: The kernel chooses an unused address.
@@ -35,6 +60,10 @@ fn map(size: usize) -> *mut u8 {
     let Ok(block) = mapping.map(|address| address.cast::<u8>()) else { return null_mut() };
     // SAFETY: The mapping is writable and not empty.
     unsafe { block.write_volatile(0) };
+    let mut mappings = MAPPINGS.lock();
+    // The list is small, so it comes from mimalloc.
+    mappings.addresses.push(block.addr());
+    populate(block.addr(), mappings.resident);
     block
 }
 
@@ -58,6 +87,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         if is_mapped(layout.size(), layout.align()) {
+            MAPPINGS.lock().addresses.retain(|address| *address != block.addr());
             // SAFETY: `map` has returned this block with this size. If the call fails, the block merely leaks.
             let _ = unsafe { munmap(block.cast(), layout.size()) };
         } else {

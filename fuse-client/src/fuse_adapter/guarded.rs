@@ -10,8 +10,8 @@ use std::ffi::OsStr;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Once};
 use std::time::SystemTime;
 
 use cairn_client::filesystem::gate::Need;
@@ -33,10 +33,12 @@ use super::convert::{self, bytes, inode, kernel_write, new_node, time_change};
 use super::handlers::flags::sets_flags;
 use super::handover::adoption::may_be_done_already;
 use super::locking::lock_request::KernelLockRequest;
+use super::mounting::abilities::MAX_WRITE_BYTES;
 use super::mounting::readers::Readers;
 use super::replies::checked;
 use super::snapshots::snapshot_reads::lock_in_snapshot;
 use super::xattrs::virtual_xattrs::{LOSSES, is_virtual};
+use crate::allocator::expect_requests_with;
 
 /// The adapter with protection against panics.
 pub struct Guarded {
@@ -54,6 +56,9 @@ impl Guarded {
     /// Starts handling a request. If the reply object is dropped, the kernel receives EIO.
     fn begin(&self, operation: &'static str, request: &Request, answer: impl FnOnce(&FuseAdapter)) {
         request_arrived(request.pid(), operation);
+        if matches!(operation, "create" | "tmpfile" | "write") {
+            expect_writes();
+        }
         let answer = || answer(&self.adapter);
         self.readers.at_work(|| {
             if may_be_done_already(request, operation) {
@@ -99,6 +104,12 @@ macro_rules! guarded {
             });
         })*
     };
+}
+
+/// Prepares the request buffers for WRITEs. A mount that is idle or only read does not spend that memory.
+fn expect_writes() {
+    static PREPARED: Once = Once::new();
+    PREPARED.call_once(|| expect_requests_with(MAX_WRITE_BYTES as usize));
 }
 
 fn in_snapshot(ino: INodeNo) -> bool {
@@ -213,7 +224,13 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(ino) || in_snapshot(newparent)
             => reply.error(if in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV });
         open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen) needs Need::Nothing,
-            if in_snapshot(ino) => adapter.open_snapshot_file(call, ino, flags, reply);
+            if in_snapshot(ino) => adapter.open_snapshot_file(call, ino, flags, reply),
+            else {
+                if convert::open_options(flags.0).write {
+                    expect_writes();
+                }
+                adapter.open(call, ino, flags, kill_suid_gid, reply)
+            };
         read(
             ino: INodeNo, fh: FileHandle, offset: u64, size: u32, _flags: OpenFlags, lock_owner: Option<LockOwner>,
             reply: ReplyData

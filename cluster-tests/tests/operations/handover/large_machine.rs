@@ -59,3 +59,23 @@ fn sixteen_fuse_threads_lose_no_write_in_a_handover_or_a_crash() {
     }
     assert_eq!(client.log().matches("fuse_threads=16").count(), 3);
 }
+
+/// The kernel fails a WRITE with EIO if a killed thread takes it, and its buffer is not resident.
+#[test]
+fn request_buffers_become_resident_when_a_file_is_opened_for_writing() {
+    let (cluster, machine) = (small_cluster(), Some((TEST_MACHINE, "64,256")));
+    fs::write(cluster.mount(1).join("file"), "").expect("write");
+    let client = Client::with_variable(&cluster, &program("cairn-mount"), machine, &[]);
+    let (path, status) = (client.point.join("file"), format!("/proc/{}/status", client.pid()));
+    let resident_kib = || -> usize {
+        let status = fs::read_to_string(&status).expect("the client's status");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("its memory");
+        line.trim_end_matches("kB").trim().parse().expect("a number")
+    };
+    fs::read(&path).expect("read");
+    let before = resident_kib();
+    let _file = File::options().write(true).open(&path).expect("open");
+    // The rest of the client may return some memory meanwhile.
+    let (after, expected) = (resident_kib(), before + (THREADS - 4) * 1024);
+    assert!(after >= expected, "{before} KiB before the open, and {after} KiB after it");
+}

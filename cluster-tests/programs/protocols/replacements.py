@@ -1,8 +1,10 @@
 """A file is replaced again and again, while other processes read it."""
 
 import contextlib
+import mmap
 import os
 import stat
+import subprocess
 from collections.abc import Callable
 
 from calls import (
@@ -121,6 +123,59 @@ def replace_contended(round: Round) -> None:
     round.run([work] * round.crowd)
 
 
+def use_path(worker: Worker, path: str) -> None:
+    """Makes one of the calls that look a file up and then send another request."""
+    match worker.random.randrange(8):
+        case 0:
+            require(os.access(path, os.R_OK | os.W_OK), "access has failed")
+        case 1:
+            os.utime(path)
+        case 2:
+            os.chmod(path, 0o644)
+        case 3:
+            os.listxattr(path)
+        case 4:
+            os.statvfs(path)
+        case 5:
+            os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644))
+        case 6:
+            os.close(os.open(path, os.O_RDWR))
+        case _:
+            # Linux refuses to link a file that has just lost its last name.
+            with contextlib.suppress(FileNotFoundError):
+                os.link(path, f"{path}-{worker.rank}")
+                os.unlink(f"{path}-{worker.rank}")
+
+
+def replace_used(round: Round) -> None:
+    """A file is replaced by renaming, beside `touch`, `chmod`, `ln` and the like. None fails."""
+
+    def look(worker: Worker) -> int:
+        use_path(worker, worker.path("state"))
+        with opened(worker.path("state")) as file, mmap.mmap(file, 0, prot=mmap.PROT_READ) as mapping:
+            return version_of(mapping[:], 31)
+
+    write(round.path("state"), text(0, 31))
+    save_beside_readers(round, round.amount(10, 150), lambda worker, new: rename_over(worker, text(new, 31)), look)
+
+
+def replace_program(round: Round) -> None:
+    """A script is replaced by renaming, while others run it. Every run succeeds."""
+
+    def install(path: str, version: int) -> None:
+        write(f"{path}.new", b"#!/bin/sh\necho %d\n" % version)
+        os.chmod(f"{path}.new", 0o755)
+        os.rename(f"{path}.new", path)
+
+    def look(worker: Worker) -> int:
+        done = subprocess.run([worker.path("state")], capture_output=True, text=True, check=False)
+        require(done.returncode == 0, "a run has failed", done.stderr.strip())
+        return int(done.stdout)
+
+    install(round.path("state"), 0)
+    save_beside_readers(round, round.amount(10, 150), lambda worker, new: install(worker.path("state"), new), look)
+
+
 def replace_symlink(round: Round) -> None:
     """A symbolic link is replaced by renaming, as with `ln -sfn`. Every readlink and lstat finds a current one."""
 
@@ -137,7 +192,11 @@ def replace_symlink(round: Round) -> None:
     save_beside_readers(round, round.amount(10, 200), save, look)
 
 
-def rewrite_beside_readers(round: Round, removes: bool) -> None:
+def read_state(worker: Worker) -> bytes:
+    return read(worker.path("state"))
+
+
+def rewrite_beside_readers(round: Round, removes: bool, fetch: Callable[[Worker], bytes] = read_state) -> None:
     # All versions are equally long. Otherwise even ext4 can combine an old page with a new size, and show zeros.
     saves, lines = round.amount(10, 150), round.random.choice([1, 31, 625])
     write(round.path("state"), text(0, lines))
@@ -153,7 +212,7 @@ def rewrite_beside_readers(round: Round, removes: bool) -> None:
     def reader(worker: Worker) -> None:
         for is_last in worker.watch():
             with worker.operation(), contextlib.suppress(*[FileNotFoundError] * (removes and not is_last)):
-                data = read(worker.path("state"))
+                data = fetch(worker)
                 if is_last:
                     require(version_of(data, lines) == saves, "a reader gets a replaced version")
                 elif b"\0" in data and worker.view != 0 and LINUX < (6, 6):
@@ -169,6 +228,22 @@ def rewrite_truncate(round: Round) -> None:
     rewrite_beside_readers(round, removes=False)
 
 
+def rewrite_copied(round: Round) -> None:
+    """The same beside `cp`, which calls `fstat` and `copy_file_range`."""
+
+    def fetch(worker: Worker) -> bytes:
+        with (
+            opened(worker.path("state")) as source,
+            opened(worker.path(f"copy-{worker.rank}"), os.O_RDWR | os.O_CREAT | os.O_TRUNC) as copy,
+        ):
+            os.fstat(source)
+            while os.copy_file_range(source, copy, 1 << 20):
+                pass
+            return os.pread(copy, 1 << 20, 0)
+
+    rewrite_beside_readers(round, removes=False, fetch=fetch)
+
+
 def rewrite_unlink(round: Round) -> None:
     """A file is removed and written again, as by `install` and linkers. A reader may also find it missing."""
     rewrite_beside_readers(round, removes=True)
@@ -180,7 +255,10 @@ PROTOCOLS = [
     replace_with_backup,
     replace_exchange,
     replace_contended,
+    replace_used,
+    replace_program,
     replace_symlink,
     rewrite_truncate,
+    rewrite_copied,
     rewrite_unlink,
 ]

@@ -5,7 +5,7 @@ import errno
 import os
 import shutil
 
-from calls import exists, read, text, version_of, write
+from calls import RENAME_EXCHANGE, exists, read, renameat2, text, version_of, write
 from rounds import Round, Worker, shared_numbers
 from tally import require
 
@@ -55,6 +55,7 @@ def publish_directory(round: Round) -> None:
 def publish_release(round: Round) -> None:
     """A link is switched to each new directory, and old ones are removed. What the link names is complete."""
     releases, saved, removed = round.amount(3, 30), shared_numbers(1), shared_numbers(1)
+    saved[0] = 1
     build(round.path("1"), 1)
     os.symlink("1", round.path("current"))
 
@@ -80,6 +81,34 @@ def publish_release(round: Round) -> None:
                     require(version_of(read(worker.path(f"{version}/c")), 20) == version, "another release's file")
                 except FileNotFoundError:
                     require(version <= removed[0], "a published file is missing", version)
+            with worker.operation():
+                least = saved[0]
+                try:
+                    version = version_of(read(worker.path("current/c")), 20)
+                    require(version >= least, "a path leads through a replaced link", f"{version} after {least}")
+                except FileNotFoundError:
+                    require(least <= removed[0], "a path through the link leads nowhere", least)
+
+    round.run([publisher], [reader] * 4)
+
+
+def publish_exchange(round: Round) -> None:
+    """Two directories change places with RENAME_EXCHANGE. A path through the public one always leads to a file."""
+    exchanges = round.amount(4, 60)
+    build(round.path("public"), 0)
+    build(round.path("spare"), 1)
+
+    def publisher(worker: Worker) -> None:
+        for _ in range(exchanges):
+            renameat2(worker.path("spare"), worker.path("public"), RENAME_EXCHANGE)
+            worker.count()
+            worker.pause()
+
+    def reader(worker: Worker) -> None:
+        for is_last in worker.watch():
+            with worker.operation():
+                version = version_of(read(worker.path("public/a")), 20)
+                require(not is_last or version == exchanges % 2, "a reader gets the former directory")
 
     round.run([publisher], [reader] * 4)
 
@@ -203,4 +232,13 @@ def tree_scan(round: Round) -> None:
     round.run([churn] * 2, [scan] * 3)
 
 
-PROTOCOLS = [publish_directory, publish_release, publish_marker, tree_remove, tree_make, tree_prune, tree_scan]
+PROTOCOLS = [
+    publish_directory,
+    publish_release,
+    publish_exchange,
+    publish_marker,
+    tree_remove,
+    tree_make,
+    tree_prune,
+    tree_scan,
+]

@@ -1,7 +1,10 @@
 """Logs that are appended to, followed and rotated."""
 
 import contextlib
+import fcntl
+import mmap
 import os
+from collections.abc import Iterable
 
 from calls import (
     LINE,
@@ -18,13 +21,30 @@ from rounds import Round, Worker, shared_numbers
 from tally import require
 
 APPEND = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+# No log is longer.
+LONGEST = 1 << 19
 
 
-def follow(worker: Worker, file: int, offset: int) -> bytes:
-    """Returns the whole lines from `offset` on. A follower that meets excused zeros reads them again later."""
-    data = os.pread(file, 1 << 20, offset)
-    if b"\0" in data and (LINUX < (5, 12) or (LINUX < (6, 6) and len(worker.views) > 1)):
-        worker.tally.excused["zeros at the end of a log, on an older Linux"] += 1
+def open_log(worker: Worker) -> contextlib.AbstractContextManager[int]:
+    return opened(worker.path("log"), os.O_RDONLY | (os.O_DIRECT if worker.rank % 3 == 0 else 0))
+
+
+def follow(worker: Worker, file: int, offset: int, changers: Iterable[int]) -> bytes:
+    """Returns the whole lines from `offset` on. The views `changers` change the size of the log.
+
+    The page cache can show zeros at its end (docs/guarantees.md). The follower then reads that part again later.
+    """
+    is_cached = not fcntl.fcntl(file, fcntl.F_GETFL) & os.O_DIRECT
+    if is_cached:
+        data = os.pread(file, LONGEST, offset)
+    else:
+        with mmap.mmap(-1, LONGEST) as aligned:
+            skipped = offset % mmap.PAGESIZE
+            data = aligned[skipped : os.preadv(file, [aligned], offset - skipped)]
+    is_shared = any(view % len(worker.views) != worker.view for view in changers)
+    if b"\0" in data and is_cached and (is_shared or LINUX < (5, 12)):
+        reason = "beside another client's change of the size" if is_shared else "before Linux 5.12"
+        worker.tally.excused[f"zeros from the page cache {reason}"] += 1
         data = data[: data.index(0)]
     require(b"\0" not in data, "zeros that nobody wrote", f"{data.count(0)} of {len(data)} bytes at {offset}")
     return data[: len(data) - len(data) % LINE]
@@ -60,13 +80,13 @@ def log_append(round: Round) -> None:
 
     def follower(worker: Worker) -> None:
         data = b""
-        with opened(worker.path("log")) as file:
+        with open_log(worker) as file:
             for _ in worker.watch():
                 with worker.operation():
-                    data += follow(worker, file, len(data))
+                    data += follow(worker, file, len(data), range(3))
         require_records(data, 3, records, lines)
 
-    round.run([writer] * 3, [follower] * 2)
+    round.run([writer] * 3, [follower] * 3)
 
 
 def log_create(round: Round) -> None:
@@ -103,8 +123,8 @@ def log_rotate(round: Round) -> None:
 
     def follower(worker: Worker) -> None:
         for _ in worker.watch():
-            with worker.operation(), contextlib.suppress(FileNotFoundError), opened(worker.path("log")) as file:
-                follow(worker, file, 0)
+            with worker.operation(), contextlib.suppress(FileNotFoundError), open_log(worker) as file:
+                follow(worker, file, 0, range(2))
 
     round.run([writer] * 2, [rotator, follower, follower])
     for view in round.views:
@@ -116,6 +136,7 @@ def log_copytruncate(round: Round) -> None:
     # All parts are equally long. Otherwise even ext4 can combine an old page with a new size, and show zeros.
     parts, records, lines = round.amount(4, 40), 5, round.random.choice([1, 7, 125])
     following = shared_numbers(5)
+    rotator = round.random.choice([0, len(round.views) - 1])
     write(round.path("log"), b"")
 
     def writer(worker: Worker) -> None:
@@ -126,20 +147,20 @@ def log_copytruncate(round: Round) -> None:
                 for number in range(records):
                     write_all(file, text(part, lines, number * lines))
                 worker.pause()
-                with opened(worker.random.choice(round.paths("log")), os.O_RDWR) as rotated:
+                with opened(round.paths("log")[rotator], os.O_RDWR) as rotated:
                     require(read_all(rotated) == text(part, records * lines), "the copy of a log is wrong")
                     os.ftruncate(rotated, 0)
                 worker.count()
 
     def follower(worker: Worker) -> None:
         offset, rereads = 0, worker.random.random() < 0.5
-        with opened(worker.path("log")) as file:
+        with open_log(worker) as file:
             following[worker.rank] = 1
             for _ in worker.watch():
                 with worker.operation():
                     if rereads or os.fstat(file).st_size < offset:
                         offset = 0
-                    data = follow(worker, file, offset)
+                    data = follow(worker, file, offset, [0, rotator])
                     require_lines(data, offset // LINE)
                     offset += len(data)
 

@@ -45,6 +45,15 @@ fn healthy_kernels_drop_their_pages_in_time() {
     run_on_two_mounts(20, &["--no-ranges"]).assert_no_kernel_timeouts();
 }
 
+#[test]
+fn the_ways_around_the_exceptions_are_safe() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let mut provoker = Command::new(repository("cluster-tests/programs/exceptions"));
+    let (status, text) = said(provoker.arg("--seconds=2").args([cluster.mount(1), cluster.add_mount()]));
+    assert_eq!(status, 0, "{text}");
+    eprintln!("{text}");
+}
+
 /// The slow followers stay in the kernel for whole appends, while they apply the size that they have learned.
 #[test]
 fn many_followers_of_a_log_read_no_zeros() {

@@ -104,6 +104,7 @@ pub fn main() -> ExitCode {
     };
     let begun = Instant::now();
     runtime.spawn(managing_memory);
+    runtime.spawn(cairn_runtime::pauses::watch());
     let mut observers = Observers::default();
     let result = runtime.block_on(run(&file, &arguments, command, &mut waiting, &mut observers));
     let reason = result.as_ref().err().map(|error| format!("{error:#}"));

@@ -53,6 +53,7 @@ pub fn main() -> ExitCode {
     };
     let begun = Instant::now();
     runtime.spawn(managing_memory);
+    runtime.spawn(cairn_runtime::pauses::watch());
     let result = runtime.block_on(run(arguments));
     // Do not wait for tasks that are still waiting for servers.
     runtime.shutdown_background();

@@ -264,13 +264,13 @@ impl Refusal {
 /// session has ended. The leader then gives the session's share of the reserve to other clients.
 async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
     let leases = backend.leases();
-    let begun = leases.now();
+    let begun = cairn_runtime::pauses::Stopwatch::start();
     // A replay has no leases yet.
     while !leases.read().exclusive_valid() && (leases.is_session_uncertain() || backend.has_session_ended()) {
         if backend.has_session_ended() {
             return Err(ClientError::SessionEnded { session: backend.session() });
         }
-        let waited = leases.now().saturating_sub(begun);
+        let waited = begun.elapsed();
         if waited >= CALL_TIMEOUT {
             let tried = "the disks are full, and no leader has renewed the session".into();
             return Err(ClientError::TimedOut { what: "put a block", waited, tried });

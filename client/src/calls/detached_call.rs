@@ -41,7 +41,7 @@ impl Bound {
     pub async fn wait<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         match &self.transport {
             Some(transport) => TransferTimeout::new(&**transport, None, self.limit).wait(work).await,
-            None => tokio::time::timeout(self.limit, work).await.ok(),
+            None => cairn_runtime::pauses::timeout(self.limit, work).await,
         }
     }
 }

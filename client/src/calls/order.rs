@@ -76,7 +76,7 @@ impl Late {
 
     /// Works like [`Self::ended`], but fails after `limit`.
     pub(crate) async fn ended_within(&self, limit: Duration) -> Result<(), ClientError> {
-        if self.is_empty() || tokio::time::timeout(limit, self.ended()).await.is_ok() {
+        if self.is_empty() || cairn_runtime::pauses::timeout(limit, self.ended()).await.is_some() {
             return Ok(());
         }
         let tried = "an earlier change, which has timed out and has no outcome yet".to_owned();

@@ -119,7 +119,7 @@ impl ChunkClient {
     ) -> Result<Placed, ClientError> {
         let (refused, content) = (terms.newer_than, self.shared.content_of(bytes).await);
         let waited = self.shared.settings.call_timeout;
-        let begun = Instant::now();
+        let begun = cairn_runtime::pauses::Stopwatch::start();
         let time_limit = TransferTimeout::new(&*self.shared.transport, None, waited);
         let mut put = Put::new(&self.shared, request, block, content, terms.at_least, room);
         let mut backoff = BACKOFF;

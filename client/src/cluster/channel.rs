@@ -6,11 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_runtime::boxed;
+use cairn_runtime::pauses::Stopwatch;
 use tokio::time::Instant;
 
 use super::error::ClientError;
 use super::metadata_settings::MetadataClientSettings;
-use cairn_net::membership::leader::{Leader, SLOW_LEADER_THRESHOLD, Urgency};
+use cairn_net::membership::leader::{Leader, LeaderError, SLOW_LEADER_THRESHOLD, Urgency};
 use cairn_net::membership::leader_route::LeaderRoute;
 use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::codec::{self, CodecError};
@@ -69,7 +70,8 @@ impl Channel {
         Instant::now() + self.settings.call_timeout
     }
 
-    /// Sends a request to the current leader, and retries until there is a definite response or `deadline` passes.
+    /// Sends a request to the current leader, and retries until there is a definite response or `deadline` passes. A
+    /// pause of this process postpones the deadline, except for a renewal, whose leases would have run out.
     #[boxed]
     pub(super) async fn call(
         &self,
@@ -86,8 +88,19 @@ impl Channel {
             tracing::debug!(%request, what, tried, "a request to a metadata server failed");
         };
         let urgency = if matches!(message, MetadataRequest::Idle { .. }) { Urgency::Routine } else { Urgency::Prompt };
-        let reply = self.leader.call(call, urgency, deadline, decode, on_retry).await;
-        reply.map_err(|error| ClientError::of_call(what, error))
+        let is_renewal = matches!(
+            message,
+            MetadataRequest::KeepAlive { .. } | MetadataRequest::Idle { .. } | MetadataRequest::Wake { .. }
+        );
+        let (stopwatch, mut paused) = (Stopwatch::start(), Duration::ZERO);
+        loop {
+            match self.leader.call(call.clone(), urgency, deadline + paused, decode, on_retry).await {
+                Err(LeaderError::TimedOut { .. }) if !is_renewal && stopwatch.paused() > paused => {
+                    paused = stopwatch.paused();
+                }
+                reply => return reply.map_err(|error| ClientError::of_call(what, error)),
+            }
+        }
     }
 
     /// Works like [`Self::call`], with a new request ID and the usual timeout.

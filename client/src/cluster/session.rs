@@ -207,17 +207,18 @@ impl Session {
     /// Sends a query, and repeats it while the leader is busy with another client's lease.
     pub(super) async fn read(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
         let typed = typed!(MetadataRequest::Query { session: self.id, query, lease });
-        let (begun, deadline, mut wake) = (Instant::now(), self.channel.deadline(), self.wakes.subscribe(request));
-        let send = |message| async move { self.call("read", request, &message, deadline).await };
+        let (begun, first_deadline) = (cairn_runtime::pauses::Stopwatch::start(), self.channel.deadline());
+        let (deadline, mut wake) = (move || first_deadline + begun.paused(), self.wakes.subscribe(request));
+        let send = |message| async move { self.call("read", request, &message, deadline()).await };
         loop {
             if lease {
                 self.idleness.mark_used();
             }
             match typed.expected.of(compat::call(&typed.message, send).await?)? {
                 Some((result, sequence, grant)) => return Ok(Answer { result, sequence, grant }),
-                None => wake.wait(deadline.min(self.next_attempt())).await,
+                None => wake.wait(deadline().min(self.next_attempt())).await,
             }
-            if Instant::now() >= deadline {
+            if Instant::now() >= deadline() {
                 let tried = "the leader, which waits for another client to release its lease".to_owned();
                 return Err(ClientError::TimedOut { what: "read", waited: begun.elapsed(), tried });
             }

@@ -149,7 +149,7 @@ impl Admission {
             return admitted.await;
         }
         let limit = serving.core().settings().call_timeout;
-        Box::pin(tokio::time::timeout(limit, admitted)).await.unwrap_or_else(|_| Err(timed_out("lock", limit)))
+        Box::pin(cairn_runtime::pauses::timeout(limit, admitted)).await.unwrap_or_else(|| Err(timed_out("lock", limit)))
     }
 
     /// Returns the current `Filesystem` without waiting, for work that does not need the cluster.

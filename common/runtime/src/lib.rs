@@ -22,6 +22,7 @@ pub mod memory_limit;
 pub mod mount_control;
 pub mod mount_table;
 pub mod page_cache;
+pub mod pauses;
 pub mod persistent;
 pub mod program_version;
 pub mod quantity;

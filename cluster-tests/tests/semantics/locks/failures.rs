@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, Shape, size};
+use cairn_cluster_tests::harness::{DevCluster, Locker, OwnMount, Shape, Stopped, size, wait_until};
 use cairn_runtime::telemetry::metric_names::SESSIONS_EXPIRED;
 
 use super::counters::count;
@@ -102,6 +102,42 @@ fn kill_the_leader_during_waits(killed_within: Duration, woken_within: Duration)
     assert!(waiters[1].wakes("ok") < woken_within);
     c.refused("posix f rd 5 1 try", libc::EAGAIN);
     c.refused("flock f sh try", libc::EAGAIN);
+}
+
+/// A call fails only if the servers have had the whole timeout to respond to a running client.
+#[test]
+fn a_pause_of_the_client_does_not_use_up_the_timeout_of_its_calls() {
+    const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (one, paused) = (cluster.mount(1), OwnMount::with_call_timeout(&cluster, "paused", CALL_TIMEOUT));
+    let (mut holder, mut waiter) = two_lockers(&one, paused.point(), "f");
+    let mut trier = Locker::with("f", "w", &paused.point().join("f"));
+    holder.expect("flock f ex try", "ok");
+    waiter.waits("flock f ex wait");
+    // The silent server makes sure that both calls are in progress when the pause begins.
+    let server = cluster.freeze("meta1");
+    trier.waits("posix f wr 0 10 try");
+    let client = Stopped::new(paused.pid());
+    drop(server);
+    std::thread::sleep(CALL_TIMEOUT);
+    drop(client);
+    trier.wakes("ok");
+    holder.kill();
+    waiter.wakes("ok");
+}
+
+#[test]
+fn a_wait_continues_after_its_session_has_expired() {
+    let cluster = DevCluster::with_shape(Shape::of(1).with_timeouts("session_ms=4000,exclusive_lease_ms=3000"));
+    let (one, two) = (cluster.mount(1), cluster.add_mount());
+    let (mut holder, mut waiter) = two_lockers(&one, &two, "f");
+    holder.expect("flock f ex try", "ok");
+    waiter.waits("flock f ex wait");
+    let client = cluster.freeze("mount2");
+    wait_until("the session to expire", TIMEOUT, || cluster.counter("meta1", SESSIONS_EXPIRED, "") > 0.0);
+    drop(client);
+    holder.kill();
+    waiter.wakes("ok");
 }
 
 /// Locks stay mutually exclusive across leader changes.

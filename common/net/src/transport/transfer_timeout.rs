@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
+use cairn_runtime::pauses::Stopwatch;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -15,19 +16,19 @@ use super::Transport;
 /// The total wait never exceeds this multiple of the timeout, even if data is still being transferred.
 const AT_MOST: u32 = 10;
 
-/// A timeout that does not count the time during which data is being transferred.
+/// A timeout that does not count the time during which data is being transferred, or this process is paused.
 pub struct TransferTimeout<'a> {
     transport: &'a dyn Transport,
     server: Option<SocketAddr>,
     limit: Duration,
-    begun: Instant,
+    begun: Stopwatch,
     moved: Duration,
 }
 
 impl<'a> TransferTimeout<'a> {
     /// Starts the timeout now. If `server` is `None`, transfers to or from any server extend the timeout.
     pub fn new(transport: &'a dyn Transport, server: Option<SocketAddr>, limit: Duration) -> Self {
-        Self { transport, server, limit, begun: Instant::now(), moved: transport.moving(server) }
+        Self { transport, server, limit, begun: Stopwatch::start(), moved: transport.moving(server) }
     }
 
     /// Returns the time that remains if no more data is transferred.

@@ -135,14 +135,18 @@ impl LockQueue {
         ended: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
         let mut ended = pin!(ended);
-        let filesystem = tokio::select! {
-            biased;
-            core = admission.core() => core?,
-            () = &mut ended => return Ok(Locked::Interrupted),
-        };
-        let lock = asked.lock(&filesystem, write).await?;
         loop {
+            let filesystem = tokio::select! {
+                biased;
+                core = admission.core() => core?,
+                () = &mut ended => return Ok(Locked::Interrupted),
+            };
+            let lock = asked.lock(&filesystem, write).await?;
             let result = filesystem.lock_waiting(request, asked.handle, lock, &mut ended).await;
+            // The recovery releases a lock that the cluster may have granted, so the wait can begin again.
+            if matches!(result, Err(ClientError::SessionEnded { .. })) && filesystem.has_lost_its_session() {
+                continue;
+            }
             // Linux reports no deadlock to an OFD lock, because another thread may still release the open file's locks.
             if result != Err(FsError::Deadlock.into()) || asked.task.lock_kind().await != Some(LockKind::Ofd) {
                 return result;

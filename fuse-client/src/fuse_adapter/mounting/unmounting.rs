@@ -108,13 +108,13 @@ pub(crate) async fn bounded_for_unmount<T>(
     work: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
     tokio::pin!(work);
-    match tokio::time::timeout(UNMOUNT_TIMEOUT, &mut work).await {
-        Ok(result) => result,
-        Err(_) if unmounts(pid) => {
+    match cairn_runtime::pauses::timeout(UNMOUNT_TIMEOUT, &mut work).await {
+        Some(result) => result,
+        None if unmounts(pid) => {
             let tried = "the shorter timeout for an unmount has expired".to_owned();
             Err(ClientError::TimedOut { what, waited: UNMOUNT_TIMEOUT, tried })
         }
-        Err(_) => work.await,
+        None => work.await,
     }
 }
 

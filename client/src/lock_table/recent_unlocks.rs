@@ -22,6 +22,9 @@ pub(crate) struct Unlocks {
     pub(crate) is_retained: AtomicBool,
     /// Shared by the unlocks in progress. The value is whether the lock has been passed on.
     pub(crate) is_over: Arc<RwLock<bool>>,
+    /// The same value, for a recall, which must not wait for a flush. It is locked while the whole file is retained, and
+    /// while the retained lock is released.
+    pub(crate) has_ended: tokio::sync::Mutex<bool>,
 }
 
 /// The recent unlocks of all files.

@@ -35,6 +35,10 @@ pub(crate) struct BufferedChanges {
     /// The time at which the last dirty block was started. It is set only if all writes since that time were appends.
     last_block_since: Option<Instant>,
     writers: Vec<Option<u32>>,
+    /// Whether a lock on this file was released after some of the unstored changes.
+    precedes_unlock: bool,
+    /// Whether a release of the exclusive lease has failed to store some of them.
+    outlasts_lease: bool,
     kept: KeptChanges,
     /// Whether attribute changes are in flight, so that attributes from the cluster may already include them.
     is_sending_pending: bool,
@@ -103,10 +107,27 @@ impl BufferedChanges {
     pub(crate) fn changed_by(&mut self, user: Option<u32>) {
         if self.is_stored() {
             self.writers.clear();
+            (self.precedes_unlock, self.outlasts_lease) = (false, false);
         }
         if !self.writers.contains(&user) {
             self.writers.push(user);
         }
+    }
+
+    /// Records that an application releases or weakens a lock on this file.
+    pub(crate) fn note_unlock(&mut self) {
+        self.precedes_unlock = true;
+    }
+
+    /// Records that a release of the lease has flushed the file. Returns whether it has left changes that precede an unlock.
+    pub(crate) fn note_release(&mut self) -> bool {
+        self.outlasts_lease = !self.is_stored();
+        self.outlasts_lease && self.precedes_unlock
+    }
+
+    /// Returns whether there are unstored changes that a release of the lease has left.
+    pub(crate) fn outlasts_lease(&self) -> bool {
+        self.outlasts_lease && !self.is_stored()
     }
 
     /// Records a write in the journal. Returns false if it has no room, in which case the write must not be buffered.

@@ -4,6 +4,7 @@
 //! `docs/testing.md` explains how to run them.
 
 mod block_gc;
+mod carried_changes;
 mod check;
 mod leases;
 mod rebalance;

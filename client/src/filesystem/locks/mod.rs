@@ -3,6 +3,7 @@
 //! the locks. A waiting request joins the leader's queue and retries when it is the first.
 
 mod carried_changes;
+mod carried_flush;
 mod kept_locks;
 pub mod owners;
 
@@ -20,6 +21,7 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::carried_flush::{Flushes, Patience};
 use self::kept_locks::Attempt;
 use self::owners::{LockCall, LockOrigin};
 use super::delegations::Delegations;
@@ -87,6 +89,7 @@ component! {
         leaving: watch::Sender<()> = watch::Sender::new(()),
         /// The handles through which applications have requested locks.
         handles: Mutex<HashMap<u64, Weak<FileHandle>>> = Mutex::default(),
+        flushes: Flushes = Flushes::default(),
     }
 }
 
@@ -549,13 +552,14 @@ impl Locks {
     }
 
     /// Completes the pending releases of a file's locks, and passes them on. When another client's lock request
-    /// conflicts with a lock of this client, the leader asks for this release check before refusing the request.
+    /// conflicts with a lock of this client, the leader asks for this release check before refusing the request. The
+    /// response says whether a lock stays retained, because its changes cannot be stored now.
     pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
         let request = RequestId::random();
         self.shared.unlocks.want(inode);
         self.finish_releases(request, inode, None, |_| true).await;
-        as_release(self.pass_on(request, inode)).await;
-        if let Err(error) = self.shared.backend.recall_done(ticket, false).await {
+        let is_retained = !as_release(self.pass_on(request, inode, Patience::UntilStuck)).await;
+        if let Err(error) = self.shared.backend.recall_done(ticket, is_retained).await {
             tracing::debug!(%request, %inode, %error, "the response to a release check was not delivered");
         }
     }

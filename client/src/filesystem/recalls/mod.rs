@@ -215,10 +215,10 @@ impl Recalls {
         }
     }
 
-    /// Stores the data and the locks that a file's exclusive lease covers, and the changes that its locks carry.
+    /// Stores the data and the locks that a file's exclusive lease covers, and settles the changes that its locks carry.
     async fn store_for_release(&self, request: RequestId, file: &Arc<FileState>) {
-        // After a timeout, the data is still buffered and the other client is still waiting for it. After any other
-        // error, the flush has reported the lost data.
+        // After a timeout, the data is still buffered and the other client is still waiting for it. Data that lacks
+        // space outlasts the lease. After any other error, the flush has reported the lost data.
         while file.is_dirty() {
             match self.writeback.flush_for_other(request, file).await {
                 Ok(()) => {}
@@ -230,7 +230,7 @@ impl Recalls {
             }
         }
         self.locks.report_locks_until_done(request, file.inode).await;
-        self.locks.pass_on(request, file.inode).await;
+        self.locks.pass_on_or_retain(request, file).await;
     }
 
     /// Reports progress to the leader while file data is being transferred. Without these reports, a leader that is

@@ -142,34 +142,17 @@ impl Writeback {
         }
     }
 
-    /// Stores all changes that applications have made so far, before a lock passes to another client. If that client
-    /// `is_waiting`, a change that cannot be stored now is lost, because it would later overwrite that client's work.
-    /// Otherwise the change stays, and the result is false.
+    /// Flushes files before a lock passes to another client. Returns false if a change is kept for another attempt. A change
+    /// that can never be stored is reported as lost. After the end of the session, this client cannot release any lock.
     #[boxed]
-    pub(super) async fn store_for_lock(&self, request: RequestId, is_waiting: bool) -> bool {
+    pub(super) async fn store_for_lock(&self, request: RequestId, files: Vec<Arc<FileState>>) -> bool {
         let store = |file: Arc<FileState>| async move {
             let file = &self.delegations.hurry(file.changing()).await;
-            while file.lock().changes().is_unstored {
-                // Data has outlasted its lease only for lack of space. Its commit could wait for the other client.
-                let is_leased = file.lock().exclusive_lease.owns_memory();
-                match if is_leased { self.flush_locked(request, file).await } else { Err(FsError::NoSpace.into()) } {
-                    Err(error) if self.shared.backend.has_session_ended() || (is_leased && !error.is_temporary()) => {
-                        break;
-                    }
-                    Err(_) if !is_waiting => return false,
-                    Err(ClientError::TimedOut { .. }) => {}
-                    Err(error) => self.discard_changes(file, &error).await,
-                    Ok(()) => break,
-                }
-            }
-            true
+            let is_stored = file.lock().buffer.is_stored();
+            is_stored || !self.flush_locked(request, file).await.is_err_and(|error| error.is_temporary())
         };
-        let mut files = self.shared.files.dirty_files();
-        files.retain(|file| file.lock().changes().is_unstored);
         let stored = futures::future::join_all(Vec::from_iter(files.into_iter().map(store))).await;
-        // This fails only if the session has ended, and the lock then stays until a successor has stored the log.
-        let _ = self.delegations.store_local_changes().await;
-        !stored.contains(&false)
+        !stored.contains(&false) || self.shared.backend.has_session_ended()
     }
 
     #[boxed]

@@ -125,7 +125,10 @@ pub(super) struct Scene {
 
 impl Scene {
     pub(super) async fn start(flush_interval: Duration) -> Self {
-        let cluster = MemoryCluster::start().await;
+        Self::on(MemoryCluster::start().await, flush_interval).await
+    }
+
+    pub(super) async fn on(cluster: Arc<MemoryCluster>, flush_interval: Duration) -> Self {
         let client = Client::start(&cluster, flush_interval).await;
         let other = Client::start(&cluster, SECOND).await.core();
         let core = client.core();

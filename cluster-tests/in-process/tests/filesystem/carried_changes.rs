@@ -3,12 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use cairn_client::filesystem::locks::Locked;
+use cairn_meta::namespace::feature_level::OFFERED_FEATURE_LEVEL;
 use cairn_proto::ids::InodeId;
-use tokio::time::sleep;
+use cairn_proto::protocol::FsError;
+use tokio::time::{sleep, timeout};
 
 use super::absence_support::{Absence, Scene};
 use super::handover_support::{REQUEST, SECOND, lock, open};
-use crate::memory_cluster::{caller, read, read_write, sync, write};
+use crate::memory_cluster::{MemoryCluster, caller, read, read_write, sync, write};
 
 /// A counter, and a separate file whose lock protects it.
 struct Counter {
@@ -21,7 +23,11 @@ impl Counter {
     /// With `is_local`, the client grants the lock under its lease. Otherwise the cluster grants it, because
     /// the other client has locked another range.
     async fn start(is_local: bool) -> Self {
-        let scene = Scene::lazy().await;
+        Self::at_level(OFFERED_FEATURE_LEVEL, is_local).await
+    }
+
+    async fn at_level(level: u32, is_local: bool) -> Self {
+        let scene = Scene::on(MemoryCluster::at_level(level).await, 3600 * SECOND).await;
         let core = scene.client.core();
         let (locked, data) = (scene.put(&core, "lock", b"-").await, scene.put(&core, "counter", b"old").await);
         core.writeback.sync_directory(caller()).await.expect("fsync");
@@ -42,6 +48,109 @@ impl Counter {
 
     fn stored(&self) -> Vec<u8> {
         self.scene.client.cluster.contents(self.data.0)
+    }
+
+    /// Checks that the other client's request waits until `remove_obstacle` is called, and then finds the update.
+    async fn expect_wait(&self, handle: u64, remove_obstacle: impl FnOnce()) {
+        let wanted = lock(self.locked.0, 8, 0);
+        let mut waiting = Box::pin(self.scene.other.lock_waiting(REQUEST, handle, wanted, std::future::pending()));
+        let before = self.scene.client.cluster.requests();
+        assert!(timeout(20 * SECOND, &mut waiting).await.is_err(), "the lock has overtaken its changes");
+        let requests = self.scene.client.cluster.requests() - before;
+        assert!(requests < 600, "the wait has cost {requests} requests");
+        remove_obstacle();
+        assert_eq!(waiting.await, Ok(Locked::Granted));
+        assert!(self.stored() == UPDATE);
+        sync(&self.scene.client.core(), self.data.1).await.expect("nothing is lost");
+    }
+}
+
+/// It is too large to be stored without a chunk server.
+static UPDATE: [u8; 100_000] = [7; 100_000];
+
+#[tokio::test(start_paused = true)]
+async fn changes_that_cannot_be_stored_keep_only_the_lock_from_other_clients() {
+    for (is_local, is_full) in [(true, true), (true, false), (false, true), (false, false)] {
+        let counter = Counter::start(is_local).await;
+        let (Scene { client, other, .. }, inode) = (&counter.scene, counter.locked.0);
+        client.cluster.reserve_is_gone.store(is_full, Ordering::SeqCst);
+        let silence = (!is_full).then(|| client.cluster.block_writes.try_lock().expect("no put"));
+        counter.update(&UPDATE).await;
+        timeout(SECOND, other.reader.attributes(REQUEST, inode)).await.expect("no wait").expect("stat");
+        assert_eq!(read(other, open(other, inode).await).await, b"-");
+        let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
+        assert_eq!(other.lock(REQUEST, theirs, lock(inode, 8, 0)).await, Err(FsError::Locked.into()));
+        // The client's own applications still share the lock, although it is wanted now.
+        timeout(2 * SECOND, counter.update(&UPDATE)).await.expect("no wait");
+        let repair = || {
+            client.cluster.reserve_is_gone.store(false, Ordering::SeqCst);
+            drop(silence);
+        };
+        counter.expect_wait(theirs, repair).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lease_keeps_the_lock_if_the_cluster_cannot_retain_a_file() {
+    for level in [7, 8] {
+        let counter = Counter::at_level(level, true).await;
+        let (Scene { client, other, .. }, inode) = (&counter.scene, counter.locked.0);
+        client.cluster.reserve_is_gone.store(true, Ordering::SeqCst);
+        counter.update(&UPDATE).await;
+        let mut opening = Box::pin(other.handles.open(caller(), inode, read_write()));
+        assert!(timeout(20 * SECOND, &mut opening).await.is_err(), "nothing keeps the lock at level {level}");
+        client.cluster.reserve_is_gone.store(false, Ordering::SeqCst);
+        other.lock(REQUEST, opening.await.expect("open"), lock(inode, 8, 0)).await.expect("a free lock");
+        assert!(counter.stored() == UPDATE);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_carries_the_changes_of_its_own_file_that_a_recall_could_not_store() {
+    for (is_local, unlocks_first) in [(true, true), (true, false), (false, true), (false, false)] {
+        let mut counter = Counter::start(is_local).await;
+        counter.data = counter.locked;
+        let (Scene { client, other, .. }, (inode, handle)) = (&counter.scene, counter.locked);
+        let core = client.core();
+        // The other client's lock has delayed the next request for the lease.
+        sleep(2 * SECOND).await;
+        core.lock(REQUEST, handle, lock(inode, 7, 0)).await.expect("a free range");
+        client.cluster.reserve_is_gone.store(true, Ordering::SeqCst);
+        write(&core, handle, 0, &UPDATE).await;
+        if !unlocks_first {
+            other.reader.attributes(REQUEST, inode).await.expect("stat");
+        }
+        core.locks.close_locks(REQUEST, inode, 7).await;
+        let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
+        counter.expect_wait(theirs, || client.cluster.reserve_is_gone.store(false, Ordering::SeqCst)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_carries_data_that_has_outlasted_the_lease_on_another_file() {
+    let counter = Counter::start(true).await;
+    let Scene { client, other, .. } = &counter.scene;
+    client.cluster.reserve_is_gone.store(true, Ordering::SeqCst);
+    counter.update(&UPDATE).await;
+    other.reader.attributes(REQUEST, counter.data.0).await.expect("stat");
+    let theirs = other.handles.open(caller(), counter.locked.0, read_write()).await.expect("open");
+    counter.expect_wait(theirs, || client.cluster.reserve_is_gone.store(false, Ordering::SeqCst)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recall_retains_the_lock_only_if_the_flush_is_slow_and_a_request_waits_unless_it_is_stuck() {
+    for (put_ms, is_retained, is_granted) in
+        [(150, false, true), (250, true, true), (4500, true, true), (9000, true, false)]
+    {
+        let counter = Counter::start(true).await;
+        let (Scene { client, other, .. }, inode) = (&counter.scene, counter.locked.0);
+        client.cluster.put_ms.store(put_ms, Ordering::SeqCst);
+        counter.update(&UPDATE).await;
+        other.reader.attributes(REQUEST, inode).await.expect("stat");
+        assert_eq!(client.cluster.held_locks(inode), usize::from(is_retained), "{put_ms} ms");
+        let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
+        let granted = other.lock(REQUEST, theirs, lock(inode, 8, 0)).await;
+        assert_eq!((granted.is_ok(), counter.stored() == UPDATE), (is_granted, is_granted), "{put_ms} ms");
     }
 }
 
@@ -77,7 +186,7 @@ async fn a_lock_that_nobody_else_wants_costs_no_further_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_lock_passes_on_and_the_loss_is_reported_if_the_changes_cannot_be_stored() {
+async fn the_lock_passes_on_and_the_loss_is_reported_if_the_changes_are_refused_for_good() {
     let counter = Counter::start(false).await;
     let (Scene { client, other, .. }, inode) = (&counter.scene, counter.locked.0);
     counter.update(&[7; 100_000]).await;

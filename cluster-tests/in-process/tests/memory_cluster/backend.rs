@@ -74,7 +74,10 @@ impl Backend for MemoryBackend {
             0 => tokio::task::yield_now().await,
             millis => tokio::time::sleep(Duration::from_millis(millis.into())).await,
         }
-        if self.cluster.disks_are_full.load(Ordering::SeqCst) && room == SpaceAllowance::Free {
+        drop(self.cluster.block_writes.lock().await);
+        if self.cluster.reserve_is_gone.load(Ordering::SeqCst)
+            || (self.cluster.disks_are_full.load(Ordering::SeqCst) && room == SpaceAllowance::Free)
+        {
             return Err(ClientError::NoSpace { reason: "told to be full".into() });
         }
         if took(&self.cluster.refused_puts) {

@@ -50,6 +50,10 @@ pub struct MemoryCluster {
     pub refused_puts: AtomicU32,
     /// Only the write reserve is left, and keep-alives say so.
     pub disks_are_full: AtomicBool,
+    /// Another program has used up the write reserve, so all puts fail.
+    pub reserve_is_gone: AtomicBool,
+    /// While locked, puts wait.
+    pub block_writes: tokio::sync::Mutex<()>,
     /// Bytes that puts took of the write reserve.
     pub reserve_bytes: AtomicU64,
     /// Bytes that each mount may buffer.
@@ -126,6 +130,8 @@ impl MemoryCluster {
             failing_puts: AtomicU32::new(0),
             refused_puts: AtomicU32::new(0),
             disks_are_full: AtomicBool::new(false),
+            reserve_is_gone: AtomicBool::new(false),
+            block_writes: tokio::sync::Mutex::default(),
             reserve_bytes: AtomicU64::new(0),
             granted: AtomicU64::new(u64::MAX),
             failing_reads: AtomicU32::new(0),

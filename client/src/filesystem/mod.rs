@@ -365,6 +365,13 @@ impl Filesystem {
         self.handles.handle(handle).ok()?.user()
     }
 
+    /// Returns the last size that the client has seen of a file that is in use, with its buffered writes.
+    pub fn last_size(&self, inode: InodeId) -> Option<u64> {
+        let file = self.shared.files.get(inode)?;
+        let inner = file.lock();
+        inner.known.version().map(|_| inner.size())
+    }
+
     /// Returns whether the kernel must not learn a file's size yet, because it may still have the old last page.
     pub fn is_growing(&self, inode: InodeId) -> bool {
         self.shared.files.get(inode).is_some_and(|file| file.lock().pages.is_growing())

@@ -15,6 +15,8 @@ pub enum KernelWait {
     Releases,
     /// A thread applies the response to its lookup.
     Lookup,
+    /// A thread applies the response to its truncation.
+    Truncation,
     /// A call of the client through its own mount returns.
     OwnCall,
     /// A caller goes to sleep, so that /proc shows its system call.
@@ -29,6 +31,7 @@ impl KernelWait {
             Self::WrittenPages => "written_pages",
             Self::Releases => "releases",
             Self::Lookup => "lookup",
+            Self::Truncation => "truncation",
             Self::OwnCall => "own_call",
             Self::Caller => "caller",
         };

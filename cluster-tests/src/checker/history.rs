@@ -76,9 +76,6 @@ pub enum Call {
 pub enum Reply {
     /// The call succeeded.
     Done,
-    /// A rename succeeded. It may have changed nothing, because Linux looks up the two names at different moments and
-    /// may have found the same file under both.
-    DoneOrSame,
     /// An inode.
     Node(Inode),
     /// The entries of a directory, without `.` and `..`.

@@ -312,14 +312,6 @@ impl Tree {
         }
         Some(next)
     }
-
-    /// Returns whether only the new name exists, so that both names may have referred to one file a moment earlier.
-    fn was_same(&self, from: &(Inode, String), to: &(Inode, String)) -> bool {
-        let has = |(directory, name): &(Inode, String)| {
-            self.entries(*directory).is_some_and(|entries| entries.contains_key(name))
-        };
-        !has(from) && has(to)
-    }
 }
 
 impl Model for Names {
@@ -352,7 +344,6 @@ impl Model for Names {
                 state.change_mode_in_memory(*inode, *mode, life)
             }
             (call, Reply::Refused(_)) => same(state.change(call, None).is_none()),
-            (Call::Rename { from, to }, Reply::DoneOrSame) if state.was_same(from, to) => same(true),
             (call, Reply::Node(number)) => state.change(call, Some(*number)),
             (call, _) => state.change(call, None),
         };

@@ -173,7 +173,7 @@ fn a_rename_is_seen_whole() {
 }
 
 #[test]
-fn a_rename_may_find_both_names_to_be_one_file_and_changes_nothing_else() {
+fn only_one_of_two_equal_renames_succeeds() {
     let with = |reply: Reply, then: Operation| {
         vec![
             at(1, 1, 2, create("a"), Reply::Node(FILE)),
@@ -183,9 +183,9 @@ fn a_rename_may_find_both_names_to_be_one_file_and_changes_nothing_else() {
         ]
     };
     let moved = at(2, 7, 8, lookup("b"), Reply::Node(FILE));
-    could_happen(&with(Reply::DoneOrSame, moved.clone()));
+    could_happen(&with(Reply::Refused("not found".into()), moved.clone()));
     could_not_happen(&with(Reply::Done, moved));
-    let lost = [at(1, 1, 2, create("a"), Reply::Node(FILE)), at(2, 3, 4, rename("a", "b"), Reply::DoneOrSame)];
+    let lost = [at(1, 1, 2, create("a"), Reply::Node(FILE)), at(2, 3, 4, rename("a", "b"), Reply::Done)];
     could_not_happen(&[&lost[..], &[at(2, 5, 6, lookup("a"), Reply::Node(FILE))]].concat());
 }
 

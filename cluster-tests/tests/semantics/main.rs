@@ -26,4 +26,5 @@ mod reading;
 mod snapshots;
 mod streaming_writers;
 mod suites;
+mod truncations;
 mod two_mounts;

@@ -99,6 +99,7 @@ impl FuseAdapter {
         ) {
             self.cpu_affinity.count_request(call.thread);
         }
+        self.kernel.found.request(call.thread, operation, inode, call.begun);
         self.limit_operation(&mut call, inode);
         call
     }

@@ -196,6 +196,15 @@ fn name_stays_visible_until_its_unlink_returns() {
     assert!(!mount.path().try_exists().unwrap());
 }
 
+/// The server does not implement RENAME, and the lookup of the target looks like that of a `stat`. A server can prevent
+/// the success only if it can tell its callers apart, as in `fuse_adapter/caches/found_names.rs`.
+#[test]
+fn a_rename_succeeds_without_a_request_if_the_file_moves_between_its_lookups() {
+    let mount = Mount::new(OLD, HOUR, CACHED);
+    let target = mount.rename_elsewhere("claimed");
+    assert_anomaly(fs::rename(mount.path(), target).is_ok(), true, &[false]);
+}
+
 /// Stores into a mapping of a file, removes the mapping, and then prints a byte.
 const UNMAP: &str = "
 import ctypes, os, sys

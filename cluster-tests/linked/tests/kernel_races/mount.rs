@@ -79,6 +79,14 @@ impl Mount {
         self.shared.put(NAME, FILE.0, &vec![BYTE; size as usize]);
     }
 
+    /// Renames the file as another client would, and returns its new path. A notification could not take effect during
+    /// a rename on this mount, which holds the directory's lock.
+    pub(crate) fn rename_elsewhere(&self, name: &str) -> PathBuf {
+        self.shared.put(name, FILE.0, &self.shared.contents(NAME));
+        self.shared.remove(NAME);
+        self.directory.path().join(name)
+    }
+
     /// Makes a call on another thread, and returns when its request for `operation` has been applied.
     pub(crate) fn start<T: Send + 'static>(
         &self,

@@ -13,8 +13,7 @@
 //! **What is not, because Linux does not promise it.** A listing sees each name at a moment of its own, so
 //! a name that stays is seen once and an absent one never; one that another file takes meanwhile may be
 //! seen for both. A stat of a name finds the inode, its
-//! attributes and its size at moments of their own, a read each page's end and each cell. A rename of
-//! a name onto another may find both to be the same file, at two moments, and leave them alone; a
+//! attributes and its size at moments of their own, a read each page's end and each cell. A
 //! link through a handle may be refused because the kernel has counted its names itself; and a stat sees the
 //! number of links of a change that runs on its mount before that has returned. Kinds of names
 //! never change and directories keep their depth (see [`worker`]). Times, stores through mappings and
@@ -30,6 +29,7 @@ use cairn_cluster_tests::checker::{Operation, check, shorten};
 use cairn_cluster_tests::harness::{DevCluster, Seed, size, wait_until};
 use rand::Rng;
 
+mod contenders;
 mod content;
 mod entry_race;
 mod exceptions;

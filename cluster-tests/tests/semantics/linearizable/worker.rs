@@ -307,7 +307,7 @@ impl<'a> Worker<'a> {
         };
         let (result, span) = self.recorder.call("rename", || renameat(&*from.fd, *old, &*to.fd, *new));
         let call = Call::Rename { from: (from.inode, (*old).into()), to: (to.inode, (*new).into()) };
-        self.recorder.outcome(span, call, result.map(|()| Reply::DoneOrSame));
+        self.recorder.done(span, call, &result);
     }
 
     /// A name more for a file that is kept open.

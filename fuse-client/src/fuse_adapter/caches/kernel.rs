@@ -20,6 +20,7 @@ use parking_lot::RwLockReadGuard;
 
 use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
+use super::found_names::{FoundNames, Lookup, Rival};
 use super::late_lookups::{PageLocks, Step};
 use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
@@ -27,6 +28,7 @@ use super::notifier::{InvalidateResult, Notifier};
 use super::overdue_pages::OverduePages;
 use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
+use super::truncations::Truncations;
 use crate::fuse_adapter::locking::background_requests::BackgroundRequests;
 use crate::fuse_adapter::mounting::abilities::Agreement;
 use crate::fuse_adapter::traffic::rate_limits::{Exemption, RateLimits, Resource};
@@ -60,6 +62,8 @@ pub(crate) struct Kernel {
     mount_point: OnceLock<PathBuf>,
     pub(crate) directories: DirectoryDentries,
     pub(crate) moved: MovedDirectories,
+    pub(crate) found: FoundNames,
+    pub(crate) truncations: Truncations,
     pub(crate) page_locks: PageLocks,
     pub(crate) overdue_pages: OverduePages,
     pub(crate) recent_replies: RecentReplies,
@@ -95,6 +99,7 @@ impl Kernel {
     /// Records that the kernel may have inodes that another process has told it about.
     pub(crate) fn adopted(&self) {
         self.adopted.get_or_init(|| Timestamp::from_system(SystemTime::now()));
+        self.found.adopted();
     }
 
     /// Returns the TTL for the attributes in the response to a LOOKUP. Other responses would have `ttl`.
@@ -202,7 +207,27 @@ impl Kernel {
     /// Returns whether the client may have to delay a request for the attributes of a directory, because entries in it
     /// are being invalidated or moved.
     pub(crate) fn must_see_requests(&self, directory: InodeId) -> bool {
-        self.names.get().is_some_and(|names| names.is_forgetting(directory)) || self.moved.awaits_request(directory)
+        self.names.get().is_some_and(|names| names.is_forgetting(directory))
+            || self.moved.awaits_request(directory)
+            || self.found.is_watched(directory)
+    }
+
+    /// Returns the other name under which the call of a lookup may have found the same inode.
+    pub(crate) fn rival(&self, lookup: &Lookup, found: &Attributes) -> Option<Rival> {
+        let place = (lookup.place.0, &lookup.place.1);
+        let cached = || self.names.get()?.other_name(found.inode, place, lookup.arrived);
+        // Linux has one entry for a directory, and itself fails a rename that finds it under another parent. A refused
+        // revalidation would unmount the file systems below the directory.
+        self.found.rival(lookup, found, cached).filter(|rival| {
+            let is_beside = matches!(rival, Rival::At((parent, _)) if *parent == place.0);
+            found.kind != NodeKind::Directory || (is_beside && !self.moved.is_at(found.inode, place))
+        })
+    }
+
+    /// Makes every path through a directory request its attributes for a while.
+    pub(crate) fn watch(&self, directory: InodeId) {
+        let notified = || self.notifier.get().map(|notifier| notifier.invalidate_attributes(directory));
+        self.found.watch(directory, Instant::now(), || matches!(notified(), Some(Ok(InvalidateResult::Known))));
     }
 
     /// Makes the kernel move the entries of the directories that a thread has found under a new parent. Call this
@@ -279,7 +304,7 @@ impl Kernel {
     /// under its new name.
     pub(crate) fn forget_moved_name(&self, cached: NameTtl, from: InodeId, to: (InodeId, &Name)) {
         let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
-        let readers = names.forget_moved(from, to.0, cached);
+        let readers = names.forget_moved(from, to, cached);
         // Invalidating the attributes of the target directory makes the kernel discard in-flight responses. The kernel
         // must then request the directory's attributes again before using the moved entry.
         if let Err(error) = notifier.invalidate_attributes(to.0) {
@@ -299,6 +324,7 @@ impl Kernel {
     /// Does the same as `name_sent` for the response to a thread's LOOKUP.
     pub(crate) fn lookup_sent(&self, (parent, name): (InodeId, &Name), attributes: &Attributes, thread: u32) {
         self.name_sent(parent, name, attributes);
+        self.found.sent(thread, (parent, name), attributes, Instant::now());
         if attributes.kind == NodeKind::Directory
             && self.moved.expect_retry(thread, attributes.inode, Instant::now())
             && let Some(Err(error)) = self.notifier.get().map(|notifier| notifier.invalidate_attributes(parent))

@@ -3,6 +3,7 @@
 pub(super) mod attribute_changes;
 pub(super) mod cache_ttls;
 pub(super) mod directory_dentries;
+pub(super) mod found_names;
 pub(super) mod kernel;
 pub(super) mod late_lookups;
 pub(super) mod lock_waiters;
@@ -12,3 +13,4 @@ pub mod notifier;
 pub(super) mod overdue_pages;
 pub(super) mod own_lookup;
 pub(super) mod recent_replies;
+pub(super) mod truncations;

@@ -74,6 +74,11 @@ impl MovedDirectories {
         }
     }
 
+    /// Returns whether the kernel was last told that a directory is in this place.
+    pub(crate) fn is_at(&self, directory: InodeId, (parent, name): (InodeId, &Name)) -> bool {
+        self.places.lock().get(&directory).is_some_and(|place| (place.parent, &place.name) == (parent, name))
+    }
+
     /// Records that the kernel has forgotten some responses about an inode.
     pub(crate) fn forgotten(&self, inode: InodeId, lookups: u64) {
         let mut places = self.places.lock();

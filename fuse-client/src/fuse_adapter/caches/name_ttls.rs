@@ -12,6 +12,7 @@
 //! invalidation. The client therefore delays the GETATTR at most until the TTL of the entries has expired.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -70,6 +71,8 @@ pub(crate) enum Forget {
 #[derive(Debug, Default)]
 pub(crate) struct NameTtls {
     directories: Mutex<HashMap<InodeId, Directory>>,
+    /// The entries that are being invalidated, by the inodes that they refer to. This is locked after `directories`.
+    leaving: Mutex<HashMap<InodeId, Vec<(InodeId, Name)>>>,
     /// The number of recalls. The counter is incremented under the lock of `directories`, after the recalled lease has
     /// ended.
     recalls: AtomicU64,
@@ -86,6 +89,8 @@ struct Directory {
     names: HashMap<Name, NameTtl>,
     /// The entries that are being invalidated.
     forgetting: HashMap<Name, NameTtl>,
+    /// The inodes for which [`NameTtls::leaving`] has entries of this directory.
+    leaving: Vec<InodeId>,
     /// The threads that received a response with one of the directory's entries, each with the time of that response.
     readers: HashMap<u32, Instant>,
     /// The number of invalidations in progress in this directory.
@@ -124,6 +129,10 @@ impl NameTtls {
         reader: Reader,
         ttl: Duration,
     ) -> Duration {
+        // An exchange could otherwise find the inode under its old and its new name without any request.
+        if stands_for.is_some_and(|inode| self.leaving_name(inode, (directory, name)).is_some()) {
+            return Duration::ZERO;
+        }
         if ttl.is_zero() || matches!(reader, Reader::Thread(thread) if thread == 0 || !sees_callers()) {
             return Duration::ZERO;
         }
@@ -143,6 +152,38 @@ impl NameTtls {
         ttl
     }
 
+    /// Returns a name of an inode, other than `place`, that a call may have used without a request before it sent a
+    /// LOOKUP at `asked`, and that no lease may cover any more. A rename blocks the invalidation of its entries.
+    pub(crate) fn other_name(
+        &self,
+        inode: InodeId,
+        place: (InodeId, &Name),
+        asked: Instant,
+    ) -> Option<(InodeId, Name)> {
+        // Nothing invalidates an entry that has expired while the LOOKUP was waiting.
+        let expired = || {
+            let (directories, during) = (self.directories.lock(), asked..=Instant::now());
+            let mut all = directories.iter().flat_map(|(at, it)| it.names.iter().map(move |entry| (*at, entry)));
+            all.find(|(at, (name, it))| {
+                it.stands_for == Some(inode) && during.contains(&it.until) && (*at, *name) != place
+            })
+            .map(|(at, (name, _))| (at, name.clone()))
+        };
+        self.leaving_name(inode, place).or_else(|| (asked.elapsed() > TAKES_EFFECT_WITHIN / 2).then(expired)?)
+    }
+
+    fn leaving_name(&self, inode: InodeId, place: (InodeId, &Name)) -> Option<(InodeId, Name)> {
+        let leaving = (self.at_work.load(Ordering::SeqCst) > 0).then(|| self.leaving.lock())?;
+        leaving.get(&inode)?.iter().find(|(directory, name)| (*directory, name) != place).cloned()
+    }
+
+    fn leaves(&self, directory: &mut Directory, (at, name): (InodeId, &Name), cached: NameTtl) {
+        if let Some(inode) = cached.stands_for {
+            directory.leaving.push(inode);
+            self.leaving.lock().entry(inode).or_default().push((at, name.clone()));
+        }
+    }
+
     /// Returns the directories of which the kernel may have cached entries.
     pub(crate) fn directories(&self) -> Vec<InodeId> {
         self.directories.lock().keys().copied().collect()
@@ -150,26 +191,26 @@ impl NameTtls {
 
     /// Starts the invalidation of a directory's entries after the lease on the directory has ended. Until the
     /// invalidation is complete, no response about the directory may have a TTL.
-    pub(crate) fn forget(&self, directory: InodeId) -> Forget {
+    pub(crate) fn forget(&self, inode: InodeId) -> Forget {
         let now = Instant::now();
         let mut directories = self.directories.lock();
         self.recalls.fetch_add(1, Ordering::SeqCst);
-        let Some(directory) = directories.get_mut(&directory) else { return Forget::Nothing };
-        let names = std::mem::take(&mut directory.names);
-        let until = names.values().map(|cached| cached.until).max().filter(|until| *until > now);
+        let Some(directory) = directories.get_mut(&inode) else { return Forget::Nothing };
+        let until = directory.names.values().map(|cached| cached.until).max().filter(|until| *until > now);
         let Some(until) = until else {
             return if directory.at_work == 0 { Forget::Nothing } else { Forget::Begun };
         };
-        let readers = directory.fresh_readers(now);
+        let (names, readers) = (std::mem::take(&mut directory.names), directory.fresh_readers(now));
         self.begin(directory, until);
+        names.iter().for_each(|(name, cached)| self.leaves(directory, (inode, name), *cached));
         let which = names.keys().cloned().collect();
         directory.forgetting.extend(names);
         Forget::Names(which, readers)
     }
 
-    /// Starts the invalidation of a cached entry that a rename has moved to the directory `to`, where the entry is not
+    /// Starts the invalidation of a cached entry that a rename has moved to `to`, where the entry is not
     /// covered by a lease. Returns the threads that may still be processing a response about the entry.
-    pub(crate) fn forget_moved(&self, from: InodeId, to: InodeId, cached: NameTtl) -> Vec<u32> {
+    pub(crate) fn forget_moved(&self, from: InodeId, to: (InodeId, &Name), cached: NameTtl) -> Vec<u32> {
         let now = Instant::now();
         let mut directories = self.directories.lock();
         let readers = directories.entry(from).or_default();
@@ -177,7 +218,9 @@ impl NameTtls {
         // entries therefore get no TTL for a while.
         readers.distrusted_until = Some(now + DISTRUST);
         let readers = readers.fresh_readers(now);
-        self.begin(directories.entry(to).or_default(), cached.until);
+        let directory = directories.entry(to.0).or_default();
+        self.begin(directory, cached.until);
+        self.leaves(directory, to, cached);
         readers
     }
 
@@ -188,11 +231,20 @@ impl NameTtls {
     }
 
     /// Records that an invalidation in the directory is complete.
-    pub(crate) fn forgotten(&self, directory: InodeId) {
-        if let Some(directory) = self.directories.lock().get_mut(&directory) {
+    pub(crate) fn forgotten(&self, inode: InodeId) {
+        if let Some(directory) = self.directories.lock().get_mut(&inode) {
             directory.at_work = directory.at_work.saturating_sub(1);
             if directory.at_work == 0 {
                 (directory.until, directory.forgetting) = (None, HashMap::new());
+                let mut leaving = self.leaving.lock();
+                for left in std::mem::take(&mut directory.leaving) {
+                    if let Entry::Occupied(mut places) = leaving.entry(left) {
+                        places.get_mut().retain(|(at, _)| *at != inode);
+                        if places.get().is_empty() {
+                            places.remove();
+                        }
+                    }
+                }
             }
         }
         self.at_work.fetch_sub(1, Ordering::SeqCst);
@@ -267,7 +319,7 @@ impl Directory {
 }
 
 /// If the map is full, removes the items that are no longer needed.
-fn prune<K: Eq + Hash, V>(map: &mut HashMap<K, V>, is_needed: impl Fn(&K, &mut V) -> bool) {
+pub(super) fn prune<K: Eq + Hash, V>(map: &mut HashMap<K, V>, is_needed: impl Fn(&K, &mut V) -> bool) {
     if map.len() >= PRUNE_AT && map.len() == map.capacity() {
         map.retain(is_needed);
         // Reserve enough capacity to amortize the cost of the next sweep.
@@ -291,7 +343,31 @@ mod tests {
 
     fn grant(names: &NameTtls, directory: InodeId, text: &str) -> Duration {
         let (moment, name) = (names.moment(), name(text));
-        names.grant(moment, (directory, &name), Some(InodeId(9)), Reader::HoldsDirectory, TTL)
+        names.grant(moment, (directory, &name), Some(inode_of(text)), Reader::HoldsDirectory, TTL)
+    }
+
+    fn inode_of(text: &str) -> InodeId {
+        InodeId(text.bytes().map(u64::from).sum())
+    }
+
+    #[test]
+    fn an_inode_has_another_name_while_that_is_being_forgotten_or_has_expired_during_the_lookup() {
+        let (names, file, new, asked) = (NameTtls::default(), inode_of("old"), name("new"), Instant::now());
+        let other = |asked| names.other_name(file, (OTHER, &new), asked);
+        let grant_new = || names.grant(names.moment(), (OTHER, &new), Some(file), Reader::HoldsDirectory, TTL);
+        grant(&names, ONE, "old");
+        assert_eq!(other(asked), None);
+        names.forget(ONE);
+        assert_eq!((other(asked), grant_new()), (Some((ONE, name("old"))), Duration::ZERO));
+        names.forgotten(ONE);
+        assert_eq!((other(asked), grant_new()), (None, TTL));
+        assert!(names.leaving.lock().is_empty());
+
+        let until = Instant::now();
+        names.put(names.moment(), (ONE, &name("old")), NameTtl { stands_for: Some(file), until });
+        std::thread::sleep(TAKES_EFFECT_WITHIN);
+        assert_eq!(names.forget(ONE), Forget::Nothing);
+        assert_eq!([other(until), other(until + Duration::from_nanos(1))], [Some((ONE, name("old"))), None]);
     }
 
     fn which(forget: Forget) -> Vec<Name> {
@@ -349,7 +425,7 @@ mod tests {
         assert_eq!(which(names.forget(ONE)), [name("recalled")]);
         let cached = names.take((ONE, &name("recalled"))).expect("the call will look for it in vain");
         assert!(!names.put(names.moment(), (OTHER, &name("newer")), cached), "others are being forgotten there");
-        names.forget_moved(ONE, OTHER, cached);
+        names.forget_moved(ONE, (OTHER, &name("newer")), cached);
         names.forgotten(OTHER);
         assert!(names.is_forgetting(OTHER), "one of two");
         names.forgotten(OTHER);

@@ -30,6 +30,10 @@ const FIRST_CHECKS: u32 = 100;
 /// the same numbers do not acquire locks, so a lock request cannot be attributed to the wrong call.
 const FLOCK_32: i64 = 143;
 const FCNTL_32: [i64; 2] = [55, 221];
+/// The numbers of rename, renameat and renameat2 on x86-64, ARM64, x86 and ARM. A wrong match costs only a repeated call.
+const RENAMES: [i64; 9] = [82, 264, 316, 38, 276, 302, 353, 329, 382];
+/// Before Linux 5.7, /proc shows the system call of a thread in `execve` only when its lookups have been answered.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// F_OFD_GETLK, F_OFD_SETLK and F_OFD_SETLKW, from <linux/fcntl.h>.
 const OFD_COMMANDS: std::ops::RangeInclusive<u64> = 36..=38;
 
@@ -46,6 +50,19 @@ impl CallerTask {
     /// Returns the kind of lock that the thread is requesting, if the client can see its system call.
     pub(crate) async fn lock_kind(self) -> Option<LockKind> {
         lock_kind_of(&self.system_call().await?)
+    }
+
+    /// Returns whether the thread may be renaming, if the client can see its system call.
+    pub(crate) async fn renames(self) -> Option<bool> {
+        let reading = async {
+            loop {
+                match blocking::run(move || self.read("syscall")).await.ok()?? {
+                    line if line.starts_with("running") => tokio::time::sleep(Duration::from_millis(1)).await,
+                    line => return is_rename(&line),
+                }
+            }
+        };
+        tokio::time::timeout(READ_TIMEOUT, reading).await.ok()?
     }
 
     /// Returns the line of /proc/TID/syscall as soon as the thread sleeps, or `None` if the thread is not visible.
@@ -130,6 +147,13 @@ impl CallerTask {
     }
 }
 
+/// Parses a line of /proc/TID/syscall. A worker of io_uring has no program counter, and its number means nothing.
+fn is_rename(line: &str) -> Option<bool> {
+    let mut words = line.split_ascii_whitespace();
+    let number = words.next()?.parse::<i64>().ok()?;
+    (number >= 0 && words.next_back()? != "0x0").then(|| RENAMES.contains(&number))
+}
+
 /// Parses a line of /proc/TID/syscall, which contains the system call number followed by the arguments.
 fn lock_kind_of(line: &str) -> Option<LockKind> {
     let mut words = line.split_ascii_whitespace();
@@ -186,6 +210,13 @@ mod tests {
         assert_eq!(call("143 0x3 0x2 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockKind::Flock));
         assert_eq!(call("221 0x3 0x25 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockKind::Ofd));
         assert_eq!(["running\n", "-1 0x7ffd 0x7f0e\n", ""].map(call), [None; 3]);
+    }
+
+    #[test]
+    fn only_a_real_system_call_rules_a_rename_out() {
+        let line = |number: i64, counter| is_rename(&format!("{number} 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd {counter}\n"));
+        assert_eq!([line(libc::SYS_renameat2, "0x7f0e"), line(libc::SYS_openat, "0x7f0e")], [Some(true), Some(false)]);
+        assert_eq!([line(libc::SYS_io_uring_enter, "0x0"), line(-1, "0x7f0e")], [None; 2]);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use cairn_proto::protocol::metadata::Attributes;
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
 
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::caches::truncations::End;
 use crate::fuse_adapter::convert::{file_attr, inode};
 use crate::fuse_adapter::dispatch::{Call, Core, query};
 use crate::fuse_adapter::mounting::unmounting::bounded_for_unmount;
@@ -73,6 +74,7 @@ impl FuseAdapter {
             && let Some((attributes, ttl)) = self.core().cache.cached_attributes(inode(ino))
             && !self.kernel.must_see_requests(inode(ino))
             && !self.core().is_growing(inode(ino))
+            && !self.kernel.truncations.delays(inode(ino), End::InAttributes(attributes.size))
         {
             call.served(true);
             if reads && self.core().cache.pages().answer_drops_pages(inode(ino)) {
@@ -98,7 +100,11 @@ impl FuseAdapter {
             kernel.names_forgotten(inode(ino)).await;
             kernel.follow_moves(pid, inode(ino)).await;
             let attributes = query(&admission, &kernel.moved.calls, attributes);
-            let Some(guard) = guard else { return attributes.await };
+            let Some(guard) = guard else {
+                let attributes = attributes.await?;
+                kernel.truncations.until_applied(inode(ino), End::InAttributes(attributes.size)).await;
+                return Ok(attributes);
+            };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
             // `umount` normally sends a STATFS after this request, and the client stores its pending changes when that
             // STATFS arrives. If this request fails, `umount` sends no STATFS, so the client must store the changes

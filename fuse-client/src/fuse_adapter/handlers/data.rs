@@ -18,6 +18,7 @@ use fuser::{
 };
 
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::caches::truncations::End;
 use crate::fuse_adapter::callers::caller_groups::groups_of;
 use crate::fuse_adapter::convert::{allocate_mode, goes_past_pages, inode, open_options};
 use crate::fuse_adapter::dispatch::{Call, Core, query};
@@ -72,23 +73,35 @@ impl FuseAdapter {
             true => core.reader.try_read_pages(&handle, offset, size),
             false => core.reader.try_read(&handle, offset, size),
         });
-        if let Some(data) = cached {
+        // The kernel fills the rest of the pages with zeros.
+        let end_of = move |data: &Bytes| {
+            (fills_pages && data.len() < size as usize).then(|| End::OfPages(offset + data.len() as u64))
+        };
+        let is_early = |data: &Bytes| end_of(data).is_some_and(|end| self.kernel.truncations.delays(inode(ino), end));
+        if let Some(data) = cached.filter(|data| !is_early(data)) {
             call.served(true);
             measured.transferred(data.len(), 0);
             settle(data.len());
             return reply.data(&data);
         }
         self.cpu_affinity.waits();
-        let (first, request) = (Arc::downgrade(&core), call.caller.request);
+        let (first, request, kernel) = (Arc::downgrade(&core), call.caller.request, self.kernel.clone());
         let work = move |core: Core| {
             if fills_pages && first.as_ptr() != Arc::as_ptr(&core) {
                 core.cache.pages().reads_into_pages(inode(ino));
             }
+            let kernel = kernel.clone();
             async move {
                 let handle = core.handles.handle(fh.0)?;
-                match fills_pages {
-                    true => core.reader.read_pages(request, &handle, offset, size).await,
-                    false => core.reader.read(request, &handle, offset, size).await.map(Bytes::from),
+                if !fills_pages {
+                    return core.reader.read(request, &handle, offset, size).await.map(Bytes::from);
+                }
+                loop {
+                    let data = core.reader.read_pages(request, &handle, offset, size).await?;
+                    let Some(end) = end_of(&data) else { return Ok(data) };
+                    if !kernel.truncations.until_applied(inode(ino), end).await {
+                        return Ok(data);
+                    }
                 }
             }
         };
@@ -106,6 +119,10 @@ impl FuseAdapter {
 
     pub(crate) fn write(&self, mut call: Call, write: KernelWrite, flags: WriteFlags, data: &[u8], reply: ReplyWrite) {
         self.cpu_affinity.waits();
+        // Linux sends the other writes in the background.
+        if !write.stores_mapping && !write.direct {
+            self.kernel.truncations.ended(write.inode);
+        }
         // The writeback of a mapping is simply repeated after a crash, because it stores the current contents of its pages.
         let journal = self.journal.as_ref().filter(|_| !write.stores_mapping);
         let watched = journal.and_then(|journal| watch_write(journal, call.unique));

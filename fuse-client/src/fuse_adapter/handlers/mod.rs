@@ -6,6 +6,7 @@ pub(super) mod flags;
 pub(super) mod listing;
 pub(super) mod listing_reply;
 pub(super) mod making;
+mod moved_files;
 pub(super) mod renames;
 pub(super) mod requests;
 pub(super) mod space;

@@ -54,6 +54,8 @@ impl FuseAdapter {
         } else {
             return reply.error(Errno::EINVAL);
         };
+        // The arrival has recorded only the source's directory.
+        self.kernel.found.request(call.thread, call.operation, new.0, call.begun);
         let (caller, ttls, (from, to)) = (self.identify(&mut call), self.cache_ttls(), (old.clone(), new.clone()));
         let work = async move |filesystem: Core| {
             check_is_live(&filesystem, caller, from.0, &from.1).await?;

@@ -17,8 +17,10 @@ use fuser::{
 };
 
 use super::attributes::as_if_modified;
+use super::moved_files::{Answer, reply_settled, settle};
 use super::space::{reply_space, reported_inode};
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::caches::truncations::Truncation;
 use crate::fuse_adapter::callers::caller_groups::groups_of;
 use crate::fuse_adapter::callers::caller_ids::process_of;
 use crate::fuse_adapter::convert::{bytes, file_attr, file_type, inode, name, xattr_mode};
@@ -26,9 +28,7 @@ use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::mounting::abilities::Abilities;
 use crate::fuse_adapter::mounting::unmounting::bounded_for_unmount;
 use crate::fuse_adapter::overlayfs::copy_up::Privileges;
-use crate::fuse_adapter::replies::{
-    checked, reply_cached, reply_data, reply_empty, reply_lookup, reply_made, reply_xattr,
-};
+use crate::fuse_adapter::replies::{checked, reply_cached, reply_data, reply_empty, reply_made, reply_xattr};
 use crate::fuse_adapter::snapshots::snapshot_names::check_is_live;
 
 impl FuseAdapter {
@@ -56,16 +56,25 @@ impl FuseAdapter {
         }
         let (parent, child, thread) = (inode(parent), checked!(name(child), reply), call.thread);
         let moment = self.kernel.moment();
-        if let Some(cached) = self.core().cache.cached_name(parent, &child) {
+        let lookup = self.kernel.found.begin(thread, (parent, child.clone()), call.begun);
+        if let Some(cached) = self.core().cache.cached_name(parent, &child)
+            && cached.attributes.is_none_or(|found| self.kernel.rival(&lookup, &found).is_none())
+        {
             call.served(cached.attributes.is_some());
             return reply_cached(reply, &self.kernel, (parent, &child), &cached, (call.begun, moment, thread));
         }
-        let (caller, ttls, wanted) = (call.caller, self.cache_ttls(), child.clone());
+        let (caller, ttls, kernel, asked) = (call.caller, self.cache_ttls(), self.kernel.clone(), lookup.clone());
         let work = move |core: Core| {
-            let wanted = wanted.clone();
-            async move { core.lookups.lookup(caller, parent, wanted).await }
+            let (wanted, kernel, lookup) = (child.clone(), kernel.clone(), asked.clone());
+            async move {
+                let found = core.lookups.lookup(caller, parent, wanted).await?;
+                match kernel.rival(&lookup, &found) {
+                    Some(rival) => Box::pin(settle(&core, caller, &lookup, found, rival)).await,
+                    None => Ok(Answer::Found(found)),
+                }
+            }
         };
-        self.query(call, work, move |result| reply_lookup(reply, &ttls, (parent, &child), thread, result));
+        self.query(call, work, move |result| reply_settled(reply, &ttls, &lookup, result));
     }
 
     pub(crate) fn readlink(&self, call: Call, ino: INodeNo, reply: ReplyData) {
@@ -234,6 +243,9 @@ impl FuseAdapter {
         // new owner, the kernel always sets that flag, so the flag says nothing about the caller.
         let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && asked.size.is_none());
         let changing = self.kernel.begin_change(inode(ino));
+        let truncation = asked.size.and_then(|size| {
+            self.kernel.truncations.begin(inode(ino), self.core().last_size(inode(ino)), size, call.thread)
+        });
         let work = async move |core: Core| {
             let _changing = changing;
             if (AttributeChanges { clear_suid_sgid: false, ..asked }) == Default::default() {
@@ -251,9 +263,13 @@ impl FuseAdapter {
             // The kernel takes the time from this reply without dropping its pages. The next reply must still differ.
             Ok(if core.may_have_raced_pages(inode(ino)) { as_if_modified(changed) } else { changed })
         };
-        self.perform(call, work, |result| match result {
-            Ok(attributes) => reply.attr(&Duration::ZERO, &file_attr(&attributes)),
-            Err(errno) => reply.error(errno),
+        self.perform(call, work, move |result| {
+            truncation.iter().for_each(Truncation::will_be_answered);
+            match result {
+                Ok(attributes) => reply.attr(&Duration::ZERO, &file_attr(&attributes)),
+                Err(errno) => reply.error(errno),
+            }
+            drop(truncation);
         });
     }
 }

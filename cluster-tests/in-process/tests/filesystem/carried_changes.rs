@@ -81,7 +81,9 @@ async fn changes_that_cannot_be_stored_keep_only_the_lock_from_other_clients() {
         let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
         assert_eq!(other.lock(REQUEST, theirs, lock(inode, 8, 0)).await, Err(FsError::Locked.into()));
         // The client's own applications still share the lock, although it is wanted now.
-        timeout(2 * SECOND, counter.update(&UPDATE)).await.expect("no wait");
+        let core = client.core();
+        core.lock(REQUEST, counter.locked.1, lock(inode, 7, 0)).await.expect("a free range");
+        timeout(2 * SECOND, core.locks.close_locks(REQUEST, inode, 7)).await.expect("no wait");
         let repair = || {
             client.cluster.reserve_is_gone.store(false, Ordering::SeqCst);
             drop(silence);

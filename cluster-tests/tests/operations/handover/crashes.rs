@@ -104,19 +104,23 @@ fn a_call_that_a_dying_client_takes_as_its_first_request_is_repeated() {
     let (_cluster, mut client) = start(&["--supervise"]);
     let (mut one, processor) = (CpuSet::new(), sched_getcpu());
     one.set(processor);
-    for _ in 0..3 {
+    for is_write in [false, true, false, true, false] {
         client.replace_by(|client, old| {
-            let pid = old.to_string();
+            let (pid, data) = (old.to_string(), vec![1; 1 << 19]);
             // These programs fail if a thread exits meanwhile.
             wait_until("a change of the scheduling", BOUND, || {
                 let pinned = said(Command::new("taskset").args(["-acp", &processor.to_string(), &pid]));
                 let batched = said(Command::new("chrt").args(["--batch", "-ap", "0", &pid]));
                 pinned.0 == 0 && batched.0 == 0
             });
+            let file = is_write.then(|| File::create(client.point.join(&pid)).expect("create"));
             let kill_and_call = || {
                 sched_setaffinity(None, &one).expect("a usable processor");
                 signal(old, Signal::KILL);
-                statfs(&client.point).expect("the successor serves the call");
+                match file.as_ref() {
+                    Some(mut file) => file.write_all(&data).expect("the successor serves the write"),
+                    None => statfs(&client.point).map(drop).expect("the successor serves the call"),
+                }
             };
             scope(|scope| drop(scope.spawn(kill_and_call)));
         });

@@ -90,6 +90,7 @@ impl MutationScope {
         scope.flushes = match mutation {
             Mutation::Commit { .. }
             | Mutation::CommitStored { .. }
+            | Mutation::CommitMerged { .. }
             | Mutation::Open { .. }
             | Mutation::AcquireExclusive { .. } => true,
             Mutation::SetAttributes { changes, .. } => changes.was_kept_in_memory(),
@@ -162,6 +163,7 @@ impl NameEffect {
                 Mutation::SetAttributes { inode, .. }
                 | Mutation::Commit { inode, .. }
                 | Mutation::CommitStored { inode, .. }
+                | Mutation::CommitMerged { inode, .. }
                 | Mutation::Allocate { inode, .. }
                 | Mutation::CopyRange { inode, .. }
                 | Mutation::CopyFromSnapshot { inode, .. }

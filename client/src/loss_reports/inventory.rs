@@ -136,6 +136,9 @@ impl Inventory {
                 self.writers.extend(created.map(|file| (file, user)));
                 return self.files.entry(inode).or_default().commit(extents, append);
             }
+            Mutation::CommitMerged { inode, extents, .. } => {
+                return self.files.entry(inode).or_default().commit(extents, false);
+            }
             Mutation::Create { parent, name, node, mode, uid, .. } => {
                 user = Some(uid);
                 self.name(created, (parent, name.clone()));

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::block::BlockId;
-use crate::ids::{DiskId, TableEpoch};
+use crate::block::{BlockHash, BlockId};
+use crate::codec;
+use crate::ids::{DataVersion, DiskId, TableEpoch};
 
 /// A contiguous range of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -79,4 +80,21 @@ pub struct NewExtent {
     /// only to an extent that references a block. The commit is rejected with `FsError::PutAgain` if the block's
     /// partition has gained owners since that epoch.
     pub table: TableEpoch,
+}
+
+/// The contents that a commit expects in the ranges that it writes. One matching field is enough: the data version
+/// stays when blocks move, and the extents stay when other ranges change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replaced {
+    /// The data version of the file.
+    pub data_version: DataVersion,
+    /// The [digest](Self::digest) of the file's extents, each cut to the ranges of the new extents.
+    pub extents: BlockHash,
+}
+
+impl Replaced {
+    /// Hashes extents, which are in ascending order.
+    pub fn digest(extents: &[Extent]) -> BlockHash {
+        BlockHash::of(&codec::encode(&extents).expect("extents can be encoded"))
+    }
 }

@@ -120,9 +120,9 @@ pub(super) fn is_broken(view: &dyn ReadView, session: SessionId, id: InodeId) ->
 pub fn refuses(view: &dyn ReadView, session: SessionId, mutation: &Mutation) -> Result<bool, StorageError> {
     match mutation {
         // A client never buffers a mutation that appends.
-        Mutation::Commit { inode, append: false, .. } | Mutation::CommitStored { inode, append: false, .. } => {
-            is_broken(view, session, *inode)
-        }
+        Mutation::Commit { inode, append: false, .. }
+        | Mutation::CommitStored { inode, append: false, .. }
+        | Mutation::CommitMerged { inode, .. } => is_broken(view, session, *inode),
         Mutation::SetAttributes { inode, changes } if changes.was_kept_in_memory() => {
             let sets_permissions = changes.mode.or(changes.uid).or(changes.gid).is_some();
             let has_others =

@@ -103,6 +103,8 @@ pub enum Feature {
     Trash,
     /// A session may retain all locks on a file in place of its exclusive lease.
     RetainedFiles,
+    /// A commit may depend on the contents that it replaces.
+    MergedCommits,
 }
 
 impl Feature {
@@ -139,7 +141,7 @@ impl Feature {
             | Self::EmptyPools
             | Self::CheckedContents
             | Self::Trash => 8,
-            Self::RetainedFiles => 9,
+            Self::MergedCommits | Self::RetainedFiles => 9,
         }
     }
 }

@@ -110,6 +110,7 @@ impl Plan<'_> {
             Mutation::SetAttributes { inode, .. }
             | Mutation::Commit { inode, .. }
             | Mutation::CommitStored { inode, .. }
+            | Mutation::CommitMerged { inode, .. }
             | Mutation::SetXattr { inode, .. }
             | Mutation::RemoveXattr { inode, .. }
             | Mutation::SetAcl { inode, .. }

@@ -122,7 +122,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::Unlink { .. } => "unlink",
         Mutation::RemoveDirectory { .. } => "remove_directory",
         Mutation::Rename { .. } => "rename",
-        Mutation::Commit { .. } | Mutation::CommitStored { .. } => "commit",
+        Mutation::Commit { .. } | Mutation::CommitStored { .. } | Mutation::CommitMerged { .. } => "commit",
         Mutation::SetXattr { .. } => "set_xattr",
         Mutation::RemoveXattr { .. } => "remove_xattr",
         Mutation::SetAcl { .. } => "set_acl",

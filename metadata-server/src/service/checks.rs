@@ -69,7 +69,9 @@ fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
             Err(invalid("this lock owner is reserved"))
         }
         Mutation::Unlock { owners, .. } => at_most("lock owners", owners.len(), tunables().leases_per_message),
-        Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => {
+        Mutation::Commit { extents, .. }
+        | Mutation::CommitStored { extents, .. }
+        | Mutation::CommitMerged { extents, .. } => {
             let largest = extents.iter().map(|new| new.missed.len()).max().unwrap_or(0);
             at_most("disks that lack a block", largest, MISSED_MAX)
         }

@@ -188,6 +188,9 @@ async fn answer(
             if matches!(mutation, Mutation::RetainFile { .. }) {
                 context.require(Feature::RetainedFiles)?;
             }
+            if matches!(mutation, Mutation::CommitMerged { .. }) {
+                context.require(Feature::MergedCommits)?;
+            }
             if matches!(mutation, Mutation::CopyFromTrash { .. }) {
                 context.require(Feature::Trash)?;
             }

@@ -45,9 +45,9 @@ pub(super) async fn wait(
 ) -> Result<Turn, ServiceError> {
     let (inode, wants_lease) = match *mutation {
         Mutation::AcquireExclusive { inode } => (inode, true),
-        Mutation::CommitStored { inode, .. } | Mutation::SetLock { lock: LockRequest { inode, .. }, .. } => {
-            (inode, false)
-        }
+        Mutation::CommitStored { inode, .. }
+        | Mutation::CommitMerged { inode, .. }
+        | Mutation::SetLock { lock: LockRequest { inode, .. }, .. } => (inode, false),
         _ => return Ok(Turn::None),
     };
     let holder = || cluster::exclusive_holder(&*context.group.view(), inode).map_err(broken);

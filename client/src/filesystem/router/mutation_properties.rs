@@ -125,7 +125,9 @@ impl MutationProperties {
                 Self { shortcut: Log(inode), after_timeout: Send, ..flush(inode) }
             }
             Mutation::CommitStored { inode, append: true, .. } => Self { after_timeout: Send, ..flush(inode) },
-            Mutation::Commit { inode, .. } => Self { visible: UnlessLeased(inode), after_timeout: Send, ..base },
+            Mutation::Commit { inode, .. } | Mutation::CommitMerged { inode, .. } => {
+                Self { visible: UnlessLeased(inode), after_timeout: Send, ..base }
+            }
             Mutation::Open { inode, .. } | Mutation::AcquireExclusive { inode } => {
                 Self { follows: Follows::Inode(inode), ..base }
             }

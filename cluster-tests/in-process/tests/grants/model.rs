@@ -246,6 +246,7 @@ impl Model {
             | Mutation::AcquireExclusive { inode }
             | Mutation::Commit { inode, .. }
             | Mutation::CommitStored { inode, .. }
+            | Mutation::CommitMerged { inode, .. }
             | Mutation::Allocate { inode, .. } => self.write(*inode),
             Mutation::CopyRange { source, inode, .. } => self.read(*source).max(self.write(*inode)),
             Mutation::CopyFromTrash { inode, .. } => only_if(self.is_root()).max(self.write(*inode)).max(Gone),

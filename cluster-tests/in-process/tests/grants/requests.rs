@@ -149,6 +149,14 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::RetainFile { inode },
         Mutation::Accessed { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::AccessedStrictly { accesses: vec![(inode, LATER), (parent, LATER)] },
+        Mutation::CommitMerged {
+            inode,
+            extents: one_byte(),
+            generations: vec![Generation(0)],
+            replaces: None,
+            mtime: None,
+            clear_suid_sgid: false,
+        },
         Mutation::CopyFromTrash { source: TrashKey { parent, name: name(ENTRY), id: 1 }, inode, offset: 0, length: 1 },
         Mutation::CopyFromSnapshot {
             snapshot: SnapshotId(1),

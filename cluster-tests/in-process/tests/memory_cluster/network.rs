@@ -125,7 +125,10 @@ impl MemoryCluster {
             self.traffic.requests.fetch_add(1, Ordering::SeqCst);
         }
         match &message {
-            MetadataRequest::Mutate { mutation: Mutation::Commit { .. } | Mutation::CommitStored { .. }, .. } => {
+            MetadataRequest::Mutate {
+                mutation: Mutation::Commit { .. } | Mutation::CommitStored { .. } | Mutation::CommitMerged { .. },
+                ..
+            } => {
                 drop(self.commits.lock().await);
             }
             MetadataRequest::Mutate { mutation: Mutation::Batch { .. }, .. } => drop(self.batches.lock().await),
@@ -167,7 +170,10 @@ impl MemoryCluster {
     fn check(&self, message: &MetadataRequest) {
         match message {
             MetadataRequest::Mutate {
-                mutation: Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. },
+                mutation:
+                    Mutation::Commit { extents, .. }
+                    | Mutation::CommitStored { extents, .. }
+                    | Mutation::CommitMerged { extents, .. },
                 ..
             } => self.check_extents(extents),
             MetadataRequest::RecallDone { session, ticket, .. } => self.check_recall(*session, *ticket),

@@ -42,7 +42,10 @@ impl DurableBlocks {
     }
 
     fn check(&self, session: SessionId, single: &Mutation) -> Option<String> {
-        let (Mutation::Commit { extents, inode, .. } | Mutation::CommitStored { extents, inode, .. }) = single else {
+        let (Mutation::Commit { extents, inode, .. }
+        | Mutation::CommitStored { extents, inode, .. }
+        | Mutation::CommitMerged { extents, inode, .. }) = single
+        else {
             return None;
         };
         let blocks = extents.iter().filter_map(|new| match &new.extent.content {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::Timestamp;
-use crate::extent::{Extent, NewExtent};
+use crate::extent::{Extent, NewExtent, Replaced};
 use crate::ids::{Generation, InodeId, SnapshotId};
 use crate::inode_flags::FLAGS_XATTR;
 use crate::name::Name;
@@ -411,6 +411,23 @@ pub enum Mutation {
         /// The file.
         inode: InodeId,
     },
+    /// A `CommitStored` of data that the client has derived from the file's contents without the exclusive lease. It
+    /// fails with `Exists` if the file no longer has those contents, or is too short for the extents. It requires feature
+    /// level 9, and cannot be part of a batch.
+    CommitMerged {
+        /// As in `Commit`.
+        inode: InodeId,
+        /// As in `Commit`.
+        extents: Vec<NewExtent>,
+        /// As in `CommitStored`.
+        generations: Vec<Generation>,
+        /// What the client has read in the ranges of the extents. `None` replaces anything.
+        replaces: Option<Replaced>,
+        /// As in `Commit`.
+        mtime: Option<Timestamp>,
+        /// As in `Commit`.
+        clear_suid_sgid: bool,
+    },
 }
 
 crate::requests! {
@@ -438,6 +455,7 @@ crate::requests! {
     V5 RetainLocks -> (): { Done => () }
     V5 CopyFromTrash -> u64: { Ranged { done, .. } => done }
     V6 RetainFile -> (): { Done => () }
+    V6 CommitMerged -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -530,6 +548,7 @@ impl Mutation {
             | Self::SetAttributes { inode, .. }
             | Self::Commit { inode, .. }
             | Self::CommitStored { inode, .. }
+            | Self::CommitMerged { inode, .. }
             | Self::SetXattr { inode, .. }
             | Self::RemoveXattr { inode, .. }
             | Self::SetAcl { inode, .. }

@@ -20,6 +20,7 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
     let mut uses = match mutation {
         Mutation::Commit { inode, .. }
         | Mutation::CommitStored { inode, .. }
+        | Mutation::CommitMerged { inode, .. }
         | Mutation::Allocate { inode, .. }
         | Mutation::CopyFromTrash { inode, .. }
         | Mutation::CopyFromSnapshot { inode, .. } => vec![(*inode, Use::Overwrite)],

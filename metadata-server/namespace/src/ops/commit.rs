@@ -1,7 +1,7 @@
 //! Commits data to a file by adding extents whose blocks are durable on a write quorum.
 
 use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent, Replaced};
 use cairn_proto::ids::{Generation, InodeId, PoolId};
 use cairn_proto::limits::{FILE_MAX_BYTES, MAX_BLOCK_BYTES};
 use cairn_proto::name_rules::TICK;
@@ -93,6 +93,33 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
         attributes: inode.attributes(id),
         appended_at: if commit.append { base } else { 0 },
     })
+}
+
+/// Applies `Mutation::CommitMerged`.
+pub(super) fn commit_merged(
+    state: &mut State<'_, '_>,
+    merged: &Commit<'_>,
+    replaces: Option<Replaced>,
+) -> Result<MutationResult, Fault> {
+    if !state.features()?.has(Feature::MergedCommits) {
+        return Err(FsError::NotSupported.into());
+    }
+    let inode = read::file(state.view(), merged.inode)?;
+    let extents = placed(merged.extents, 0, state.features()?)?;
+    if extents.last().is_some_and(|last| last.end() > inode.size) {
+        return Err(FsError::Exists.into());
+    }
+    if let Some(expected) = replaces.filter(|expected| expected.data_version != inode.data_version) {
+        let mut found = Vec::new();
+        for new in &extents {
+            let old = file_map::touching(state.view(), merged.inode, &inode, (new.offset, new.end()))?;
+            found.extend(old.iter().filter_map(|old| old.slice(new.offset, new.end())));
+        }
+        if Replaced::digest(&found) != expected.extents {
+            return Err(FsError::Exists.into());
+        }
+    }
+    commit(state, merged)
 }
 
 /// Rejects blocks whose replicas may have been deleted or may be about to be deleted. The check depends on whether a

@@ -28,6 +28,7 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
         | Mutation::RemoveXattr { inode, .. }
         | Mutation::SetAcl { inode, .. }
         | Mutation::CopyRange { inode, .. }
+        | Mutation::CommitMerged { inode, .. }
         | Mutation::CopyFromTrash { inode, .. }
         | Mutation::CopyFromSnapshot { inode, .. } => change(view, *inode, false),
         Mutation::Open { inode, mode: OpenMode::Write, .. } | Mutation::CreateUnnamed { parent: inode, .. } => {

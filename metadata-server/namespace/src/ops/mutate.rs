@@ -159,7 +159,9 @@ pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
 /// acknowledged to an application before it sent the mutation.
 fn is_exempt_from_quotas(state: &State<'_, '_>, session: SessionId, mutation: &Mutation) -> Result<bool, Fault> {
     match mutation {
-        Mutation::Commit { inode, .. } | Mutation::CommitStored { inode, .. } => {
+        Mutation::Commit { inode, .. }
+        | Mutation::CommitStored { inode, .. }
+        | Mutation::CommitMerged { inode, .. } => {
             Ok(opens::holds(state, session, *inode)? || claimed::is_held(state.view(), session, *inode)?)
         }
         Mutation::Batch { .. }
@@ -235,6 +237,12 @@ pub(crate) fn perform(
             let (clear_suid_sgid, generations) = (*clear_suid_sgid, Some(&generations[..]));
             let commit = Commit { inode: *inode, extents, append, minimum_size, mtime, clear_suid_sgid, generations };
             commit::commit(state, &commit)
+        }
+        Mutation::CommitMerged { inode, extents, generations, replaces, mtime, clear_suid_sgid } => {
+            let (append, minimum_size, mtime) = (false, 0, *mtime);
+            let (clear_suid_sgid, generations) = (*clear_suid_sgid, Some(&generations[..]));
+            let commit = Commit { inode: *inode, extents, append, minimum_size, mtime, clear_suid_sgid, generations };
+            commit::commit_merged(state, &commit, *replaces)
         }
         Mutation::SetXattr { inode, name, value, mode } => xattr::set(state, *inode, name, value, *mode),
         Mutation::RemoveXattr { inode, name } => xattr::remove(state, *inode, name),

@@ -256,6 +256,7 @@ impl Model {
             }
             Mutation::Accessed { accesses } => self.accessed(time, accesses),
             Mutation::AccessedStrictly { .. }
+            | Mutation::CommitMerged { .. }
             | Mutation::CopyFromTrash { .. }
             | Mutation::CopyFromSnapshot { .. }
             | Mutation::Publish(_)

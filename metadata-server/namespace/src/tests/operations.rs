@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::InodeId;
+use cairn_proto::extent::Replaced;
+use cairn_proto::ids::{Generation, InodeId};
 use cairn_proto::limits::{LINK_MAX, MAX_STAMP_AHEAD};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
@@ -10,7 +11,7 @@ use cairn_proto::protocol::metadata::{
 };
 
 use crate::test_kit::builders::{
-    ROOT, chmod, commit, inline_extent, link, named, new_extent, remove_directory, rename, rename_in, unlink,
+    ROOT, chmod, commit, inline_extent, link, named, new_extent, remove_directory, rename, rename_in, truncate, unlink,
 };
 use crate::test_kit::machine::Machine;
 use crate::{keys, read, records};
@@ -175,6 +176,44 @@ fn a_write_of_who_has_not_the_right_clears_suid_and_sgid_of_what_runs() {
         machine.mutate(session, inline(inode, 0, b"x", false)).unwrap();
         assert_eq!(machine.attributes(inode).unwrap().mode, after, "{before:o}");
     }
+}
+
+#[test]
+fn a_merged_commit_replaces_only_what_its_sender_has_read() {
+    let (mut machine, session) = Machine::with_session();
+    type Change = fn(InodeId) -> Vec<Mutation>;
+    // Whether the commit succeeds with the right digest, with a wrong one, and without a condition.
+    let cases: [(Change, [bool; 3]); 5] = [
+        (|_| Vec::new(), [true, true, true]),
+        (|file| vec![inline(file, 1, b"x", false), inline(file, 4, b"x", false)], [true, false, true]),
+        (|file| vec![inline(file, 3, b"x", false)], [false, false, true]),
+        (|file| vec![truncate(file, 3), truncate(file, 6)], [false, false, true]),
+        (|file| vec![truncate(file, 3)], [false, false, false]),
+    ];
+    for (number, (change, succeeds)) in cases.into_iter().enumerate() {
+        for (digest, succeeds) in [Some(b"cd"), Some(b"??"), None].into_iter().zip(succeeds) {
+            let inode = machine.create(session, ROOT, &format!("{number}{digest:?}"), NewNode::File, None).inode;
+            machine.mutate(session, inline(inode, 0, b"abcdef", false)).unwrap();
+            let data_version = machine.attributes(inode).unwrap().data_version;
+            for mutation in change(inode) {
+                machine.mutate(session, mutation).unwrap();
+            }
+            let before = machine.attributes(inode).unwrap();
+            let merged = Mutation::CommitMerged {
+                inode,
+                extents: vec![new_extent(inline_extent(2, b"CD"), 0, &[])],
+                generations: vec![Generation(0)],
+                replaces: digest
+                    .map(|old| Replaced { data_version, extents: Replaced::digest(&[inline_extent(2, old)]) }),
+                mtime: None,
+                clear_suid_sgid: false,
+            };
+            let error = machine.mutate(session, merged).err();
+            assert_eq!(error, (!succeeds).then_some(FsError::Exists), "{number} {digest:?}");
+            assert_eq!(machine.attributes(inode).unwrap() != before, succeeds);
+        }
+    }
+    machine.check();
 }
 
 #[test]

@@ -63,7 +63,9 @@ impl Size {
 fn units(mutation: &Mutation) -> usize {
     let listed: usize = match mutation {
         Mutation::Batch { operations } => operations.iter().map(|logged| units(&logged.mutation)).sum(),
-        Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => extents.len(),
+        Mutation::Commit { extents, .. }
+        | Mutation::CommitStored { extents, .. }
+        | Mutation::CommitMerged { extents, .. } => extents.len(),
         Mutation::CopyRange { length, .. } | Mutation::CopyFromTrash { length, .. } => {
             (length / COPIED_EXTENT_BYTES).min(MAX_EXTENTS_PER_MESSAGE as u64) as usize
         }

@@ -30,7 +30,9 @@ impl DefragProgress {
     pub(crate) fn count_commits(&self, mutation: &Mutation) {
         match mutation {
             Mutation::Batch { operations } => operations.iter().for_each(|logged| self.count_commits(&logged.mutation)),
-            Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => {
+            Mutation::Commit { extents, .. }
+            | Mutation::CommitStored { extents, .. }
+            | Mutation::CommitMerged { extents, .. } => {
                 for new in extents.iter().filter(|new| matches!(new.extent.content, ExtentContent::Block(_))) {
                     self.committed.fetch_add(new.extent.length, Ordering::Relaxed);
                 }

@@ -185,6 +185,7 @@ impl Check<'_> {
             }
             Mutation::Commit { inode, clear_suid_sgid, .. }
             | Mutation::CommitStored { inode, clear_suid_sgid, .. }
+            | Mutation::CommitMerged { inode, clear_suid_sgid, .. }
             | Mutation::Allocate { inode, clear_suid_sgid, .. } => self.write(inode, clear_suid_sgid),
             Mutation::CopyRange { source, inode, clear_suid_sgid, .. } => {
                 self.require(source, Need::Read)?;

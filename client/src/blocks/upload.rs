@@ -75,6 +75,7 @@ impl Upload {
     }
 
     /// Returns the length in bytes.
+    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }

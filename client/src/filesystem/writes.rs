@@ -3,11 +3,12 @@
 //! is uploaded and committed before it returns. It then fails with ENOSPC if there is no free space, and with EDQUOT if
 //! it exceeds a quota.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_proto::extent::{Extent, NewExtent};
-use cairn_proto::ids::{Generation, RequestId};
+use cairn_proto::extent::{Extent, NewExtent, Replaced};
+use cairn_proto::ids::{DataVersion, Generation, RequestId};
 use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Mutation, OpenMode};
@@ -19,6 +20,7 @@ use futures::future::try_join_all;
 use super::Caller;
 use super::delegations::Delegations;
 use super::lookups::Lookups;
+use super::reads::Basis;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
@@ -49,7 +51,7 @@ impl Place {
     }
 }
 
-/// What must be true of the kernel's pages in the range of a write at the moment when the write is buffered.
+/// What must be true of the range of a write at the moment when the write is buffered.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Requires {
     Nothing,
@@ -57,6 +59,10 @@ pub(super) enum Requires {
     NoPages,
     /// The data are whole pages of a mapping.
     CurrentPages,
+    /// The file has this data version.
+    Version(DataVersion),
+    /// The file has this data version, and no buffered write in the range.
+    CleanVersion(DataVersion),
 }
 
 /// A write that has been admitted, without its data.
@@ -91,9 +97,31 @@ pub enum Buffering {
     MustWait,
 }
 
-/// A piece of an unbuffered write: its offset and its data. For an append, the offset counts from the start of the
-/// write. For any other write, it counts from the start of the file.
-type Piece = (u64, Arc<Upload>);
+/// Bytes that a comparison with the file has found in a page of a mapping.
+pub(super) struct Part<'b> {
+    pub(super) offset: u64,
+    pub(super) data: Bytes,
+    pub(super) basis: &'b Basis,
+    /// Whether the data may repeat bytes of the file, and must therefore replace nothing but its basis.
+    pub(super) fills_gaps: bool,
+}
+
+/// How an unbuffered write is committed.
+#[derive(Clone, Copy)]
+enum Commit {
+    Plain,
+    Append,
+    /// As `Mutation::CommitMerged`, with this condition.
+    Merged(Option<Replaced>),
+}
+
+/// The data of an unbuffered write.
+struct Pieces {
+    uploads: Vec<Arc<Upload>>,
+    /// For each extent: its range, the index of its upload, and its offset there. For an append, the range counts from the
+    /// start of the write. For any other write, it counts from the start of the file.
+    extents: Vec<(Range<u64>, usize, u32)>,
+}
 
 /// Shows that a write has followed the late changes of its file, which had this number of failures before.
 pub(super) struct Followed(u64);
@@ -155,8 +183,10 @@ impl Writer {
             return Ok(());
         }
         file.lock().history.wrote(data.len());
+        let commit = if matches!(write.place, Place::End) { Commit::Append } else { Commit::Plain };
         loop {
-            match self.write_direct(write, &[(write.place, data.clone())], failures).await {
+            let pieces = split(file, [(write.place, data.clone())])?;
+            match self.write_direct(write, (&pieces, commit), failures).await {
                 Err(ClientError::Fs(FsError::Conflict)) => {
                     check_no_loss(file, failures)?;
                     self.shared.wait_for_end_of_claim("write").await?;
@@ -180,24 +210,58 @@ impl Writer {
         self.buffer_under_lease(write, pages, may_ask).await
     }
 
-    /// Writes several ranges without requesting the exclusive lease. Unbuffered ranges share their commits.
+    /// Writes parts in ascending order, without requesting the exclusive lease. Unbuffered parts share their commits.
+    ///
+    /// # Errors
+    /// After `Exists`, the file has changed since it was read. After `NotSupported`, the cluster cannot check that for
+    /// parts that fill gaps. In both cases, some parts may have been written.
     #[boxed]
-    pub(super) async fn write_parts<'w>(&'w self, whole: Write<'w>, parts: &[(u64, Bytes)]) -> Result<()> {
+    pub(super) async fn write_parts<'w>(&'w self, whole: Write<'w>, parts: &[Part<'w>]) -> Result<()> {
         let file = whole.file;
         let failures = file.lock().failures.count();
         let _call = begin_call(&self.shared, file);
         let mut unbuffered = Vec::new();
-        for (offset, data) in parts {
-            let part = Write { place: Place::At(*offset), requires: Requires::Nothing, ..whole };
-            if self.try_buffer(part, data)? == Buffering::MustWait {
-                unbuffered.push((part.place, data.clone()));
+        for part in parts {
+            if self.try_buffer_part(whole, part)? == Buffering::MustWait {
+                unbuffered.push(part);
             }
         }
         // A range that crosses the end of a block has two extents.
-        for writes in unbuffered.chunks(tunables().extents_per_message / 2) {
-            self.write_direct(whole, writes, failures).await?;
+        for parts in unbuffered.chunks(tunables().extents_per_message / 2) {
+            let fills_gaps = parts.iter().any(|part| part.fills_gaps);
+            if fills_gaps && parts.iter().any(|part| part.basis.is_dirty) {
+                // A condition can describe only stored contents.
+                self.writeback.flush_file(whole.caller.request, file).await?;
+                return Err(FsError::Exists.into());
+            }
+            let pieces = split(file, parts.iter().map(|part| (Place::At(part.offset), part.data.clone())))?;
+            let commit = Commit::Merged(fills_gaps.then(|| replaced_by(parts, &pieces)));
+            match self.write_direct(whole, (&pieces, commit), failures).await {
+                // The leader is too old, or the feature level is too low. Nothing has been proposed.
+                Err(ClientError::TooOld { .. } | ClientError::Protocol { .. }) if fills_gaps => {
+                    return Err(FsError::NotSupported.into());
+                }
+                Err(ClientError::TooOld { .. } | ClientError::Protocol { .. }) => {
+                    self.write_direct(whole, (&pieces, Commit::Plain), failures).await?;
+                }
+                result => result?,
+            }
         }
         Ok(())
+    }
+
+    fn try_buffer_part(&self, whole: Write, part: &Part) -> Result<Buffering> {
+        let (write, version) = (Write { place: Place::At(part.offset), ..whole }, part.basis.version);
+        if !part.fills_gaps {
+            return self.try_buffer(Write { requires: Requires::Version(version), ..write }, &part.data);
+        }
+        // A change of a range that is in flight has no data version yet.
+        match whole.file.ordering().try_lock().filter(|_| !part.basis.is_dirty) {
+            Some(_ordering) => {
+                self.try_buffer(Write { requires: Requires::CleanVersion(version), ..write }, &part.data)
+            }
+            None => Ok(Buffering::MustWait),
+        }
     }
 
     /// Buffers a write, waiting for the exclusive lease and for buffer space.
@@ -280,6 +344,8 @@ impl Writer {
                 Requires::NoPages if end > inner.size() && inner.pages.have_readers() => false,
                 Requires::NoPages => !inner.pages.may_have(&(offset..end)),
                 Requires::CurrentPages => inner.pages.is_current(&(offset..end)),
+                Requires::CleanVersion(_) if !inner.shown_bytes(offset, end).is_empty() => false,
+                Requires::Version(version) | Requires::CleanVersion(version) => inner.known.version() == Some(version),
             };
             let add = || inner.buffer.keep_write(&self.shared.journal, file.inode, offset, data);
             if !is_allowed || !WatchedWrite::buffer(watched, file.inode, add) {
@@ -300,63 +366,67 @@ impl Writer {
         Ok(Buffering::Done)
     }
 
-    /// Uploads and commits writes without buffering them, after all earlier writes. An append must be the only one.
-    /// `failures` is the number of failures that the file had when the writes began.
-    async fn write_direct(&self, write: Write<'_>, writes: &[(Place, Bytes)], failures: u64) -> Result<()> {
-        let Write { caller, file, .. } = write;
-        let (request, mut pieces) = (caller.request, Vec::new());
-        for (place, data) in writes {
-            if let Place::At(offset) = *place {
-                end_of(offset, data.len())?;
-            }
-            pieces.extend(split(file, *place, data.clone()));
+    /// Uploads and commits writes without buffering them, after all earlier writes. `failures` is the number of failures
+    /// that the file had when the writes began.
+    async fn write_direct(&self, write: Write<'_>, (pieces, commit): (&Pieces, Commit), failures: u64) -> Result<()> {
+        let (request, file) = (write.caller.request, write.file);
+        if pieces.extents.is_empty() {
+            return Ok(());
         }
-        let Some(&(place, _)) = writes.first().filter(|_| !pieces.is_empty()) else { return Ok(()) };
         // Yield so that CPU-intensive work runs on the runtime.
         tokio::task::yield_now().await;
-        self.store_pieces(request, file, &pieces).await?;
+        self.store_pieces(request, file, pieces).await?;
         let ordering = self.delegations.hurry(file.ordering()).await;
         let _writing = ordering.write_directly();
         self.writeback.flush_for_other(request, file).await?;
         check_deadline("write")?;
         check_no_loss(file, failures)?;
         let _sent = Context::current().deadline.map(|deadline| self.shared.sent.enter(vec![file.inode], deadline));
-        self.commit_direct(Write { place, ..write }, &pieces, &ordering).await?;
+        self.commit_direct(write, (pieces, commit), &ordering).await?;
         file.lock().exclusive_lease.turn().wrote(self.shared.leases.time().now);
         Ok(())
     }
 
-    async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &[Piece]) -> Result<()> {
-        try_join_all(pieces.iter().map(|(_, upload)| self.writeback.store(request, file, upload))).await.map(|_| ())
+    async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &Pieces) -> Result<()> {
+        try_join_all(pieces.uploads.iter().map(|upload| self.writeback.store(request, file, upload))).await.map(|_| ())
     }
 
     /// Commits an unbuffered write. An append is placed where the file ends when the metadata group applies the commit.
-    async fn commit_direct(&self, write: Write<'_>, pieces: &[Piece], file: &Ordered<'_>) -> Result<()> {
-        let Write { caller, place, watched, .. } = write;
+    async fn commit_direct(
+        &self,
+        write: Write<'_>,
+        (pieces, commit): (&Pieces, Commit),
+        file: &Ordered<'_>,
+    ) -> Result<()> {
+        let Write { caller, watched, .. } = write;
         let (request, clear_suid_sgid) = (caller.request, !caller.keeps_suid_sgid);
         let mtime = Some(self.shared.leases.clock().time_of_day());
+        let (inode, append) = (file.inode, matches!(commit, Commit::Append));
         loop {
-            let extent = |(offset, upload): &Piece| upload.extent(*offset, 0, upload.len() as u64);
-            let (extents, generations): (Vec<NewExtent>, Vec<Generation>) = pieces.iter().filter_map(extent).unzip();
-            let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
-            let end = written.last().map_or(0, Extent::end);
-            let (append, minimum_size, written) = match place {
-                Place::At(_) => (false, end, written),
-                Place::End => (true, 0, Vec::new()),
+            let extent = |(range, upload, at): &(Range<u64>, usize, u32)| {
+                pieces.uploads[*upload].extent(range.start, *at, range.end - range.start)
             };
-            let inode = file.inode;
-            let commit = typed!(Mutation::CommitStored {
-                inode,
-                extents,
-                generations,
-                append,
-                minimum_size,
-                mtime,
-                clear_suid_sgid
-            });
+            let (extents, generations): (Vec<NewExtent>, Vec<Generation>) =
+                pieces.extents.iter().filter_map(extent).unzip();
+            let written: Vec<Extent> = extents.iter().filter(|_| !append).map(|new| new.extent.clone()).collect();
+            let minimum_size = written.last().map_or(0, Extent::end);
+            let commit = match commit {
+                Commit::Merged(replaces) => {
+                    typed!(Mutation::CommitMerged { inode, extents, generations, replaces, mtime, clear_suid_sgid })
+                }
+                Commit::Plain | Commit::Append => typed!(Mutation::CommitStored {
+                    inode,
+                    extents,
+                    generations,
+                    append,
+                    minimum_size,
+                    mtime,
+                    clear_suid_sgid
+                }),
+            };
             match self.router.commit_write(request, commit, watched).await {
                 Ok((attributes, _)) => {
-                    pieces.iter().for_each(|(_, upload)| upload.committed());
+                    pieces.uploads.iter().for_each(|upload| upload.committed());
                     self.shared.files.committed(&mut file.lock(), written, attributes);
                     return Ok(());
                 }
@@ -364,7 +434,7 @@ impl Writer {
                     // The loop ends because each retry uses a newer partition table, newer replicas, or the default
                     // pool.
                     let Some(refusal) = Refusal::of(&error) else { return Err(error) };
-                    pieces.iter().for_each(|(_, upload)| upload.put_again(refusal));
+                    pieces.uploads.iter().for_each(|upload| upload.put_again(refusal));
                     self.store_pieces(request, file, pieces).await?;
                 }
             }
@@ -388,26 +458,54 @@ fn end_of(offset: u64, bytes: usize) -> Result<u64> {
     end.ok_or_else(|| FsError::FileTooBig.into())
 }
 
-/// Splits an unbuffered write at block boundaries. The write has not been acknowledged to the application, so it is not
-/// charged to the space reservation and cannot use the write reserve.
-fn split(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
-    let (mut offset, inline) = match place {
-        Place::At(offset) => {
-            (offset, file.lock().size().max(offset + data.len() as u64) <= tunables().inline_bytes as u64)
-        }
-        Place::End => {
-            // No flush turns a lone append into a block, so a growing log would stay in the metadata.
-            let would_pile_up = is_unregistered(file) && file.lock().size() >= tunables().synced_inline_bytes;
-            (0, data.len() <= tunables().inline_bytes && !would_pile_up)
-        }
-    };
-    let mut pieces = Vec::new();
-    while !data.is_empty() {
-        let left = (tunables().block_bytes - offset % tunables().block_bytes) as usize;
-        let piece = data.split_to(left.min(data.len()));
-        let length = piece.len() as u64;
-        pieces.push((offset, Upload::new(piece, inline, Charge::default())));
-        offset += length;
+/// Returns the condition under which the pieces of these parts undo no other change.
+fn replaced_by(parts: &[&Part], pieces: &Pieces) -> Replaced {
+    let mut extents = Vec::new();
+    for (range, ..) in &pieces.extents {
+        let read = &parts[parts.partition_point(|part| part.offset <= range.start) - 1].basis.extents;
+        let from_start = read[read.partition_point(|old| old.end() <= range.start)..].iter();
+        extents.extend(from_start.map_while(|old| old.slice(range.start, range.end)));
     }
-    pieces
+    let data_version = parts.iter().map(|part| part.basis.version).min().unwrap_or_default();
+    Replaced { data_version, extents: Replaced::digest(&extents) }
+}
+
+/// Splits unbuffered writes at block boundaries. Pieces of different writes share their blocks. An append must be the only
+/// write. The writes have not been acknowledged to the application, so they are not charged to the space reservation and
+/// cannot use the write reserve.
+fn split(file: &FileState, writes: impl IntoIterator<Item = (Place, Bytes)>) -> Result<Pieces> {
+    let (mut extents, block_bytes) = (Vec::new(), tunables().block_bytes);
+    // For each upload: its parts, their length, and whether it is inline.
+    let mut uploads: Vec<(Vec<Bytes>, u64, bool)> = Vec::new();
+    for (place, mut data) in writes {
+        let (mut offset, inline) = match place {
+            Place::At(offset) => {
+                (offset, file.lock().size().max(end_of(offset, data.len())?) <= tunables().inline_bytes as u64)
+            }
+            Place::End => {
+                // No flush turns a lone append into a block, so a growing log would stay in the metadata.
+                let would_pile_up = is_unregistered(file) && file.lock().size() >= tunables().synced_inline_bytes;
+                (0, data.len() <= tunables().inline_bytes && !would_pile_up)
+            }
+        };
+        let mut is_first = true;
+        while !data.is_empty() {
+            let length = (block_bytes - offset % block_bytes).min(data.len() as u64);
+            let fits = uploads.last().is_some_and(|(_, used, kind)| *kind == inline && used + length <= block_bytes);
+            if !std::mem::take(&mut is_first) || !fits {
+                uploads.push((Vec::new(), 0, inline));
+            }
+            let last = uploads.len() - 1;
+            let (parts, used, _) = &mut uploads[last];
+            extents.push((offset..offset + length, last, *used as u32));
+            parts.push(data.split_to(length as usize));
+            *used += length;
+            offset += length;
+        }
+    }
+    let upload = |(parts, _, inline): (Vec<Bytes>, u64, bool)| {
+        let bytes = if let [only] = &parts[..] { only.clone() } else { parts.concat().into() };
+        Upload::new(bytes, inline, Charge::default())
+    };
+    Ok(Pieces { uploads: uploads.into_iter().map(upload).collect(), extents })
 }

@@ -58,7 +58,8 @@ pub(crate) trait ExtentSource: Sync {
 
 /// The outcome of [`DataReader::read`].
 pub(crate) enum Read {
-    Complete(Bytes),
+    /// The data, and the extents from which it was read.
+    Complete(Bytes, Vec<Extent>),
     /// The read must start again, because the data has moved or the file has been truncated.
     Restart,
 }
@@ -89,14 +90,17 @@ impl DataReader {
         };
         let version = file.with_cache(|_, newest, _| newest);
         let _prefetched = streams.map(|streams| self.read_ahead(file, streams, offset..end));
-        tokio::select! {
+        let read = tokio::select! {
             biased;
             read = self.blocks.read_range(request, &extents, offset..end) => match read {
                 // If the query fails, its error is returned, because the client cannot conclude that the data is lost.
-                Err(ClientError::NoReplica { .. }) if have_moved(file, &extents, None).await? => {}
-                read => return read.map(Read::Complete),
+                Err(ClientError::NoReplica { .. }) if have_moved(file, &extents, None).await? => None,
+                read => Some(read?),
             },
-            moved = until_moved(file, &extents, version) => moved?,
+            moved = until_moved(file, &extents, version) => moved.map(|()| None)?,
+        };
+        if let Some(data) = read {
+            return Ok(Read::Complete(data, extents));
         }
         file.drop_cache();
         Ok(Read::Restart)

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 /// The smallest page size of Linux.
 const PAGE: usize = 4096;
-/// A page with more separate changes than this is written from its first change to its last. Each change would
-/// otherwise become an extent.
+/// A page with more separate changes than this is written from its first change to its last, if that is allowed. Each
+/// change would otherwise become an extent.
 const MOST_CHANGES: usize = 16;
 
 /// The pages of one writeback, beside the file.
@@ -29,6 +29,8 @@ pub(crate) struct PageChanges {
 pub(crate) struct Compared {
     /// The bytes to write, in ascending order.
     pub(crate) writes: Vec<(usize, Bytes)>,
+    /// Whether the writes also contain current bytes of the file. They would then undo a later change of those bytes.
+    pub(crate) fills_gaps: bool,
     /// The pages in which a store may compete with another change of the same byte.
     pub(crate) conflicts: Vec<Range<usize>>,
 }
@@ -55,7 +57,7 @@ impl PageChanges {
         self.pages[range.clone()].copy_from_slice(&self.current[range]);
     }
 
-    pub(crate) fn compare(mut self) -> Compared {
+    pub(crate) fn compare(mut self, may_fill_gaps: bool) -> Compared {
         for at in self.unknown.iter().cloned().flatten() {
             // Any difference from the file may then be a store or another client's change.
             let differs = |byte: &u8| ![self.pages[at], self.current[at]].contains(byte);
@@ -76,7 +78,8 @@ impl PageChanges {
                 compared.conflicts.push(number * PAGE..(number + 1) * PAGE);
                 continue;
             }
-            if changes.len() > MOST_CHANGES {
+            if may_fill_gaps && changes.len() > MOST_CHANGES {
+                compared.fills_gaps = true;
                 changes[0].end = changes[changes.len() - 1].end;
                 changes.truncate(1);
             }
@@ -104,11 +107,11 @@ mod tests {
     fn compare(former: &[u8], pages: &[u8], current: &[u8]) -> Compared {
         let mut changes = PageChanges::new(pages, current.to_vec());
         changes.former(0..current.len()).copy_from_slice(&former[..current.len()]);
-        changes.compare()
+        changes.compare(true)
     }
 
     fn writes(writes: &[(usize, &'static str)]) -> Compared {
-        Compared { writes: writes.iter().map(|(at, text)| (*at, Bytes::from(*text))).collect(), conflicts: Vec::new() }
+        Compared { writes: writes.iter().map(|(at, text)| (*at, Bytes::from(*text))).collect(), ..Compared::default() }
     }
 
     #[test]
@@ -131,15 +134,18 @@ mod tests {
             let mut changes = PageChanges::new(b"A\x01.", b".\0.".to_vec());
             changes.unknown(unknown.clone());
             changes.ignore(if is_ignored { unknown } else { 0..0 });
-            assert_eq!(changes.compare().conflicts.len(), usize::from(is_conflict));
+            assert_eq!(changes.compare(true).conflicts.len(), usize::from(is_conflict));
         }
     }
 
     #[test]
-    fn many_changes_of_a_page_become_one_write() {
-        for (count, written) in [(MOST_CHANGES, MOST_CHANGES), (MOST_CHANGES + 1, 1)] {
-            let [former, pages, current] = [b"..", b"A.", b".B"].map(|pair| pair.repeat(count));
-            assert_eq!(compare(&former, &pages, &current).writes.len(), written);
+    fn many_changes_of_a_page_become_one_write_if_gaps_may_be_filled() {
+        let many = MOST_CHANGES + 1;
+        for (count, may_fill_gaps, written) in
+            [(MOST_CHANGES, true, MOST_CHANGES), (many, true, 1), (many, false, many)]
+        {
+            let compared = PageChanges::new(&b"A.".repeat(count), b"..".repeat(count)).compare(may_fill_gaps);
+            assert_eq!((compared.writes.len(), compared.fills_gaps), (written, written == 1));
         }
     }
 

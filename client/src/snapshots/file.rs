@@ -107,7 +107,7 @@ impl SnapshotFile {
         }
         loop {
             let read = reader.data.read(request, (&extents, Some(self.version)), offset..end, streams);
-            if let Read::Complete(data) = read.await? {
+            if let Read::Complete(data, _) = read.await? {
                 return Ok(data.into());
             }
         }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_proto::extent::Extent;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::tunables::tunables;
@@ -35,9 +36,25 @@ pub(super) struct View {
     version: Option<DataVersion>,
     dirty: Vec<(u64, Bytes)>,
     pages: PageMark,
+    /// The extents that have been read. They belong to `version` or to a newer one.
+    extents: Vec<Extent>,
+}
+
+/// The state of a range from which a write is derived.
+#[derive(Debug)]
+pub(super) struct Basis {
+    pub(super) version: DataVersion,
+    /// The stored extents, which belong to `version` or to a newer one.
+    pub(super) extents: Vec<Extent>,
+    /// Whether buffered writes have covered a part of the extents.
+    pub(super) is_dirty: bool,
 }
 
 impl View {
+    pub(super) fn into_basis(self) -> Basis {
+        Basis { version: self.version.unwrap_or_default(), extents: self.extents, is_dirty: !self.dirty.is_empty() }
+    }
+
     /// Returns the range that a read at `offset` needs of the stored data, if any.
     fn stored_range(&self, offset: u64) -> Option<Range<u64>> {
         let end = self.end.min(self.remote_size);
@@ -179,7 +196,7 @@ impl Reader {
             let view = view(file, offset, u64::from(length));
             let Some(range) = view.stored_range(offset) else { break (view, Bytes::new()) };
             match self.data.read(request, (&extents, view.version), range, streams).await {
-                Ok(Read::Complete(stored)) => break (view, stored),
+                Ok(Read::Complete(stored, extents)) => break (View { extents, ..view }, stored),
                 Ok(Read::Restart) => {}
                 // If the file has changed during the read, the block may have been deleted because the file no longer
                 // references it. The read then starts again with the new data version.
@@ -265,7 +282,8 @@ fn view(file: &FileState, offset: u64, length: u64) -> View {
     let inner = file.lock();
     let end = inner.shown_size().min(offset.saturating_add(length));
     let dirty = if offset < end { inner.shown_bytes(offset, end) } else { Vec::new() };
-    View { end, remote_size: inner.known.size(), version: inner.known.version(), dirty, pages: inner.pages.mark() }
+    let (remote_size, version) = (inner.known.size(), inner.known.version());
+    View { end, remote_size, version, dirty, pages: inner.pages.mark(), extents: Vec::new() }
 }
 
 /// Returns whether the dirty bytes cover all of `[from, to)`.

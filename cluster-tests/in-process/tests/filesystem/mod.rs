@@ -27,6 +27,7 @@ mod locked_pages;
 mod locks;
 mod logged_mutations;
 mod lone_writes;
+mod merged_pages;
 mod neighbours;
 mod new_files;
 mod objects;

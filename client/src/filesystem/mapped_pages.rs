@@ -1,29 +1,80 @@
 //! Stores the pages that applications have modified through a memory mapping. Pages that are known to be current are
 //! buffered whole. Of any other page, only the bytes that applications have stored are written, so that the page undoes
-//! no other change. The bytes between many such stores are written too, but only if they are still current.
+//! no other change. The bytes between many such stores are written too, but only if they are still current. The
+//! writebacks that wait for one file form a group, which shares its queries and commits.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_proto::ids::RequestId;
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
+use cairn_runtime::boxed;
+use cairn_runtime::weak_map::WeakMap;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
+use super::Caller;
 use super::cache::MetadataCache;
 use super::reads::{Basis, Reader};
 use super::shared::Shared;
+use super::turns::begin_call;
 use super::writes::{Buffering, Part, Write, Writer};
 use crate::blocks::block_reader::BlockReader;
+use crate::calls::context::check_deadline;
 use crate::cluster::ClientError;
 use crate::loss_reports;
 use crate::open_files::FileState;
 use crate::open_files::page_changes::{Compared, PageChanges};
-use crate::open_files::page_origins::Former;
+use crate::open_files::page_origins::{Former, PageMark};
 
 /// The client warns when its writebacks of a file have alternated this often with the changes of another client.
 const WARN_AT_TURN: u32 = 3;
 /// After this many refusals, only the stored bytes are written. No other write can make the cluster refuse them.
 const MOST_REFUSALS: u32 = 8;
+/// A group takes no further writebacks once it has this many bytes. Its comparison needs several copies of them.
+const GROUP_BYTES: usize = 8 << 20;
+
+/// The pages of a writeback that are not stored, because another client may have changed the same bytes.
+type Conflicts = Vec<(u64, Bytes)>;
+
+/// A writeback that has to be compared with the file.
+struct Waiting {
+    caller: Caller,
+    range: Range<u64>,
+    pages: Bytes,
+    mark: PageMark,
+    /// If this is dropped, the group has failed, and the writeback must find its own outcome.
+    stored: oneshot::Sender<Result<Conflicts, ClientError>>,
+}
+
+/// The writebacks that wait for one file.
+#[derive(Default)]
+struct Queue {
+    waiting: Mutex<Vec<Waiting>>,
+    /// Held by the writeback that stores a group.
+    storing: tokio::sync::Mutex<()>,
+}
+
+impl Queue {
+    /// Moves the writebacks that can share a commit of this caller into a group, which is in ascending order.
+    fn fill(&self, caller: Caller, group: &mut Vec<Waiting>) {
+        let mut bytes: usize = group.iter().map(|it| it.pages.len()).sum();
+        let mut waiting = self.waiting.lock();
+        for next in std::mem::take(&mut *waiting) {
+            let at = group.partition_point(|it| it.range.end <= next.range.start);
+            let is_apart = group.get(at).is_none_or(|after| after.range.start >= next.range.end);
+            let is_alike = (next.caller.uid, next.caller.keeps_suid_sgid) == (caller.uid, caller.keeps_suid_sgid);
+            if is_apart && is_alike && bytes < GROUP_BYTES {
+                bytes += next.pages.len();
+                group.insert(at, next);
+            } else {
+                waiting.push(next);
+            }
+        }
+    }
+}
 
 component! {
     /// Performs the writebacks of mappings.
@@ -33,39 +84,111 @@ component! {
         blocks: Arc<BlockReader>,
         reader: Arc<Reader>,
         writer: Arc<Writer>,
+    } with {
+        queues: WeakMap<InodeId, Queue> = WeakMap::default(),
     }
 }
 
 impl MappedPages {
-    /// Stores pages. Returns those that are not stored, because another client may have changed the same bytes.
-    pub(super) async fn store(
-        &self,
-        write: Write<'_>,
-        offset: u64,
-        pages: &Bytes,
-    ) -> Result<Vec<(u64, Bytes)>, ClientError> {
+    /// Stores pages. This returns only when they are buffered or committed, because `munmap` waits for nothing else.
+    pub(super) async fn store(&self, write: Write<'_>, offset: u64, pages: &Bytes) -> Result<Conflicts, ClientError> {
         let Write { caller, file, .. } = write;
-        let (mark, mut refusals) = (file.lock().pages.mark(), 0);
-        let conflicts = loop {
-            // A recall waits for this writeback. A request for the lease would queue behind the client that has caused it.
-            let may_ask = !self.cache.pages().is_recalling(file.inode);
-            if self.writer.buffer_pages(write, pages, may_ask).await? == Buffering::Done {
-                return Ok(Vec::new());
+        let (_call, mark) = (begin_call(&self.shared, file), file.lock().pages.mark());
+        if self.buffer(write, pages).await? == Buffering::Done {
+            return Ok(Vec::new());
+        }
+        let range = offset..offset.saturating_add(pages.len() as u64);
+        let waiting = |stored| Waiting { caller, range: range.clone(), pages: pages.clone(), mark, stored };
+        let (queue, (stored, mut outcome)) =
+            (self.queues.get_or_create(file.inode, Queue::default), oneshot::channel());
+        queue.waiting.lock().push(waiting(stored));
+        loop {
+            let _storing = tokio::select! {
+                biased;
+                outcome = &mut outcome => match outcome {
+                    Ok(outcome) => return outcome,
+                    Err(_) => break,
+                },
+                storing = queue.storing.lock() => storing,
+            };
+            let mut group = Vec::new();
+            queue.fill(caller, &mut group);
+            if !group.is_empty() {
+                self.store_group(write, group, Some(&queue)).await;
             }
-            let (compared, basis) = self.changes_of(caller.request, file, (offset, pages), refusals).await?;
-            let Compared { writes, fills_gaps, conflicts } = compared;
-            let part = |(at, data)| Part { offset: offset + at as u64, data, basis: &basis, fills_gaps };
-            let parts = Vec::from_iter(writes.into_iter().map(part));
-            match self.writer.write_parts(write, &parts).await {
-                Err(ClientError::Fs(FsError::Exists)) => refusals += 1,
-                Err(ClientError::Fs(FsError::NotSupported)) if refusals < MOST_REFUSALS => refusals = MOST_REFUSALS,
-                result => break result.map(|()| conflicts)?,
+        }
+        check_deadline("write")?;
+        let (stored, outcome) = oneshot::channel();
+        self.store_group(write, vec![waiting(stored)], None).await;
+        outcome.await.expect("a group of one has an outcome")
+    }
+
+    /// Buffers pages if they are current, and requests the lease for that.
+    async fn buffer(&self, write: Write<'_>, pages: &[u8]) -> Result<Buffering, ClientError> {
+        // A recall waits for this writeback. A request for the lease would queue behind the client that has caused it.
+        let may_ask = !self.cache.pages().is_recalling(write.file.inode);
+        self.writer.buffer_pages(write, pages, may_ask).await
+    }
+
+    /// Stores a group, and sends the outcomes.
+    #[boxed]
+    async fn store_group<'w>(&'w self, write: Write<'w>, mut group: Vec<Waiting>, queue: Option<&'w Queue>) {
+        let changes = match self.write_group(write, &mut group, queue).await {
+            Ok(changes) => changes,
+            Err(error) => {
+                // The error of a larger group may concern only one writeback, or the deadline of the current one.
+                if let Ok([only]) = <[Waiting; 1]>::try_from(group) {
+                    let _ = only.stored.send(Err(error));
+                }
+                return;
             }
         };
-        self.cache.pages().record(file, |inner| inner.pages.stored(offset, mark, pages.clone()));
-        let page =
-            |part: Range<usize>| (offset + part.start as u64, pages.slice(part.start..part.end.min(pages.len())));
-        Ok(conflicts.into_iter().map(page).collect())
+        for (Waiting { range, pages, mark, stored, .. }, (compared, _)) in group.into_iter().zip(changes) {
+            self.cache.pages().record(write.file, |inner| inner.pages.stored(range.start, mark, pages.clone()));
+            let page = |part: Range<usize>| {
+                (range.start + part.start as u64, pages.slice(part.start..part.end.min(pages.len())))
+            };
+            let _ = stored.send(Ok(compared.conflicts.into_iter().map(page).collect()));
+        }
+    }
+
+    /// Writes the changes of a group, and returns them in its order. After a refusal, the group grows from `queue`.
+    async fn write_group(
+        &self,
+        write: Write<'_>,
+        group: &mut Vec<Waiting>,
+        queue: Option<&Queue>,
+    ) -> Result<Vec<(Compared, Basis)>, ClientError> {
+        let (Write { caller, file, .. }, mut refusals) = (write, 0);
+        loop {
+            if refusals > 0 {
+                // The lease would end the refusals.
+                let _ = self.buffer(write, &[]).await?;
+                queue.into_iter().for_each(|queue| queue.fill(caller, group));
+            }
+            let ranges = Vec::from_iter(group.iter().map(|it| it.range.clone()));
+            self.reader.prepare_reads(caller.request, file, &ranges).await?;
+            let compare =
+                group.iter().map(|it| self.changes_of(caller.request, file, (it.range.start, &it.pages), refusals));
+            let changes = join_all(Vec::from_iter(compare)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let mut parts = Vec::new();
+            for (range, (Compared { writes, fills_gaps, .. }, basis)) in ranges.iter().zip(&changes) {
+                for (at, data) in writes {
+                    parts.push(Part {
+                        offset: range.start + *at as u64,
+                        data: data.clone(),
+                        basis,
+                        fills_gaps: *fills_gaps,
+                    });
+                }
+            }
+            match self.writer.write_parts(write, &parts).await {
+                Ok(()) => return Ok(changes),
+                Err(ClientError::Fs(FsError::Exists)) => refusals += 1,
+                Err(ClientError::Fs(FsError::NotSupported)) if refusals < MOST_REFUSALS => refusals = MOST_REFUSALS,
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Records a writeback, and warns once if the mapping is used like memory that is shared with another client.
@@ -109,7 +232,7 @@ impl MappedPages {
         let range = offset..offset.saturating_add(pages.len() as u64);
         // A write that bypasses the pages may end during the read.
         let before = file.lock().pages.former(&range).into_iter().filter(|(_, former)| *former == Former::Overwritten);
-        let (current, view) = self.reader.read_file(request, file, offset, pages.len() as u32, None).await?;
+        let (current, view) = self.reader.read_known(request, file, (offset, pages.len() as u32), None).await?;
         let mut current = Vec::from(current);
         let mut outdated = file.lock().pages.former(&range);
         if !outdated.is_empty() {

@@ -206,7 +206,6 @@ impl Writer {
     /// Buffers the modified pages of a mapping if they are current. That needs the exclusive lease, which is requested
     /// only if `may_ask` is set.
     pub(super) async fn buffer_pages(&self, write: Write<'_>, pages: &[u8], may_ask: bool) -> Result<Buffering> {
-        let _call = begin_call(&self.shared, write.file);
         self.buffer_under_lease(write, pages, may_ask).await
     }
 
@@ -219,7 +218,6 @@ impl Writer {
     pub(super) async fn write_parts<'w>(&'w self, whole: Write<'w>, parts: &[Part<'w>]) -> Result<()> {
         let file = whole.file;
         let failures = file.lock().failures.count();
-        let _call = begin_call(&self.shared, file);
         let mut unbuffered = Vec::new();
         for part in parts {
             if self.try_buffer_part(whole, part)? == Buffering::MustWait {

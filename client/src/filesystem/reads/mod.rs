@@ -180,7 +180,7 @@ impl Reader {
 
     /// Reads without counting as an application's access. Also returns the state that the result is based on.
     #[boxed]
-    pub(super) async fn read_file(
+    async fn read_file(
         &self,
         request: RequestId,
         file: &FileState,
@@ -188,11 +188,42 @@ impl Reader {
         length: u32,
         streams: Option<&Streams>,
     ) -> Result<(Bytes, View), ClientError> {
+        // Getting the attributes ensures that the known data version is the newest, either through a lease or by a query
+        // to the leader.
+        self.attributes(request, file.inode).await?;
+        self.read_known(request, file, (offset, length), streams).await
+    }
+
+    /// Lets reads of these ranges, which are in ascending order, share their queries. [`Self::read_known`] follows.
+    pub(super) async fn prepare_reads(
+        &self,
+        request: RequestId,
+        file: &FileState,
+        ranges: &[Range<u64>],
+    ) -> Result<(), ClientError> {
+        let Attributes { data_version, size, .. } = self.attributes(request, file.inode).await?;
+        let extents = self.extents(request, file);
+        let is_unknown = |range: &&Range<u64>| {
+            let end = range.end.min(size);
+            range.start < end
+                && extents.search(data_version, |map| map.lookup(data_version, range.start, end)).is_none()
+        };
+        if let [first, .., last] = Vec::from_iter(ranges.iter().filter(is_unknown))[..] {
+            extents.fetch(first.start..last.end, last.end, 0).await?;
+        }
+        Ok(())
+    }
+
+    /// Works like [`Self::read_file`], but begins with the data version that the client knows.
+    pub(super) async fn read_known(
+        &self,
+        request: RequestId,
+        file: &FileState,
+        (offset, length): (u64, u32),
+        streams: Option<&Streams>,
+    ) -> Result<(Bytes, View), ClientError> {
         let extents = self.extents(request, file);
         let (view, stored) = loop {
-            // Getting the attributes ensures that the known data version is the newest, either through a lease or by a
-            // query to the leader.
-            self.attributes(request, file.inode).await?;
             let view = view(file, offset, u64::from(length));
             let Some(range) = view.stored_range(offset) else { break (view, Bytes::new()) };
             match self.data.read(request, (&extents, view.version), range, streams).await {
@@ -203,6 +234,7 @@ impl Reader {
                 Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {}
                 Err(error) => return Err(error),
             }
+            self.attributes(request, file.inode).await?;
         };
         Ok((view.overlay(offset, stored), view))
     }

@@ -114,3 +114,17 @@ async fn a_store_does_not_extend_a_file_that_is_truncated_after_the_comparison()
     });
     assert_eq!(cluster.contents(ranks[0].inode), b".A.");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_pages_that_wait_for_a_file_share_queries_and_commits() {
+    let cluster = MemoryCluster::start().await;
+    let ranks = Rank::all(&cluster, 4, 200).await;
+    let _kept = join_all(ranks.iter().map(Rank::keep_pages)).await;
+    let before = [cluster.raft_entries(), cluster.queries()];
+    let store = |(number, rank)| Rank::store(rank, b'A', (number..200).step_by(4), |at| at % 64 == 0);
+    join_all(ranks.iter().enumerate().map(store)).await;
+    let (entries, queries) = (cluster.raft_entries() - before[0], cluster.queries() - before[1]);
+    assert!(entries <= 16 && queries <= 32, "{entries} Raft entries and {queries} queries");
+    let expected = Vec::from_iter((0..200 * PAGE).map(|at| if at % 64 == 0 { b'A' } else { b'.' }));
+    assert!(cluster.contents(ranks[0].inode) == expected);
+}

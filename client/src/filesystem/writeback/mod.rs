@@ -201,6 +201,10 @@ impl Writeback {
         }
         if matches!(error, ClientError::NoSpace { .. }) {
             self.reservation.mark_full(self.shared.leases.time().now);
+            // The lease may end before there is space. A rewrite of synced bytes could then undo another client's write.
+            if file.lock().buffer.drop_synced_start() {
+                self.shared.files.unmark_if_clean(file);
+            }
         }
         // Nothing is lost. After the end of the session, the next `Filesystem` makes the next attempt.
         file.lock().buffer.flush_failed();

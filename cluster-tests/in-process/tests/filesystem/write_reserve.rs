@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::memory_cluster::{
-    MemoryCluster, append, caller, create, create_written, mount, one_mount, sync, sync_too_slow, try_write, until,
-    write,
+    MemoryCluster, append, caller, create, create_synced, create_written, mount, one_mount, read_write, sync,
+    sync_too_slow, try_write, until, write,
 };
 use cairn_client::cluster::ClientError;
 use cairn_proto::ids::RequestId;
@@ -82,6 +82,21 @@ async fn no_more_is_buffered_than_granted() {
     expected[..200_000].fill(99);
     assert_eq!(filesystem.dirty_bytes(), 0, "it never fits: behind the others, and committed");
     assert_eq!(cluster.contents(inode), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn synced_bytes_are_not_rewritten_after_their_lease_has_ended() {
+    let (cluster, first) = one_mount().await;
+    let second = mount(&cluster).await.filesystem;
+    let (inode, handle) = create_synced(&first, "file", &[1; 10_000]).await;
+    cluster.reserve_is_gone.store(true, Ordering::SeqCst);
+    let theirs = second.handles.open(caller(), inode, read_write()).await.unwrap();
+    write(&second, theirs, 0, &[2; 10]).await;
+    sync(&second, theirs).await.unwrap();
+    cluster.reserve_is_gone.store(false, Ordering::SeqCst);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    sync(&first, handle).await.unwrap();
+    assert_eq!(cluster.contents(inode)[9..11], [2, 1]);
 }
 
 /// Bytes on their way that newer ones have replaced need room all the same.

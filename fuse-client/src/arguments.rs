@@ -27,19 +27,26 @@ use clap::Parser;
         "cairn-mount --config /etc/cairn/mount1.toml --folder /teams/one --read-only /mnt/one",
     ),
     ("Replace the client of a mount with the installed version", "cairn-mount --reload /mnt/cairn"),
+    ("Show why changes fail with \"Input/output error\"", "cairn-mount --list-stops /mnt/cairn"),
     ("Prevent writes to a mount point while nothing is mounted on it", "cairn-mount --protect /mnt/cairn"),
 ]))]
 pub struct Arguments {
-    /// Read the configuration from this TOML file. Required unless --protect, --reload or --clear-losses is given
-    #[arg(long, required_unless_present_any = ["protect", "reload", "clear_losses"], value_name = "FILE")]
+    /// Read the configuration from this TOML file. Required unless --protect, --reload, --list-stops or --clear-losses is
+    /// given
+    #[arg(long, required_unless_present_any = ["protect", "reload", "clear_losses", "list_stops"], value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Protect the mount point instead of mounting, so that applications cannot write to the local directory. This
     /// option creates the mount point, detaches any Cairn mount whose client has died, and makes the directory
     /// immutable if it is empty. To undo the protection, run `chattr -i`
     #[arg(long, conflicts_with = "config")]
     pub protect: bool,
-    /// Instead of mounting, let all users make changes again that a lost lock or a lost change has stopped. First stop
-    /// the programs that rely on what was lost. This needs root
+    /// Instead of mounting, list the lost locks and lost changes that make your changes on the mount fail, each with its
+    /// path, its processes and its remedy. Root sees those of all users
+    #[arg(long, conflicts_with_all = ["config", "protect", "reload", "clear_losses"])]
+    pub list_stops: bool,
+    /// Instead of mounting, let all users make changes again that a lost lock or a lost change has stopped, also through
+    /// open descriptors, whose next fsync still fails once. Nothing that was lost returns, and the descriptors of a lost
+    /// lock stay stale, so first stop the programs that rely on it. This needs root
     #[arg(long, conflicts_with_all = ["config", "protect", "reload"])]
     pub clear_losses: bool,
     /// Instead of mounting, make the client of the mount hand it over to a new process with the same command line.

@@ -5,7 +5,7 @@
 //! Exit status 1 means that data was lost, that the client failed to start, or that the client stopped because of a
 //! fault. The service manager should then restart the client. Exit status 78 means that the configuration is invalid.
 
-use std::io;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,8 @@ use cairn_client::lifecycle::startup::{Connector, StartError};
 use cairn_client::settings::MountSettings;
 use cairn_net::exit_status::{self, Misconfigured};
 use cairn_proto::ids::InodeId;
+use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
+use cairn_proto::printable::PrintableLines;
 use cairn_proto::tunables::Tunables;
 use cairn_runtime::config::NodeConfig;
 use cairn_runtime::idle_memory::{self, HugePages};
@@ -41,7 +43,7 @@ use crate::fuse_adapter::handover::{self, Control, TakeOverError, Transferable};
 use crate::fuse_adapter::mounting::mount::{Mounted, mount};
 use crate::fuse_adapter::mounting::mount_point::check_mount_point;
 use crate::fuse_adapter::mounting::remounts;
-use crate::fuse_adapter::xattrs::virtual_xattrs::LOSSES;
+use crate::fuse_adapter::xattrs::virtual_xattrs::{LOSSES, STOPS};
 use crate::own_command::OwnCommand;
 use crate::signals::{Received, Signals};
 use crate::supervisor::Supervisor;
@@ -64,6 +66,9 @@ pub fn main() -> ExitCode {
     let arguments = Arguments::parse_from(&called);
     if let Some(files) = arguments.cached_files {
         Tunables::with_cached_files(files).install_for_process();
+    }
+    if arguments.list_stops {
+        return list_stops(&arguments.mount_point);
     }
     if arguments.clear_losses {
         return clear_losses(&arguments.mount_point);
@@ -149,12 +154,31 @@ fn protect(mount_point: &Path) -> ExitCode {
     fail(&format!("cannot protect the mount point {}: {error}", mount_point.display()))
 }
 
+/// Implements `--list-stops`.
+fn list_stops(path: &Path) -> ExitCode {
+    let mut value = vec![0; XATTR_VALUE_MAX_BYTES];
+    let reason = match rustix::fs::getxattr(path, STOPS, &mut value[..]) {
+        Ok(length) => {
+            // On another file system, the attribute could contain anything.
+            let text = PrintableLines(String::from_utf8_lossy(&value[..length]));
+            let Err(error) = write!(io::stdout(), "{text}") else { return ExitCode::SUCCESS };
+            error.to_string()
+        }
+        Err(Errno::ACCESS) => {
+            "you may not read it; specify any file or directory on the mount that you may read".to_owned()
+        }
+        Err(Errno::NODATA | Errno::OPNOTSUPP) => "this is not a mount of Cairn 0.6.0 or later".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    fail(&format!("cannot list the stops of {}: {reason}", path.display()))
+}
+
 /// Implements `--clear-losses`.
 fn clear_losses(mount_point: &Path) -> ExitCode {
     let reason = match rustix::fs::removexattr(mount_point, LOSSES) {
         Ok(()) => return ExitCode::SUCCESS,
         Err(Errno::PERM | Errno::ACCESS) => {
-            "only root can do that; users end the programs that have lost locks, and acknowledge other losses with `sync`".to_owned()
+            "only root can do that; --list-stops shows how a user ends each stop".to_owned()
         }
         Err(Errno::INVAL) => "this affects the whole mount, so specify its mount point".to_owned(),
         Err(Errno::NODATA | Errno::OPNOTSUPP) => "this is not a mount of Cairn 0.5.0 or later".to_owned(),

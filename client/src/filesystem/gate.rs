@@ -91,7 +91,15 @@ impl Gate {
         }
     }
 
-    fn check(&self, &Access { user, ref need }: &Access) -> Result<(), ClientError> {
+    fn check(&self, access: &Access) -> Result<(), ClientError> {
+        self.decide(access).inspect_err(|error| {
+            if *error != FsError::Stale.into() {
+                self.shared.files.losses.barriers.note_refusal(access.user);
+            }
+        })
+    }
+
+    fn decide(&self, &Access { user, ref need }: &Access) -> Result<(), ClientError> {
         let losses = &self.shared.files.losses;
         let is_barred = |directory: InodeId| losses.barriers.stops(Subject::Directory(directory), user);
         let is_stopped = match *need {
@@ -119,7 +127,7 @@ impl Gate {
     /// If a quota or a flag has refused mapped pages, no acknowledged change is lost, and other changes must still work.
     fn check_intact(&self, handle: &FileHandle) -> Result<(), ClientError> {
         let has_lost = |error: &ClientError| is_loss(error) || self.shared.files.losses.has(handle.file().inode);
-        handle.pending_failure().filter(has_lost).map_or(Ok(()), Err)
+        handle.check_intact().err().filter(has_lost).map_or(Ok(()), Err)
     }
 
     /// Fails if an entry is a directory that has lost changes of this user, or an ancestor of one.
@@ -136,7 +144,10 @@ impl Gate {
             };
             for &inode in &barred {
                 match self.router.ask(request, typed!(Query::LiesWithin { inode, top })).await {
-                    Ok(true) => return Err(FsError::Io.into()),
+                    Ok(true) => {
+                        self.shared.files.losses.barriers.note_refusal(user);
+                        return Err(FsError::Io.into());
+                    }
                     Ok(false) => {}
                     // Nobody could sync a directory that is gone.
                     Err(ClientError::Fs(FsError::Stale | FsError::NotFound)) => {
@@ -159,17 +170,29 @@ impl Gate {
         (number, handle): (u64, &FileHandle),
         stores_mapping: bool,
     ) -> Result<(), ClientError> {
-        let (inode, barriers) = (handle.file().inode, &self.shared.files.losses.barriers);
         if !stores_mapping {
-            return self.check(&Access { user: caller.user(), need: Need::Data(inode, Some(number)) });
+            return self.check(&Access { user: caller.user(), need: Need::Data(handle.file().inode, Some(number)) });
         }
-        let is_stopped = barriers.has_lost_lock(handle.user()) || barriers.any_lock(|lost, _| lost.inode == inode);
-        if is_stopped { Err(FsError::Conflict.into()) } else { Ok(()) }
+        if self.stops_mapping(handle) { Err(FsError::Conflict.into()) } else { Ok(()) }
     }
 
-    /// Ends all losses, as if every user had acknowledged them.
+    /// Returns whether a lost lock of a handle's user, or on its file, prevents the writeback of a mapping.
+    pub(super) fn stops_mapping(&self, handle: &FileHandle) -> bool {
+        let (inode, barriers) = (handle.file().inode, &self.shared.files.losses.barriers);
+        barriers.has_lost_lock(handle.user()) || barriers.any_lock(|lost, _| lost.inode == inode)
+    }
+
+    /// Ends all stops. The next fsync of each handle that was open at a loss still fails, and stale handles stay stale.
     pub fn clear_losses(&self) {
-        tracing::warn!("root has cleared the losses of this mount; all users can make changes again");
-        self.shared.files.losses.clear();
+        tracing::warn!(
+            "root has cleared the losses of this mount; all users can make changes again, also through open descriptors, \
+             whose next fsync still fails once. Lost locks do not return, and their descriptors stay stale"
+        );
+        let files = &self.shared.files;
+        for file in files.all() {
+            file.lock().failures.clear();
+            files.note_changes(&file);
+        }
+        files.losses.clear();
     }
 }

@@ -30,6 +30,8 @@ use crate::open_files::{FileHandle, FileState, is_loss};
 /// How many attempts the writeback of a mapping gets if each times out. The wait for a session uses up none.
 const WRITEBACK_ATTEMPTS: u32 = 3;
 const CHANGED_ELSEWHERE: &str = "another client may have changed the bytes that were stored through a memory mapping";
+const LOCK_LOST: &str =
+    "the stores into a memory mapping were refused, because their user or their file had lost an exclusive lock";
 const TOO_LATE: &str = "the cluster did not take the stores into a memory mapping in time";
 
 /// A WRITE, as the kernel describes it.
@@ -319,6 +321,7 @@ impl KernelWrites {
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
         let reason = match error {
+            ClientError::Fs(FsError::Conflict) if self.gate.stops_mapping(handle) => LOCK_LOST,
             ClientError::Fs(FsError::Conflict) | ClientError::SessionEnded { .. } => CHANGED_ELSEWHERE,
             ClientError::TimedOut { .. } => TOO_LATE,
             _ => return,

@@ -35,6 +35,7 @@ mod router;
 pub mod session_recovery;
 mod shared;
 pub mod shutdown;
+pub mod stops;
 mod turns;
 pub mod unstored;
 pub mod updates;
@@ -75,6 +76,7 @@ use self::recalls::Recalls;
 use self::registrations::Registrations;
 use self::router::Router;
 use self::shared::Shared;
+use self::stops::Stops;
 use self::unstored::UnstoredChanges;
 use self::updates::Updates;
 use self::warming::Warming;
@@ -119,6 +121,8 @@ pub struct Filesystem {
     pub handles: Arc<Handles>,
     /// The check that stops a user after a loss.
     pub gate: Arc<Gate>,
+    /// The list of those who are stopped.
+    pub stops: Arc<Stops>,
     /// Changes of the namespace.
     pub names: Arc<Names>,
     /// The calls of the S3 gateway.
@@ -180,7 +184,8 @@ impl Filesystem {
         let locks = Locks::new(&shared, &delegations, &router, &registrations, &writeback);
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
         let gate = Gate::new(&shared, &router, &lookups, &handles);
-        let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
+        let stops = Stops::new(&shared, &handles);
+        let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback, &locks);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
         let warming = Warming::new(&shared, &router, &writeback, &reader);
@@ -197,6 +202,7 @@ impl Filesystem {
         let files = Arc::downgrade(&shared.files);
         let is_needed = move || files.upgrade().is_some_and(|files| files.any_contended());
         cairn_runtime::task::spawn(block_reader::clear_when_idle(Arc::downgrade(&blocks), is_needed));
+        keep_running("reporting stopped users", &stops, stops::report_changes);
         keep_running("access times", &access_times, access_times::run);
         // Without directory delegations, the client does not use the operation log.
         if shared.settings.delays_names {
@@ -223,6 +229,7 @@ impl Filesystem {
             locks,
             handles,
             gate,
+            stops,
             names,
             objects,
             reader,

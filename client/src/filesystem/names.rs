@@ -12,6 +12,7 @@ use cairn_runtime::boxed;
 use super::Caller;
 use super::cache::MetadataCache;
 use super::delegation_policy::DelegationPolicy;
+use super::locks::Locks;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
@@ -27,6 +28,7 @@ component! {
         lookups: Arc<Lookups>,
         policy: Arc<DelegationPolicy>,
         writeback: Arc<Writeback>,
+        locks: Arc<Locks>,
     }
 }
 
@@ -173,7 +175,7 @@ impl Names {
         mode: RenameMode,
     ) -> Result<(), ClientError> {
         let expected_dentries = self.expected_dentries([(parent, &name), (new_parent, &new_name)]);
-        if self.shared.files.any_dirty() || self.shared.files.losses.has_any() {
+        if self.shared.files.any_dirty() || self.shared.files.losses.has_any() || self.shared.locks.keeps_some() {
             self.flush_named(caller, parent, &name).await?;
             if mode == RenameMode::Exchange {
                 self.flush_named(caller, new_parent, &new_name).await?;
@@ -201,7 +203,12 @@ impl Names {
         // No fsync reports a loss for any other kind of inode, which could then never be renamed again.
         let is_incomplete = self.shared.files.losses.concerns(inode, caller.user())
             && self.lookups.attributes(caller.request, inode).await?.kind == NodeKind::File;
-        if is_incomplete { Err(FsError::Io.into()) } else { Ok(()) }
+        if is_incomplete {
+            self.shared.files.losses.barriers.note_refusal(caller.user());
+            return Err(FsError::Io.into());
+        }
+        // An absent client may have locked the file that had the name, and must learn of the locks on this one.
+        self.locks.report_locks(caller.request, inode).await
     }
 
     async fn flush_named(&self, caller: Caller, parent: InodeId, name: &Name) -> Result<(), ClientError> {

@@ -5,7 +5,8 @@
 //!
 //! - An open file stays usable. If written data was lost, each handle reports the loss once.
 //! - The handles of a file that has lost its locks, or that no longer exists, fail with ESTALE. Another client may have
-//!   locked the file without the application's knowledge. A lost exclusive lock also stops its user's other changes.
+//!   locked the file without the application's knowledge. A lost exclusive lock also stops its user's other changes,
+//!   unless its file is deleted and no other client has used the lock.
 //! - A directory listing continues from its previous position.
 //!
 //! The kernel's cached pages of the transferred files may be stale, so they are dropped. Pages that were modified
@@ -122,6 +123,9 @@ impl Filesystem {
             match entry {
                 Entry::Lost(inode) if !Barrier::is_remnant(inode) => losses.restore([inode]),
                 Entry::Barrier(barrier) => losses.barriers.raise([barrier]),
+                Entry::Changes(inode, changes) => {
+                    self.shared.files.get(inode).iter().for_each(|file| file.lock().failures.clear_to(changes.cleared));
+                }
                 Entry::Handle(saved) => self.handles.handle(saved.number).iter().for_each(|it| it.set_user(saved.user)),
                 _ => {}
             }
@@ -192,7 +196,7 @@ impl Filesystem {
         let taken: BTreeSet<InodeId> = with(|fate| matches!(fate, Fate::LostLocks)).collect();
         // The former holder's mappings would otherwise keep showing and accepting data.
         taken.iter().for_each(|inode| self.cache.pages().inherits(*inode));
-        lost_locks::record(self, remains, &unusable, taken).await;
+        lost_locks::record(self, remains, &unusable, taken).await?;
         self.handles.table().continue_at(remains.tables.next_handle);
         self.directories.restore(&remains.tables);
         if let Some(journal) = remains.progress.journal.detach() {
@@ -232,17 +236,20 @@ impl Filesystem {
     /// Recreates the handles of a predecessor, without serving them yet, and takes over its unreported losses.
     fn former_files(&self, remains: &Remains) -> BTreeMap<InodeId, FormerFile> {
         let mut files: BTreeMap<InodeId, FormerFile> = BTreeMap::new();
-        let failures: BTreeMap<InodeId, u64> =
-            remains.changes.iter().map(|(id, changes)| (*id, changes.failures)).collect();
+        let failures: BTreeMap<InodeId, (u64, u64)> =
+            remains.changes.iter().map(|(id, changes)| (*id, (changes.failures, changes.cleared))).collect();
         let error = ClientError::SessionEnded { session: remains.session.id };
         for saved in &remains.tables.handles {
             // All earlier failures of a file become one failure, which a handle has either reported or not.
-            let before = failures.get(&saved.inode).copied().unwrap_or(0);
+            let (before, cleared) = failures.get(&saved.inode).copied().unwrap_or_default();
             let reported_failures = u64::from(before > 0 && saved.reported_failures >= before);
             let handle = FileHandle::restore(&self.shared.files, &SavedHandle { reported_failures, ..*saved });
             let file = files.entry(saved.inode).or_default();
             if before > 0 && file.handles.is_empty() {
                 handle.file().lock().failures.inherit(error.clone());
+                if cleared == before {
+                    handle.file().lock().failures.clear();
+                }
                 self.shared.files.note_changes(handle.file());
             }
             file.handles.push((saved.number, handle));
@@ -380,6 +387,7 @@ impl Filesystem {
     /// applications, so this `Filesystem` must already be serving requests.
     #[boxed]
     pub async fn drop_leftovers(&self, leftovers: KernelLeftovers) {
+        self.shared.files.losses.barriers.announce();
         if leftovers.is_resumed {
             self.recalls.begin_after_handover();
         }

@@ -41,6 +41,8 @@ pub(crate) struct LostLock {
     pub(crate) handle: u64,
     /// The journal has no room for the range, so a successor assumes the whole file.
     pub(crate) range: LockRange,
+    /// The process that has requested the lock, or 0. The journal does not have it either.
+    pub(crate) pid: u32,
 }
 
 /// Encodes a user in 33 bits.
@@ -84,7 +86,7 @@ impl Barrier {
             4 => Subject::DirectoryHandle(first),
             kind => {
                 let owner = LockOwner { kind: *LOCK_KINDS.get(kind.checked_sub(5)? as usize)?, id: second };
-                Subject::Lock(LostLock { inode: InodeId(first), owner, handle, range: LockRange::WHOLE })
+                Subject::Lock(LostLock { inode: InodeId(first), owner, handle, range: LockRange::WHOLE, pid: 0 })
             }
         };
         Some(Self { subject, user: user_of_word(head >> 8) })

@@ -105,9 +105,10 @@ impl Entry {
             }
             Self::Directory(number, inode) => (Key::directory(number), [inode.0, 0, 0, 0]),
             Self::Changes(inode, changes) => {
-                // Release 0.4.0 writes a zero in place of the version, and ignores it.
+                // Release 0.4.0 writes a zero in place of the version, and ignores it. Release 0.5.0 does the same with
+                // the last word.
                 let pages = changes.pages.map_or(0, |version| version.0 + 1);
-                (Key::changes(inode), [changes.failures, changes.is_unstored.into(), pages, 0])
+                (Key::changes(inode), [changes.failures, changes.is_unstored.into(), pages, changes.cleared])
             }
             Self::Locked(inode) => (Key::locked(inode), [0; 4]),
             Self::Tag(value, snapshot, top) => (Key(TAG, value.into()), [snapshot.0, top.0, 0, 0]),
@@ -139,7 +140,10 @@ impl Entry {
             DIRECTORY => Self::Directory(id, InodeId(first)),
             CHANGES => {
                 let pages = third.checked_sub(1).map(DataVersion);
-                Self::Changes(InodeId(id), Changes { failures: first, is_unstored: second != 0, pages })
+                Self::Changes(
+                    InodeId(id),
+                    Changes { failures: first, is_unstored: second != 0, pages, cleared: fourth },
+                )
             }
             LOCKED => Self::Locked(InodeId(id)),
             TAG => Self::Tag(id.try_into().ok()?, SnapshotId(first), InodeId(second)),

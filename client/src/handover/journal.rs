@@ -490,7 +490,7 @@ mod tests {
                 is_lone: false,
             }),
             Entry::Directory(8, InodeId::ROOT),
-            Entry::Changes(inode, Changes { is_unstored: true, failures: 2, pages: None }),
+            Entry::Changes(inode, Changes { is_unstored: true, failures: 2, pages: None, cleared: 0 }),
             Entry::Locked(inode),
             Entry::Tag(1, snapshot, InodeId::ROOT),
             Entry::SnapshotFile(SavedSnapshotFile {

@@ -113,6 +113,8 @@ pub(crate) struct Changes {
     pub(crate) is_unstored: bool,
     /// The number of failures that have lost data.
     pub(crate) failures: u64,
+    /// The number of those that root has cleared.
+    pub(crate) cleared: u64,
     /// The oldest data version that a page can show which an application has modified through a mapping.
     pub(crate) pages: Option<DataVersion>,
 }

@@ -1,6 +1,8 @@
 //! The interface through which the `Filesystem` invalidates the kernel's caches when a lease ends. The FUSE adapter
 //! implements this interface. A client that runs without a kernel uses [`NoKernel`].
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
@@ -57,6 +59,29 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Waits until the client has handled the writebacks of all mappings that were removed before this call. Waiting is
     /// necessary only with a kernel that ends a writeback before the client has received it.
     async fn await_writebacks(&self) {}
+    /// Returns whether applications use the file system through a kernel, so that a loss can stop their users.
+    fn has_applications(&self) -> bool {
+        true
+    }
+    /// Returns the processes that have these files open, as far as they can be found.
+    async fn openers(&self, _inodes: BTreeSet<InodeId>) -> Vec<Opener> {
+        Vec::new()
+    }
+}
+
+/// A process that has a file open.
+#[derive(Clone, Debug)]
+pub struct Opener {
+    /// The file.
+    pub inode: InodeId,
+    /// The process ID.
+    pub pid: u32,
+    /// The real, effective, saved and file system user IDs of the process.
+    pub users: Vec<u32>,
+    /// The name of its command.
+    pub command: String,
+    /// The path from the mount point by which the process has opened the file.
+    pub path: Option<Vec<u8>>,
 }
 
 /// The implementation for a client without a kernel, which has nothing to invalidate.
@@ -65,6 +90,9 @@ pub struct NoKernel;
 
 #[async_trait]
 impl KernelCaches for NoKernel {
+    fn has_applications(&self) -> bool {
+        false
+    }
     async fn invalidate_attributes(&self, _inode: InodeId) {}
     fn invalidate_acls(&self, _inode: InodeId) {}
     async fn invalidate_names(&self, _directory: InodeId) {}

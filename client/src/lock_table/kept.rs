@@ -109,6 +109,11 @@ impl LockTable {
         self.files.lock().get(&inode).is_some_and(|file| file.keeper != Keeper::Cluster && !file.owners.is_empty())
     }
 
+    /// Returns whether this client manages the locks of any file.
+    pub fn keeps_some(&self) -> bool {
+        self.files.lock().values().any(|file| file.keeper == Keeper::Mount)
+    }
+
     /// Stops managing a file's locks locally, before the exclusive lease is released voluntarily. Returns false if the
     /// lease must be kept because locally granted locks still depend on it.
     pub fn end_keeping(&self, inode: InodeId) -> bool {

@@ -27,8 +27,10 @@ const INTRODUCTION: &str = "\
 Cairn acknowledged the following changes, but could not store them in the cluster.
 Paths start at the mount point. A data file has the lost bytes at their original offsets.
 Only the listed ranges are valid, and their ends are exclusive. The rest of a data file is a hole.
-`sync FILE` acknowledges a loss, after which the file can be written and renamed again.
-`sync DIRECTORY` does the same for the directory that contains a lost name. After a lost lock, end its program.
+`sync FILE` acknowledges a loss, after which the file can be renamed, and written through new descriptors.
+A program that has the file open must open it again or call fsync. After a lost exclusive lock, end its program.
+`sync DIRECTORY` allows changes again in the directory that contains a lost name. No command brings a loss back.
+`cairn-mount --list-stops MOUNT_POINT` shows what still stops you.
 ";
 
 impl Manifest {

@@ -163,7 +163,8 @@ async fn finish_saving(recovery: Arc<Recovery>, mut running: Option<BoxFuture<'s
 }
 
 fn log(item: &Item, known: &KnownPaths, reason: &str, recovery: &str) {
-    const REMEDY: &str = "`sync FILE` acknowledges the loss, after which the file can be written and renamed again";
+    const REMEDY: &str = "`sync FILE` acknowledges the loss, after which the file can be renamed, and written \
+                          through new descriptors. A program that has it open must open it again or call fsync";
     let (path, reason) = (manifest::path(&item.place, known), Printable(reason));
     let inode = item.inode.map(|inode| inode.0);
     match item.kind {
@@ -182,7 +183,8 @@ fn log(item: &Item, known: &KnownPaths, reason: &str, recovery: &str) {
         ),
         LossKind::Locks => tracing::error!(
             %path, inode, %reason, %recovery,
-            "the locks on a file are lost; applications must open and lock the file again"
+            "a lock is lost and does not return; its descriptors are stale, so its program must close the file, and open \
+             and lock it again"
         ),
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 
 use crate::handover::{Barrier, Entry, JournalLink, Key, LostLock, Subject};
 
@@ -15,6 +16,7 @@ const FIRST_LOCK: Barrier = Barrier {
         owner: LockOwner { kind: LockKind::Posix, id: 0 },
         handle: 0,
         range: LockRange::WHOLE,
+        pid: 0,
     }),
     user: None,
 };
@@ -25,6 +27,8 @@ pub(crate) struct Barriers {
     all: RwLock<BTreeSet<Barrier>>,
     /// The barriers that an fsync has removed, and that are still in the journal.
     taken: Mutex<Vec<Barrier>>,
+    /// The users whose refusals have been logged since the last loss. Its receivers learn of each loss.
+    refused: watch::Sender<BTreeSet<Option<u32>>>,
     /// Whether the kernel's requests name their users. Otherwise each barrier covers the mount.
     knows_users: bool,
     journal: JournalLink,
@@ -32,7 +36,13 @@ pub(crate) struct Barriers {
 
 impl Barriers {
     pub(super) fn new(journal: JournalLink, knows_users: bool) -> Self {
-        Self { all: RwLock::default(), taken: Mutex::default(), knows_users, journal }
+        Self {
+            all: RwLock::default(),
+            taken: Mutex::default(),
+            refused: watch::Sender::default(),
+            knows_users,
+            journal,
+        }
     }
 
     /// Returns a user as barriers name it.
@@ -46,7 +56,34 @@ impl Barriers {
             let barrier = Barrier { subject, user: self.user(user) };
             if all.insert(barrier) {
                 self.journal.put(Entry::Barrier(barrier));
+                self.announce();
             }
+        }
+    }
+
+    /// Makes it known that there may be new stops.
+    pub(crate) fn announce(&self) {
+        self.refused.send_modify(BTreeSet::clear);
+    }
+
+    /// Returns a receiver that changes with each [announcement](Self::announce).
+    pub(crate) fn raised(&self) -> watch::Receiver<BTreeSet<Option<u32>>> {
+        self.refused.subscribe()
+    }
+
+    /// Logs the first change of each user that a loss has made fail. Programs say only "Input/output error".
+    pub(crate) fn note_refusal(&self, user: Option<u32>) {
+        let mut is_first = false;
+        self.refused.send_if_modified(|users| {
+            is_first = users.insert(user);
+            false
+        });
+        if is_first {
+            tracing::warn!(
+                user,
+                "refusing a change, because an earlier change or a lock of this user is lost; `cairn-mount --list-stops \
+                 MOUNT_POINT` shows the path, the process and the remedy. Further refusals are not logged"
+            );
         }
     }
 

@@ -13,6 +13,8 @@ pub(crate) struct Failures {
     last: Option<ClientError>,
     /// The number of failures that the mount's unreported losses include.
     noted: u64,
+    /// The number of failures at the time when root cleared the losses. They no longer stop a handle.
+    cleared: u64,
 }
 
 impl Failures {
@@ -28,6 +30,21 @@ impl Failures {
 
     pub(crate) fn count(&self) -> u64 {
         self.count
+    }
+
+    /// Lets the open handles make changes again. Each of them still has to report the failures.
+    pub(crate) fn clear(&mut self) {
+        self.cleared = self.count;
+    }
+
+    /// Restores what root has cleared in an earlier process.
+    pub(crate) fn clear_to(&mut self, cleared: u64) {
+        self.cleared = cleared.min(self.count);
+    }
+
+    /// Returns the number of failures that have been cleared.
+    pub(crate) fn cleared(&self) -> u64 {
+        self.cleared
     }
 
     /// Returns the most recent failure if there have been more than `count`.
@@ -64,7 +81,7 @@ impl Failures {
             Failure::Refused(reason) => ClientError::Refused { reason },
             Failure::Other(reason) => ClientError::Protocol { reason },
         });
-        Self { count, last, noted: count }
+        Self { count, last, noted: count, cleared: 0 }
     }
 }
 

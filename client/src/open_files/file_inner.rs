@@ -223,7 +223,8 @@ impl FileInner {
         // Under the exclusive lease, the claim protects the pages that are current.
         let pages =
             self.pages.oldest_version().filter(|_| !self.exclusive_lease.owns_memory() || self.pages.has_outdated());
-        Changes { is_unstored: !self.buffer.is_stored(), failures: self.failures.count(), pages }
+        let (failures, cleared) = (self.failures.count(), self.failures.cleared());
+        Changes { is_unstored: !self.buffer.is_stored(), failures, cleared, pages }
     }
 
     /// Updates the journal and the unreported losses. The client can die at any point, so the entry says that changes

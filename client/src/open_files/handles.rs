@@ -8,6 +8,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::OpenMode;
 use parking_lot::RwLock;
 
+use super::failures::Failures;
 use super::file_state::FileState;
 use super::open_options::OpenOptions;
 use super::references::{OpenFiles, OpenReference};
@@ -167,17 +168,24 @@ impl FileHandle {
         self.file().lock().failures.to_report(self.reported_failures.load(Ordering::Acquire), is_unreported)
     }
 
-    /// Fails if the file has a [pending failure](Self::pending_failure). A change through this handle would otherwise
-    /// build on changes that are lost.
+    /// Fails if the file has a [pending failure](Self::pending_failure) that root has not cleared. A change through this
+    /// handle would otherwise build on changes that are lost.
     pub(crate) fn check_intact(&self) -> Result<(), ClientError> {
-        self.pending_failure().map_or(Ok(()), Err)
+        let is_unreported = self.reference.losses().concerns(self.file().inode, self.user());
+        let failures = &self.file().lock().failures;
+        failures.to_report(self.known_failures(failures), is_unreported).map_or(Ok(()), Err)
+    }
+
+    /// Returns the number of the file's failures that do not stop this handle.
+    fn known_failures(&self, failures: &Failures) -> u64 {
+        self.reported_failures.load(Ordering::Acquire).max(failures.cleared())
     }
 
     /// Fails if changes were lost while this handle was open, and no fsync of the handle has reported that. An
     /// application that locks or empties a file assumes that its own earlier changes are in place.
     pub(crate) fn check_own_losses(&self) -> Result<(), ClientError> {
-        let failure = self.file().lock().failures.since(self.reported_failures.load(Ordering::Acquire));
-        failure.filter(is_loss).map_or(Ok(()), Err)
+        let failures = &self.file().lock().failures;
+        failures.since(self.known_failures(failures)).filter(is_loss).map_or(Ok(()), Err)
     }
 
     /// Works like [`Self::pending_failure`], and records that the failure has been reported to the caller.

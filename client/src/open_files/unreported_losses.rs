@@ -72,6 +72,7 @@ impl UnreportedLosses {
         for inode in inodes {
             known.insert(inode);
             self.journal.put(Entry::Lost(inode));
+            self.barriers.announce();
         }
     }
 
@@ -150,7 +151,7 @@ impl UnreportedLosses {
         (may_take && self.take_inode(WHOLE_MOUNT)) || is_affected || has_own
     }
 
-    /// Ends all losses, as if every user had acknowledged them. Open handles still report theirs.
+    /// Ends all losses, as if every user had acknowledged them. Open handles are not affected.
     pub(crate) fn clear(&self) {
         self.barriers.remove(|barrier| !matches!(barrier.subject, Subject::DirectoryHandle(_)));
         let inodes = std::mem::take(&mut *self.inodes.write());

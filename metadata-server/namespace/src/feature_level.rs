@@ -105,6 +105,8 @@ pub enum Feature {
     RetainedFiles,
     /// A commit may depend on the contents that it replaces.
     MergedCommits,
+    /// The state records the names that locked files lose, and whether a file that takes such a name is locked.
+    FormerNames,
 }
 
 impl Feature {
@@ -141,7 +143,7 @@ impl Feature {
             | Self::EmptyPools
             | Self::CheckedContents
             | Self::Trash => 8,
-            Self::MergedCommits | Self::RetainedFiles => 9,
+            Self::FormerNames | Self::MergedCommits | Self::RetainedFiles => 9,
         }
     }
 }

@@ -23,6 +23,7 @@ mod fault;
 pub mod feature_level;
 mod file_map;
 pub mod folder_pools;
+pub mod former_names;
 pub mod freed_blocks;
 pub mod holds;
 pub mod inspection;

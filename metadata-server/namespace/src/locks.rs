@@ -75,6 +75,9 @@ pub(crate) fn conflicting_lock(
         // The client wants to grant locks locally. The claim of an expired session would not learn of those locks.
         let claims = read::claims_of_others(view, Some(session), lock.inode)?;
         held.extend(claims.iter().filter(|(_, claim)| claim.may_have_locks()).map(|(other, _)| any_lock_of(*other)));
+        // Nor would a session whose locked file has had the same name.
+        let predecessors = super::former_names::predecessors(view, session, lock.inode)?;
+        held.extend(predecessors.into_iter().map(|(other, _)| any_lock_of(other)));
     }
     Ok(held.into_iter().filter(|other| other.blocks(session, lock)).min_by_key(|other| other.range.start))
 }

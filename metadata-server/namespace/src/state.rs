@@ -40,6 +40,8 @@ pub(crate) struct State<'t, 'base> {
     pub(crate) charges: Charges,
     /// Whether the current operation is part of a batch, which means that a client has already acknowledged it.
     pub(crate) is_in_batch: bool,
+    /// The session whose mutation is being performed.
+    pub(crate) sender: Option<SessionId>,
     /// The sender of the current unlink, if it has stored all its writes to the file.
     pub(crate) idle_writer: Option<SessionId>,
     /// The extents that the leader has found for the command's copy out of a snapshot.
@@ -74,6 +76,7 @@ impl<'t, 'base> State<'t, 'base> {
             affected: AffectedInodes::default(),
             charges: Charges::default(),
             is_in_batch: false,
+            sender: None,
             idle_writer: None,
             source_extents: None,
             usage_stage: None,
@@ -116,6 +119,7 @@ impl<'t, 'base> State<'t, 'base> {
             affected: AffectedInodes::default(),
             charges: Charges::default(),
             is_in_batch: self.is_in_batch,
+            sender: self.sender,
             idle_writer: None,
             source_extents: self.source_extents.clone(),
             usage_stage: self.usage_stage,

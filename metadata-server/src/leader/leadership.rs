@@ -122,6 +122,8 @@ pub(crate) struct Leader {
     pub(crate) losses: RecentReports<RecordedLoss>,
     /// The files that clients write through mappings, in turn with other clients.
     pub(crate) shared_mappings: RecentReports<SharedMapping>,
+    /// The mounts on which users are stopped.
+    pub(crate) stopped: super::stopped_mounts::StoppedMounts,
     /// The runs and errors of the background workers.
     pub(crate) workers: WorkerStatuses,
     closed: watch::Sender<bool>,
@@ -164,6 +166,7 @@ impl Leader {
             second_group: SecondGroup::default(),
             losses: RecentReports::default(),
             shared_mappings: RecentReports::default(),
+            stopped: Default::default(),
             workers: WorkerStatuses::default(),
             closed: watch::channel(false).0,
         }

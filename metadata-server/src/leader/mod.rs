@@ -20,6 +20,7 @@ pub(crate) mod recent_reports;
 pub(crate) mod replication;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;
+pub(crate) mod stopped_mounts;
 pub(crate) mod test_timeouts;
 pub(crate) mod trash;
 pub(crate) mod workers;

@@ -146,6 +146,7 @@ pub(super) async fn handle(
             Ok(AdminReply::RepairStarted(servers))
         }
         AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
+        AdminRequest::Stops => super::loss_reports::stopped_mounts(context, &leader).map(AdminReply::Stops),
         AdminRequest::SharedMappings => {
             Ok(AdminReply::SharedMappings(leader.shared_mappings.list(context.clock.monotonic())))
         }
@@ -328,6 +329,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::RepairOutlook
         | AdminRequest::Losses
         | AdminRequest::SharedMappings
+        | AdminRequest::Stops
         | AdminRequest::StoredData
         | AdminRequest::WaitingWork
         | AdminRequest::SnapshotHealth

@@ -1,6 +1,7 @@
 //! Receives a client's report of changes that it could not store. The leader finds the paths, which the client does not
 //! know, and keeps the report for `cairnctl status`. A session that has ended may report too, because that is when most
 //! losses happen. Reports of shared mappings, which can cause losses that no client notices, take the same way.
+//! So do the lists of the users whom a loss still stops.
 
 use std::sync::Arc;
 
@@ -10,17 +11,19 @@ use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::load::MAX_PROCESS_NAME;
 use cairn_proto::protocol::losses::{
     LossReceipt, LossReport, MAX_LOSS_TEXT_BYTES, MAX_NAMED_LOSSES, MAX_PATHS_PER_RECEIPT, Place, RecordedLoss,
     SharedMapping,
 };
 use cairn_proto::protocol::metadata::MetadataReply;
+use cairn_proto::protocol::stops::{FileFate, MAX_FATES, MAX_REPORTED_STOPS, MAX_STOP_PROCESSES, Stop, StoppedMount};
 use cairn_runtime::telemetry::metric_names::LOSS_REPORTS;
 
-use crate::leader::context::{Context, read_state};
+use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::recent_reports::Added;
-use crate::namespace::{access, ancestry, cluster};
+use crate::namespace::{access, ancestry, cluster, former_names};
 use crate::storage::{ReadView, StorageError};
 
 /// A receipt ends once the paths that were looked up have this many bytes. This bounds the work and the message.
@@ -39,7 +42,7 @@ pub(super) async fn record(
     let (loss, receipt) = read_state(move || {
         let mut named = Vec::new();
         for (kind, place) in report.named.iter().take(MAX_NAMED_LOSSES) {
-            named.push((*kind, shortened(&shown_path(&*view, grant, place)?)));
+            named.push((*kind, shortened(&shown_path(&*view, grant, &last_place(&*view, session, place)?)?)));
         }
         let loss = RecordedLoss {
             time,
@@ -83,6 +86,55 @@ pub(super) async fn record_mapping(
     Ok(MetadataReply::Losses(receipt))
 }
 
+/// Tells a client what has become of files.
+pub(super) async fn fates(
+    context: &Arc<Context>,
+    (session, grant): (SessionId, Grant),
+    top: InodeId,
+    inodes: Vec<InodeId>,
+) -> Result<MetadataReply, ServiceError> {
+    let view = context.fresh_view().await?;
+    let fate = move |inode: InodeId| -> Result<FileFate, StorageError> {
+        let path = receipt(&*view, (session, grant), top, &[inode])?.paths.pop().flatten();
+        Ok(FileFate {
+            kind: former_names::kind_within(&*view, inode, grant.folder)?,
+            path: path.as_deref().map(shortened),
+            are_locks_unused: former_names::are_locks_unused(&*view, session, inode)?,
+        })
+    };
+    read_state(move || inodes.into_iter().take(MAX_FATES).map(fate).collect()).await.map(MetadataReply::FileFates)
+}
+
+/// Replaces the stops of a session's mount.
+pub(super) fn record_stops(
+    context: &Context,
+    leader: &Leader,
+    session: SessionId,
+    count: u64,
+    stops: Vec<Stop>,
+) -> Result<MetadataReply, ServiceError> {
+    let record = cluster::session(&*context.group.view(), session).map_err(broken)?;
+    let client = text(&record.ok_or(ServiceError::SessionEnded { session })?.client);
+    let process = |(pid, name): &(u32, String)| (*pid, name.chars().take(MAX_PROCESS_NAME).collect());
+    let bounded = |stop: &Stop| Stop {
+        path: stop.path.as_deref().map(shortened),
+        processes: stop.processes.iter().take(MAX_STOP_PROCESSES).map(process).collect(),
+        ..*stop
+    };
+    let stops = stops.iter().take(MAX_REPORTED_STOPS).map(bounded).collect();
+    leader.stopped.set(StoppedMount { session, client, count, stops }, context.clock.monotonic());
+    Ok(MetadataReply::Done)
+}
+
+/// Lists the mounts with stopped users. The stops of a mount end with its session.
+pub(super) fn stopped_mounts(context: &Context, leader: &Leader) -> Result<Vec<StoppedMount>, ServiceError> {
+    let mut mounts = Vec::new();
+    for mount in leader.stopped.list(context.clock.monotonic()) {
+        mounts.extend(cluster::session(&*context.group.view(), mount.session).map_err(broken)?.map(|_| mount));
+    }
+    Ok(mounts)
+}
+
 fn log(loss: &RecordedLoss) {
     let paths: Vec<_> = loss.named.iter().map(|(_, path)| String::from_utf8_lossy(path)).collect();
     tracing::error!(
@@ -95,6 +147,16 @@ fn log(loss: &RecordedLoss) {
         recovery = %Printable(loss.recovery.as_deref().unwrap_or("none")),
         "a client could not store changes that it had acknowledged; its log and its recovery directory have the details"
     );
+}
+
+/// Replaces a locked file that another session has removed with its former name.
+fn last_place(view: &dyn ReadView, session: SessionId, place: &Place) -> Result<Place, StorageError> {
+    Ok(match former_names::first(view, session, place.inode)? {
+        Some((inode, name)) if ancestry::path_of(view, place.inode)?.is_none() => {
+            Place { inode, below: [&b"/"[..], name.as_bytes()].concat() }
+        }
+        _ => place.clone(),
+    })
 }
 
 /// Returns the path that administrators see. A client cannot make a file outside of its grant appear as lost.
@@ -115,11 +177,17 @@ fn receipt(
 ) -> Result<LossReceipt, StorageError> {
     let granted = ancestry::path_of(view, grant.folder)?;
     let top = ancestry::path_of(view, top)?.filter(|top| granted.is_some_and(|granted| strip(top, &granted).is_some()));
+    let known_path = |inode| {
+        let may_know = grant.has_root()
+            || access::facts(view, session, inode)?.is_some_and(|facts| facts.allow(&grant, Need::Write));
+        if may_know { ancestry::path_of(view, inode) } else { Ok(None) }
+    };
     let (mut paths, mut bytes) = (Vec::new(), 0);
     for inode in wanted.iter().take(MAX_PATHS_PER_RECEIPT) {
-        let may_know = grant.has_root()
-            || access::facts(view, session, *inode)?.is_some_and(|facts| facts.allow(&grant, Need::Write));
-        let path = if may_know { ancestry::path_of(view, *inode)? } else { None };
+        let path = match (known_path(*inode)?, former_names::first(view, session, *inode)?) {
+            (None, Some((parent, name))) => known_path(parent)?.map(|path| [&path[..], b"/", name.as_bytes()].concat()),
+            (path, _) => path,
+        };
         bytes += path.as_ref().map_or(0, Vec::len);
         let below = path.as_deref().zip(top.as_deref()).and_then(|(path, top)| strip(path, top));
         paths.push(below.filter(|below| below.len() <= MAX_RECEIPT_BYTES).map(<[u8]>::to_vec));

@@ -356,6 +356,12 @@ async fn answer(
         MetadataRequest::ReportLosses { session, report } => {
             loss_reports::record(context, leader, (peer, grant), session, report).await
         }
+        MetadataRequest::FileFates { session, top, inodes } => {
+            loss_reports::fates(context, (session, grant), top, inodes).await
+        }
+        MetadataRequest::ReportStops { session, count, stops } => {
+            loss_reports::record_stops(context, leader, session, count, stops)
+        }
         MetadataRequest::ReportSharedMapping { session, inode, top } => {
             loss_reports::record_mapping(context, leader, (peer, grant), session, (top, inode)).await
         }

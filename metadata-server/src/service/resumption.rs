@@ -18,7 +18,7 @@ use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::leader::sessions::session_end;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
-use crate::namespace::{claims, cluster};
+use crate::namespace::{claims, cluster, former_names};
 
 /// Resumes a session that exists or has expired.
 pub(super) async fn resume(
@@ -37,7 +37,8 @@ pub(super) async fn resume(
         return Err(ServiceError::SessionEnded { session });
     }
     // Only a recall shows whether the holders have changed anything. The claims prevent new leases from now on.
-    let leased = claims::leased_to_others(&*context.group.view(), session).map_err(broken)?;
+    let mut leased = claims::leased_to_others(&*context.group.view(), session).map_err(broken)?;
+    leased.extend(former_names::leased_successors(&*context.group.view(), session).map_err(broken)?);
     let recall = |(inode, holder)| recall_exclusive(context, leader, wait_limit, session, inode, holder);
     futures::future::try_join_all(leased.into_iter().map(recall)).await?;
     let view = context.group.view();

@@ -114,7 +114,7 @@ impl Locks {
     }
 
     /// Reports all locally granted locks on a file to the cluster, which manages the file's locks from then on.
-    pub(super) async fn report_locks(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
+    pub(crate) async fn report_locks(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
         let report = loop {
             let keeper_changed = self.shared.locks.keeper_changed();
             match self.shared.locks.begin_report(inode) {

@@ -42,6 +42,7 @@ mod shared_database;
 mod slow_kernel;
 mod slow_reads;
 mod small_files;
+mod stops;
 mod streaming_writers;
 mod succession;
 mod sync_after_burst;

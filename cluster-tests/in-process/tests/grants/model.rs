@@ -183,6 +183,8 @@ impl Model {
             | MetadataRequest::ReportLoad { .. }
             | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::ReportSharedMapping { .. }
+            | MetadataRequest::FileFates { .. }
+            | MetadataRequest::ReportStops { .. }
             | MetadataRequest::Reclaim { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }

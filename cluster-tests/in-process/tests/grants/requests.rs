@@ -272,6 +272,8 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::Trash { session, request: TrashRequest::Period(directory) },
         MetadataRequest::ReportLoad { session, entries: Vec::new() },
         MetadataRequest::ReportSharedMapping { session, inode: file, top: directory },
+        MetadataRequest::FileFates { session, top: directory, inodes: vec![file] },
+        MetadataRequest::ReportStops { session, count: 0, stops: Vec::new() },
         MetadataRequest::ResumeSession { session, epoch },
         MetadataRequest::CloseSession { session, epoch: SessionEpoch(epoch.0 + 1) },
     ]

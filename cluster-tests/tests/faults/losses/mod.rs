@@ -6,5 +6,6 @@ mod conflicts;
 mod crashes;
 mod database_servers;
 mod pauses;
+mod stops;
 mod supervised;
 mod support;

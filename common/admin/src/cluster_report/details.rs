@@ -19,6 +19,7 @@ use cairn_proto::protocol::repair::RepairOutlook;
 use cairn_proto::protocol::slow_disks::SlowDisk;
 use cairn_proto::protocol::snapshot_health::SnapshotHealth;
 use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotSummary};
+use cairn_proto::protocol::stops::StoppedMount;
 use cairn_proto::protocol::trash::{TrashAdminRequest, TrashSummary};
 use cairn_proto::protocol::waiting_work::WaitingWork;
 use cairn_proto::protocol::weights::WeightStatus;
@@ -70,6 +71,8 @@ pub struct Details {
     pub losses: Option<Vec<RecordedLoss>>,
     /// The files that clients write through mappings, in turn with other clients.
     pub shared_mappings: Option<Vec<SharedMapping>>,
+    /// The mounts on which a loss stops users.
+    pub stopped: Option<Vec<StoppedMount>>,
     /// The overdue schedules, and the directories that receive snapshots.
     pub snapshot_health: Option<SnapshotHealth>,
     /// The leader's workers that keep failing.
@@ -103,6 +106,7 @@ impl Details {
             fetch(&asker, typed!(CatalogRequest::Summary), &mut all.catalog),
             fetch(&asker, typed!(AdminRequest::Losses), &mut all.losses),
             fetch(&asker, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),
+            fetch(&asker, typed!(AdminRequest::Stops), &mut all.stopped),
             fetch(&asker, typed!(AdminRequest::SnapshotHealth), &mut all.snapshot_health),
             fetch(&asker, typed!(AdminRequest::StoredData), &mut all.stored_data),
             fetch(&asker, typed!(AdminRequest::WaitingWork), &mut all.waiting_work),

@@ -17,6 +17,7 @@ mod slow_disks;
 mod snapshot_health;
 mod snapshots;
 mod space;
+mod stops;
 mod stored_data;
 pub mod text;
 mod trash;

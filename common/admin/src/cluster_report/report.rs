@@ -29,6 +29,7 @@ use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::snapshot_health::SnapshotHealthView;
 use crate::cluster_report::snapshots::SnapshotsView;
 use crate::cluster_report::space::SpaceView;
+use crate::cluster_report::stops::{self, StoppedView};
 use crate::cluster_report::stored_data::StoredDataView;
 use crate::cluster_report::text::bytes;
 use crate::cluster_report::trash::TrashView;
@@ -93,6 +94,8 @@ pub struct Report {
     pub losses: Option<Vec<LossView>>,
     /// The files that clients write through mappings in turn, or null if the leader is too old to report them.
     pub shared_mappings: Option<Vec<MappingView>>,
+    /// The mounts on which a loss stops users right now, or null if that is unknown.
+    pub stopped: Option<Vec<StoppedView>>,
     /// All servers.
     pub nodes: Vec<NodeReport>,
     /// Mounts of a local cluster.
@@ -312,6 +315,7 @@ impl Report {
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
             losses: details.losses.as_ref().map(|losses| losses.iter().map(LossView::of).collect()),
             shared_mappings: details.shared_mappings.as_ref().map(|all| all.iter().map(MappingView::of).collect()),
+            stopped: details.stopped.as_ref().map(|all| all.iter().map(StoppedView::of).collect()),
             nodes,
             mounts: None,
             gateway: None,
@@ -471,6 +475,7 @@ impl fmt::Display for Report {
                 None => writeln!(f, ", no contact since the leader changed")?,
             }
         }
+        stops::write(f, self.stopped.as_deref().unwrap_or_default())?;
         losses::write(f, self.losses.as_deref().unwrap_or_default())?;
         match &self.problem {
             Some(problem) => writeln!(f, "problem   {}", Printable(problem)),

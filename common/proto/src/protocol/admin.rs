@@ -41,6 +41,7 @@ use crate::protocol::revocation::Revocation;
 use crate::protocol::slow_disks::SlowDisk;
 use crate::protocol::snapshot_health::{DirectoryHealth, SnapshotHealth};
 use crate::protocol::snapshots::{SnapshotDirectory, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotSummary};
+use crate::protocol::stops::StoppedMount;
 use crate::protocol::trash::{TrashAdminReply, TrashAdminRequest, TrashSummary};
 use crate::protocol::waiting_work::WaitingWork;
 use crate::protocol::weights::{Weighed, WeightStatus};
@@ -362,6 +363,9 @@ pub enum AdminRequest {
     },
     /// Configures, purges or describes the trash (leader only).
     Trash(TrashAdminRequest),
+    // The following variants were added in cairn/6.
+    /// Lists the mounts on which a loss stops users right now (leader only).
+    Stops,
 }
 
 crate::requests! {
@@ -425,6 +429,7 @@ crate::requests! {
     V5 WaitingWork -> Vec<WaitingWork>: { WaitingWork(work) => work }
     V5 VerifyShards -> CheckedPage: { Checked(page) => *page }
     V5 Trash[0: TrashAdminRequest] -> TrashAdminReply: { Trash(reply) => reply }
+    V6 Stops -> Vec<StoppedMount>: { Stops(mounts) => mounts }
 }
 
 crate::requests! {
@@ -751,4 +756,7 @@ pub enum AdminReply {
     Disks(Vec<plan::ListedDisk>),
     /// The outcome of a request about the trash.
     Trash(TrashAdminReply),
+    // The following variants were added in cairn/6.
+    /// The mounts with stopped users.
+    Stops(Vec<StoppedMount>),
 }

@@ -37,6 +37,7 @@ use crate::protocol::restores::{RestoreReply, RestoreRequest};
 use crate::protocol::resumption::{Holding, Resumed};
 use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use crate::protocol::snapshots::VisibleSnapshot;
+use crate::protocol::stops::{FileFate, Stop};
 use crate::protocol::trash::{TrashReply, TrashRequest};
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 use crate::protocol::{FsError, Service};
@@ -429,6 +430,25 @@ pub enum MetadataRequest {
         /// The request.
         request: TrashRequest,
     },
+    // The following variants were added in cairn/6.
+    /// Asks what has become of files that the session has used. The response has one fate for each inode.
+    FileFates {
+        /// The session.
+        session: SessionId,
+        /// As in [`LossReport`].
+        top: InodeId,
+        /// At most `MAX_FATES` inodes.
+        inodes: Vec<InodeId>,
+    },
+    /// Replaces the list of the losses that stop users on the client's mount.
+    ReportStops {
+        /// The session.
+        session: SessionId,
+        /// The number of stops.
+        count: u64,
+        /// The first of them, at most `MAX_REPORTED_STOPS`.
+        stops: Vec<Stop>,
+    },
 }
 
 crate::requests! {
@@ -493,6 +513,8 @@ crate::requests! {
     }
     V5 Trash[request: TrashRequest] -> Result<TrashReply, FsError>: { Trash(reply) => reply }
     V5 ReportSharedMapping -> LossReceipt: { Losses(receipt) => receipt }
+    V6 FileFates -> Vec<FileFate>: { FileFates(fates) => fates }
+    V6 ReportStops -> (): { Done => () }
 }
 
 /// The outcome of one attempt to send a mutation. The variants are explained in [`MetadataReply`].
@@ -656,6 +678,9 @@ pub enum MetadataReply {
     // The following variants were added in cairn/5.
     /// The outcome of a request about the trash.
     Trash(Result<TrashReply, FsError>),
+    // The following variants were added in cairn/6.
+    /// What has become of the files.
+    FileFates(Vec<FileFate>),
 }
 
 impl MetadataRequest {
@@ -716,6 +741,8 @@ impl MetadataRequest {
             | Self::ReportLoad { session, .. }
             | Self::Trash { session, .. }
             | Self::ReportSharedMapping { session, .. }
+            | Self::FileFates { session, .. }
+            | Self::ReportStops { session, .. }
             | Self::Wake { session, .. }
             | Self::StillSending { session } => Some(*session),
             Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {

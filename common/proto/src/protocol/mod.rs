@@ -48,6 +48,7 @@ pub mod snapshot_changes;
 pub mod snapshot_health;
 pub mod snapshots;
 mod statfs;
+pub mod stops;
 pub mod trash;
 mod typed;
 mod unnested;

@@ -2,6 +2,7 @@
 //! time the call returns. A single notification to the kernel cannot guarantee that, so this module adds the necessary
 //! retries and waits.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,10 +30,11 @@ use super::overdue_pages::OverduePages;
 use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::truncations::Truncations;
+use crate::fuse_adapter::callers::openers;
 use crate::fuse_adapter::locking::background_requests::BackgroundRequests;
 use crate::fuse_adapter::mounting::abilities::Agreement;
 use crate::fuse_adapter::traffic::rate_limits::{Exemption, RateLimits, Resource};
-use cairn_client::kernel::kernel_caches::KernelCaches;
+use cairn_client::kernel::kernel_caches::{KernelCaches, Opener};
 use cairn_client::kernel::kernel_timeouts::KernelWait;
 
 /// The maximum TTL of any response. After this time, the kernel's cached entry expires even without a notification.
@@ -60,6 +62,8 @@ pub(crate) struct Kernel {
     names: OnceLock<Arc<NameTtls>>,
     /// The mount point, which is unset until the file system is mounted.
     mount_point: OnceLock<PathBuf>,
+    /// The device number of the mount, if it is known.
+    pub(crate) device: OnceLock<String>,
     pub(crate) directories: DirectoryDentries,
     pub(crate) moved: MovedDirectories,
     pub(crate) found: FoundNames,
@@ -411,6 +415,11 @@ async fn or_wait(what: &'static str, inode: InodeId, notified: io::Result<()>) {
 
 #[async_trait]
 impl KernelCaches for Kernel {
+    async fn openers(&self, inodes: BTreeSet<InodeId>) -> Vec<Opener> {
+        let Some(device) = self.device.get().cloned() else { return Vec::new() };
+        cairn_runtime::blocking::run(move || openers::find(&device, &inodes)).await.unwrap_or_default()
+    }
+
     async fn invalidate_attributes(&self, inode: InodeId) {
         let Some(notifier) = self.notifier() else { return };
         let notified = self.try_invalidate_attributes(&notifier, inode).await;

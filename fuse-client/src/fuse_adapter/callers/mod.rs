@@ -4,5 +4,6 @@ pub(super) mod caller_groups;
 pub(super) mod caller_ids;
 pub(super) mod caller_task;
 pub(super) mod interrupts;
+pub(super) mod openers;
 pub(super) mod procfs;
 pub(super) mod task_status;

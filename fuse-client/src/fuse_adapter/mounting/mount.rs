@@ -96,6 +96,7 @@ fn serve(
     let (session, device) = connect(adapter)?;
     // A file keeps the read-ahead with which it was opened, so this must precede the first response.
     if let Some(device) = &device {
+        kernel.device.get_or_init(|| device.clone());
         set_read_ahead(device, serving.core().settings().kernel_read_ahead_kib);
     }
     let connection = session.as_fd().try_clone_to_owned()?;

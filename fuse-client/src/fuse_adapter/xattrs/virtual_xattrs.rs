@@ -16,11 +16,14 @@ use crate::fuse_adapter::replies::{reply_empty, reply_xattr};
 
 /// The attribute whose removal clears the losses of the mount. The kernel allows that only with CAP_SYS_ADMIN.
 pub const LOSSES: &str = "trusted.cairn.losses";
+/// The attribute that lists what stops its reader on the mount. Every file and directory has it.
+pub const STOPS: &str = "user.cairn.stops";
 
 /// Returns whether the name belongs to a virtual attribute.
 pub(crate) fn is_virtual(name: &OsStr) -> bool {
     let name = name.as_bytes();
     name == no_replace::NAME
+        || name == STOPS.as_bytes()
         || name.starts_with(locations::PREFIX)
         || name.starts_with(cache_attributes::PREFIX.as_bytes())
 }
@@ -36,7 +39,12 @@ impl FuseAdapter {
     }
 
     /// Handles GETXATTR for a name for which [`is_virtual`] holds.
-    pub(crate) fn virtual_xattr(&self, call: Call, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+    pub(crate) fn virtual_xattr(&self, mut call: Call, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if name == STOPS {
+            let viewer = self.identify(&mut call).user();
+            let work = async move |core: Core| Ok(Bytes::from(core.stops.listing(viewer).await));
+            return self.perform(call.on_runtime(), work, move |result| reply_xattr(reply, size, result));
+        }
         if let Some(rest) = name.as_bytes().strip_prefix(cache_attributes::PREFIX.as_bytes()) {
             return self.cache_attribute(call, InodeId(ino.0), rest, size, reply);
         }

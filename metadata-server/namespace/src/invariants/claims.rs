@@ -9,7 +9,7 @@ use super::Findings;
 use crate::claims;
 use crate::keys::{self, ClaimKind, KeyFields};
 use crate::read::{self, Direction};
-use crate::records::{self, Claim, Claimants, ExpiredSession, Lapse, Marker, Record, Session};
+use crate::records::{self, Claim, Claimants, ExpiredSession, FormerNames, Lapse, Marker, Record, Session};
 use crate::storage::{ReadView, StorageError};
 
 /// Returns a session that exists, or that has expired and can be resumed.
@@ -47,6 +47,22 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let (session, sequence) = (SessionId(key.u64()?), key.u64()?);
         let has_lapse = claims::has_any(view, session)?;
         findings.expect(has_lapse, || format!("command {sequence} is recorded for session {session} without a lapse"));
+        key.end()
+    })?;
+    each(view, ClaimKind::FormerNames, |mut key, former: FormerNames| {
+        let (session, id) = (SessionId(key.u64()?), InodeId(key.u64()?));
+        let subject = || format!("the former names of inode {id} for session {session}");
+        findings.expect(resumable(view, session)?.is_some(), || format!("{} outlast the session", subject()));
+        for (_, name) in &former.names {
+            let is_indexed = view.get(&keys::former_owner(name.as_bytes(), session, id))?.is_some();
+            findings.expect(is_indexed != former.was_used, || format!("{} do not match their index", subject()));
+        }
+        key.end()
+    })?;
+    each(view, ClaimKind::FormerOwner, |mut key, _: Marker| {
+        let (_, session, id) = (key.u64()?, SessionId(key.u64()?), InodeId(key.u64()?));
+        let exists = view.get(&keys::former_names(session, id))?.is_some();
+        findings.expect(exists, || format!("inode {id} has an indexed former name, but session {session} has no list"));
         key.end()
     })?;
     each(view, ClaimKind::Expired, |mut key, _: ExpiredSession| {

@@ -18,6 +18,10 @@ pub(crate) enum ClaimKind {
     OwnCommand = 4,
     /// `{session}` → a session that has expired and can be resumed.
     Expired = 5,
+    /// `{session}{inode}` → the former names of a file that the session has locked.
+    FormerNames = 16,
+    /// `{hash of a name u64}{session}{inode}`: an index of the former names whose locks nobody has used.
+    FormerOwner = 17,
 }
 
 fn claim_key(kind: ClaimKind, fields: &[u64]) -> Vec<u8> {
@@ -59,4 +63,28 @@ pub(crate) fn own_commands(session: SessionId) -> (Vec<u8>, Vec<u8>) {
 
 pub(crate) fn expired_session(session: SessionId) -> Vec<u8> {
     claim_key(ClaimKind::Expired, &[session.0])
+}
+
+pub(crate) fn former_names(session: SessionId, inode: InodeId) -> Vec<u8> {
+    claim_key(ClaimKind::FormerNames, &[session.0, inode.0])
+}
+
+/// Returns the key range of the former names of a session's files.
+pub(crate) fn all_former_names(session: SessionId) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(claim_key(ClaimKind::FormerNames, &[session.0]))
+}
+
+pub(crate) fn former_owner(name: &[u8], session: SessionId, inode: InodeId) -> Vec<u8> {
+    claim_key(ClaimKind::FormerOwner, &[hash_of_name(name), session.0, inode.0])
+}
+
+/// Returns the key range of the files that may have had a name.
+pub(crate) fn former_owners(name: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(claim_key(ClaimKind::FormerOwner, &[hash_of_name(name)]))
+}
+
+/// Returns the start of a name's BLAKE3 hash.
+fn hash_of_name(name: &[u8]) -> u64 {
+    let hash = blake3::hash(name);
+    u64::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
 }

@@ -29,6 +29,9 @@ pub(super) fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
         state.put(keys::lapse(session), &Lapse { since, has_conflict: false, has_lost_lock: false });
     }
     let mut claim = Claim::on(&inode);
+    if inode.is_file() && inode.links == 0 {
+        super::former_names::claimed_unnamed(state, session, id)?;
+    }
     if state.features()?.has(Feature::DetailedClaims) && inode.is_file() {
         // A client grants locks locally only under the exclusive lease, and only if no other session may have one.
         let view = state.view();
@@ -63,6 +66,7 @@ fn remove(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<
     if !claims::is_held(state.view(), session, id)? {
         return Ok(());
     }
+    super::former_names::claim_ends(state, session, id)?;
     state.delete(keys::claim(session, id));
     let mut sessions = read::claimants(state.view(), id)?;
     sessions.retain(|other| *other != session);

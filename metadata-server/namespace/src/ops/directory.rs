@@ -33,6 +33,7 @@ pub(super) fn insert(state: &mut State<'_, '_>, parent: InodeId, name: &[u8], ne
     directory.next_cookie = directory.next_cookie.max(next);
     state.put_inode(parent, &directory)?;
     names::added(state, new.inode, parent, cookie)?;
+    super::former_names::name_added(state, (parent, name), (new.inode, new.kind))?;
     uploads::entry_changed(state, parent, name, true)?;
     usage::entry_changed(state, (new.inode, new.kind), (parent, cookie), true)?;
     state.put_versioned(keys::entry(parent, name), &Entry { inode: new.inode, kind: new.kind, cookie })?;
@@ -51,6 +52,7 @@ pub(super) fn remove(
     // The inode's snapshots are found through its names, so the search must happen while this name still exists.
     state.coverage(entry.inode)?;
     names::removed(state, entry.inode, parent, entry.cookie)?;
+    super::former_names::name_removed(state, (parent, name), (entry.inode, entry.kind))?;
     uploads::entry_changed(state, parent, name, false)?;
     usage::entry_changed(state, (entry.inode, entry.kind), (parent, entry.cookie), false)?;
     state.delete_versioned(keys::entry(parent, name))?;

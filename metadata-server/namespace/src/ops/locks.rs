@@ -59,6 +59,7 @@ pub(super) fn set(
     }
     write_spans(state, session, lock.inode, lock.owner, &own, &wanted)?;
     claim_uses::note_lock(state, session, lock)?;
+    super::former_names::locked(state, session, lock.inode)?;
     Ok(MutationResult::Done)
 }
 
@@ -83,6 +84,7 @@ pub(super) fn unlock(
         let left = lock_spans::replace(&own, range, None);
         write_spans(state, session, inode, *owner, &own, &left)?;
     }
+    super::former_names::released(state, session, inode)?;
     Ok(MutationResult::Done)
 }
 

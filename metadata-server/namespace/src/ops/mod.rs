@@ -18,6 +18,7 @@ mod defrag;
 mod directory;
 mod flags;
 mod folder_replicas;
+mod former_names;
 mod holds;
 mod implicit;
 mod initialize;

@@ -182,6 +182,7 @@ pub(crate) fn perform(
     number: Option<InodeId>,
     keep_open: Option<&[SessionId]>,
 ) -> Result<MutationResult, Fault> {
+    state.sender = Some(session);
     flags::check(state.view(), session, mutation)?;
     let openers = keep_open.unwrap_or_default();
     let result = match mutation {

@@ -52,6 +52,7 @@ pub(crate) fn end_session(state: &mut State<'_, '_>, session: SessionId) -> Resu
         return Ok(());
     }
     claims::remove_all(state, session)?;
+    super::former_names::remove_all(state, session)?;
     restores::end(state, session)?;
     for key in read::keys_of(state.view(), keys::slots(session))? {
         state.delete(key);

@@ -110,6 +110,8 @@ impl Check<'_> {
             | MetadataRequest::ReportLoad { .. }
             | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::ReportSharedMapping { .. }
+            | MetadataRequest::FileFates { .. }
+            | MetadataRequest::ReportStops { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }
             | MetadataRequest::RecallDone { .. }

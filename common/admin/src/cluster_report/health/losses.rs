@@ -18,8 +18,7 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
     let text = format!("{} could not store {}.", some_of(&clients), counted(count, "acknowledged change"));
     let mut action = String::from(
         "tell the owners of the files that are listed under losses; the recovery directory on the client's machine has \
-         their data and a manifest. A user's changes there fail until that user runs `sync` on the file, or on the \
-         directory that contains a lost name, or until root runs `cairn-mount --clear-losses MOUNT_POINT`",
+         their data and a manifest. `cairn-mount --list-stops MOUNT_POINT` shows there whose changes still fail",
     );
     if losses.iter().flat_map(|loss| &loss.paths).any(|path| path.lost == LossKind::Locks.as_str()) {
         action.insert_str(

@@ -10,6 +10,7 @@ mod pools;
 mod quotas;
 mod servers;
 mod stopped_work;
+mod stops;
 
 use std::fmt;
 
@@ -51,6 +52,7 @@ pub fn assess(report: &Report) -> Health {
     stopped_work::add_transfers(report, &mut findings);
     stopped_work::add_workers(report, &mut findings);
     stopped_work::add_unanswered(report, &mut findings);
+    stops::add(report, &mut findings);
     losses::add(report, &mut findings);
     losses::add_mappings(report, &mut findings);
     quotas::add_full(report, &mut findings);

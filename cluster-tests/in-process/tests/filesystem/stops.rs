@@ -1,0 +1,221 @@
+//! A lock on a deleted file stops its user only if another client may have used it. Users can list their stops, and
+//! root can let open descriptors write again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_client::filesystem::gate::{Access, Need};
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::locks::LockRequest;
+use cairn_proto::protocol::metadata::RenameMode;
+use cairn_proto::protocol::stops::{STOP_REPORT_INTERVAL, StopKind};
+use tokio::time::sleep;
+
+use super::absence_support::{Absence, Client, Scene};
+use super::handover_support::{REQUEST, RecordingKernel, SECOND, is_stale, lock, mapped_write, slow_write};
+use crate::memory_cluster::{MemoryCluster, caller, create_in, make_directory, name, read_write, sync, try_write};
+
+const AFFECTED: u32 = 1000;
+
+fn user(uid: u32) -> Caller {
+    Caller { uid, ..caller() }
+}
+
+/// Creates `job.lock`, and locks it for the affected user.
+async fn take_lock(scene: &Scene, write: bool) -> (InodeId, u64) {
+    let core = scene.client.core();
+    let made = core.handles.create(user(AFFECTED), scene.directory, name("job.lock"), 0o666, read_write()).await;
+    let (made, handle) = made.expect("create");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
+    core.lock(REQUEST, handle, LockRequest { write, pid: 4711, ..lock(made.inode, 7, 0) }).await.expect("a free range");
+    (made.inode, handle)
+}
+
+/// Locks a file for a moment.
+async fn lock_briefly(core: &Arc<Filesystem>, (inode, handle): (InodeId, u64)) {
+    core.lock(REQUEST, handle, lock(inode, 8, 0)).await.expect("a free range");
+    core.locks.close_locks(REQUEST, inode, 8).await;
+}
+
+/// Lets the other client perform some steps on `job.lock`.
+async fn perform(scene: &Scene, locked: InodeId, steps: &[&str]) {
+    let (other, mut directory, mut files) = (&scene.other, scene.directory, Vec::new());
+    for step in steps {
+        let rename = |from, to| {
+            other.names.rename(caller(), (directory, name(from)), (directory, name(to)), RenameMode::Replace)
+        };
+        match *step {
+            "open" => files.push((locked, other.handles.open(caller(), locked, read_write()).await.expect("open"))),
+            "remove" => other.names.unlink(caller(), directory, name("job.lock")).await.expect("unlink"),
+            "create" => files.push(create_in(other, directory, "job.lock", 0o666).await),
+            "prepare" => files.push(create_in(other, directory, "new", 0o666).await),
+            "replace" => rename("new", "job.lock").await.expect("rename"),
+            "move" => rename("job.lock", "old").await.expect("rename"),
+            "purge" => other.names.unlink(caller(), directory, name("old")).await.expect("unlink"),
+            "rmdir" => other.names.remove_directory(caller(), InodeId::ROOT, name("job")).await.expect("rmdir"),
+            "elsewhere" => directory = make_directory(other, InodeId::ROOT, "elsewhere", 0o777).await,
+            "lock" => lock_briefly(other, files[files.len() - 1]).await,
+            "hold" => {
+                let (inode, handle) = files[files.len() - 1];
+                other.lock(REQUEST, handle, lock(inode, 8, 0)).await.expect("a free range");
+            }
+            _ => unreachable!(),
+        }
+    }
+    files.into_iter().for_each(|(_, handle)| other.handles.release(handle));
+    other.writeback.sync_directory(caller()).await.expect("fsync");
+    sleep(30 * SECOND).await;
+}
+
+async fn is_stopped(scene: &Scene) -> bool {
+    let access = Access { user: Some(AFFECTED), need: Need::Change(InodeId::ROOT) };
+    scene.client.core().gate.admit(&access).await.is_err()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_on_a_deleted_file_stops_its_user_only_if_another_client_has_used_it() {
+    let cases: [(&[&str], bool); 12] = [
+        (&["remove"], false),
+        (&["remove", "create"], false),
+        (&["prepare", "replace"], false),
+        (&["prepare", "lock", "remove"], false),
+        (&["remove", "elsewhere", "create", "lock"], false),
+        (&["open", "lock", "remove"], true),
+        (&["remove", "create", "lock"], true),
+        (&["remove", "create", "lock", "remove"], true),
+        (&["prepare", "replace", "lock"], true),
+        (&["prepare", "hold", "replace"], true),
+        (&["move", "create", "lock", "purge"], true),
+        (&["remove", "rmdir", "elsewhere", "create", "lock"], true),
+    ];
+    for (steps, stops) in cases {
+        // The steps precede the expiry or follow it. Before it, the cluster either knows the lock or has a claim.
+        for moment in ["awake", "silent", "expired"] {
+            if steps[0] == "open" && moment != "expired" {
+                continue;
+            }
+            let mut scene = Scene::lazy().await;
+            let (locked, handle) = take_lock(&scene, true).await;
+            if moment != "awake" {
+                scene.client.leave(if moment == "silent" { Absence::Pause } else { Absence::Expiry }).await;
+            }
+            perform(&scene, locked, steps).await;
+            scene.client.leave(Absence::Expiry).await;
+            scene.client.come_back(Absence::Expiry).await;
+            assert!(is_stale(&scene.client.core().handles.handle(handle)), "{steps:?}, {moment}");
+            assert_eq!(is_stopped(&scene).await, stops, "{steps:?}, {moment}");
+            let is_named = scene.client.has_recovered(b"path: /job/job.lock");
+            assert_eq!(is_named, stops && !steps.contains(&"rmdir"), "{steps:?}, {moment}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_on_an_own_removed_file_stops_nobody_unless_the_cluster_cannot_tell() {
+    for (level, is_evicted, stops) in [(9, false, false), (8, false, true), (9, true, true)] {
+        let cluster = MemoryCluster::at_level(level).await;
+        let (client, other) = (Client::start(&cluster, SECOND).await, Client::start(&cluster, SECOND).await.core());
+        let mut scene = Scene { client, other, directory: InodeId::ROOT };
+        take_lock(&scene, true).await;
+        let core = scene.client.core();
+        core.names.unlink(user(AFFECTED), InodeId::ROOT, name("job.lock")).await.expect("unlink");
+        core.writeback.sync_directory(caller()).await.expect("fsync");
+        scene.client.leave(Absence::Expiry).await;
+        perform(&scene, InodeId::ROOT, &["create", "lock"]).await;
+        if is_evicted {
+            let evict = AdminRequest::EvictSession { session: scene.client.mount.session };
+            cluster.administer(&evict).await.expect("an eviction");
+        }
+        scene.client.come_back(Absence::Expiry).await;
+        assert_eq!(is_stopped(&scene).await, stops, "level {level}, evicted: {is_evicted}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_is_listed_for_its_user_and_in_the_status_until_it_ends() {
+    let mut scene = Scene::lazy().await;
+    let (locked, handle) = take_lock(&scene, true).await;
+    let (data, mapped) = {
+        let core = scene.client.core();
+        core.handles.create(user(AFFECTED), scene.directory, name("data"), 0o666, read_write()).await.expect("create")
+    };
+    scene.client.leave(Absence::Expiry).await;
+    perform(&scene, locked, &["open", "lock", "remove"]).await;
+    scene.client.come_back(Absence::Expiry).await;
+    assert!(scene.client.has_recovered(b"process 4711"));
+    scene.client.leave(Absence::Crash).await;
+    scene.client.come_back(Absence::Crash).await;
+
+    let (core, cluster) = (scene.client.core(), scene.client.cluster.clone());
+    let listed = async |viewer| {
+        let (stops, _) = core.stops.list(Some(viewer)).await;
+        Vec::from_iter(stops.into_iter().map(|stop| (stop.kind, stop.user, stop.path)))
+    };
+    let expected = [(StopKind::Lock, Some(AFFECTED), Some(b"/job/job.lock".to_vec()))];
+    assert_eq!([listed(AFFECTED).await, listed(0).await], [expected.clone(), expected]);
+    assert_eq!(listed(1001).await, []);
+    let reported = async || {
+        let reply = cluster.administer(&AdminRequest::Stops).await;
+        let Ok(AdminReply::Stops(mounts)) = reply else { panic!("{reply:?}") };
+        Vec::from_iter(mounts.iter().flat_map(|mount| &mount.stops).map(|stop| stop.kind))
+    };
+    // Only a client with a kernel has users.
+    core.set_kernel(Arc::new(RecordingKernel::default()));
+    core.drop_leftovers(Default::default()).await;
+    sleep(SECOND).await;
+    assert_eq!(reported().await, [StopKind::Lock]);
+    cluster.change_leader().await;
+    sleep(2 * STOP_REPORT_INTERVAL).await;
+    assert_eq!(reported().await, [StopKind::Lock]);
+
+    slow_write(&core, mapped_write(data.inode, mapped), Bytes::from_static(b"a page")).await.expect("a reply");
+    assert!(scene.client.has_recovered(b"had lost an exclusive lock"));
+    core.handles.release(handle);
+    sleep(SECOND).await;
+    assert_eq!(reported().await, [StopKind::Descriptor, StopKind::File]);
+    sync(&core, mapped).await.expect_err("the page is lost");
+    sleep(SECOND).await;
+    assert_eq!((reported().await, listed(0).await), (Vec::new(), Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_report_of_a_lost_shared_lock_goes_to_its_user() {
+    let mut scene = Scene::lazy().await;
+    let (locked, _) = take_lock(&scene, false).await;
+    scene.client.leave(Absence::Expiry).await;
+    perform(&scene, locked, &["open", "lock"]).await;
+    scene.client.come_back(Absence::Expiry).await;
+    let users = std::fs::read_dir(&scene.client.recovery).expect("a directory").flatten().map(|it| it.file_name());
+    assert_eq!(Vec::from_iter(users), [AFFECTED.to_string().as_str()]);
+    assert!(!is_stopped(&scene).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cleared_descriptor_writes_again_and_its_next_fsync_fails_once() {
+    for crashes in [false, true] {
+        let mut scene = Scene::lazy().await;
+        let core = scene.client.core();
+        let (_, handle) = scene.put(&core, "log", b"old").await;
+        core.writeback.sync_directory(caller()).await.expect("fsync");
+        for round in ["first loss", "second loss"] {
+            let core = scene.client.core();
+            try_write(&core, handle, 0, b"mine").await.expect(round);
+            scene.client.cluster.end(scene.client.mount.session).await;
+            scene.client.come_back(Absence::Expiry).await;
+            try_write(&scene.client.core(), handle, 0, b"late").await.expect_err(round);
+            scene.client.core().gate.clear_losses();
+            if crashes {
+                scene.client.leave(Absence::Crash).await;
+                scene.client.come_back(Absence::Crash).await;
+            }
+            assert_eq!(scene.client.core().stops.list(Some(0)).await, (Vec::new(), 0), "{round}");
+            let core = scene.client.core();
+            try_write(&core, handle, 0, b"more").await.expect(round);
+        }
+        let core = scene.client.core();
+        assert_eq!([sync(&core, handle).await.is_ok(), sync(&core, handle).await.is_ok()], [false, true]);
+        assert_eq!(scene.files().await["log"], b"more");
+    }
+}

@@ -5,14 +5,17 @@
 //! The parent model checks caches and late keep-alives. This model has no caches, and renews leases in one step, which
 //! leaves room for revocations and claims. One tick is as long as an exclusive lease, and the leader counts two. A
 //! client may request the lease, ask whether the file is locked, or report its lock at any time that the rules allow.
-//! It never learns that its session has ended, and no session is resumed.
+//! It never learns that its session has ended, and no session is resumed. [`expiry`] and [`retention`] model what
+//! happens to the locks of a sleeper, and to a request for a retained lock.
 //!
 //! These properties must always hold:
 //! - *one lock holder*: at most one lock owner in all live sessions believes that it holds the lock.
 //! - *local grants are leased*: a client that may grant the lock locally holds the lease in the replicated state.
 
+mod expiry;
 mod leader;
 mod mount;
+mod retention;
 mod state;
 mod steps;
 

@@ -111,7 +111,7 @@ pub struct RunArguments {
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
     #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
     pub recall_timeout_s: Option<u32>,
-    /// Silence after which a session expires if another client needs one of its locks
+    /// Silence after which a client loses its locks if another client needs one of them
     /// [default: `lock_timeout_s` in the configuration, or 30]
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
     #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]

@@ -77,7 +77,7 @@ impl Locker {
         let holding = workload.lock_holders.grant(
             (self.life, filesystem.backend().session()),
             lock,
-            |life, session| workload.life_of(session).is_some() && !workload.revocations.has_expired(life),
+            |life, session| workload.life_of(session).is_some() && !workload.revocations.has_lost_locks(life),
             |violation| workload.history.broken(violation),
         );
         let longest = if self.dice.random_bool(0.05) { 400 } else { 5 };

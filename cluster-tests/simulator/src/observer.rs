@@ -117,6 +117,14 @@ impl Observer {
                 self.workload.session_ended(*session);
                 return Ok(());
             }
+            Action::ExpireLocks { session } => {
+                self.workload.revoked(*session, false);
+                if let Some(life) = self.workload.life_of(*session) {
+                    self.workload.reached("expired locks");
+                    self.workload.revocations.expire_locks(life);
+                }
+                *session
+            }
             Action::RevokeLeases { session, .. } => {
                 self.workload.revoked(*session, false);
                 *session

@@ -17,6 +17,8 @@ struct Client {
     /// When leases were revoked, or the session expired.
     revoked_at: Vec<u64>,
     has_expired: bool,
+    /// Whether the locks have expired before the session, which keeps its open files then.
+    has_lost_locks: bool,
     claims: Vec<Claim>,
     /// For each file, the calls that have changed its mode since the client last gave up its lease, and the calls that
     /// have seen those changes.
@@ -122,9 +124,14 @@ impl Revocations {
         self.with(life, |client| !client.revoked_at.is_empty())
     }
 
-    /// Returns whether the session of a life has ever expired.
-    pub(crate) fn has_expired(&self, life: Life) -> bool {
-        self.with(life, |client| client.has_expired)
+    /// The locks of a life have expired.
+    pub(crate) fn expire_locks(&self, life: Life) {
+        self.with(life, |client| client.has_lost_locks = true);
+    }
+
+    /// Returns whether the locks of a life have ever expired, alone or with its session.
+    pub(crate) fn has_lost_locks(&self, life: Life) -> bool {
+        self.with(life, |client| client.has_expired || client.has_lost_locks)
     }
 
     /// Returns whether a life may have lost open files, with its session or with the operations that created them.

@@ -52,9 +52,9 @@ pub const MAX_REPLICAS: u8 = 8;
 /// By default, a session expires when its client has been silent for this long. The session's locks and open files are
 /// then released.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(300);
-/// By default, a client that has been silent for this long loses its space reservation. Its session expires as soon as
-/// another client needs one of its locks. The timeout must exceed [`EXCLUSIVE_LEASE`]. With a shorter timeout, a client
-/// could still write after its session has expired.
+/// By default, a client that has been silent for this long loses its space reservation. Its locks expire as soon as
+/// another client needs one of them. The timeout must exceed [`EXCLUSIVE_LEASE`]. With a shorter timeout, a client
+/// could still write after its locks have expired.
 pub const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// By default, a client that still renews its session has this long to release a recalled exclusive lease.
 pub const RECALL_TIMEOUT: Duration = Duration::from_secs(120);

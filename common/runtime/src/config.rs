@@ -70,7 +70,7 @@ pub struct NodeConfig {
     /// `cairn-meta`: the seconds that a responsive client has to release an exclusive lease that another client needs.
     #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub recall_timeout_s: Option<u32>,
-    /// `cairn-meta`: the seconds of silence after which a session expires if another client needs one of its locks.
+    /// `cairn-meta`: the seconds of silence after which a client loses its locks if another client needs one of them.
     #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub lock_timeout_s: Option<u32>,
     /// `cairn-meta`: the seconds of silence after which a session expires in any case.

@@ -131,7 +131,7 @@ pub fn refuses(view: &dyn ReadView, session: SessionId, mutation: &Mutation) -> 
         }
         Mutation::SetLock { lock, .. } => {
             let claim = claimed(view, session, lock.inode)?;
-            Ok(claim.is_some_and(|(claim, _)| !claim.covers_locks()))
+            Ok(claim.is_some_and(|(claim, _)| !claim.admits(lock)))
         }
         _ => Ok(false),
     }

@@ -231,7 +231,7 @@ fn with_disks(
 }
 
 fn session_record(session: SessionId, record: Session) -> SessionRecord {
-    let Session { epoch, slots, opened, client } = record;
+    let Session { epoch, slots, opened, client, .. } = record;
     SessionRecord { session, epoch, slots, opened, client }
 }
 
@@ -257,6 +257,11 @@ pub fn idle_sessions(view: &dyn ReadView) -> Result<BTreeSet<SessionId>, Storage
 /// Returns one session, or `None` if it has ended.
 pub fn session(view: &dyn ReadView, session: SessionId) -> Result<Option<SessionRecord>, StorageError> {
     Ok(read::plain(view, &keys::session(session))?.map(|record| session_record(session, record)))
+}
+
+/// Returns the epoch in which a session is served, or `None` if the session has ended or its locks have expired.
+pub fn served_epoch(view: &dyn ReadView, session: SessionId) -> Result<Option<SessionEpoch>, StorageError> {
+    Ok(read::served_session(view, session)?.map(|record| record.epoch))
 }
 
 /// Returns the number of files that a session has open. This scans all these files, so do not use it on a request path.

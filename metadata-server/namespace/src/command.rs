@@ -10,20 +10,19 @@ use std::collections::BTreeSet;
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{
-    BackupId, ChunkNodeId, ClusterId, DiskId, Generation, InodeId, MetadataNodeId, PartitionId, PoolId, RequestId,
-    SessionEpoch, SessionId, SnapshotId, SnapshotUuid, TableEpoch, TokenId,
+    BackupId, ChunkNodeId, ClusterId, DiskId, Generation, InodeId, PartitionId, PoolId, RequestId, SessionEpoch,
+    SessionId, SnapshotId, SnapshotUuid, TableEpoch, TokenId,
 };
 use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::pools::DiskLabel;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::access_list::NamedKey;
 use cairn_proto::protocol::catalog::{AccessKey, AnonymousReads, BucketCreation, LifecycleRules};
 use cairn_proto::protocol::chunk_control::Registration;
-use cairn_proto::protocol::holds::{HoldError, HoldId, Holder, NewHolds};
+use cairn_proto::protocol::holds::{HoldId, Holder, NewHolds};
 use cairn_proto::protocol::joining::TokenTerms;
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, Stamp, TakenFor};
+use cairn_proto::protocol::metadata::{Mutation, Stamp, TakenFor};
 use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_proto::protocol::revocation::Revocation;
 use cairn_proto::protocol::snapshots::Schedule;
@@ -33,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::records::DirectorySettings;
 pub use super::trash_change::TrashChange;
+pub use crate::outcome::Outcome;
 
 /// One command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -459,6 +459,13 @@ pub enum Action {
     },
     /// Configures the trash, or destroys some of its entries.
     ChangeTrash(TrashChange),
+    // The following actions require feature level 9. Below that level they change nothing.
+    /// Replaces the exclusive leases and the locks of a session with claims, like `ExpireSession`. The session keeps its
+    /// open files and its holds, but is served again only after `ResumeSession`. Outcome: `Done`.
+    ExpireLocks {
+        /// The session.
+        session: SessionId,
+    },
 }
 
 /// A use of an inode that can conflict with the changes that another session has buffered for it.
@@ -718,81 +725,4 @@ impl Action {
     pub fn no_op() -> Self {
         Self::CollectGarbage { limit: 0 }
     }
-}
-
-/// The outcome of a command.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The command was applied.
-    Done,
-    /// A session was opened.
-    Session {
-        /// The ID of the session.
-        session: SessionId,
-        /// The epoch of the session.
-        epoch: SessionEpoch,
-    },
-    /// The mutation has a result, which is a success or an error. The result is either new, or is the stored result of
-    /// an earlier attempt of the same request.
-    Mutated {
-        /// The result of the mutation.
-        result: Result<MutationResult, FsError>,
-        /// The inodes whose records the mutation wrote or removed, in ascending order.
-        changed: Vec<InodeId>,
-        /// Whether the result is from an earlier attempt. Other sessions may have changed the inodes since then.
-        remembered: bool,
-    },
-    /// The session, token, backup or directory no longer exists or does not match. Nothing changed.
-    NotApplicable,
-    /// The command had no effect. For a mutation, the sequence number was wrong: it must repeat the last number of the
-    /// request slot (a retry) or be the next number. For `RecordKeys`, the access list has changed.
-    BadSequence,
-    /// The IDs of a chunk server and its disks, in the order of the registration.
-    Registered {
-        /// The server.
-        node: ChunkNodeId,
-        /// The disks of the server.
-        disks: Vec<DiskId>,
-    },
-    /// The result of a change to the partition table.
-    TableInstalled {
-        /// The current epoch of the table.
-        epoch: TableEpoch,
-        /// Whether the change was made. It is false if the base epoch was outdated.
-        installed: bool,
-    },
-    /// A newly allocated metadata node ID.
-    MetadataNode(MetadataNodeId),
-    /// The mutation was rejected for one of three reasons: it needs an inode that has no mutation fence; it needs an
-    /// inode that another session holds exclusively; or it removes a file's last link before the leader has asked which
-    /// sessions have the file open. Nothing changed, and no result was stored for retries.
-    OutsideFence {
-        /// The inodes concerned, in ascending order.
-        inodes: Vec<InodeId>,
-    },
-    /// The result of marking a batch of blocks for deletion.
-    Condemned {
-        /// The generation of the blocks, or `None` if no block was condemned.
-        generation: Option<Generation>,
-        /// The number of blocks that were marked for deletion.
-        blocks: u32,
-    },
-    /// A backup has begun.
-    Backup(BackupId),
-    /// The new snapshot. The error is `Exists` if the name is taken, `NoSpace` if the directory has too many snapshots,
-    /// `NotFound` or `NotDirectory` if there is no such directory, and `NotSupported` if the cluster is not ready.
-    Snapshot(Result<SnapshotId, FsError>),
-    /// The result of a [`CatalogChange`].
-    Catalog(Result<(), FsError>),
-    /// The snapshot was not deleted, because it has a hold.
-    Held,
-    /// Whether holds were placed. After an error, nothing has changed.
-    Holds(Result<(), HoldError>),
-    /// A step of expiry has ended.
-    TrashExpired {
-        /// The number of destroyed entries.
-        entries: u64,
-        /// The allocated bytes of the destroyed files.
-        bytes: u64,
-    },
 }

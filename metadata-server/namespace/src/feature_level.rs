@@ -107,6 +107,11 @@ pub enum Feature {
     MergedCommits,
     /// The state records the names that locked files lose, and whether a file that takes such a name is locked.
     FormerNames,
+    /// A retained lock keeps its kind and its ranges, and refuses no request by itself. A claim lists the locks that other
+    /// sessions take.
+    ExactLocks,
+    /// The locks and the leases of a session may expire before the session does.
+    LockExpiry,
 }
 
 impl Feature {
@@ -143,7 +148,7 @@ impl Feature {
             | Self::EmptyPools
             | Self::CheckedContents
             | Self::Trash => 8,
-            Self::FormerNames | Self::MergedCommits | Self::RetainedFiles => 9,
+            Self::FormerNames | Self::MergedCommits | Self::RetainedFiles | Self::ExactLocks | Self::LockExpiry => 9,
         }
     }
 }

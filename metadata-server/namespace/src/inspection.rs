@@ -15,7 +15,7 @@ use cairn_proto::protocol::snapshots::SnapshotStatus;
 
 use super::snapshots::{SnapshotView, catalog};
 use super::usage::{reports, rows};
-use super::{access, ancestry, cluster, folder_pools, read};
+use super::{access, ancestry, folder_pools, read};
 use crate::storage::{ReadView, StorageError};
 
 /// A longer path is not shown, so that all paths of a response fit into one message.
@@ -32,7 +32,7 @@ pub fn allows(view: &dyn ReadView, grant: &Grant, inode: InodeId, need: Need) ->
 /// Returns a live session that has lost its exclusive lease on an inode, and may still have changes or locks.
 pub fn silent_holder(view: &dyn ReadView, inode: InodeId) -> Result<Option<SessionId>, StorageError> {
     for session in read::claimants(view, inode)? {
-        if cluster::session(view, session)?.is_some() {
+        if read::is_served(view, session)? {
             return Ok(Some(session));
         }
     }

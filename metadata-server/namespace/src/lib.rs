@@ -34,6 +34,7 @@ mod keys;
 pub mod locks;
 pub mod missing;
 mod ops;
+mod outcome;
 pub mod partition_blocks;
 pub mod paths;
 pub mod plan;
@@ -94,6 +95,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::EndSession { session } => ops::end_session(state, *session).map(|()| Outcome::Done),
         Action::RevokeLeases { session, inodes } => ops::revoke_leases(state, *session, inodes).map(|()| Outcome::Done),
         Action::ExpireSession { session } => ops::expire_session(state, *session).map(|()| Outcome::Done),
+        Action::ExpireLocks { session } => ops::expire_locks(state, *session).map(|()| Outcome::Done),
         Action::ResumeSession { session, epoch } => ops::resume_session(state, *session, *epoch),
         Action::Mutate { stamp, mutation, pinned, keep_open, taken_for } => ops::mutate(
             state,

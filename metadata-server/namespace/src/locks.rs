@@ -39,7 +39,7 @@ fn any_lock_of(session: SessionId) -> HeldLock {
 fn possible_lock_holders(view: &dyn ReadView, id: InodeId) -> Result<Vec<SessionId>, StorageError> {
     let mut holders = Vec::new();
     for (session, claim) in read::claims_of_others(view, None, id)? {
-        if claim.may_have_locks() && view.get(&keys::session(session))?.is_some() {
+        if claim.may_have_locks() && read::is_served(view, session)? {
             holders.push(session);
         }
     }
@@ -64,7 +64,8 @@ pub fn all(view: &dyn ReadView, limit: usize) -> Result<Vec<(InodeId, HeldLock)>
     Ok(found)
 }
 
-/// Returns the lock with the lowest start offset among those that conflict with a session's lock request.
+/// Returns the lock with the lowest start offset among those that conflict with a session's lock request. It is a
+/// retained lock only if no other one conflicts.
 pub(crate) fn conflicting_lock(
     view: &dyn ReadView,
     session: SessionId,
@@ -79,7 +80,10 @@ pub(crate) fn conflicting_lock(
         let predecessors = super::former_names::predecessors(view, session, lock.inode)?;
         held.extend(predecessors.into_iter().map(|(other, _)| any_lock_of(other)));
     }
-    Ok(held.into_iter().filter(|other| other.blocks(session, lock)).min_by_key(|other| other.range.start))
+    Ok(held
+        .into_iter()
+        .filter(|other| other.blocks(session, lock))
+        .min_by_key(|other| (other.owner.is_retained(), other.range.start)))
 }
 
 fn scan(view: &dyn ReadView, range: (Vec<u8>, Vec<u8>)) -> Result<Vec<HeldLock>, StorageError> {

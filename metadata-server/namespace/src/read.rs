@@ -11,7 +11,7 @@ use cairn_proto::protocol::publication::{LABEL_XATTR, current_label};
 
 use super::fault::{Fault, corrupt};
 use super::keys::{self, Counter};
-use super::records::{self, Entry, Inode, Number, Opaque, Record, Versioned};
+use super::records::{self, Entry, Inode, Number, Opaque, Record, Session, Versioned};
 use crate::storage::{ReadView, StorageError};
 
 /// Returns a versioned record, and the commit sequence of the command that wrote it.
@@ -170,4 +170,14 @@ pub(crate) fn flags(view: &dyn ReadView, id: InodeId) -> Result<InodeFlags, Stor
     }
     let stored = latest::<Opaque>(view, &keys::xattr(id, FLAGS_XATTR))?;
     Ok(stored.map(|(_, Opaque(letters))| InodeFlags::of(&letters)).unwrap_or_default())
+}
+
+/// Returns a session, unless it has ended or must be resumed.
+pub(crate) fn served_session(view: &dyn ReadView, session: SessionId) -> Result<Option<Session>, StorageError> {
+    Ok(plain::<Session>(view, &keys::session(session))?.filter(|record| !record.must_resume))
+}
+
+/// Returns whether a session exists, and its client may still rely on its locks.
+pub(crate) fn is_served(view: &dyn ReadView, session: SessionId) -> Result<bool, StorageError> {
+    Ok(served_session(view, session)?.is_some())
 }

@@ -51,6 +51,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::Initialize { .. } => "initialize",
         Action::OpenSession { .. } | Action::OpenSessionOf { .. } => "open_session",
         Action::EndSession { .. } | Action::ExpireSession { .. } => "end_session",
+        Action::ExpireLocks { .. } => "expire_locks",
         Action::ChangeRestore(_) => "change_restore",
         Action::ChangeTrash(_) => "change_trash",
         Action::SetIdle { .. } => "set_idle",

@@ -135,7 +135,7 @@ pub(crate) fn broken(error: StorageError) -> ServiceError {
 
 /// Rejects the request of a session that does not exist in the view.
 pub(crate) fn require_session(view: &dyn ReadView, session: SessionId) -> Result<(), ServiceError> {
-    cluster::session(view, session).map_err(broken)?.map(drop).ok_or(ServiceError::SessionEnded { session })
+    cluster::served_epoch(view, session).map_err(broken)?.map(drop).ok_or(ServiceError::SessionEnded { session })
 }
 
 /// Returns the error for an outcome that does not match the proposed action.

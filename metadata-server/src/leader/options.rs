@@ -53,8 +53,8 @@ pub struct ServiceTimings {
 }
 
 impl ServiceTimings {
-    /// Returns the silence after which a session loses its space reservation, and expires if another session needs one
-    /// of its locks.
+    /// Returns the silence after which a session loses its space reservation, and its locks if another session needs one
+    /// of them.
     pub fn lock_timeout(&self) -> Duration {
         self.lock_timeout.min(self.session_timeout)
     }

@@ -163,6 +163,13 @@ impl LeaseTable {
         self.start_epoch(session);
     }
 
+    /// Records that a session has lost its leases, and is not served until it is resumed. Any file may still be open on it.
+    pub fn await_resumption(&mut self, session: SessionId, now: Duration) {
+        self.end_session(session);
+        self.resume_session(session, now);
+        self.begin_ending(session);
+    }
+
     /// Returns the times until which a session may use its leases.
     pub fn expiry(&self, session: SessionId) -> Option<LeaseExpiry> {
         self.sessions.get(&session).map(|known| LeaseExpiry { shared: known.expiry, exclusive: known.exclusive_expiry })

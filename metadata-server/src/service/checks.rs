@@ -6,7 +6,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::MAX_DELETES;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_proto::protocol::load::{MAX_ENTRIES, MAX_PROCESS_NAME};
-use cairn_proto::protocol::locks::{LockOwner, LockRequest};
+use cairn_proto::protocol::locks::LockRequest;
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, RenameMode};
 use cairn_proto::protocol::programs::MAX_PROGRAM_TEXT;
 use cairn_proto::protocol::write_reserve::ReserveReport;
@@ -65,9 +65,7 @@ fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
             at_most("inodes to lease", inodes.len(), tunables().operations_per_batch)
         }
         Mutation::Release { opens } => at_most("released open references", opens.len(), tunables().leases_per_message),
-        Mutation::SetLock { lock, .. } if lock.owner == LockOwner::RETAINED => {
-            Err(invalid("this lock owner is reserved"))
-        }
+        Mutation::SetLock { lock, .. } if lock.owner.is_retained() => Err(invalid("this lock owner is reserved")),
         Mutation::Unlock { owners, .. } => at_most("lock owners", owners.len(), tunables().leases_per_message),
         Mutation::Commit { extents, .. }
         | Mutation::CommitStored { extents, .. }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cairn_proto::limits::MAX_LOCKS_PER_REPORT;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::LockReport;
+use cairn_proto::protocol::locks::LockOwner;
 
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ pub(super) async fn report(
         recall_all(context, leader, Instant::now() + RECALL_TIMEOUT, vec![(inode, holder)]).await?;
         view = context.fresh_view().await?;
     }
-    let mut held = match inode {
+    let mut held: Vec<_> = match inode {
         Some(inode) => locks::held(&*view, inode).map(|held| held.into_iter().map(|lock| (inode, lock)).collect()),
         None => locks::all(&*view, MAX_LOCKS_PER_REPORT + 1),
     }
@@ -40,6 +41,8 @@ pub(super) async fn report(
     let mut waiting = leader.locks.waiting(inode);
     let more = held.len().max(waiting.len()) > MAX_LOCKS_PER_REPORT;
     held.truncate(MAX_LOCKS_PER_REPORT);
+    // A retained lock must not look like an application's.
+    held.iter_mut().filter(|(_, lock)| lock.owner.is_retained()).for_each(|(_, lock)| lock.owner = LockOwner::RETAINED);
     waiting.truncate(MAX_LOCKS_PER_REPORT);
     let named = held.iter().map(|(_, lock)| lock.session).chain(waiting.iter().map(|(session, _)| *session));
     let mut clients = Vec::new();

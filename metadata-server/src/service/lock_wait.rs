@@ -38,7 +38,7 @@ pub(super) async fn wait(
         }
         tokio::select! {
             () = poll.notified() => {}
-            () = await_retained(context, leader, &held, ticket.0, lock) => {}
+            () = await_retained(context, leader, &held, lock.inode) => {}
             // Check again periodically, because another waiter may have let its turn expire without taking the lock.
             () = tokio::time::sleep_until(deadline.min(Instant::now() + TURN_TIMEOUT / 2)) => {}
             () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),

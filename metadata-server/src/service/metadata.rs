@@ -17,15 +17,14 @@ use tokio::time::Instant;
 
 use super::audit::Author;
 use super::inspection::{self, Viewer};
-use super::lock_releases::await_releases;
 use super::mutations::{self, MutationRequest};
 use super::queries::{self, QueryRequest};
 use super::sessions::{self, KeepAlive};
 use super::snapshot_reads::{self, read_for};
 use super::tables::{self, Form};
 use super::{
-    checks, compat, events, folder_replicas, gateways, holds, lock_wait, loss_reports, management, moved_directories,
-    operation_log, restores, resumption, scope, trash, turns,
+    checks, compat, events, folder_replicas, gateways, holds, lock_releases, lock_wait, loss_reports, management,
+    moved_directories, operation_log, restores, resumption, scope, trash, turns,
 };
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken, require_session};
@@ -212,13 +211,8 @@ async fn answer(
             if matches!(mutation, Mutation::SetLock { .. }) {
                 turns::wait(context, leader, wait_limit, stamp.session, &mutation).await?;
             }
-            // Another client may be in the middle of releasing a conflicting lock. A non-blocking lock request
-            // (`ticket` is 0) waits here until that release is complete. A blocking request waits in the lock queue
-            // instead, and is woken when the conflicting lock is released.
-            if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
-                await_releases(context, leader, wait_limit, stamp.session, lock).await?;
-            }
-            let mutation = leader.locks.enqueue(context, stamp.session, mutation);
+            let mut mutation = leader.locks.enqueue(context, stamp.session, mutation);
+            lock_releases::before_request(context, leader, wait_limit, stamp.session, &mut mutation).await?;
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
             let sent = MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for };
             let reply = mutations::mutate(context, leader, request, wait_limit, sent).await?;
@@ -226,10 +220,10 @@ async fn answer(
         }
         MetadataRequest::Query { session, query, lease } => {
             leader.sessions.renew_if_known(session, received);
-            if let Query::LockInTheWay { lock, .. } = &query {
-                await_releases(context, leader, wait_limit, session, lock).await?;
-            }
             let sent = QueryRequest { session, query: &query, lease };
+            if let Query::LockInTheWay { lock, .. } = &query {
+                return Box::pin(lock_releases::test(context, leader, wait_limit, &sent, lock)).await;
+            }
             queries::answer(context, leader, wait_limit, &sent).await
         }
         MetadataRequest::Reclaim { session, inodes } => {

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::audit::{self, Audited, Author};
 use super::lease_releases;
+use super::lock_releases;
 use super::scope;
 use super::snapshot_reads;
 use super::turns::{self, Turn};
@@ -78,7 +79,7 @@ pub(super) async fn mutate(
     leader: &Arc<Leader>,
     request: RequestId,
     wait_limit: &WaitLimit,
-    sent: MutationRequest,
+    mut sent: MutationRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let (session, deadline) = (sent.stamp.session, wait_limit.deadline);
     let turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
@@ -128,9 +129,14 @@ pub(super) async fn mutate(
                 return withdrawal::before_response(context, leader, session, stored).await.map(|()| reply);
             }
             // The state changed after the leader had predicted the affected inodes, and the mutation now also affects
-            // these inodes. The fence is extended to them, and the mutation is proposed again.
+            // these inodes. The fence is extended to them, and the mutation is proposed again. Without inodes, a
+            // lock has been retained since the leader last asked for it.
             Outcome::OutsideFence { inodes } => {
                 tracing::debug!(%session, ?inodes, "a mutation affects more inodes than planned; proposing it again");
+                if inodes.is_empty() {
+                    Box::pin(lock_releases::before_request(context, leader, wait_limit, session, &mut sent.mutation))
+                        .await?;
+                }
                 refused.extend(inodes);
                 let turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
                 affected = self::affected(context, &sent, &refused)?;

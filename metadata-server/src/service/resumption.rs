@@ -45,7 +45,7 @@ pub(super) async fn resume(
     let sequences = claims::sequences(&*view, session).map_err(broken)?;
     let has_conflict = claims::has_conflict(&*view, session).map_err(broken)?;
     // A session that has ended again in the meantime has no slots, which must not look as if nothing was applied.
-    if cluster::session(&*view, session).map_err(broken)?.is_none_or(|record| record.epoch != epoch) {
+    if cluster::served_epoch(&*view, session).map_err(broken)? != Some(epoch) {
         return Err(ServiceError::SessionEnded { session });
     }
     Ok(MetadataReply::Resumed(Resumed { epoch, sequences, has_conflict, servers: context.group.addresses() }))

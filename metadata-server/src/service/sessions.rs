@@ -167,7 +167,7 @@ async fn confirm(
     epoch: SessionEpoch,
 ) -> Result<(TableEpoch, bool), ServiceError> {
     let view = context.leader_view().await?;
-    if cluster::session(&*view, session).map_err(broken)?.is_none_or(|record| record.epoch != epoch) {
+    if cluster::served_epoch(&*view, session).map_err(broken)? != Some(epoch) {
         return Err(ServiceError::SessionEnded { session });
     }
     Ok((cluster::table_epoch(&*view).map_err(broken)?, claims::has_any(&*view, session).map_err(broken)?))
@@ -272,7 +272,7 @@ pub(super) async fn reclaim(
         table.epoch(session)
     });
     let view = context.fresh_view().await?;
-    let exists = cluster::session(&*view, session).map_err(broken)?.is_some();
+    let exists = cluster::served_epoch(&*view, session).map_err(broken)?.is_some();
     let Some(epoch) = epoch.filter(|_| exists) else {
         return Err(ServiceError::SessionEnded { session });
     };
@@ -322,7 +322,7 @@ pub(super) async fn poll(
 /// Records that the client has acknowledged a recall.
 pub(super) fn recall_done(context: &Context, leader: &Leader, session: SessionId, ticket: u64, open: bool) {
     if is_release_check(ticket) {
-        leader.release_checks.done(session, ticket);
+        leader.release_checks.done(session, ticket, open);
         return;
     }
     let now = context.clock.monotonic();

@@ -22,6 +22,7 @@ mod kept_pages;
 mod late_pages;
 mod late_requests;
 mod leases;
+mod lock_expiry;
 mod lock_limits;
 mod locked_pages;
 mod locks;

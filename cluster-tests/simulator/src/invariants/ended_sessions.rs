@@ -1,5 +1,5 @@
-//! A session that has ended changes nothing. This also applies to an expired session until it is resumed, and to a
-//! session epoch after the next one has begun.
+//! A session that has ended changes nothing. This also applies to a session that has expired or lost its locks, until it
+//! is resumed, and to a session epoch after the next one has begun.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,10 @@ impl EndedSessions {
         changes: &Changes,
     ) -> Option<String> {
         let (session, valid) = match (&command.action, outcome) {
-            (Action::EndSession { session } | Action::ExpireSession { session }, _) => (session, None),
+            (
+                Action::EndSession { session } | Action::ExpireSession { session } | Action::ExpireLocks { session },
+                _,
+            ) => (session, None),
             (Action::ResumeSession { session, .. }, Outcome::Session { epoch, .. }) => (session, Some(*epoch)),
             (Action::Mutate { stamp, mutation, .. }, _) => {
                 let (_, valid) = self.epochs.get(&stamp.session)?.range(..position).next_back()?;

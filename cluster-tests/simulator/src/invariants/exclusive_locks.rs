@@ -1,4 +1,4 @@
-//! Two programs never hold conflicting file locks at the same time. Only the expiry or the end of a session takes a lock
+//! Two programs never hold conflicting file locks at the same time. Only an expiry or the end of a session takes a lock
 //! away from its owner. The revocation of a lease does not, even if the cluster has never heard of the lock.
 
 use std::collections::BTreeMap;

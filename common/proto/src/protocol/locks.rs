@@ -44,8 +44,19 @@ impl LockOwner {
     /// it for the locks that a silent client may have granted.
     pub const UNKNOWN: Self = Self { kind: LockKind::Unseen, id: u64::MAX };
     /// The owner of a lock that its application has released, and that the session retains until it has stored the
-    /// application's changes. Such a lock conflicts only with the locks of other sessions.
-    pub const RETAINED: Self = Self { kind: LockKind::Unseen, id: u64::MAX - 1 };
+    /// application's changes. Such a lock conflicts only with the locks of other sessions. From feature level 9 on, it
+    /// [keeps its kind](Self::retained), and an unlock for this owner applies to all kinds.
+    pub const RETAINED: Self = Self::retained(LockKind::Unseen);
+
+    /// Returns the owner of a session's retained locks of one kind.
+    pub const fn retained(kind: LockKind) -> Self {
+        Self { kind, id: u64::MAX - 1 }
+    }
+
+    /// Returns whether this owner's locks are retained ones.
+    pub fn is_retained(self) -> bool {
+        self.id == Self::RETAINED.id
+    }
 }
 
 /// A byte range of a file. Both ends are inclusive.
@@ -107,7 +118,7 @@ pub struct HeldLock {
 impl HeldLock {
     /// Returns whether this lock conflicts with the lock that `session` requests.
     pub fn blocks(&self, session: SessionId, wanted: &LockRequest) -> bool {
-        let is_own = self.session == session && [wanted.owner, LockOwner::RETAINED].contains(&self.owner);
+        let is_own = self.session == session && (self.owner == wanted.owner || self.owner.is_retained());
         !is_own
             && self.owner.kind.meets(wanted.owner.kind)
             && (self.write || wanted.write)

@@ -253,7 +253,8 @@ pub enum Mutation {
         lock: LockRequest,
         /// The ID of the wait (`AwaitLock`) that this request completes, or 0 if the caller does not wait.
         ticket: u64,
-        /// The leader sets this flag if an earlier waiter has priority for the lock. The result is then `LockRefused`.
+        /// The leader sets this flag if an earlier waiter has priority for the lock, or if a client cannot pass on its
+        /// retained lock. The result is then `LockRefused`.
         behind: bool,
     },
     /// Unlocks a range of a file for the given owners. Parts of the range that these owners have not locked are

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::locks::{HeldLock, LockRange, LockRequest};
 
 use super::{Findings, each};
-use crate::keys::{self, Table};
+use crate::keys::Table;
 use crate::read;
-use crate::records::{Lock, Number, Session};
+use crate::records::{Lock, Number};
 use crate::storage::{ReadView, StorageError};
 
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
@@ -27,12 +27,12 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         for (place, lock) in locks.iter().enumerate() {
             let HeldLock { session, owner, range, write, pid } = *lock;
             *per_file.entry((session, *inode)).or_insert(0) += 1;
-            if owner == LockOwner::RETAINED {
+            if owner.is_retained() {
                 continue;
             }
             *per_session.entry(session).or_insert(0) += 1;
             let wanted = LockRequest { inode: *inode, owner, range, write, pid };
-            for other in locks[place + 1..].iter().filter(|other| other.owner != LockOwner::RETAINED) {
+            for other in locks[place + 1..].iter().filter(|other| !other.owner.is_retained()) {
                 let is_same = (other.session, other.owner) == (session, owner) && other.range.overlaps(range);
                 findings.expect(!is_same && !other.blocks(session, &wanted), || {
                     format!("two locks on inode {inode} conflict: {lock:?} and {other:?}")
@@ -55,8 +55,8 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         findings.expect(found == count.0, || {
             format!("session {session} has {found} locks, but the counter is {}", count.0)
         });
-        let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
-        findings.expect(there, || format!("session {session} has ended but still has locks"));
+        let there = read::is_served(view, session)?;
+        findings.expect(there, || format!("session {session} has expired but still has locks"));
         Ok(())
     })?;
     findings

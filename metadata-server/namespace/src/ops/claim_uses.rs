@@ -95,11 +95,14 @@ pub(crate) fn record(
     Ok(())
 }
 
-/// Records a lock that has been granted in the claims of other sessions. Those that may have had a conflicting lock lose it.
+/// Records a lock that has been granted in the claims of other sessions. Those that have had a conflicting lock lose it.
 pub(super) fn note_lock(state: &mut State<'_, '_>, session: SessionId, lock: &LockRequest) -> Result<(), StorageError> {
     for (other, before) in read::claims_of_others(state.view(), Some(session), lock.inode)? {
         let (is_detailed, mut claim) = (state.features()?.has(Feature::DetailedClaims), before.clone());
         claim.details.has_other_lock = is_detailed;
+        if state.features()?.has(Feature::ExactLocks) {
+            claim.list_lock(lock, read::exclusive_holder(state.view(), lock.inode)? == Some(session));
+        }
         claim.was_locked |= claim.may_block(lock);
         if claim != before {
             state.put(keys::claim(other, lock.inode), &claim);

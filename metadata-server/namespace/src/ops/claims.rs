@@ -101,7 +101,7 @@ pub(super) fn remove_all(state: &mut State<'_, '_>, session: SessionId) -> Resul
 pub(super) fn admit_lease(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
     let sessions = read::claimants(state.view(), id)?;
     for claimant in &sessions {
-        let is_live = state.view().get(&keys::session(*claimant))?.is_some();
+        let is_live = read::is_served(state.view(), *claimant)?;
         let claim = claimed(state.view(), *claimant, id)?;
         let covers_locks = claim.is_some_and(|(claim, inode)| claim.may_have_locks() && !inode.is_directory());
         if *claimant == session || (is_live && (covers_locks || !claims::is_broken(state.view(), *claimant, id)?)) {

@@ -20,10 +20,15 @@ use crate::state::State;
 use crate::storage::StorageError;
 use crate::{locks, read};
 
+/// The number of ranges of one kind beyond which a session's retained locks on a file become one lock that covers them all.
+const RETAINED_RANGES_MAX: usize = 64;
+
+/// Grants or refuses a lock. A caller that `waits` joins the leader's queue after a refusal.
 pub(super) fn set(
     state: &mut State<'_, '_>,
     session: SessionId,
     lock: &LockRequest,
+    waits: bool,
     behind: bool,
 ) -> Result<MutationResult, Fault> {
     if !lock.range.is_valid() {
@@ -42,7 +47,15 @@ pub(super) fn set(
     if wanted == own {
         return Ok(MutationResult::Done);
     }
-    if behind || held.iter().any(|other| other.blocks(session, lock)) {
+    let mut blocking = held.iter().filter(|other| other.blocks(session, lock)).peekable();
+    if behind || blocking.peek().is_some() {
+        // No application holds a retained lock, so the leader asks for it and repeats the request.
+        if !(behind || waits)
+            && blocking.all(|other| other.owner.is_retained())
+            && state.features()?.has(Feature::ExactLocks)
+        {
+            return Err(Fault::OutsideFence(Vec::new()));
+        }
         if lock.owner.kind == LockKind::Flock {
             // A refused `flock` request releases the owner's old lock. Otherwise two owners that both upgrade a shared
             // lock would deadlock.
@@ -78,7 +91,9 @@ pub(super) fn unlock(
     for lock in locks::held_by(state.view(), inode, session)? {
         held.entry(lock.owner).or_default().push(span_of(&lock));
     }
-    for owner in owners {
+    let ends_retention = owners.contains(&LockOwner::RETAINED) && state.features()?.has(Feature::ExactLocks);
+    let retained = Vec::from_iter(held.keys().copied().filter(|owner| ends_retention && owner.is_retained()));
+    for owner in owners.iter().chain(&retained) {
         // An owner that is listed twice is processed only once.
         let Some(own) = held.remove(owner) else { continue };
         let left = lock_spans::replace(&own, range, None);
@@ -88,8 +103,8 @@ pub(super) fn unlock(
     Ok(MutationResult::Done)
 }
 
-/// Extends the session's retained lock on a file to an owner's locks in a range. A session has one such lock for each
-/// file, which may cover more than it has to. That only makes other sessions wait until the changes are stored.
+/// Extends the session's retained locks on a file to an owner's locks in a range. They may cover more than they have to,
+/// which only makes other sessions wait until the changes are stored. Feature level 8 has one such lock for all kinds.
 pub(super) fn retain(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -100,15 +115,24 @@ pub(super) fn retain(
     if !state.features()?.has(Feature::DetailedClaims) {
         return Ok(());
     }
+    let is_exact = state.features()?.has(Feature::ExactLocks);
+    let retainer = if is_exact { LockOwner::retained(owner.kind) } else { LockOwner::RETAINED };
     let held = locks::held_by(state.view(), inode, session)?;
-    let before = spans_of(&held, session, LockOwner::RETAINED);
+    let before = spans_of(&held, session, retainer);
     let released = spans_of(&held, session, owner).into_iter().filter(|span| span.range.overlaps(range));
-    let hull = released.chain(before.iter().copied()).reduce(|one, other| LockSpan {
-        range: LockRange { start: one.range.start.min(other.range.start), end: one.range.end.max(other.range.end) },
-        write: one.write || other.write,
-        ..one
-    });
-    write_spans(state, session, inode, LockOwner::RETAINED, &before, hull.as_slice())
+    let mut spans = Vec::from_iter(released.chain(before.iter().copied()));
+    let after = if is_exact && spans.len() <= RETAINED_RANGES_MAX {
+        // The write locks come last, so that no read lock replaces one.
+        spans.sort_by_key(|span| span.write);
+        spans.iter().fold(Vec::new(), |all, span| lock_spans::replace(&all, span.range, Some((span.write, span.pid))))
+    } else {
+        Vec::from_iter(spans.into_iter().reduce(|one, other| LockSpan {
+            range: LockRange { start: one.range.start.min(other.range.start), end: one.range.end.max(other.range.end) },
+            write: one.write || other.write,
+            ..one
+        }))
+    };
+    write_spans(state, session, inode, retainer, &before, &after)
 }
 
 /// Retains all locks on a file for a session that is about to release its exclusive lease or its claim.
@@ -180,7 +204,7 @@ fn write_spans(
     }
     count(state, keys::session_lock(session, inode), before.len(), after.len())?;
     // The client enforces the limit of the session too, and counts only the locks of applications.
-    if owner == LockOwner::RETAINED {
+    if owner.is_retained() {
         return Ok(());
     }
     count(state, keys::lock_count(session), before.len(), after.len())

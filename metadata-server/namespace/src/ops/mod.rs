@@ -71,7 +71,9 @@ pub(crate) use opens::revoke as revoke_leases;
 pub(crate) use partition_rows::{chunk as partition_chunk, install_rows};
 pub(crate) use repair::{record_damage, record_repair, record_repaired};
 pub(crate) use restores::change as change_restore;
-pub(crate) use sessions::{end_session, expire_session, expired_sessions, open_session, resume_session, set_idle};
+pub(crate) use sessions::{
+    end_session, expire_locks, expire_session, expired_sessions, open_session, resume_session, set_idle,
+};
 pub(crate) use snapshots::{
     create as create_snapshot, delete as delete_snapshot, release as release_history, rename as rename_snapshot,
     set_schedule as set_snapshot_schedule,

@@ -23,7 +23,7 @@ use super::{
 use crate::command::Outcome;
 use crate::fault::{Fault, corrupt};
 use crate::feature_level::Feature;
-use crate::records::{Lapse, Session, Slot};
+use crate::records::{Lapse, Slot};
 use crate::state::State;
 use crate::storage::StorageError;
 use crate::{claims as claimed, keys, read};
@@ -46,7 +46,7 @@ pub(crate) fn mutate(
     mutation: &Mutation,
     conditions: &Conditions<'_>,
 ) -> Result<Outcome, StorageError> {
-    let session = read::plain::<Session>(state.view(), &keys::session(stamp.session))?;
+    let session = read::served_session(state.view(), stamp.session)?;
     let Some(session) = session.filter(|session| session.epoch == stamp.epoch) else {
         return Ok(Outcome::NotApplicable);
     };
@@ -272,7 +272,7 @@ pub(crate) fn perform(
             let to = Range { inode: *inode, offset: *offset, length: *length, clear_suid_sgid: false };
             ranges::copy_from_trash(state, source, to)
         }
-        Mutation::SetLock { lock, ticket: _, behind } => locks::set(state, session, lock, *behind),
+        Mutation::SetLock { lock, ticket, behind } => locks::set(state, session, lock, *ticket != 0, *behind),
         Mutation::Unlock { inode, owners, range } => locks::unlock(state, session, *inode, owners, *range),
         Mutation::RetainLocks { inode, owner, range, unlock } => {
             locks::retain(state, session, *inode, *owner, *range)?;

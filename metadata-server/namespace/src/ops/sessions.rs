@@ -30,7 +30,8 @@ pub(crate) fn open_session(
     certificate: Option<&String>,
 ) -> Result<Outcome, StorageError> {
     let session = SessionId(state.next(Counter::LastSession, 0)?);
-    let record = Session { epoch: FIRST_EPOCH, slots, opened: state.time, client: client.to_owned() };
+    let record =
+        Session { epoch: FIRST_EPOCH, slots, opened: state.time, client: client.to_owned(), must_resume: false };
     state.put(keys::session(session), &record);
     if let Some(certificate) = certificate
         && state.features()?.has(Feature::AccessControl)
@@ -86,14 +87,32 @@ pub(crate) fn expire_session(state: &mut State<'_, '_>, session: SessionId) -> R
             end_session(state, old)?;
         }
     }
+    replace_with_claims(state, session)?;
+    release_all(state, session)?;
+    let record = Session { must_resume: false, ..record };
+    state.put(keys::expired_session(session), &ExpiredSession { expired: state.time, session: record });
+    Ok(())
+}
+
+/// Takes from a session only what other sessions wait for. Its client learns of that as it does of an expiry.
+pub(crate) fn expire_locks(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
+    let Some(record) = read::served_session(state.view(), session)? else { return Ok(()) };
+    if state.features()?.has(Feature::LockExpiry) {
+        replace_with_claims(state, session)?;
+        state.delete(keys::idle_session(session));
+        state.put(keys::session(session), &Session { must_resume: true, ..record });
+    }
+    Ok(())
+}
+
+/// Gives a session claims in place of its exclusive leases and its locks.
+fn replace_with_claims(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
     let used = inodes(state.view(), keys::session_opens(session), None, usize::MAX)?;
     opens::revoke(state, session, &used)?;
     for inode in inodes(state.view(), keys::session_locks(session), None, usize::MAX)? {
         claims::add_locks(state, session, inode)?;
     }
-    release_all(state, session)?;
-    state.put(keys::expired_session(session), &ExpiredSession { expired: state.time, session: record });
-    Ok(())
+    locks::drop_all(state, session)
 }
 
 /// Returns up to `limit` expired sessions in the order of their IDs, each with the time of its expiry.
@@ -124,7 +143,7 @@ pub(crate) fn resume_session(
     }
     state.delete(keys::expired_session(session));
     state.delete(keys::idle_session(session));
-    state.put(keys::session(session), &Session { epoch: next, ..record });
+    state.put(keys::session(session), &Session { epoch: next, must_resume: false, ..record });
     Ok(Outcome::Session { session, epoch: next })
 }
 
@@ -135,7 +154,7 @@ pub(crate) fn set_idle(
     epoch: SessionEpoch,
     is_idle: bool,
 ) -> Result<Outcome, StorageError> {
-    if read::plain::<Session>(state.view(), &keys::session(session))?.is_none_or(|record| record.epoch != epoch) {
+    if read::served_session(state.view(), session)?.is_none_or(|record| record.epoch != epoch) {
         return Ok(Outcome::NotApplicable);
     }
     match is_idle && state.features()?.has(Feature::IdleSessions) {

@@ -12,8 +12,16 @@ use crate::command::Use;
 
 /// The number of names at which a claim stops telling them apart.
 const NAMES_MAX: usize = 1024;
+/// The number of different locks of other sessions that a claim lists.
+const TAKEN_LOCKS_MAX: usize = 64;
+/// The number of locks that the holders of the exclusive lease must request from the cluster for the sake of a claim's
+/// list. Without this limit, a client that never returns would prevent local locks for days.
+const LEASED_LOCKS_MAX: u16 = 1024;
 /// The kinds of locks, in the order of their stored numbers.
 const LOCK_KINDS: [LockKind; 4] = [LockKind::Posix, LockKind::Ofd, LockKind::Flock, LockKind::Unseen];
+
+/// The kind, the range and the write flag of a lock.
+type ListedLock = (LockKind, LockRange, bool);
 
 /// The period in which a session has claims. It begins with the first revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,11 +64,21 @@ pub(crate) struct ClaimDetails {
     pub(crate) has_other_lock: bool,
     /// Like [`Claim::removed_names`], for the names that other sessions have looked up.
     pub(crate) read_names: Vec<u32>,
-    /// The kind, the range and the write flag of each lock that the session has lost with its expiry. `None` stands for
-    /// any lock, which the session may have granted locally.
-    pub(crate) locks: Option<Vec<(LockKind, LockRange, bool)>>,
+    /// The locks that the session has lost with its expiry. `None` stands for any lock, which the session may have granted
+    /// locally.
+    pub(crate) locks: Option<Vec<ListedLock>>,
     /// The directory's default ACL before another session changed it. It is empty if there was none.
     pub(crate) default_acl: Option<Bytes>,
+    /// What is known about [`Claim::was_locked`] from feature level 9 on. With `None`, that flag ends all locks.
+    pub(crate) taken: Option<TakenLocks>,
+}
+
+/// All locks that other sessions have taken, and that may conflict with one of the claim's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TakenLocks {
+    pub(crate) locks: Vec<ListedLock>,
+    /// The number of grants that the holder of the exclusive lease could otherwise have made locally.
+    pub(crate) leased: u16,
 }
 
 /// The sessions that have a claim on one inode.
@@ -128,21 +146,72 @@ impl Claim {
 
     /// Returns whether another session's lock may conflict with one of those locks.
     pub(crate) fn may_block(&self, wanted: &LockRequest) -> bool {
-        let blocks = |&(kind, range, write): &(LockKind, LockRange, bool)| {
-            kind.meets(wanted.owner.kind) && (write || wanted.write) && range.overlaps(wanted.range)
-        };
-        self.details.locks.as_ref().is_none_or(|locks| locks.iter().any(blocks))
+        self.details.locks.as_ref().is_none_or(|locks| any_conflicts(locks, listed(wanted)))
     }
 
-    /// Returns whether the session may still report the locks that it has granted locally.
+    /// Lists another session's lock, before [`Self::was_locked`] is set for it. The list ends for good when it is full, or
+    /// when it admits none of the session's locks.
+    pub(crate) fn list_lock(&mut self, lock: &LockRequest, is_leased: bool) {
+        if !self.covers_locks() {
+            return;
+        }
+        if self.may_block(lock) {
+            let taken = &mut self.details.taken.get_or_insert_default().locks;
+            if !taken.contains(&listed(lock)) {
+                taken.push(listed(lock));
+            }
+        }
+        let ClaimDetails { locks, taken, .. } = &mut self.details;
+        taken.take_if(|taken| {
+            taken.leased += u16::from(is_leased);
+            taken.locks.len() > TAKEN_LOCKS_MAX
+                || taken.leased > LEASED_LOCKS_MAX
+                || locks.as_ref().is_some_and(|own| own.iter().all(|own| any_conflicts(&taken.locks, *own)))
+        });
+    }
+
+    /// Returns whether the session may still report any lock.
     pub(crate) fn covers_locks(&self) -> bool {
-        !self.was_locked && !self.was_leased
+        (!self.was_locked || self.details.taken.is_some()) && !self.was_leased
+    }
+
+    /// Returns whether the session may report this lock, because no other session can have had one that conflicts with it.
+    pub(crate) fn admits(&self, lock: &LockRequest) -> bool {
+        self.covers_locks()
+            && self.details.taken.as_ref().is_none_or(|taken| !any_conflicts(&taken.locks, listed(lock)))
     }
 
     /// Returns whether the inode still has the mode, the owner and the group of the claim.
     pub(crate) fn has_permissions_of(&self, inode: &Inode) -> bool {
         !self.details.had_permissions_set && self.permissions == Self::on(inode).permissions
     }
+}
+
+fn listed(lock: &LockRequest) -> ListedLock {
+    (lock.owner.kind, lock.range, lock.write)
+}
+
+fn any_conflicts(locks: &[ListedLock], (kind, range, write): ListedLock) -> bool {
+    locks.iter().any(|other| other.0.meets(kind) && other.1.overlaps(range) && (other.2 || write))
+}
+
+/// `{count u32}({kind u8}{start u64}{end u64}{write u8})…`.
+fn write_locks(locks: &[ListedLock], out: &mut Writer) {
+    out.u32(locks.len() as u32);
+    for (kind, range, write) in locks {
+        out.u8(LOCK_KINDS.iter().take_while(|known| *known != kind).count() as u8);
+        out.u64(range.start);
+        out.u64(range.end);
+        out.u8((*write).into());
+    }
+}
+
+fn read_locks(input: &mut Reader<'_>) -> Option<Vec<ListedLock>> {
+    let lock = |input: &mut Reader<'_>| {
+        let kind = *LOCK_KINDS.get(usize::from(input.u8()?))?;
+        Some((kind, LockRange { start: input.u64()?, end: input.u64()? }, flag(input)?))
+    };
+    (0..input.u32()?).map(|_| lock(input)).collect()
 }
 
 fn may_contain(hashes: &[u32], name: &Name) -> bool {
@@ -195,12 +264,12 @@ impl Record for Lapse {
 
 /// `{data version u64}{mode u32}{uid u32}{gid u32}{was locked u8}{was leased u8}{is named u8}`, followed by
 /// `{count u32}{hash of a removed name u32}…`. The hash is the start of the name's BLAKE3 hash. Version 2 continues
-/// with the details.
+/// with the details. Version 3 has `{taken locks}{leased u16}` before them.
 impl Record for Claim {
     const NAME: &'static str = "claim";
 
     fn version(&self) -> u8 {
-        1 + u8::from(self.details != ClaimDetails::default())
+        1 + u8::from(self.details != ClaimDetails::default()) + u8::from(self.details.taken.is_some())
     }
 
     fn write(&self, out: &mut Writer) {
@@ -210,7 +279,11 @@ impl Record for Claim {
         out.u8(self.was_leased.into());
         out.u8(self.is_named.into());
         write_hashes(&self.removed_names, out);
-        if self.version() == 2 {
+        if let Some(taken) = &self.details.taken {
+            write_locks(&taken.locks, out);
+            out.u16(taken.leased);
+        }
+        if self.version() > 1 {
             self.details.write(out);
         }
     }
@@ -223,14 +296,21 @@ impl Record for Claim {
             was_leased: flag(input)?,
             is_named: flag(input)?,
             removed_names: read_hashes(input)?,
-            details: if version == 2 { ClaimDetails::read(input)? } else { ClaimDetails::default() },
+            details: match version {
+                2 => ClaimDetails::read(input)?,
+                3 => {
+                    let taken = Some(TakenLocks { locks: read_locks(input)?, leased: input.u16()? });
+                    ClaimDetails { taken, ..ClaimDetails::read(input)? }
+                }
+                _ => ClaimDetails::default(),
+            },
         };
         (version == claim.version()).then_some(claim)
     }
 }
 
 /// `{was read u8}{was overwritten u8}{had permissions set u8}{has other lock u8}{count u32}{hash of a name u32}…`, then
-/// `{has locks u8}` with `{count u32}({kind u8}{start u64}{end u64}{write u8})…`, and `{has ACL u8}` with its bytes.
+/// `{has locks u8}` with the locks, and `{has ACL u8}` with its bytes.
 impl ClaimDetails {
     fn write(&self, out: &mut Writer) {
         [self.was_read, self.was_overwritten, self.had_permissions_set, self.has_other_lock]
@@ -239,35 +319,22 @@ impl ClaimDetails {
         write_hashes(&self.read_names, out);
         out.u8(self.locks.is_some().into());
         if let Some(locks) = &self.locks {
-            out.u32(locks.len() as u32);
-            for (kind, range, write) in locks {
-                out.u8(LOCK_KINDS.iter().take_while(|known| *known != kind).count() as u8);
-                out.u64(range.start);
-                out.u64(range.end);
-                out.u8((*write).into());
-            }
+            write_locks(locks, out);
         }
         out.u8(self.default_acl.is_some().into());
         out.raw(self.default_acl.as_deref().unwrap_or_default());
     }
 
     fn read(input: &mut Reader<'_>) -> Option<Self> {
-        let lock = |input: &mut Reader<'_>| {
-            let kind = *LOCK_KINDS.get(usize::from(input.u8()?))?;
-            Some((kind, LockRange { start: input.u64()?, end: input.u64()? }, flag(input)?))
-        };
         Some(Self {
             was_read: flag(input)?,
             was_overwritten: flag(input)?,
             had_permissions_set: flag(input)?,
             has_other_lock: flag(input)?,
             read_names: read_hashes(input)?,
-            locks: if flag(input)? {
-                Some((0..input.u32()?).map(|_| lock(input)).collect::<Option<_>>()?)
-            } else {
-                None
-            },
+            locks: if flag(input)? { Some(read_locks(input)?) } else { None },
             default_acl: flag(input)?.then(|| Bytes::copy_from_slice(input.rest())),
+            taken: None,
         })
     }
 }
@@ -297,6 +364,6 @@ impl Record for ExpiredSession {
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
-        Some(Self { expired: input.time()?, session: Session::read(version, input)? })
+        Some(Self { expired: input.time()?, session: Session::read(version, input).filter(|_| version == 1)? })
     }
 }

@@ -14,6 +14,8 @@ pub(crate) struct Session {
     pub(crate) slots: u16,
     pub(crate) opened: Timestamp,
     pub(crate) client: String,
+    /// Whether the session's locks have expired, so that it is not served until its client has resumed it.
+    pub(crate) must_resume: bool,
 }
 
 /// A request slot. The slot stores the result of the last mutation that used it, so that a retry receives the same
@@ -39,8 +41,13 @@ pub(crate) struct Open {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReservedInodes(pub(crate) Vec<(u64, u64)>);
 
+/// Version 2 has the fields of version 1, and means that the session must be resumed.
 impl Record for Session {
     const NAME: &'static str = "session";
+
+    fn version(&self) -> u8 {
+        1 + u8::from(self.must_resume)
+    }
 
     fn write(&self, out: &mut Writer) {
         v1::write_session(self, out);
@@ -49,6 +56,7 @@ impl Record for Session {
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
         match version {
             1 => v1::read_session(input),
+            2 => v1::read_session(input).map(|session| Self { must_resume: true, ..session }),
             _ => None,
         }
     }
@@ -128,6 +136,7 @@ mod v1 {
             slots: input.u16()?,
             opened: input.time()?,
             client: input.text()?,
+            must_resume: false,
         })
     }
 

@@ -161,8 +161,11 @@ fn names_and_bytes_are_what_they_were() {
 
 #[test]
 fn sessions_are_what_they_were() {
-    let session = Session { epoch: SessionEpoch(1), slots: 128, opened: time(5, 6), client: "host".into() };
+    let session =
+        Session { epoch: SessionEpoch(1), slots: 128, opened: time(5, 6), client: "host".into(), must_resume: false };
     plain(&session, "01 00000001 0080 0000000000000005 00000006 00000004 686f7374");
+    let waiting = Session { must_resume: true, ..session.clone() };
+    plain(&waiting, "02 00000001 0080 0000000000000005 00000006 00000004 686f7374");
     let expired = ExpiredSession { expired: time(7, 8), session };
     plain(&expired, "01 0000000000000007 00000008 00000001 0080 0000000000000005 00000006 00000004 686f7374");
     let lapse = Lapse { since: CommitSequence(9), has_conflict: true, has_lost_lock: false };
@@ -183,6 +186,9 @@ fn sessions_are_what_they_were() {
     claim.details.locks = Some(vec![(LockKind::Flock, LockRange { start: 1, end: 2 }, true)]);
     let details = "01 00 00 00 00000001 00000008 01 00000001 02 0000000000000001 0000000000000002 01 00";
     plain(&claim, &format!("02 {fields} {details}"));
+    let taken = claim.details.taken.get_or_insert_default();
+    (taken.locks, taken.leased) = (vec![(LockKind::Posix, LockRange { start: 3, end: 4 }, false)], 5);
+    plain(&claim, &format!("03 {fields} 00000001 00 0000000000000003 0000000000000004 00 0005 {details}"));
     plain(&Claimants(vec![SessionId(6)]), "01 00000001 0000000000000006");
     let reserved = ReservedInodes(vec![(5, 9), (16, 32)]);
     let bytes = records::encode(&reserved);

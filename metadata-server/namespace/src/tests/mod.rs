@@ -13,6 +13,7 @@ mod claims;
 mod classes;
 mod cluster_state;
 mod defrag;
+mod exact_locks;
 mod exactly_once;
 mod extreme_messages;
 mod extreme_values;

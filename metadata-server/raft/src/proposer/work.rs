@@ -34,9 +34,10 @@ pub(super) fn lane_of(action: &Action) -> (Lane, bool) {
         Action::SetIdle { session, .. }
         | Action::ResumeSession { session, .. }
         | Action::UseClaimed { session, .. } => (Lane::Session(*session), true),
-        Action::RevokeLeases { session, .. } | Action::ExpireSession { session } | Action::EndSession { session } => {
-            (Lane::Session(*session), false)
-        }
+        Action::RevokeLeases { session, .. }
+        | Action::ExpireLocks { session }
+        | Action::ExpireSession { session }
+        | Action::EndSession { session } => (Lane::Session(*session), false),
         Action::OpenSession { .. } | Action::OpenSessionOf { .. } => (Lane::NewSessions, true),
         _ => (Lane::Leader, false),
     }

@@ -96,10 +96,10 @@ impl SessionActivity {
         }
     }
 
-    /// Keeps a session overdue until it has ended or is resumed, so that an interrupted expiry is repeated.
-    pub(crate) fn set_expiring(&self, session: SessionId) {
+    /// Keeps a session overdue while its expiry is in progress, so that an interrupted one is repeated.
+    pub(crate) fn set_expiring(&self, session: SessionId, is_expiring: bool) {
         if let Some(known) = self.seen.lock().get_mut(&session) {
-            known.is_expiring = true;
+            known.is_expiring = is_expiring;
         }
     }
 
@@ -186,7 +186,7 @@ mod tests {
         let (activity, session) = (SessionActivity::default(), SessionId(1));
         activity.renew(session, SECOND * 100);
         activity.supersede(session, SECOND * 100);
-        activity.set_expiring(session);
+        activity.set_expiring(session, true);
         activity.renew(session, SECOND * 101);
         assert_eq!(activity.silent(SECOND * 30, SECOND * 101), vec![session]);
         activity.resume(session, SECOND * 101);

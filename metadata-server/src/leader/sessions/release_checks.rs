@@ -21,8 +21,8 @@ struct Check {
     inode: InodeId,
     /// The session's next poll must deliver the check.
     is_due: bool,
-    /// This sender is dropped when the check is removed. Dropping the sender wakes the waiting request.
-    _waiter: oneshot::Sender<()>,
+    /// Wakes the waiting request with the client's response.
+    waiter: oneshot::Sender<bool>,
 }
 
 /// Removes a check when its request ends.
@@ -30,24 +30,24 @@ struct Pending<'c>(&'c ReleaseChecks, (SessionId, u64));
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.0.done(self.1.0, self.1.1);
+        self.0.done(self.1.0, self.1.1, false);
     }
 }
 
 impl ReleaseChecks {
     /// Sends a check and waits for the response. The check is sent again at the interval `redeliver`, because the poll
-    /// response that carries the check can be lost.
-    pub(crate) async fn ask(&self, leases: &Leases, session: SessionId, inode: InodeId, redeliver: Duration) {
+    /// response that carries the check can be lost. Returns whether the client cannot pass on its retained locks.
+    pub(crate) async fn ask(&self, leases: &Leases, session: SessionId, inode: InodeId, redeliver: Duration) -> bool {
         // The ID of the check is random, so that a late response to a previous leader's check does not match any check
         // of this leader.
         let key = (session, release_check_ticket(RequestId::random()));
         let (waiter, mut done) = oneshot::channel();
-        self.0.lock().insert(key, Check { inode, is_due: true, _waiter: waiter });
+        self.0.lock().insert(key, Check { inode, is_due: true, waiter });
         let _pending = Pending(self, key);
         loop {
             leases.session_notify(session).notify_waiters();
-            if tokio::time::timeout(redeliver, &mut done).await.is_ok() {
-                return;
+            if let Ok(is_kept) = tokio::time::timeout(redeliver, &mut done).await {
+                return is_kept == Ok(true);
             }
             self.0.lock().entry(key).and_modify(|check| check.is_due = true);
         }
@@ -69,7 +69,10 @@ impl ReleaseChecks {
     }
 
     /// Removes a check, usually because the session has responded.
-    pub(crate) fn done(&self, session: SessionId, ticket: u64) {
-        self.0.lock().remove(&(session, ticket));
+    pub(crate) fn done(&self, session: SessionId, ticket: u64, is_kept: bool) {
+        if let Some(check) = self.0.lock().remove(&(session, ticket)) {
+            // The request may have ended.
+            let _ = check.waiter.send(is_kept);
+        }
     }
 }

@@ -32,8 +32,13 @@ fn forget(context: &Context, leader: &Leader, transitions: &mut Transitions, ses
     transitions.epochs.remove(&session);
     transitions.evicted.remove(&session);
     leader.sessions.forget(session);
-    leader.idle_records.forget(session);
     leader.leases.end_session(session);
+    release_waiters(context, leader, session);
+}
+
+/// Drops what the leader keeps for a session that is no longer served, so that no other session waits for it.
+fn release_waiters(context: &Context, leader: &Leader, session: SessionId) {
+    leader.idle_records.forget(session);
     leader.reserve.end(session);
     leader.locks.end_session(context, session);
 }
@@ -76,6 +81,7 @@ async fn wait_until(context: &Context, leader: &Leader, until: Duration) -> Resu
 }
 
 /// Lets a session expire if its client has been silent for longer than `timeout`, not counting outages of the servers.
+/// Before the session timeout, only its locks and leases expire.
 pub(crate) async fn expire_if_silent(
     context: &Context,
     leader: &Leader,
@@ -99,10 +105,22 @@ pub(crate) async fn expire_if_silent(
     if !is_ending {
         return Ok(());
     }
-    leader.sessions.set_expiring(session);
-    let silence = overdue.silence;
+    leader.sessions.set_expiring(session, true);
+    let (silence, features) = (overdue.silence, context.features()?);
+    let may_resume = features.has(Feature::Claims) && !transitions.evicted.contains(&session);
+    let is_early = !overdue.is_superseded && silence <= context.options.timings.session_timeout;
+    if may_resume && is_early && features.has(Feature::LockExpiry) {
+        tracing::warn!(%session, ?silence, "releasing the locks of an unresponsive client");
+        context.propose(Action::ExpireLocks { session }).await?;
+        // An earlier proposal, whose outcome was unknown, may have ended the session.
+        if cluster::session(&*context.group.view(), session).map_err(broken)?.is_some() {
+            leader.leases.with(|table| table.await_resumption(session, context.clock.monotonic()));
+            leader.sessions.set_expiring(session, false);
+            release_waiters(context, leader, session);
+            return Ok(());
+        }
+    }
     tracing::warn!(%session, ?silence, "ending the session of an unresponsive client and releasing its open files");
-    let may_resume = context.features()?.has(Feature::Claims) && !transitions.evicted.contains(&session);
     context
         .propose(if may_resume { Action::ExpireSession { session } } else { Action::EndSession { session } })
         .await?;

@@ -13,6 +13,7 @@ mod listings;
 mod loss_reports;
 mod maintenance;
 mod resumption;
+mod retained_locks;
 mod revocation;
 mod sessions;
 mod snapshot_health;

@@ -98,7 +98,12 @@ async fn a_silent_session_keeps_a_lock_for_thirty_seconds_if_another_needs_it() 
             sleep_until(start + 60 * SECOND).await;
             assert!(exists(&cluster, &silent).await, "nobody has needed the lock since");
         }
-        assert!(takes_lock(&other, inode).await && !exists(&cluster, &silent).await);
+        assert!(takes_lock(&other, inode).await);
+        assert_eq!(silent.keep_alive().await.err(), ended(&silent), "the client must learn of the loss");
+        sleep_until(start + 299 * SECOND).await;
+        assert!(exists(&cluster, &silent).await, "the session keeps its open files");
+        sleep(10 * SECOND).await;
+        assert!(!exists(&cluster, &silent).await);
     }
 }
 

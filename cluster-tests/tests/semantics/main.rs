@@ -21,6 +21,7 @@ mod old_kernels;
 mod opposing_loops;
 mod pages_and_changes;
 mod posix;
+mod protocols;
 mod ranges;
 mod reading;
 mod snapshots;

@@ -1,4 +1,4 @@
-//! The tests of mixed access, of locks and of two mounts on Debian's kernels, as root and as an ordinary user.
+//! The tests of mixed access, locks, two mounts and protocols on Debian's kernels, as root and as an ordinary user.
 
 use cairn_cluster_tests::harness::pass_in_guest;
 
@@ -8,6 +8,8 @@ const TESTS: [&str; 4] = [
     "mixed_access::no_byte_is_invented_or_lost_on_two_mounts",
     "two_mounts::each_mount_sees_the_others_last_step",
 ];
+/// These get guests of their own, because a guest has a time limit.
+const PROTOCOLS: [&str; 1] = ["protocols::programs_cooperate_on_two_mounts"];
 
 #[test]
 fn linux_5_10_as_root() {
@@ -47,4 +49,24 @@ fn linux_7_1_3_shows_no_old_names() {
         "two_mounts::each_mount_sees_the_others_last_step",
     ];
     pass_in_guest("7.1.3", 0, &tests);
+}
+
+#[test]
+fn protocols_on_linux_5_10() {
+    pass_in_guest("5.10", 0, &PROTOCOLS);
+}
+
+#[test]
+fn protocols_on_linux_6_1() {
+    pass_in_guest("6.1", 0, &PROTOCOLS);
+}
+
+#[test]
+fn protocols_on_linux_6_1_as_a_user() {
+    pass_in_guest("6.1", 1001, &PROTOCOLS);
+}
+
+#[test]
+fn protocols_on_linux_6_12() {
+    pass_in_guest("6.12", 0, &PROTOCOLS);
 }

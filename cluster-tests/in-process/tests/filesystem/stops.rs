@@ -53,6 +53,7 @@ async fn perform(scene: &Scene, locked: InodeId, steps: &[&str]) {
             "prepare" => files.push(create_in(other, directory, "new", 0o666).await),
             "replace" => rename("new", "job.lock").await.expect("rename"),
             "move" => rename("job.lock", "old").await.expect("rename"),
+            "back" => rename("old", "job.lock").await.expect("rename"),
             "purge" => other.names.unlink(caller(), directory, name("old")).await.expect("unlink"),
             "rmdir" => other.names.remove_directory(caller(), InodeId::ROOT, name("job")).await.expect("rmdir"),
             "elsewhere" => directory = make_directory(other, InodeId::ROOT, "elsewhere", 0o777).await,
@@ -76,7 +77,7 @@ async fn is_stopped(scene: &Scene) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_on_a_deleted_file_stops_its_user_only_if_another_client_has_used_it() {
-    let cases: [(&[&str], bool); 12] = [
+    let cases: [(&[&str], bool); 14] = [
         (&["remove"], false),
         (&["remove", "create"], false),
         (&["prepare", "replace"], false),
@@ -89,6 +90,9 @@ async fn a_lock_on_a_deleted_file_stops_its_user_only_if_another_client_has_used
         (&["prepare", "hold", "replace"], true),
         (&["move", "create", "lock", "purge"], true),
         (&["remove", "rmdir", "elsewhere", "create", "lock"], true),
+        // The cluster follows eight names of a file.
+        (&["move", "back", "move", "back", "move", "back", "move", "purge"], false),
+        (&["move", "back", "move", "back", "move", "back", "move", "back", "remove"], true),
     ];
     for (steps, stops) in cases {
         // The steps precede the expiry or follow it. Before it, the cluster either knows the lock or has a claim.

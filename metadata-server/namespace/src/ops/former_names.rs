@@ -101,16 +101,17 @@ pub(super) fn released(state: &mut State<'_, '_>, session: SessionId, id: InodeI
     remove(state, (session, id))
 }
 
-/// Works like [`released`] for a claim that is about to end. If the file is deleted and its locks were used, their user
+/// Works like [`released`] for a claim that is about to end. If the file is removed and its locks were used, their user
 /// is stopped. The record then stays until the session ends, because nothing else knows the path.
 pub(super) fn claim_ends(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     if former_names::of(state.view(), (session, id))?.is_none() || has_locks(state, (session, id))? {
         return Ok(());
     }
-    match read::inode(state.view(), id)?.is_some() || former_names::are_locks_unused(state.view(), session, id)? {
-        true => remove(state, (session, id)),
-        false => note_use(state, (session, id)),
-    }
+    let is_lost = match claims::claimed(state.view(), session, id)? {
+        Some((claim, inode)) => inode.links == 0 && claim.was_locked,
+        None => !former_names::are_locks_unused(state.view(), session, id)?,
+    };
+    if is_lost { note_use(state, (session, id)) } else { remove(state, (session, id)) }
 }
 
 /// Removes the records of a session that ends.

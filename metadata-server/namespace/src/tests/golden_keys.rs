@@ -82,6 +82,9 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::lapse(session), "35 00000000 01 1112131415161718");
     assert_golden(&keys::claim(session, inode), "35 00000000 02 1112131415161718 0102030405060708");
     assert_golden(&keys::claimants(inode), "35 00000000 03 0102030405060708");
+    assert_golden(&keys::former_names(session, inode), "35 00000000 10 1112131415161718 0102030405060708");
+    let former_owner = keys::former_owner(b"", session, inode);
+    assert_golden(&former_owner, "35 00000000 11 af1349b9f5f9a1a6 1112131415161718 0102030405060708");
     assert_golden(&keys::own_command(session, CommitSequence(3)), "35 00000000 04 1112131415161718 0000000000000003");
     assert_golden(&keys::expired_session(session), "35 00000000 05 1112131415161718");
     assert_golden(&keys::revoked(Role::Metadata, "a"), "50 00000000 01 61");

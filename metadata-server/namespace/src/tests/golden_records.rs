@@ -190,6 +190,8 @@ fn sessions_are_what_they_were() {
     (taken.locks, taken.leased) = (vec![(LockKind::Posix, LockRange { start: 3, end: 4 }, false)], 5);
     plain(&claim, &format!("03 {fields} 00000001 00 0000000000000003 0000000000000004 00 0005 {details}"));
     plain(&Claimants(vec![SessionId(6)]), "01 00000001 0000000000000006");
+    let names = vec![(InodeId(5), cairn_proto::name::Name::new(b"ab".to_vec()).unwrap())];
+    plain(&records::FormerNames { was_used: true, names }, "01 01 01 0000000000000005 02 6162");
     let reserved = ReservedInodes(vec![(5, 9), (16, 32)]);
     let bytes = records::encode(&reserved);
     assert_golden(&bytes, "01 0000000000000005 0000000000000009 0000000000000010 0000000000000020");

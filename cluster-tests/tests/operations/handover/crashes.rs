@@ -106,7 +106,7 @@ fn a_call_that_a_dying_client_takes_as_its_first_request_is_repeated() {
     one.set(processor);
     for is_write in [false, true, false, true, false] {
         client.replace_by(|client, old| {
-            let (pid, data) = (old.to_string(), vec![1; 1 << 19]);
+            let (pid, data) = (old.to_string(), vec![1; 1 << 14]);
             // These programs fail if a thread exits meanwhile.
             wait_until("a change of the scheduling", BOUND, || {
                 let pinned = said(Command::new("taskset").args(["-acp", &processor.to_string(), &pid]));
@@ -114,6 +114,8 @@ fn a_call_that_a_dying_client_takes_as_its_first_request_is_repeated() {
                 pinned.0 == 0 && batched.0 == 0
             });
             let file = is_write.then(|| File::create(client.point.join(&pid)).expect("create"));
+            // A file's first write begins with another request.
+            file.iter().try_for_each(|mut file| file.write_all(b"1")).expect("write");
             let kill_and_call = || {
                 sched_setaffinity(None, &one).expect("a usable processor");
                 signal(old, Signal::KILL);

@@ -13,6 +13,7 @@ pub const UNKNOWN_ID: u32 = u32::MAX;
 
 tokio::task_local! {
     static CURRENT: Context;
+    static THREAD: u32;
 }
 
 /// What every layer may need to know about the current call.
@@ -90,6 +91,16 @@ pub(crate) fn check_deadline(what: &'static str) -> Result<(), ClientError> {
 /// Runs a call on behalf of a user. The cluster's audit log records which user removed or renamed a file.
 pub async fn on_behalf_of<T>(user: u32, call: impl Future<Output = T>) -> T {
     Context { user: Some(user).filter(|user| *user != UNKNOWN_ID), ..Context::current() }.scope(call).await
+}
+
+/// Runs a request that a thread has sent through the kernel. Thread 0 stands for all that the client cannot see.
+pub fn in_thread<F: Future>(thread: u32, request: F) -> impl Future<Output = F::Output> {
+    THREAD.scope(thread, request)
+}
+
+/// Returns the thread that has sent the current request, if it comes from the kernel.
+pub(crate) fn thread() -> Option<u32> {
+    THREAD.try_with(|thread| *thread).ok()
 }
 
 /// Returns the user on whose behalf the current call runs, if it is known.

@@ -13,7 +13,6 @@ use cairn_proto::typed;
 use cairn_runtime::boxed;
 use parking_lot::Mutex;
 
-use super::Caller;
 use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::delegation_policy::DelegationPolicy;
@@ -21,6 +20,8 @@ use super::locks::Locks;
 use super::registrations::Registrations;
 use super::shared::Shared;
 use super::updates::Updates;
+use super::{Caller, CallerGroups};
+use crate::calls::context::thread;
 use crate::cluster::ClientError;
 use crate::handover::Key;
 use crate::open_files::lone_writes::{LoneWrites, WriteHistory};
@@ -51,6 +52,17 @@ impl Handles {
     /// Returns the open file with this handle number.
     pub fn handle(&self, number: u64) -> Result<Arc<FileHandle>, ClientError> {
         self.table.get(number)
+    }
+
+    /// Looks a name up for a thread that is repeating a system call, and keeps the inode usable for that call.
+    #[boxed]
+    pub async fn look_up_and_keep(
+        &self,
+        caller: Caller,
+        thread: u32,
+        place: (InodeId, Name),
+    ) -> Result<Attributes, ClientError> {
+        self.registrations.look_up_and_keep(caller, thread, place).await
     }
 
     /// Opens a file and returns the handle's number.
@@ -100,12 +112,25 @@ impl Handles {
     /// Creates a file and opens it. Another client may create the same name concurrently. If the caller is root and the
     /// name refers to a regular file, this function opens the existing file. Otherwise the open needs a permission
     /// check. The function then fails with `Stale`, which makes the kernel look up the name again.
-    #[boxed]
     pub async fn create(
         &self,
         caller: Caller,
         parent: InodeId,
         name: Name,
+        mode: u32,
+        options: OpenOptions,
+    ) -> Result<(Attributes, u64), ClientError> {
+        self.create_with(caller, None, (parent, name), mode, options).await
+    }
+
+    /// Works like [`Self::create`]. The kernel repeats a call only once, so a repeated call passes the caller's `groups`.
+    /// An existing file is then also opened if the caller certainly has the permission.
+    #[boxed]
+    pub async fn create_with(
+        &self,
+        caller: Caller,
+        groups: Option<CallerGroups>,
+        (parent, name): (InodeId, Name),
         mode: u32,
         options: OpenOptions,
     ) -> Result<(Attributes, u64), ClientError> {
@@ -130,7 +155,12 @@ impl Handles {
                 self.policy.record_create(request, parent, &name).await;
                 return Ok((shown, self.add_handle(caller.user(), reference, options, None)?.0));
             }
-            if attributes.kind != NodeKind::File || uid != 0 || !caller.keeps_suid_sgid {
+            let is_permitted = match &groups {
+                _ if uid == 0 && caller.keeps_suid_sgid => true,
+                Some(groups) => self.updates.may_open_found(caller, groups, parent, &shown, options).await?,
+                None => false,
+            };
+            if attributes.kind != NodeKind::File || !is_permitted {
                 return Err(FsError::Stale.into());
             }
             match self.open_found(caller, reference, shown, options).await {
@@ -205,6 +235,9 @@ impl Handles {
         let pages = self.kernel_pages(reference.file(), options, known);
         let (number, handle) = self.table.insert(FileHandle::new(reference, options, pages, user));
         handle.enter_in_journal(number);
+        if let Some(thread) = thread() {
+            self.cache.repeated_calls().opened(thread, handle.file().inode);
+        }
         if options.write {
             // A successor must know the data version of the pages that the kernel already has.
             self.shared.files.note_changes(handle.file());

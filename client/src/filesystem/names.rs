@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, Mutation, NewNode, NodeKind, OpenMode, RenameMode, TakenFor};
+use cairn_proto::protocol::metadata::{Attributes, Mutation, NewNode, NodeKind, OpenMode, Query, RenameMode, TakenFor};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
@@ -77,7 +77,13 @@ impl Names {
         name: Name,
     ) -> Result<Attributes, ClientError> {
         self.flush_before_naming(caller, inode).await?;
-        Ok(self.cache.observe(self.router.apply(caller.request, typed!(Mutation::Link { inode, parent, name })).await?))
+        match self.router.apply(caller.request, typed!(Mutation::Link { inode, parent, name })).await {
+            // Linux gives the same answer if an inode loses its last name during the call.
+            Err(ClientError::Fs(FsError::Stale)) if self.cache.repeated_calls().is_current() => {
+                Err(FsError::NotFound.into())
+            }
+            linked => Ok(self.cache.observe(linked?)),
+        }
     }
 
     /// Removes a directory entry that does not refer to a directory.
@@ -149,15 +155,50 @@ impl Names {
         expected.collect()
     }
 
+    /// Submits a removal or a rename. If a name refers to another directory than the `expected` one, the call fails with
+    /// `Stale`, and Linux repeats it. The repeated call fails only if Linux would mark an existing directory as removed.
+    async fn submit_for_kernel(
+        &self,
+        caller: Caller,
+        mutation: Mutation,
+        expected: Vec<TakenFor>,
+    ) -> Result<(), ClientError> {
+        let request = caller.request;
+        match self.policy.submit_expecting(request, mutation.clone(), expected.clone()).await {
+            Err(ClientError::Fs(FsError::Stale)) if self.cache.repeated_calls().is_current() => {}
+            result => return result.map(drop),
+        }
+        let mut removed = expected.into_iter().find(|taken| match &mutation {
+            Mutation::Rename { new_parent, new_name, mode, .. } => {
+                mode.replaces() && taken.parent == *new_parent && taken.name == *new_name
+            }
+            _ => true,
+        });
+        if let Some(taken) = &removed {
+            // A rename's lookup of its target always reaches the client, so the rename could have failed at that time.
+            let target = self.cache.repeated_calls().found_at(taken.parent, &taken.name);
+            if let Mutation::Rename { parent, name, .. } = &mutation
+                && target.is_some_and(|target| target.inode == taken.inode && target.size > 0)
+            {
+                self.lookups.lookup(caller, *parent, name.clone()).await?;
+                return Err(FsError::NotEmpty.into());
+            }
+            match self.router.query(request, Query::Attributes { inode: taken.inode }).await {
+                Ok(_) => {}
+                Err(ClientError::Fs(FsError::Stale)) => removed = None,
+                Err(error) => return Err(error),
+            }
+        }
+        self.policy.submit_expecting(request, mutation, Vec::from_iter(removed)).await.map(drop)
+    }
+
     /// Removes an empty directory.
     #[boxed]
     pub async fn remove_directory(&self, caller: Caller, parent: InodeId, name: Name) -> Result<(), ClientError> {
         let expected_dentries = self.expected_dentries([(parent, &name)]);
         // The kernel has just looked up the directory, so it is cached.
         let gone = self.cache.try_lookup(parent, &name).and_then(Result::ok);
-        self.policy
-            .submit_expecting(caller.request, Mutation::RemoveDirectory { parent, name }, expected_dentries)
-            .await?;
+        self.submit_for_kernel(caller, Mutation::RemoveDirectory { parent, name }, expected_dentries).await?;
         if let Some(gone) = gone {
             self.cache.unlinked().add(gone);
         }
@@ -187,7 +228,7 @@ impl Names {
         // the moved inode is known to be a different inode.
         let moved = replaced.and_then(|_| known(parent, &name)).map(|moved| moved.inode);
         let mutation = Mutation::Rename { parent, name, new_parent, new_name, mode };
-        self.policy.submit_expecting(caller.request, mutation, expected_dentries).await?;
+        self.submit_for_kernel(caller, mutation, expected_dentries).await?;
         if let Some(replaced) = replaced.filter(|replaced| moved.is_some_and(|moved| moved != replaced.inode)) {
             self.cache.unlinked().add(replaced);
         }

@@ -2,9 +2,9 @@
 //! cluster deletes such an inode with its last name, even if applications still use the inode. The client then serves
 //! these attributes. Regular files need no entry, because the cluster keeps a regular file for as long as it is open.
 //!
-//! An entry is removed when the kernel forgets the inode. However, the kernel sends no FORGET for an inode that it
-//! never cached. The client therefore asks the kernel whether each inode is cached, and removes the entry if not. The
-//! newest entries are left for a later check.
+//! The kernel sends no FORGET for an inode that it never cached, and a FORGET can arrive after a new lookup of its inode.
+//! The client therefore asks the kernel whether each new or forgotten inode is cached, and removes the entry if not.
+//! The newest entries are left for a later check.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -45,8 +45,9 @@ impl LastAttributes {
         self.entries.values().map(|entry| entry.attributes)
     }
 
-    pub(super) fn remove(&mut self, inode: InodeId) {
-        self.entries.remove(&inode);
+    /// Records a FORGET, after which the kernel must be asked again.
+    pub(super) fn forgotten(&mut self, inode: InodeId) {
+        self.get(inode).into_iter().for_each(|attributes| self.keep(attributes));
     }
 
     /// Returns the inodes about which the caller must ask the kernel. The `spared` newest inodes are left for later.
@@ -85,13 +86,16 @@ mod tests {
             last.keep(attributes(inode, NodeKind::Directory));
         }
         assert!(last.take_unchecked(5).is_empty());
-        last.remove(InodeId(4));
-        assert_eq!(last.take_unchecked(1), [1, 2, 3].map(InodeId));
+        last.forgotten(InodeId(4));
+        assert_eq!(last.take_unchecked(1), [1, 2, 3, 4].map(InodeId));
         // The kernel knows inode 1, and looks up inode 3 after it was asked.
         last.keep(attributes(3, NodeKind::Directory));
         last.remove_unused(InodeId(2));
         last.remove_unused(InodeId(3));
+        last.remove_unused(InodeId(4));
+        last.forgotten(InodeId(1));
+        last.forgotten(InodeId(2));
         assert_eq!(Vec::from_iter(last.entries.keys().copied()), [1, 3, 5].map(InodeId));
-        assert_eq!(last.take_unchecked(0), [5, 3].map(InodeId));
+        assert_eq!(last.take_unchecked(0), [5, 3, 1].map(InodeId));
     }
 }

@@ -631,7 +631,7 @@ impl LeaseCache {
             (cached.used, cached.pages_of) = (false, None);
         }
         self.kernel.pages.remove(&inode);
-        self.last.remove(inode);
+        self.last.forgotten(inode);
         self.kernel.acls.remove(&inode)
     }
 

@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_proto::extent::Extent;
 use cairn_proto::ids::{DataVersion, InodeId};
@@ -27,6 +28,7 @@ pub struct OpenFiles {
     files: Mutex<HashMap<InodeId, Arc<FileState>>>,
     idle: Mutex<Vec<(Arc<FileState>, OpenMode)>>,
     dirty: Mutex<HashMap<InodeId, Arc<FileState>>>,
+    references_taken: AtomicU64,
     journal: JournalLink,
     /// The losses that no fsync has reported yet, also of files that are no longer in use.
     pub(crate) losses: UnreportedLosses,
@@ -46,7 +48,8 @@ impl OpenFiles {
     /// Creates an empty table. Files in use are pinned in the cache of `leases`.
     pub(crate) fn new(leases: Arc<LeaseManager>, journal: JournalLink, knows_users: bool) -> Self {
         let losses = UnreportedLosses::new(journal.clone(), knows_users);
-        Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default(), journal, losses }
+        let (files, idle, dirty, references_taken) = Default::default();
+        Self { leases, files, idle, dirty, references_taken, journal, losses }
     }
 
     /// Returns a reference to a file. The file stays in use until the reference is dropped.
@@ -57,9 +60,15 @@ impl OpenFiles {
         {
             let mut inner = file.lock();
             inner.registration(mode).add_reference();
+            self.references_taken.fetch_add(1, Ordering::SeqCst);
             self.leases.lock().pin(inode);
         }
         OpenReference { files: self.clone(), file, mode, as_reader: None }
+    }
+
+    /// Returns the number of references so far. A reference counts before its owner can read the lease cache.
+    pub(crate) fn references_taken(&self) -> u64 {
+        self.references_taken.load(Ordering::SeqCst)
     }
 
     /// Returns a reference to a file if applications have the file open for reading.

@@ -192,6 +192,20 @@ def replace_symlink(round: Round) -> None:
     save_beside_readers(round, round.amount(10, 200), save, look)
 
 
+def rewrite_contended(round: Round) -> None:
+    """Several workers open one name with O_CREAT, write and remove it. Every open succeeds."""
+    turns = round.amount(10, 100)
+
+    def work(worker: Worker) -> None:
+        for _ in range(turns):
+            with worker.operation():
+                write(worker.path("state"), b"x", worker.random.choice([os.O_TRUNC, os.O_APPEND]))
+            with worker.operation(), contextlib.suppress(FileNotFoundError):
+                os.unlink(worker.path("state"))
+
+    round.run([work] * round.crowd)
+
+
 def read_state(worker: Worker) -> bytes:
     return read(worker.path("state"))
 
@@ -261,4 +275,5 @@ PROTOCOLS = [
     rewrite_truncate,
     rewrite_copied,
     rewrite_unlink,
+    rewrite_contended,
 ]

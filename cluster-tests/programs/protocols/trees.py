@@ -5,7 +5,7 @@ import errno
 import os
 import shutil
 
-from calls import RENAME_EXCHANGE, exists, read, renameat2, text, version_of, write
+from calls import RENAME_EXCHANGE, exists, opened, read, renameat2, text, version_of, write
 from rounds import Round, Worker, shared_numbers
 from tally import require
 
@@ -210,6 +210,26 @@ def tree_prune(round: Round) -> None:
     require(not any(map(exists, round.paths("shared"))), "a removed directory is still there")
 
 
+def tree_recreate(round: Round) -> None:
+    """Workers make, inspect and remove the same directory, as with a stale lock. A call may only find it missing."""
+    turns = round.amount(5, 60)
+
+    def work(worker: Worker) -> None:
+        path = worker.path("lock")
+        for _ in range(turns):
+            with worker.operation(), contextlib.suppress(FileExistsError):
+                os.mkdir(path)
+            with worker.operation(), contextlib.suppress(FileNotFoundError), opened(path, os.O_DIRECTORY) as directory:
+                os.utime(path)
+                os.fstat(directory)
+                os.listxattr(directory)
+                require(not os.listdir(directory), "an empty directory has entries")
+            with worker.operation(), contextlib.suppress(FileNotFoundError):
+                os.rmdir(path)
+
+    round.run([work] * round.crowd)
+
+
 def tree_scan(round: Round) -> None:
     """A directory is scanned as by `ls -l` while temporary files come and go. Each lasting file is listed once."""
     turns, lasting = round.amount(5, 80), [f"lasting-{number:03}" for number in range(round.amount(10, 150))]
@@ -240,5 +260,6 @@ PROTOCOLS = [
     tree_remove,
     tree_make,
     tree_prune,
+    tree_recreate,
     tree_scan,
 ]

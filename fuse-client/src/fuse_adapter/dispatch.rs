@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use cairn_client::calls::context::in_thread;
 use cairn_client::calls::detached_call::spawn_eagerly;
 use cairn_client::calls::errno::errno;
 use cairn_client::cluster::{ClientError, Measured};
@@ -151,7 +152,11 @@ impl FuseAdapter {
         let Call { operation, unique, caller, thread, begun, request, delay, measured, is_counted, is_on_runtime } =
             call;
         let (serving, killed) = (self.serving.clone(), self.interrupts.clone().killed(unique, CallerTask::of(thread)));
+        let current = serving.clone();
         let respond = move |result: Result<T, ClientError>| {
+            if matches!(result, Err(ClientError::Fs(FsError::Stale))) {
+                current.core().cache.repeated_calls().expect(thread);
+            }
             if is_counted {
                 meters::count(operation, result.is_ok(), begun.elapsed());
             }
@@ -167,7 +172,7 @@ impl FuseAdapter {
             // The future is several kilobytes in size. Without the box, each wrapping future would copy those bytes,
             // and would be compiled again for each kind of work.
             let work = |admission| work(admission).boxed();
-            request.run(serving, (operation, caller.user()), work, killed, respond, undo).await;
+            in_thread(thread, request.run(serving, (operation, caller.user()), work, killed, respond, undo)).await;
         });
         // Timers and tasks that the work starts must belong to the runtime.
         let _runtime = self.runtime.enter();

@@ -19,6 +19,11 @@ impl MetadataCache {
         !known.is_subdirectory && InodeFacts::of(*file).allow(&known.grant, Need::Read)
     }
 
+    /// Returns false if the grant is known not to allow reading a file.
+    pub(crate) fn may_be_readable(&self, file: &Attributes) -> bool {
+        file.xattrs.access_acl || InodeFacts::of(*file).allow(&self.shared.settings.grant.grant, Need::Read)
+    }
+
     /// Works like [`Self::may_read_unregistered`] for writing. Under a grant for some users, only the registration
     /// keeps the file writable after a change of its mode or owner.
     pub(crate) fn may_write_unregistered(&self) -> bool {

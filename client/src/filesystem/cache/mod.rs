@@ -5,6 +5,7 @@ mod granted;
 pub(super) mod listed_files;
 pub mod pages;
 mod recent_recalls;
+pub mod repeated_calls;
 mod unlinked_inodes;
 
 use std::ops::Range;
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 use self::listed_files::ListedFiles;
 use self::pages::PageCache;
 use self::recent_recalls::RecentRecalls;
+use self::repeated_calls::RepeatedCalls;
 use self::unlinked_inodes::UnlinkedInodes;
 use super::shared::Shared;
 use crate::cluster::{ClientError, LeaseTime};
@@ -56,6 +58,7 @@ component! {
     } with {
         pages: Arc<PageCache> = PageCache::new(shared),
         unlinked: UnlinkedInodes = UnlinkedInodes::default(),
+        repeated_calls: RepeatedCalls = RepeatedCalls::default(),
         recent_recalls: RecentRecalls = RecentRecalls::default(),
         listed_files: Mutex<ListedFiles> = Mutex::default(),
     }
@@ -70,6 +73,11 @@ impl MetadataCache {
     /// Returns the attributes of unlinked inodes that the kernel still references.
     pub(super) fn unlinked(&self) -> &UnlinkedInodes {
         &self.unlinked
+    }
+
+    /// Returns the threads that may be repeating a system call after ESTALE.
+    pub fn repeated_calls(&self) -> &RepeatedCalls {
+        &self.repeated_calls
     }
 
     /// Returns the inodes that other clients have recently needed.

@@ -7,11 +7,13 @@ use std::collections::HashMap;
 
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NodeKind, TimeChange};
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 
 use super::MetadataCache;
+use crate::cluster::ClientError;
 
 /// The attributes of unlinked inodes.
 #[derive(Debug, Default)]
@@ -26,6 +28,14 @@ impl MetadataCache {
             let last = self.shared.leases.lock().before_deletion(inode)?;
             Some(self.unlinked.keep(last))
         })
+    }
+
+    /// Turns the error `Stale` into `NotFound` if the inode was a directory. Linux does not repeat a call that uses a
+    /// descriptor, and a repetition would find the same working directory again.
+    pub(crate) fn unless_removed_directory(&self, inode: InodeId, error: ClientError) -> ClientError {
+        let is_stale = matches!(error, ClientError::Fs(FsError::Stale));
+        let is_removed = is_stale && self.gone(inode).is_some_and(|last| last.kind == NodeKind::Directory);
+        if is_removed { FsError::NotFound.into() } else { error }
     }
 
     /// Starts a background task that drops the last known attributes of inodes that are not in the kernel's cache.

@@ -9,8 +9,8 @@ use super::operation_log::Waiting;
 use crate::calls::context::user;
 use crate::lease::{Circumstances, InUse, MutationScope};
 
-/// Indicates that the client is still applying the response to a flush of a file that the mutation affects. The caller
-/// can retry shortly.
+/// Indicates that the state of a file that the mutation affects may be changing, through the response to a flush or
+/// through an open. The caller can retry shortly.
 struct Unsettled;
 
 impl Delegations {
@@ -47,7 +47,7 @@ impl Delegations {
         mutation: &Mutation,
         expected: &[TakenFor],
     ) -> Result<Option<(MutationResult, ChangeEffects)>, Unsettled> {
-        let settlements = self.log.lock().settlements();
+        let (settlements, references) = (self.log.lock().settlements(), self.shared.files.references_taken());
         let Some(in_use) = self.files_concerned(mutation) else { return Ok(None) };
         let mut cache = self.shared.leases.lock();
         let time = self.shared.leases.time();
@@ -55,7 +55,10 @@ impl Delegations {
         // The state of the files was read before these locks were taken. If a flush has completed in between, that
         // state is outdated and the caller must retry.
         let is_outdated = !in_use.is_empty() && log.settlements() != settlements;
-        if is_outdated || log.is_unsettled(|| MutationScope::of(mutation, &cache).inodes) {
+        // An application may also have opened the file under its lease, and the cluster would not learn of that reader.
+        let may_miss_reader = matches!(mutation, Mutation::Unlink { .. } | Mutation::Rename { .. })
+            && self.shared.files.references_taken() != references;
+        if is_outdated || may_miss_reader || log.is_unsettled(|| MutationScope::of(mutation, &cache).inodes) {
             return Err(Unsettled);
         }
         let now = self.shared.leases.clock().time_of_day();

@@ -441,7 +441,8 @@ impl Directories {
                 }
             }
         };
-        let ((stream, fresh), parent) = futures::try_join!(first, self.parent(request, inode))?;
+        let both = futures::try_join!(first, self.parent(request, inode));
+        let ((stream, fresh), parent) = both.map_err(|error| self.cache.unless_removed_directory(inode, error))?;
         Ok((Stream { parent: Some(parent), ..stream }, fresh))
     }
 

@@ -76,12 +76,20 @@ impl Lookups {
     /// Returns the target of a symlink.
     #[boxed]
     pub async fn read_link(&self, caller: Caller, inode: InodeId) -> Result<Bytes, ClientError> {
-        let target = match self.cache.try_read_link(inode) {
+        let target = match self.cache.repeated_calls().target(inode) {
             Some(target) => target,
-            None => self.router.ask(caller.request, typed!(Query::ReadLink { inode })).await?,
+            None => self.target(caller.request, inode).await?,
         };
         self.access_times.accessed(inode);
         Ok(target)
+    }
+
+    /// Works like [`Self::read_link`], but does not count as an access.
+    pub(super) async fn target(&self, request: RequestId, inode: InodeId) -> Result<Bytes, ClientError> {
+        match self.cache.try_read_link(inode) {
+            Some(target) => Ok(target),
+            None => self.router.ask(request, typed!(Query::ReadLink { inode })).await,
+        }
     }
 
     /// Returns the value of an extended attribute.
@@ -96,7 +104,15 @@ impl Lookups {
         }
         let capability_of = if name == CAPABILITY_XATTR { self.shared.files.get(inode) } else { None };
         let asked = capability_of.as_ref().map(|file| file.lock().known.marks());
-        let value = self.router.ask(caller.request, typed!(Query::Xattr { inode, name })).await;
+        let value = match self.router.ask(caller.request, typed!(Query::Xattr { inode, name: name.clone() })).await {
+            // Linux asks for the ACL of a removed inode too, whenever it checks a permission.
+            Err(ClientError::Fs(FsError::Stale))
+                if self.cache.gone(inode).is_some_and(|last| !last.xattrs.may_have(&name)) =>
+            {
+                return Err(FsError::NoAttribute.into());
+            }
+            value => value.map_err(|error| self.cache.unless_removed_directory(inode, error)),
+        };
         if let (Err(ClientError::Fs(FsError::NoAttribute)), Some(file), Some(asked)) = (&value, capability_of, asked) {
             file.lock().known.confirm_no_capability(asked);
         }
@@ -119,7 +135,14 @@ impl Lookups {
         let remembered = self.shared.leases.read_cached(|cache, time| cache.xattr_names(inode, time));
         let names = match remembered {
             Some(names) => names,
-            None => self.router.ask(caller.request, typed!(Query::Xattrs { inode })).await?,
+            None => match self.router.ask(caller.request, typed!(Query::Xattrs { inode })).await {
+                Err(ClientError::Fs(FsError::Stale))
+                    if self.cache.gone(inode).is_some_and(|last| !last.xattrs.any()) =>
+                {
+                    return Ok(Bytes::new());
+                }
+                names => names.map_err(|error| self.cache.unless_removed_directory(inode, error))?,
+            },
         };
         Ok(join_names(&names, shows_trusted))
     }

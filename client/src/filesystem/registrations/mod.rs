@@ -2,6 +2,7 @@
 //! exclusive leases on open files.
 
 pub(super) mod release_idle;
+mod repeated_lookups;
 
 use std::sync::Arc;
 

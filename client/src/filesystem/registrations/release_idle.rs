@@ -37,6 +37,7 @@ pub(crate) async fn run(registrations: Weak<Registrations>) {
             continue;
         }
         let began = Instant::now();
+        registrations.cache.repeated_calls().drop_expired(began);
         release_idle(&registrations, !refused_calls.is_empty()).await;
         drop(refused_calls);
         return_surplus(&registrations);

@@ -253,7 +253,8 @@ impl Updates {
             Some(file) => Some(self.delegations.hurry(file.ordering()).await),
             None => None,
         };
-        self.router.submit(request, mutation).await.map(drop)
+        let result = self.router.submit(request, mutation).await;
+        result.map(drop).map_err(|error| self.cache.unless_removed_directory(inode, error))
     }
 
     /// Removes a file's capabilities, which must happen before a write may be buffered. Linux itself removes

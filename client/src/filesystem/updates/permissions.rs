@@ -19,12 +19,33 @@ use crate::cluster::ClientError;
 use crate::filesystem::{Caller, CallerGroups};
 use crate::open_files::OpenOptions;
 
+/// The bit of a directory's mode with which Linux protects the files of other users.
+const STICKY: u32 = 0o1000;
+
 impl Updates {
     /// Refuses an open for writes that the file's flags forbid. The cluster does not see every open, and does not know
     /// about O_APPEND, so it would refuse only the writes.
     pub async fn check_flags(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Result<(), ClientError> {
         let is_forbidden = options.write && self.lookups.flags(caller.request, inode).await?.forbid(options.append);
         if is_forbidden { Err(FsError::NotPermitted.into()) } else { Ok(()) }
+    }
+
+    /// Makes the permission check that Linux omits after a create request. Returns false if in doubt.
+    pub(crate) async fn may_open_found(
+        &self,
+        caller: Caller,
+        groups: &CallerGroups,
+        parent: InodeId,
+        file: &Attributes,
+        options: OpenOptions,
+    ) -> Result<bool, ClientError> {
+        let wanted = 4 * u32::from(!options.write_only) + 2 * u32::from(options.write || options.truncate);
+        if !groups.permit(caller, file, wanted) || (options.truncate && file.mode & (SETUID | SETGID) != 0) {
+            return Ok(false);
+        }
+        // Linux still checks `fs.protected_regular`, but a truncation would precede that check.
+        let is_harmless = !options.truncate || file.uid == caller.uid;
+        Ok(is_harmless || self.lookups.attributes(caller.request, parent).await?.mode & STICKY == 0)
     }
 
     /// Refuses a request that only clears the setuid and setgid bits, unless the owner or a writer can have caused it.
@@ -77,7 +98,8 @@ impl Updates {
             return Ok(());
         }
         let mutation = typed!(Mutation::SetAcl { inode, kind, acl, clear_sgid });
-        self.change_attributes(caller.request, inode, mutation).await.map(|_| ())
+        let result = self.change_attributes(caller.request, inode, mutation).await;
+        result.map(drop).map_err(|error| self.cache.unless_removed_directory(inode, error))
     }
 
     /// Returns the mode that results from an access ACL, if the ACL is equivalent to plain permission bits.

@@ -38,6 +38,7 @@ mod quota_bound;
 mod quotas;
 mod read_ahead;
 mod removed_directories;
+mod repeated_calls;
 mod replay_rules;
 mod shared_database;
 mod slow_kernel;

@@ -37,6 +37,7 @@ impl FuseAdapter {
     pub(crate) fn open(&self, call: Call, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let (caller, ino, options) = (call.caller, inode(ino), open_options(flags.0));
         if let Some((number, handle)) = self.core().handles.try_open(caller, ino, options) {
+            self.core().cache.repeated_calls().opened(call.thread, ino);
             call.served(true);
             return reply.opened(FileHandle(number), self.abilities.fopen_flags(&handle));
         }

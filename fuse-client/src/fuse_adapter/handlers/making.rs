@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::CallerGroups;
 use cairn_client::lifecycle::request::Admission;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
@@ -12,6 +13,7 @@ use cairn_proto::protocol::metadata::{Attributes, NewNode};
 use fuser::{FileHandle, Generation, INodeNo, ReplyCreate, ReplyEntry};
 
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::callers::caller_groups::groups_of;
 use crate::fuse_adapter::convert::{file_attr, inode, name, open_options};
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::{checked, reply_made};
@@ -32,7 +34,16 @@ impl FuseAdapter {
     pub(crate) fn make_file(&self, call: Call, (parent, child): Place<'_>, mode: u32, flags: i32, reply: ReplyCreate) {
         let (caller, parent, child) = (call.caller, inode(parent), checked!(name(child), reply));
         let (place, options) = (Some((parent, child.clone())), open_options(flags));
-        let work = async move |core: Core| core.handles.create(caller, parent, child, mode, options).await;
+        let (thread, task, maps_ids) = (call.thread, call.task(), self.maps_ids);
+        let work = async move |core: Core| {
+            let groups = match core.cache.repeated_calls().is_expected(thread) {
+                false => None,
+                // The client does not know how a mount maps the caller's groups.
+                true if maps_ids => Some(CallerGroups::default()),
+                true => Some(groups_of(task).await),
+            };
+            core.handles.create_with(caller, groups, (parent, child), mode, options).await
+        };
         self.make_and_open(call, place, work, reply);
     }
 

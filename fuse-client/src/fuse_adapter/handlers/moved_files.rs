@@ -77,6 +77,7 @@ pub(super) fn reply_settled(reply: ReplyEntry, ttls: &CacheTtls, lookup: &Lookup
         Ok(Answer::Repeat(found, other)) => {
             tracing::debug!(inode = %found.inode, "another client has moved a file during a lookup; Linux repeats the call");
             kernel.found.refused(lookup, &found, Instant::now());
+            ttls.core().cache.repeated_calls().expect(lookup.thread);
             kernel.watch(*parent);
             kernel.watch(other);
             reply.error(Errno::ESTALE);

@@ -55,9 +55,10 @@ impl FuseAdapter {
             return self.look_up_handle(call, parent, child, reply);
         }
         let (parent, child, thread) = (inode(parent), checked!(name(child), reply), call.thread);
-        let moment = self.kernel.moment();
+        let (moment, is_repeated) = (self.kernel.moment(), self.core().cache.repeated_calls().is_expected(thread));
         let lookup = self.kernel.found.begin(thread, (parent, child.clone()), call.begun);
-        if let Some(cached) = self.core().cache.cached_name(parent, &child)
+        if !is_repeated
+            && let Some(cached) = self.core().cache.cached_name(parent, &child)
             && cached.attributes.is_none_or(|found| self.kernel.rival(&lookup, &found).is_none())
         {
             call.served(cached.attributes.is_some());
@@ -67,7 +68,10 @@ impl FuseAdapter {
         let work = move |core: Core| {
             let (wanted, kernel, lookup) = (child.clone(), kernel.clone(), asked.clone());
             async move {
-                let found = core.lookups.lookup(caller, parent, wanted).await?;
+                let found = match is_repeated {
+                    true => core.handles.look_up_and_keep(caller, thread, (parent, wanted)).await?,
+                    false => core.lookups.lookup(caller, parent, wanted).await?,
+                };
                 match kernel.rival(&lookup, &found) {
                     Some(rival) => Box::pin(settle(&core, caller, &lookup, found, rival)).await,
                     None => Ok(Answer::Found(found)),

@@ -12,6 +12,7 @@ mod access_pattern;
 pub mod access_times;
 pub mod cache;
 mod caller;
+mod carried_flush;
 mod delegation_policy;
 pub mod delegations;
 pub mod directories;
@@ -55,6 +56,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use self::access_times::AccessTimes;
 use self::cache::MetadataCache;
+use self::carried_flush::CarriedFlush;
 use self::delegation_policy::DelegationPolicy;
 use self::delegations::Delegations;
 use self::directories::Directories;
@@ -181,7 +183,8 @@ impl Filesystem {
         let unstored = UnstoredChanges::new(&shared, &delegations, &writeback);
         let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
         let locations = Locations::new(&shared, &router, &writeback);
-        let locks = Locks::new(&shared, &delegations, &router, &registrations, &writeback);
+        let carried_flush = CarriedFlush::new(&shared, &delegations, &writeback);
+        let locks = Locks::new(&shared, &delegations, &router, &registrations, &carried_flush);
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
         let gate = Gate::new(&shared, &router, &lookups, &handles);
         let stops = Stops::new(&shared, &handles);

@@ -16,7 +16,7 @@ use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::Instant;
 
 use super::Locks;
-use super::carried_flush::Patience;
+use crate::filesystem::carried_flush::Patience;
 use crate::lock_table::Unlocks;
 use crate::open_files::FileState;
 
@@ -62,7 +62,7 @@ impl Locks {
         if in_call
             && self.shared.unlocks.is_wanted(inode)
             && !self.shared.locks.keeps_any(inode)
-            && self.store_unless_stuck(request).await
+            && self.flush.store_unless_stuck(request).await
         {
             return None;
         }
@@ -127,16 +127,16 @@ impl Locks {
             // Further unlocks wait, because an application could otherwise keep adding changes.
             let is_over = unlocks.is_over.write().await;
             let count = unlocks.count.load(Ordering::Acquire);
-            (*is_over || self.store_files(request).await).then_some((is_over, count))
+            (*is_over || self.flush.store_files(request).await).then_some((is_over, count))
         };
         let stored = tokio::select! {
             biased;
             stored = storing => stored,
-            () = self.runs_out(patience) => None,
+            () = self.flush.runs_out(patience) => None,
         };
         let Some((mut is_over, count)) = stored else { return false };
         if !*is_over {
-            self.store_names().await;
+            self.flush.store_names().await;
             *is_over = self.stop_retaining(request, inode, &unlocks, count).await;
         }
         *is_over
@@ -152,10 +152,10 @@ impl Locks {
     /// has come in between.
     async fn try_to_pass_on(&self, request: RequestId, inode: InodeId, unlocks: &Unlocks) -> bool {
         let count = unlocks.count.load(Ordering::Acquire);
-        if !self.store_files(request).await {
+        if !self.flush.store_files(request).await {
             return false;
         }
-        self.store_names().await;
+        self.flush.store_names().await;
         let mut is_over = unlocks.is_over.write().await;
         *is_over = *is_over || self.stop_retaining(request, inode, unlocks, count).await;
         *is_over

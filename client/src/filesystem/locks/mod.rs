@@ -3,7 +3,6 @@
 //! the locks. A waiting request joins the leader's queue and retries when it is the first.
 
 mod carried_changes;
-mod carried_flush;
 mod kept_locks;
 pub mod owners;
 
@@ -21,15 +20,14 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use self::carried_flush::{Flushes, Patience};
 use self::kept_locks::Attempt;
 use self::owners::{LockCall, LockOrigin};
+use super::carried_flush::{CarriedFlush, Patience};
 use super::delegations::Delegations;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
 use super::turns::begin_call;
-use super::writeback::Writeback;
 use crate::backend::unexpected;
 use crate::calls::detached_call::run_detached;
 use crate::calls::release_task::as_release;
@@ -83,13 +81,12 @@ component! {
         delegations: Arc<Delegations>,
         router: Arc<Router>,
         registrations: Arc<Registrations>,
-        writeback: Arc<Writeback>,
+        flush: Arc<CarriedFlush>,
     } with {
         /// Each attempt, and each request that ends a wait in the leader's queue, has a receiver of this channel.
         leaving: watch::Sender<()> = watch::Sender::new(()),
         /// The handles through which applications have requested locks.
         handles: Mutex<HashMap<u64, Weak<FileHandle>>> = Mutex::default(),
-        flushes: Flushes = Flushes::default(),
     }
 }
 

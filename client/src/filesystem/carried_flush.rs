@@ -8,7 +8,9 @@ use cairn_proto::ids::RequestId;
 use cairn_runtime::boxed;
 use tokio::sync::{Mutex, oneshot, watch};
 
-use super::Locks;
+use super::delegations::Delegations;
+use super::shared::Shared;
+use super::writeback::Writeback;
 
 /// A flush that ends within this time saves the two mutations that retain a lock and release it.
 const BRIEF_WAIT: Duration = Duration::from_millis(200);
@@ -26,25 +28,30 @@ pub(super) enum Patience {
     UntilStuck,
 }
 
-/// The state of the flushes.
-#[derive(Default)]
-pub(super) struct Flushes {
-    running: Arc<Mutex<()>>,
-    /// Whether a flush has failed or has been stuck since the last one that succeeded.
-    is_stuck: watch::Sender<bool>,
+component! {
+    /// The flushes for all locks of a client.
+    pub(super) struct CarriedFlush {
+        shared: Arc<Shared>,
+        delegations: Arc<Delegations>,
+        writeback: Arc<Writeback>,
+    } with {
+        running: Arc<Mutex<()>> = Arc::default(),
+        /// Whether a flush has failed or has been stuck since the last one that succeeded.
+        is_stuck: watch::Sender<bool> = watch::Sender::new(false),
+    }
 }
 
-impl Locks {
+impl CarriedFlush {
     /// Stores what applications have written so far, and returns whether that has succeeded. The caller may stop waiting.
     pub(super) async fn store_files(&self, request: RequestId) -> bool {
         let mut files = self.shared.files.dirty_files();
         files.retain(|file| !file.lock().buffer.is_stored());
         if files.is_empty() {
-            self.flushes.is_stuck.send_replace(false);
+            self.is_stuck.send_replace(false);
             return true;
         }
-        let running = self.flushes.running.clone().lock_owned().await;
-        let (writeback, is_stuck) = (self.writeback.clone(), self.flushes.is_stuck.clone());
+        let running = self.running.clone().lock_owned().await;
+        let (writeback, is_stuck) = (self.writeback.clone(), self.is_stuck.clone());
         let (report, result) = oneshot::channel();
         cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
             let _running = running;
@@ -80,12 +87,12 @@ impl Locks {
 
     /// Completes when a caller should stop waiting for [`Self::store_files`].
     pub(super) async fn runs_out(&self, patience: Patience) {
-        let mut is_stuck = self.flushes.is_stuck.subscribe();
+        let mut is_stuck = self.is_stuck.subscribe();
         loop {
             if patience == Patience::UntilStuck {
                 let failed = async { is_stuck.wait_for(|is_stuck| *is_stuck).await.is_ok() };
                 if self.shared.bound().of(STUCK_AFTER).wait(failed).await.is_none() {
-                    self.flushes.is_stuck.send_replace(true);
+                    self.is_stuck.send_replace(true);
                 }
             }
             // The obstacle may be gone. This wait also slows down a leader that repeats its question at once.

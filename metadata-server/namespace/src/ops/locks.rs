@@ -145,8 +145,11 @@ pub(super) fn retain_file(
         return Err(FsError::NotSupported.into());
     }
     let view = state.view();
-    let is_exclusive =
-        read::exclusive_holder(view, inode)? == Some(session) || crate::claims::is_held(view, session, inode)?;
+    // Another holder of the lease may have granted locks locally, and must be able to report them.
+    let is_exclusive = match read::exclusive_holder(view, inode)? {
+        Some(holder) => holder == session,
+        None => crate::claims::is_held(view, session, inode)?,
+    };
     if is_exclusive && read::inode(view, inode)?.is_some_and(|found| found.is_file()) {
         let before = spans_of(&locks::held_by(view, inode, session)?, session, LockOwner::RETAINED);
         let whole = LockSpan { range: LockRange::WHOLE, write: true, pid: 0 };

@@ -244,6 +244,7 @@ impl Model {
             }
             Mutation::CreateUnnamed { parent, .. } => self.add_name(*parent),
             Mutation::Open { inode, mode: OpenMode::Read, .. } => self.read(*inode),
+            Mutation::CommitMerged { inode, replaces: Some(_), .. } => self.read(*inode).max(self.write(*inode)),
             Mutation::Open { inode, mode: OpenMode::Write, .. }
             | Mutation::AcquireExclusive { inode }
             | Mutation::Commit { inode, .. }

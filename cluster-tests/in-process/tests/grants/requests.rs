@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionEpoch, SessionId, SnapshotId, TableEpoch};
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent, Replaced};
+use cairn_proto::ids::{
+    DataVersion, Generation, InodeId, LeaseGeneration, SessionEpoch, SessionId, SnapshotId, TableEpoch,
+};
 use cairn_proto::inode_flags::FLAGS_XATTR;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::catalog::GatewayRequest;
@@ -149,14 +151,6 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::RetainFile { inode },
         Mutation::Accessed { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::AccessedStrictly { accesses: vec![(inode, LATER), (parent, LATER)] },
-        Mutation::CommitMerged {
-            inode,
-            extents: one_byte(),
-            generations: vec![Generation(0)],
-            replaces: None,
-            mtime: None,
-            clear_suid_sgid: false,
-        },
         Mutation::CopyFromTrash { source: TrashKey { parent, name: name(ENTRY), id: 1 }, inode, offset: 0, length: 1 },
         Mutation::CopyFromSnapshot {
             snapshot: SnapshotId(1),
@@ -181,6 +175,10 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::ReserveInodes { count: 1 },
         Mutation::LeaseInAdvance { inodes: vec![inode, parent] },
     ];
+    for replaces in [None, Some(Replaced { data_version: DataVersion(0), extents: Replaced::digest(&[]) })] {
+        let (extents, generations, mtime) = (one_byte(), vec![Generation(0)], None);
+        all.push(Mutation::CommitMerged { inode, extents, generations, replaces, mtime, clear_suid_sgid: false });
+    }
     for name in XATTRS {
         all.extend([set_xattr(inode, name), Mutation::RemoveXattr { inode, name: name.into() }]);
     }

@@ -185,6 +185,12 @@ impl Check<'_> {
             Mutation::Open { inode, mode: OpenMode::Write, .. } | Mutation::AcquireExclusive { inode } => {
                 self.change(inode, Need::Write)
             }
+            Mutation::CommitMerged { inode, replaces: Some(_), clear_suid_sgid, .. } => {
+                // The outcome tells the sender whether it has guessed the contents.
+                let mut source = *inode;
+                self.require(&mut source, Need::Read)?;
+                self.write(inode, clear_suid_sgid)
+            }
             Mutation::Commit { inode, clear_suid_sgid, .. }
             | Mutation::CommitStored { inode, clear_suid_sgid, .. }
             | Mutation::CommitMerged { inode, clear_suid_sgid, .. }

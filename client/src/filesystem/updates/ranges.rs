@@ -194,11 +194,15 @@ impl Updates {
     /// Returns whether the kernel should copy the data by reading and writing it, which is faster for small files.
     /// Recently used pages are in the kernel's cache, and the writes can be buffered. Identical blocks are still stored
     /// only once.
+    ///
+    /// The kernel copies through its pages even if the handle bypasses them. Beside another client's truncation, it
+    /// could use the old size and put zeros into the copy, so the cluster copies a file that another client is using.
     #[boxed]
     pub async fn leaves_copy_to_kernel(&self, source: &FileHandle, to: &FileHandle) -> bool {
         let (from, file) = (source.file(), to.file());
         let is_small = self.cache.try_attributes_of(from).is_some_and(|shown| shown.size <= SMALL_BYTES);
-        let leaves = is_small && from.inode != file.inode && !to.synchronous;
+        let is_alone = !self.cache.recent_recalls().contains(from.inode, self.shared.leases.time().now);
+        let leaves = is_small && is_alone && from.inode != file.inode && !to.synchronous;
         if leaves {
             self.is_read_by_copy(source).await;
         }

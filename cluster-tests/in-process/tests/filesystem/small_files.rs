@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::memory_cluster::{
     MemoryCluster, caller, create_in, list_all, make_directory, mount, one_mount, read_only, read_write, store_file,
-    write,
+    truncate, write,
 };
 use cairn_client::filesystem::Filesystem;
 use cairn_proto::ids::{InodeId, RequestId};
@@ -176,4 +176,23 @@ async fn an_application_that_reads_headers_or_ends_fetches_no_long_files() {
         let got = listed.cluster.got_bytes.load(Ordering::SeqCst);
         assert!(if length == LONG { got < 6 * fetched } else { got == 6 * fetched }, "{got} bytes at {offset}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_kernel_copies_a_small_file_unless_another_client_has_just_changed_it() {
+    let Listed { cluster: _cluster, writer, reader, files, .. } = Listed::new(1, 100).await;
+    let inode = files[0].0;
+    let source = reader.handles.open(caller(), inode, read_only()).await.expect("open");
+    let (_, copy) = create_in(&reader, InodeId::ROOT, "copy", 0o644).await;
+    let [source, copy] = [source, copy].map(|number| reader.handles.handle(number).expect("a handle"));
+    let is_left_to_kernel = async || {
+        reader.lookups.attributes(RequestId::random(), inode).await.expect("fstat");
+        reader.updates.leaves_copy_to_kernel(&source, &copy).await
+    };
+    assert!(is_left_to_kernel().await);
+    truncate(&writer, inode, 50).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(!is_left_to_kernel().await);
+    sleep(Duration::from_secs(5)).await;
+    assert!(is_left_to_kernel().await);
 }

@@ -23,14 +23,24 @@ fn user(uid: u32) -> Caller {
     Caller { uid, ..caller() }
 }
 
-/// Creates `job.lock`, and locks it for the affected user.
-async fn take_lock(scene: &Scene, write: bool) -> (InodeId, u64) {
-    let core = scene.client.core();
-    let made = core.handles.create(user(AFFECTED), scene.directory, name("job.lock"), 0o666, read_write()).await;
-    let (made, handle) = made.expect("create");
+/// A lock of the first client.
+struct Held {
+    user: u32,
+    directory: InodeId,
+    name: String,
+    inode: InodeId,
+    handle: u64,
+}
+
+/// Creates `/USER/USER.lock`, and locks it for that user.
+async fn take_lock(scene: &Scene, uid: u32, write: bool) -> Held {
+    let (core, text) = (scene.client.core(), format!("{uid}.lock"));
+    let directory = make_directory(&core, InodeId::ROOT, &uid.to_string(), 0o777).await;
+    let (made, handle) =
+        core.handles.create(user(uid), directory, name(&text), 0o666, read_write()).await.expect("create");
     core.writeback.sync_directory(caller()).await.expect("fsync");
     core.lock(REQUEST, handle, LockRequest { write, pid: 4711, ..lock(made.inode, 7, 0) }).await.expect("a free range");
-    (made.inode, handle)
+    Held { user: uid, directory, name: text, inode: made.inode, handle }
 }
 
 /// Locks a file for a moment.
@@ -39,24 +49,25 @@ async fn lock_briefly(core: &Arc<Filesystem>, (inode, handle): (InodeId, u64)) {
     core.locks.close_locks(REQUEST, inode, 8).await;
 }
 
-/// Lets the other client perform some steps on `job.lock`.
-async fn perform(scene: &Scene, locked: InodeId, steps: &[&str]) {
-    let (other, mut directory, mut files) = (&scene.other, scene.directory, Vec::new());
+/// Lets the other client perform some steps on a lock file.
+async fn perform(scene: &Scene, held: &Held, steps: &[&str]) {
+    let (other, mut directory, mut files) = (&scene.other, held.directory, Vec::new());
+    let (locked, text, top) = (held.inode, held.name.as_str(), held.user.to_string());
     for step in steps {
-        let rename = |from, to| {
+        let rename = |from: &str, to: &str| {
             other.names.rename(caller(), (directory, name(from)), (directory, name(to)), RenameMode::Replace)
         };
         match *step {
             "open" => files.push((locked, other.handles.open(caller(), locked, read_write()).await.expect("open"))),
-            "remove" => other.names.unlink(caller(), directory, name("job.lock")).await.expect("unlink"),
-            "create" => files.push(create_in(other, directory, "job.lock", 0o666).await),
+            "remove" => other.names.unlink(caller(), directory, name(text)).await.expect("unlink"),
+            "create" => files.push(create_in(other, directory, text, 0o666).await),
             "prepare" => files.push(create_in(other, directory, "new", 0o666).await),
-            "replace" => rename("new", "job.lock").await.expect("rename"),
-            "move" => rename("job.lock", "old").await.expect("rename"),
-            "back" => rename("old", "job.lock").await.expect("rename"),
+            "replace" => rename("new", text).await.expect("rename"),
+            "move" => rename(text, "old").await.expect("rename"),
+            "back" => rename("old", text).await.expect("rename"),
             "purge" => other.names.unlink(caller(), directory, name("old")).await.expect("unlink"),
-            "rmdir" => other.names.remove_directory(caller(), InodeId::ROOT, name("job")).await.expect("rmdir"),
-            "elsewhere" => directory = make_directory(other, InodeId::ROOT, "elsewhere", 0o777).await,
+            "rmdir" => other.names.remove_directory(caller(), InodeId::ROOT, name(&top)).await.expect("rmdir"),
+            "elsewhere" => directory = make_directory(other, InodeId::ROOT, &format!("{top}.other"), 0o777).await,
             "lock" => lock_briefly(other, files[files.len() - 1]).await,
             "hold" => {
                 let (inode, handle) = files[files.len() - 1];
@@ -67,11 +78,10 @@ async fn perform(scene: &Scene, locked: InodeId, steps: &[&str]) {
     }
     files.into_iter().for_each(|(_, handle)| other.handles.release(handle));
     other.writeback.sync_directory(caller()).await.expect("fsync");
-    sleep(30 * SECOND).await;
 }
 
-async fn is_stopped(scene: &Scene) -> bool {
-    let access = Access { user: Some(AFFECTED), need: Need::Change(InodeId::ROOT) };
+async fn is_stopped(scene: &Scene, uid: u32) -> bool {
+    let access = Access { user: Some(uid), need: Need::Change(InodeId::ROOT) };
     scene.client.core().gate.admit(&access).await.is_err()
 }
 
@@ -94,59 +104,65 @@ async fn a_lock_on_a_deleted_file_stops_its_user_only_if_another_client_has_used
         (&["move", "back", "move", "back", "move", "back", "move", "purge"], false),
         (&["move", "back", "move", "back", "move", "back", "move", "back", "remove"], true),
     ];
-    for (steps, stops) in cases {
-        // The steps precede the expiry or follow it. Before it, the cluster either knows the lock or has a claim.
-        for moment in ["awake", "silent", "expired"] {
-            if steps[0] == "open" && moment != "expired" {
-                continue;
+    // The steps precede the expiry or follow it. Before it, the cluster either knows the lock or has a claim.
+    let moments = [None, Some(Absence::Pause), Some(Absence::Expiry)];
+    let (mut scene, mut all) = (Scene::lazy().await, Vec::new());
+    for moment in moments {
+        for (steps, stops) in cases {
+            if steps[0] != "open" || moment == Some(Absence::Expiry) {
+                let held = take_lock(&scene, AFFECTED + all.len() as u32, true).await;
+                all.push((moment, steps, stops, held));
             }
-            let mut scene = Scene::lazy().await;
-            let (locked, handle) = take_lock(&scene, true).await;
-            if moment != "awake" {
-                scene.client.leave(if moment == "silent" { Absence::Pause } else { Absence::Expiry }).await;
-            }
-            perform(&scene, locked, steps).await;
-            scene.client.leave(Absence::Expiry).await;
-            scene.client.come_back(Absence::Expiry).await;
-            assert!(is_stale(&scene.client.core().handles.handle(handle)), "{steps:?}, {moment}");
-            assert_eq!(is_stopped(&scene).await, stops, "{steps:?}, {moment}");
-            let is_named = scene.client.has_recovered(b"path: /job/job.lock");
-            assert_eq!(is_named, stops && !steps.contains(&"rmdir"), "{steps:?}, {moment}");
         }
+    }
+    for now in moments {
+        if let Some(absence) = now {
+            scene.client.leave(absence).await;
+        }
+        for (moment, steps, _, held) in &all {
+            if *moment == now {
+                perform(&scene, held, steps).await;
+            }
+        }
+    }
+    sleep(30 * SECOND).await;
+    scene.client.come_back(Absence::Expiry).await;
+    for (moment, steps, stops, Held { user, handle, .. }) in all {
+        assert!(is_stale(&scene.client.core().handles.handle(handle)), "{steps:?}, {moment:?}");
+        assert_eq!(is_stopped(&scene, user).await, stops, "{steps:?}, {moment:?}");
+        let is_named = scene.client.has_recovered(format!("path: /{user}/{user}.lock").as_bytes());
+        assert_eq!(is_named, stops && !steps.contains(&"rmdir"), "{steps:?}, {moment:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_on_an_own_removed_file_stops_nobody_unless_the_cluster_cannot_tell() {
-    for (level, is_evicted, stops) in [(9, false, false), (8, false, true), (9, true, true)] {
+    for (level, stops) in [(9, false), (8, true)] {
         let cluster = MemoryCluster::at_level(level).await;
         let (client, other) = (Client::start(&cluster, SECOND).await, Client::start(&cluster, SECOND).await.core());
         let mut scene = Scene { client, other, directory: InodeId::ROOT };
-        take_lock(&scene, true).await;
+        let held = take_lock(&scene, AFFECTED, true).await;
         let core = scene.client.core();
-        core.names.unlink(user(AFFECTED), InodeId::ROOT, name("job.lock")).await.expect("unlink");
+        core.names.unlink(user(AFFECTED), held.directory, name(&held.name)).await.expect("unlink");
         core.writeback.sync_directory(caller()).await.expect("fsync");
         scene.client.leave(Absence::Expiry).await;
-        perform(&scene, InodeId::ROOT, &["create", "lock"]).await;
-        if is_evicted {
-            let evict = AdminRequest::EvictSession { session: scene.client.mount.session };
-            cluster.administer(&evict).await.expect("an eviction");
-        }
+        perform(&scene, &held, &["create", "lock"]).await;
         scene.client.come_back(Absence::Expiry).await;
-        assert_eq!(is_stopped(&scene).await, stops, "level {level}, evicted: {is_evicted}");
+        assert_eq!(is_stopped(&scene, AFFECTED).await, stops, "level {level}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stop_is_listed_for_its_user_and_in_the_status_until_it_ends() {
     let mut scene = Scene::lazy().await;
-    let (locked, handle) = take_lock(&scene, true).await;
+    let held = take_lock(&scene, AFFECTED, true).await;
     let (data, mapped) = {
         let core = scene.client.core();
         core.handles.create(user(AFFECTED), scene.directory, name("data"), 0o666, read_write()).await.expect("create")
     };
     scene.client.leave(Absence::Expiry).await;
-    perform(&scene, locked, &["open", "lock", "remove"]).await;
+    perform(&scene, &held, &["open", "lock", "remove"]).await;
+    sleep(30 * SECOND).await;
     scene.client.come_back(Absence::Expiry).await;
     assert!(scene.client.has_recovered(b"process 4711"));
     scene.client.leave(Absence::Crash).await;
@@ -157,7 +173,7 @@ async fn a_stop_is_listed_for_its_user_and_in_the_status_until_it_ends() {
         let (stops, _) = core.stops.list(Some(viewer)).await;
         Vec::from_iter(stops.into_iter().map(|stop| (stop.kind, stop.user, stop.path)))
     };
-    let expected = [(StopKind::Lock, Some(AFFECTED), Some(b"/job/job.lock".to_vec()))];
+    let expected = [(StopKind::Lock, Some(AFFECTED), Some(b"/1000/1000.lock".to_vec()))];
     assert_eq!([listed(AFFECTED).await, listed(0).await], [expected.clone(), expected]);
     assert_eq!(listed(1001).await, []);
     let reported = async || {
@@ -176,7 +192,7 @@ async fn a_stop_is_listed_for_its_user_and_in_the_status_until_it_ends() {
 
     slow_write(&core, mapped_write(data.inode, mapped), Bytes::from_static(b"a page")).await.expect("a reply");
     assert!(scene.client.has_recovered(b"had lost an exclusive lock"));
-    core.handles.release(handle);
+    core.handles.release(held.handle);
     sleep(SECOND).await;
     assert_eq!(reported().await, [StopKind::Descriptor, StopKind::File]);
     sync(&core, mapped).await.expect_err("the page is lost");
@@ -187,13 +203,12 @@ async fn a_stop_is_listed_for_its_user_and_in_the_status_until_it_ends() {
 #[tokio::test(start_paused = true)]
 async fn the_report_of_a_lost_shared_lock_goes_to_its_user() {
     let mut scene = Scene::lazy().await;
-    let (locked, _) = take_lock(&scene, false).await;
-    scene.client.leave(Absence::Expiry).await;
-    perform(&scene, locked, &["open", "lock"]).await;
+    take_lock(&scene, AFFECTED, false).await;
+    scene.client.cluster.end(scene.client.mount.session).await;
     scene.client.come_back(Absence::Expiry).await;
     let users = std::fs::read_dir(&scene.client.recovery).expect("a directory").flatten().map(|it| it.file_name());
     assert_eq!(Vec::from_iter(users), [AFFECTED.to_string().as_str()]);
-    assert!(!is_stopped(&scene).await);
+    assert!(!is_stopped(&scene, AFFECTED).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -102,11 +102,13 @@ impl Updates {
         result.map(drop).map_err(|error| self.cache.unless_removed_directory(inode, error))
     }
 
-    /// Returns the mode that results from an access ACL, if the ACL is equivalent to plain permission bits.
+    /// Returns the mode that results from an access ACL, if the ACL is equivalent to plain permission bits. A
+    /// file with a setuid or setgid bit gets none, because that mode could restore a bit that another client has cleared.
     fn mode_by(&self, inode: InodeId, acl: &[u8], clear_sgid: bool) -> Option<u32> {
         let list = PosixAcl::from_xattr(acl).ok().flatten().filter(PosixAcl::is_minimal)?;
-        let taken = if clear_sgid { SETGID } else { 0 };
-        Some(self.cache.try_attributes(inode)?.mode & !(0o777 | taken) | list.permission_bits())
+        let known = self.cache.try_attributes(inode)?;
+        let kept = known.mode & !(0o777 | if clear_sgid { SETGID } else { 0 });
+        (known.kind == NodeKind::Directory || kept & (SETUID | SETGID) == 0).then(|| kept | list.permission_bits())
     }
 
     /// Returns whether a change to an open file may clear the setgid bit, according to the last known attributes. The

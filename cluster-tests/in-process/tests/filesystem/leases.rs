@@ -638,6 +638,24 @@ async fn who_has_no_list_is_not_asked_about() {
     assert_eq!((access_list(&a, inode).await, access_list(&b, inode).await), (None, None));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_list_of_plain_permissions_restores_no_setuid_bit_that_another_client_clears() {
+    let (cluster, a, b) = two_mounts().await;
+    let (inode, handle) = create(&b, "file").await;
+    b.handles.release(handle);
+    chmod(&b, inode, 0o4755).await;
+    assert_eq!(a.lookups.lookup(caller(), InodeId::ROOT, name("file")).await.unwrap().mode, 0o4755);
+    let entries = [(AclTag::UserObj, 7), (AclTag::GroupObj, 5), (AclTag::Other, 0)];
+    let plain = PosixAcl::new(entries.map(|(tag, permissions)| AclEntry { tag, permissions }).into()).unwrap();
+    cluster.latency_ms.store(10, Ordering::SeqCst);
+    let later = async {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        set_acl(&a, inode, Some(plain.to_xattr())).await;
+    };
+    tokio::join!(chmod(&b, inode, 0o755), later);
+    assert!([0o750, 0o755].contains(&cluster.attributes(inode).mode));
+}
+
 fn not_found_attribute<T>(result: Result<T, ClientError>) -> bool {
     matches!(result, Err(ClientError::Fs(FsError::NoAttribute)))
 }

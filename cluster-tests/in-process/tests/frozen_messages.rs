@@ -40,6 +40,7 @@ use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
 use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
 use cairn_proto::protocol::snapshot_changes::Location;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
+use cairn_proto::protocol::stops::StopKind;
 use cairn_proto::protocol::trash::{TrashAdminReply, TrashAdminRequest, TrashPressure, TrashReply, TrashRequest};
 use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::Weighed;
@@ -112,6 +113,7 @@ fn service_messages() -> Tracer {
         QueryResult,
         SessionEvent,
         LossKind,
+        StopKind,
         Location,
         ManageRequest,
         Condition,

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
+use super::ancestry::Search;
 use super::keys::{self, ClaimKind, KeyFields};
-use super::records::{Claim, FormerNames};
+use super::records::{Claim, FormerNames, Number, Session};
 use super::{ancestry, read};
 use crate::storage::{ReadView, StorageError};
 
@@ -31,18 +33,16 @@ pub(super) fn files_of(view: &dyn ReadView, session: SessionId) -> Result<Vec<In
     read::keys_of(view, keys::all_former_names(session))?.iter().map(file).collect()
 }
 
-/// Returns the holders whose files had this name, and whose locks nobody has used yet. If the directory of such a file
-/// is gone too, any directory may have taken its place.
+/// Returns the holders whose files had this name, and whose locks nobody has used yet.
 pub(super) fn holders_of_name(view: &dyn ReadView, parent: InodeId, name: &[u8]) -> Result<Vec<Holder>, StorageError> {
     let mut holders = Vec::new();
     for key in read::keys_of(view, keys::former_owners(name))? {
         let mut fields = KeyFields::of(&key);
         fields.u8().and_then(|_| fields.u64())?;
         let holder = (SessionId(fields.u64()?), InodeId(fields.u64()?));
-        for (directory, former) in of(view, holder)?.unwrap_or_default().names {
-            if former.as_bytes() == name && (directory == parent || read::inode(view, directory)?.is_none()) {
-                holders.push(holder);
-            }
+        let names = of(view, holder)?.unwrap_or_default().names;
+        if names.iter().any(|(directory, former)| *directory == parent && former.as_bytes() == name) {
+            holders.push(holder);
         }
     }
     Ok(holders)
@@ -82,9 +82,30 @@ pub fn leased_successors(view: &dyn ReadView, session: SessionId) -> Result<Vec<
 /// Returns whether a file is deleted, and no other session can have used a session's locks on it.
 pub fn are_locks_unused(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
     let claim = read::plain::<Claim>(view, &keys::claim(session, id))?;
-    Ok(read::inode(view, id)?.is_none()
-        && claim.is_some_and(|claim| !claim.was_locked && !claim.was_leased)
-        && of(view, (session, id))?.is_some_and(|former| !former.was_used))
+    let is_intact = claim.is_some_and(|claim| !claim.was_locked && !claim.was_leased);
+    let former = of(view, (session, id))?.filter(|former| is_intact && !former.was_used);
+    let (Some(former), Some(record)) = (former, read::plain::<Session>(view, &keys::session(session))?) else {
+        return Ok(false);
+    };
+    for (directory, _) in former.names {
+        if may_have_left_its_path(view, directory, record.opened)? {
+            return Ok(false);
+        }
+    }
+    Ok(read::inode(view, id)?.is_none())
+}
+
+/// Returns whether a directory is gone, or whether it or an ancestor has been renamed since a time. Another directory
+/// may then have had its path, and nothing records the locks in that one.
+fn may_have_left_its_path(view: &dyn ReadView, directory: InodeId, since: Timestamp) -> Result<bool, StorageError> {
+    if read::inode(view, directory)?.is_none() {
+        return Ok(true);
+    }
+    let renamed = ancestry::search(view, directory, |at| {
+        let time = read::plain::<Number>(view, &keys::rename_time(at))?;
+        Ok(time.filter(|time| time.0 as i64 >= since.seconds).map(drop))
+    })?;
+    Ok(renamed != Search::NotFound)
 }
 
 /// Returns the first name that another session has removed from a file that a session had locked.

@@ -8,8 +8,8 @@ use cairn_client::filesystem::gate::{Access, Need};
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use cairn_proto::protocol::locks::LockRequest;
-use cairn_proto::protocol::metadata::RenameMode;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, RenameMode};
 use cairn_proto::protocol::stops::{STOP_REPORT_INTERVAL, StopKind};
 use tokio::time::sleep;
 
@@ -67,6 +67,10 @@ async fn perform(scene: &Scene, held: &Held, steps: &[&str]) {
             "back" => rename("old", text).await.expect("rename"),
             "purge" => other.names.unlink(caller(), directory, name("old")).await.expect("unlink"),
             "rmdir" => other.names.remove_directory(caller(), InodeId::ROOT, name(&top)).await.expect("rmdir"),
+            "move directory" => {
+                let [from, to] = [name(&top), name(&format!("{top}.old"))].map(|name| (InodeId::ROOT, name));
+                other.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+            }
             "elsewhere" => directory = make_directory(other, InodeId::ROOT, &format!("{top}.other"), 0o777).await,
             "lock" => lock_briefly(other, files[files.len() - 1]).await,
             "hold" => {
@@ -87,7 +91,7 @@ async fn is_stopped(scene: &Scene, uid: u32) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_on_a_deleted_file_stops_its_user_only_if_another_client_has_used_it() {
-    let cases: [(&[&str], bool); 14] = [
+    let cases: [(&[&str], bool); 16] = [
         (&["remove"], false),
         (&["remove", "create"], false),
         (&["prepare", "replace"], false),
@@ -100,6 +104,8 @@ async fn a_lock_on_a_deleted_file_stops_its_user_only_if_another_client_has_used
         (&["prepare", "hold", "replace"], true),
         (&["move", "create", "lock", "purge"], true),
         (&["remove", "rmdir", "elsewhere", "create", "lock"], true),
+        (&["remove", "move directory"], true),
+        (&["move directory", "remove"], true),
         // The cluster follows eight names of a file.
         (&["move", "back", "move", "back", "move", "back", "move", "purge"], false),
         (&["move", "back", "move", "back", "move", "back", "move", "back", "remove"], true),
@@ -131,7 +137,11 @@ async fn a_lock_on_a_deleted_file_stops_its_user_only_if_another_client_has_used
         assert!(is_stale(&scene.client.core().handles.handle(handle)), "{steps:?}, {moment:?}");
         assert_eq!(is_stopped(&scene, user).await, stops, "{steps:?}, {moment:?}");
         let is_named = scene.client.has_recovered(format!("path: /{user}/{user}.lock").as_bytes());
-        assert_eq!(is_named, stops && !steps.contains(&"rmdir"), "{steps:?}, {moment:?}");
+        assert_eq!(
+            is_named,
+            stops && !steps.contains(&"rmdir") && !steps.contains(&"move directory"),
+            "{steps:?}, {moment:?}"
+        );
     }
 }
 
@@ -150,6 +160,30 @@ async fn a_lock_on_an_own_removed_file_stops_nobody_unless_the_cluster_cannot_te
         scene.client.come_back(Absence::Expiry).await;
         assert_eq!(is_stopped(&scene, AFFECTED).await, stops, "level {level}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_former_name_ends_with_a_lock_that_a_refused_upgrade_releases() {
+    let scene = Scene::lazy().await;
+    let (core, other) = (scene.client.core(), &scene.other);
+    let (inode, mine) = create_in(&core, scene.directory, "lock", 0o666).await;
+    core.writeback.sync_directory(caller()).await.expect("fsync");
+    let owner = LockOwner { kind: LockKind::Flock, id: 7 };
+    let shared = LockRequest { inode, owner, range: LockRange::WHOLE, write: false, pid: 1 };
+    core.lock(REQUEST, mine, shared).await.expect("a free lock");
+    let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
+    other.lock(REQUEST, theirs, shared).await.expect("a shared lock");
+    other.names.unlink(caller(), scene.directory, name("lock")).await.expect("unlink");
+    let path = async || {
+        let (session, top, inodes) = (scene.client.mount.session, InodeId::ROOT, vec![inode]);
+        let message = MetadataRequest::FileFates { session, top, inodes };
+        let reply = core.backend().metadata().ask(REQUEST, "ask", message).await;
+        let Ok(MetadataReply::FileFates(mut fates)) = reply else { panic!("{reply:?}") };
+        fates.remove(0).path
+    };
+    assert_eq!(path().await, Some(b"/job/lock".to_vec()));
+    core.lock(REQUEST, mine, LockRequest { write: true, ..shared }).await.expect_err("the other client has a lock");
+    assert_eq!(path().await, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -60,6 +60,7 @@ pub(super) fn set(
             // A refused `flock` request releases the owner's old lock. Otherwise two owners that both upgrade a shared
             // lock would deadlock.
             write_spans(state, session, lock.inode, lock.owner, &own, &[])?;
+            super::former_names::released(state, session, lock.inode)?;
         }
         return Ok(MutationResult::LockRefused);
     }

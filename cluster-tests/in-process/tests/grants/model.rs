@@ -286,11 +286,11 @@ impl Model {
             Mutation::GiveUpExclusive { .. }
             | Mutation::Release { .. }
             | Mutation::Unlock { .. }
-            | Mutation::RetainLocks { .. }
-            | Mutation::RetainFile { .. } => Allowed,
-            Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::LeaseInAdvance { .. } => {
-                only_if(!self.terms.read_only)
-            }
+            | Mutation::RetainLocks { .. } => Allowed,
+            Mutation::Accessed { .. }
+            | Mutation::AccessedStrictly { .. }
+            | Mutation::LeaseInAdvance { .. }
+            | Mutation::RetainFile { .. } => only_if(!self.terms.read_only),
             Mutation::ReserveInodes { .. } => only_if(!self.terms.read_only && self.terms.users == (0, u32::MAX)),
             // Longer batches are compared with their operations one by one.
             Mutation::Batch { operations } => {

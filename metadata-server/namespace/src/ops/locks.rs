@@ -47,13 +47,17 @@ pub(super) fn set(
     if wanted == own {
         return Ok(MutationResult::Done);
     }
-    let mut blocking = held.iter().filter(|other| other.blocks(session, lock)).peekable();
-    if behind || blocking.peek().is_some() {
+    let is_exact = state.features()?.has(Feature::ExactLocks);
+    let blocks = |other: &&HeldLock| {
+        let is_own = other.owner == lock.owner || is_retained(other.owner, is_exact);
+        other.blocks(if is_own { session } else { SessionId(!other.session.0) }, lock)
+    };
+    let mut blocking = held.iter().filter(blocks).peekable();
+    // Only a lock that covers more than it has to, such as a retained file, can stand in the way of a downgrade.
+    let is_downgrade = is_exact && !lock.write && covers(&own, lock.range);
+    if !is_downgrade && (behind || blocking.peek().is_some()) {
         // No application holds a retained lock, so the leader asks for it and repeats the request.
-        if !(behind || waits)
-            && blocking.all(|other| other.owner.is_retained())
-            && state.features()?.has(Feature::ExactLocks)
-        {
+        if !(behind || waits) && is_exact && blocking.all(|other| other.owner.is_retained()) {
             return Err(Fault::OutsideFence(Vec::new()));
         }
         if lock.owner.kind == LockKind::Flock {
@@ -185,6 +189,18 @@ fn span_of(lock: &HeldLock) -> LockSpan {
     LockSpan { range: lock.range, write: lock.write, pid: lock.pid }
 }
 
+/// Returns whether an owner's locks are retained ones. Leaders of feature level 8 let applications have the other owners.
+fn is_retained(owner: LockOwner, is_exact: bool) -> bool {
+    if is_exact { owner.is_retained() } else { owner == LockOwner::RETAINED }
+}
+
+/// Returns whether the spans of one owner leave no byte of a range out.
+fn covers(spans: &[LockSpan], range: LockRange) -> bool {
+    let within = spans.iter().map(|span| span.range).filter(|span| span.overlaps(range));
+    let bytes: u64 = within.map(|span| span.end.min(range.end) - span.start.max(range.start) + 1).sum();
+    bytes > range.end - range.start
+}
+
 /// Returns whether `span` is in `spans`, which must be in ascending order.
 fn has(spans: &[LockSpan], span: &LockSpan) -> bool {
     spans.binary_search_by_key(&span.range.start, |other| other.range.start).is_ok_and(|at| spans[at] == *span)
@@ -208,7 +224,7 @@ fn write_spans(
     }
     count(state, keys::session_lock(session, inode), before.len(), after.len())?;
     // The client enforces the limit of the session too, and counts only the locks of applications.
-    if owner.is_retained() {
+    if is_retained(owner, state.features()?.has(Feature::ExactLocks)) {
         return Ok(());
     }
     count(state, keys::lock_count(session), before.len(), after.len())

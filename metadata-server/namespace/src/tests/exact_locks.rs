@@ -94,6 +94,32 @@ fn a_local_lock_is_lost_only_to_a_conflicting_one() {
 }
 
 #[test]
+fn a_retained_file_refuses_a_new_lock_but_no_downgrade() {
+    let mut scene = recorded(9, [(Posix, 0, true)]);
+    let (inode, holder, other) = (scene.file, scene.holder, scene.other);
+    assert!(scene.other_gets_lease());
+    scene.machine.mutate(other, Mutation::RetainFile { inode }).unwrap();
+    scene.machine.mutate(other, Mutation::GiveUpExclusive { inodes: vec![inode] }).unwrap();
+    for (end, result) in [(1, MutationResult::LockRefused), (0, MutationResult::Done)] {
+        let lock = LockRequest { range: LockRange { start: 0, end }, ..request(&scene, (Posix, 0, false)) };
+        assert_eq!(scene.machine.mutate(holder, Mutation::SetLock { lock, ticket: 0, behind: true }), Ok(result));
+    }
+    scene.machine.check();
+}
+
+#[test]
+fn at_level_8_only_one_owner_stands_for_retained_locks() {
+    let mut scene = recorded(8, []);
+    let (holder, lock) = (scene.holder, request(&scene, (Posix, 0, true)));
+    let reserved = LockRequest { owner: LockOwner::retained(Posix), ..lock };
+    assert_eq!(scene.machine.mutate(holder, set(reserved)), Ok(MutationResult::Done));
+    assert_eq!(scene.machine.mutate(holder, set(lock)), Ok(MutationResult::LockRefused));
+    let unlock = Mutation::Unlock { inode: lock.inode, owners: vec![reserved.owner], range: lock.range };
+    scene.machine.mutate(holder, unlock).unwrap();
+    scene.machine.check();
+}
+
+#[test]
 fn a_claim_lists_64_locks_and_1024_grants_under_a_lease() {
     for (bytes, grants, is_leased, is_kept) in [
         (64, 64, false, true),

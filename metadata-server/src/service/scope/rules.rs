@@ -256,8 +256,8 @@ impl Check<'_> {
             Mutation::SetLock { lock, .. } => self.lock(lock),
             // These mutations release only the session's own leases and locks, and ignore anything else.
             Mutation::GiveUpExclusive { .. } | Mutation::Unlock { .. } | Mutation::RetainLocks { .. } => Ok(()),
-            // The session's lease has kept other sessions from these locks already.
-            Mutation::RetainFile { .. } => Ok(()),
+            // The session's lease has kept other sessions from these locks already. A claim may stem from a shared lock.
+            Mutation::RetainFile { .. } => self.ensure_writable(),
             // Closing a file needs a check, because closing an unlinked file within a batch recalls the leases on that
             // file.
             Mutation::Release { opens } => self.retain(opens, |(inode, _)| *inode, Need::Reach),

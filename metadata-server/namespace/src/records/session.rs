@@ -51,12 +51,18 @@ impl Record for Session {
 
     fn write(&self, out: &mut Writer) {
         v1::write_session(self, out);
+        if self.must_resume {
+            out.u8(1);
+        }
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
         match version {
             1 => v1::read_session(input),
-            2 => v1::read_session(input).map(|session| Self { must_resume: true, ..session }),
+            2 => {
+                let session = v1::read_session(input)?;
+                (input.u8()? == 1).then_some(Self { must_resume: true, ..session })
+            }
             _ => None,
         }
     }

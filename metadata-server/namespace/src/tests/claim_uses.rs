@@ -223,7 +223,9 @@ fn only_a_lease_or_a_claim_can_become_a_retained_lock_on_the_whole_file() {
         scene.give_up_file();
         scene.machine.check();
         assert!(scene.is_granted(scene.holder, 0, true));
-        assert_eq!(scene.is_granted(scene.other, 1, false), !has_lease && !has_claim);
+        let lock = LockRequest { inode, owner: OWNER, range: LockRange { start: 1, end: 1 }, write: false, pid: 1 };
+        let waiting = scene.machine.mutate(scene.other, Mutation::SetLock { lock, ticket: 1, behind: false });
+        assert_eq!(waiting == Ok(MutationResult::Done), !has_lease && !has_claim);
         let pass_on = Mutation::Unlock { inode, owners: vec![LockOwner::RETAINED], range };
         scene.machine.mutate(scene.holder, pass_on).unwrap();
         assert!(scene.is_granted(scene.other, 1, true));

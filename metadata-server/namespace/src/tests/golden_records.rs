@@ -165,7 +165,7 @@ fn sessions_are_what_they_were() {
         Session { epoch: SessionEpoch(1), slots: 128, opened: time(5, 6), client: "host".into(), must_resume: false };
     plain(&session, "01 00000001 0080 0000000000000005 00000006 00000004 686f7374");
     let waiting = Session { must_resume: true, ..session.clone() };
-    plain(&waiting, "02 00000001 0080 0000000000000005 00000006 00000004 686f7374");
+    plain(&waiting, "02 00000001 0080 0000000000000005 00000006 00000004 686f7374 01");
     let expired = ExpiredSession { expired: time(7, 8), session };
     plain(&expired, "01 0000000000000007 00000008 00000001 0080 0000000000000005 00000006 00000004 686f7374");
     let lapse = Lapse { since: CommitSequence(9), has_conflict: true, has_lost_lock: false };

@@ -180,7 +180,8 @@ fn a_write_of_who_has_not_the_right_clears_suid_and_sgid_of_what_runs() {
 
 #[test]
 fn a_merged_commit_replaces_only_what_its_sender_has_read() {
-    let (mut machine, session) = Machine::with_session();
+    let mut machine = Machine::at_level(9);
+    let session = machine.open_session();
     type Change = fn(InodeId) -> Vec<Mutation>;
     // Whether the commit succeeds with the right digest, with a wrong one, and without a condition.
     let cases: [(Change, [bool; 3]); 5] = [

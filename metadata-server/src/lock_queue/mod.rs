@@ -4,7 +4,8 @@
 //!
 //! A request is delayed only by a lock that is held, or by a waiter that currently has its turn. A request never waits
 //! behind a waiter that is itself blocked by a lock. Such a wait could create a deadlock that the applications did not
-//! cause.
+//! cause. The exception is a waiter that only retained locks block, because they end without any application's help. It
+//! has priority over the sessions that retain them, which could otherwise lock again before each release.
 
 mod deadlock;
 #[cfg(test)]
@@ -14,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::locks::{HeldLock, LockRequest, LockWait};
+use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRequest, LockWait};
 use cairn_proto::tunables::tunables;
 
 use crate::storage::StorageError;
@@ -22,6 +23,8 @@ use crate::storage::StorageError;
 /// The time for which a waiter has priority once its turn has come. A client requests the lock as soon as it is
 /// notified.
 pub const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time for which a session's requests are delayed while it stores the changes that a waiter needs.
+const STORING_TIMEOUT: Duration = Duration::from_secs(10);
 /// A waiting request expires if its client does not poll within this time. A client that no longer polls has
 /// disconnected or stopped waiting.
 pub const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +46,35 @@ struct Waiter {
     /// Whether the last poll has found the lock taken. A client also polls before its first attempt, and an application
     /// does not wait until such an attempt has failed.
     is_blocked: bool,
+    /// The time since which only retained locks block this waiter, and their sessions.
+    retained_by: Option<(Duration, Vec<SessionId>)>,
+    /// Whether a client has responded that it cannot pass on such a lock. Its applications then keep sharing the lock.
+    is_stalled: bool,
+}
+
+impl Waiter {
+    fn conflicts(&self, session: SessionId, lock: &LockRequest) -> bool {
+        as_held(self.ticket.0, &self.lock).blocks(session, lock)
+    }
+
+    /// Returns whether this waiter would have its turn if it did not wait for the session to store its changes.
+    fn awaits_changes_of(&self, session: SessionId, now: Duration) -> bool {
+        let awaits = |(since, by): &(Duration, Vec<SessionId>)| now < *since + STORING_TIMEOUT && by.contains(&session);
+        !self.is_stalled && self.retained_by.as_ref().is_some_and(awaits)
+    }
+
+    /// Records which retained locks block this waiter. Returns whether any lock does.
+    fn note_locks<'l>(&mut self, locks: impl Iterator<Item = &'l HeldLock>, now: Duration) -> bool {
+        let (retained, others): (Vec<&HeldLock>, Vec<&HeldLock>) =
+            locks.filter(|held| held.blocks(self.ticket.0, &self.lock)).partition(|held| held.owner.is_retained());
+        let since = self.retained_by.take().map_or(now, |(since, _)| since);
+        if retained.is_empty() {
+            self.is_stalled = false;
+        } else if others.is_empty() {
+            self.retained_by = Some((since, retained.iter().map(|held| held.session).collect()));
+        }
+        !(retained.is_empty() && others.is_empty())
+    }
 }
 
 /// All waiting lock requests.
@@ -72,8 +104,16 @@ impl LockQueue {
                     return Ok(LockWait::TooMany);
                 }
                 self.next += 1;
-                self.waiters
-                    .insert(self.next, Waiter { ticket, lock: *lock, polled: now, turn: None, is_blocked: false });
+                let waiter = Waiter {
+                    ticket,
+                    lock: *lock,
+                    polled: now,
+                    turn: None,
+                    is_blocked: false,
+                    retained_by: None,
+                    is_stalled: false,
+                };
+                self.waiters.insert(self.next, waiter);
                 self.places.insert(ticket, self.next);
                 self.files.entry(lock.inode).or_default().insert(self.next);
                 self.next
@@ -130,10 +170,17 @@ impl LockQueue {
         let Some(places) = self.files.get(&inode) else { return Ok(Vec::new()) };
         let held = locks(inode)?;
         let (mut first, mut woken): (Vec<HeldLock>, _) = (Vec::new(), Vec::new());
+        let mut awaiting_changes: Vec<Waiter> = Vec::new();
         for place in places {
             let Some(waiter) = self.waiters.get_mut(place) else { continue };
             let session = waiter.ticket.0;
-            if held.iter().chain(&first).any(|other| other.blocks(session, &waiter.lock)) {
+            let is_taken = waiter.note_locks(held.iter().chain(&first), now);
+            if waiter.retained_by.is_some() {
+                awaiting_changes.push(waiter.clone());
+            }
+            let goes_first =
+                |other: &Waiter| other.awaits_changes_of(session, now) && other.conflicts(session, &waiter.lock);
+            if is_taken || awaiting_changes.iter().any(goes_first) {
                 // If this waiter had its turn, it loses the turn, because a conflicting request now has the lock or has
                 // priority.
                 waiter.turn = None;
@@ -148,15 +195,31 @@ impl LockQueue {
         Ok(woken)
     }
 
-    /// Returns whether the request conflicts with an earlier waiter that currently has its turn. A waiter that is
-    /// blocked by a lock has no turn, and therefore no priority.
-    pub fn is_behind(&self, ticket: Ticket, lock: &LockRequest, now: Duration) -> bool {
-        let own = self.places.get(&ticket).copied().unwrap_or(u64::MAX);
-        let Some(places) = self.files.get(&lock.inode) else { return false };
-        places.iter().take_while(|place| **place < own).filter_map(|place| self.waiters.get(place)).any(|other| {
+    /// Returns whether the request conflicts with an earlier waiter that has priority. A waiter that is blocked by an
+    /// application's lock has none. However, a request that is blocked too stays behind it, because the unlock may
+    /// already be on its way, and the request would then be granted first.
+    pub fn is_behind(
+        &self,
+        ticket: Ticket,
+        lock: &LockRequest,
+        now: Duration,
+        locks: &Locks<'_>,
+    ) -> Result<bool, StorageError> {
+        let (session, own) = (ticket.0, self.places.get(&ticket).copied().unwrap_or(u64::MAX));
+        let Some(places) = self.files.get(&lock.inode) else { return Ok(false) };
+        let is_taken =
+            locks(lock.inode)?.iter().any(|held| held.owner != LockOwner::UNKNOWN && held.blocks(session, lock));
+        Ok(places.range(..own).filter_map(|place| self.waiters.get(place)).any(|other| {
             let has_turn = other.turn.is_some_and(|since| now < since + TURN_TIMEOUT);
-            has_turn && as_held(other.ticket.0, &other.lock).blocks(ticket.0, lock)
-        })
+            (has_turn || is_taken || other.awaits_changes_of(session, now)) && other.conflicts(session, lock)
+        }))
+    }
+
+    /// Records that a retained lock which blocks a waiter cannot be passed on now.
+    pub fn stall(&mut self, ticket: Ticket) {
+        if let Some(waiter) = self.places.get(&ticket).and_then(|place| self.waiters.get_mut(place)) {
+            waiter.is_stalled = true;
+        }
     }
 
     /// Returns whether a file has several waiters.

@@ -7,7 +7,7 @@ use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::MAX_LOCK_WAITS_PER_SESSION;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
 
-use super::{LockQueue, POLL_TIMEOUT, TURN_TIMEOUT, as_held};
+use super::{LockQueue, POLL_TIMEOUT, STORING_TIMEOUT, TURN_TIMEOUT, Ticket, as_held};
 
 const FILE: InodeId = InodeId(7);
 const OTHER_FILE: InodeId = InodeId(8);
@@ -40,6 +40,12 @@ impl Waits {
         self.queue.wait((SessionId(session), number), lock, self.now, &locks).unwrap()
     }
 
+    fn is_behind(&self, ticket: Ticket, lock: &LockRequest) -> bool {
+        let held = &self.held;
+        let locks = |inode: InodeId| Ok(held.borrow().iter().filter(|(at, _)| *at == inode).map(|(_, l)| *l).collect());
+        self.queue.is_behind(ticket, lock, self.now, &locks).unwrap()
+    }
+
     fn next_turns(&mut self, inode: InodeId) -> Vec<u64> {
         let held = &self.held;
         let locks = |inode: InodeId| Ok(held.borrow().iter().filter(|(at, _)| *at == inode).map(|(_, l)| *l).collect());
@@ -59,14 +65,60 @@ fn who_came_first_goes_first_and_others_wait_for_their_turn() {
     waits.drop_locks(1, FILE);
     assert_eq!(waits.next_turns(FILE), [2], "one of them");
     let late = (SessionId(9), 5);
-    assert!(waits.queue.is_behind(late, &write(1), waits.now), "it is another's turn");
-    assert!(!waits.queue.is_behind(late, &lock(FILE, 1, (10, 19), true), waits.now), "for other bytes it is not");
-    assert!(!waits.queue.is_behind((SessionId(2), 1), &write(1), waits.now), "it is its own turn");
+    assert!(waits.is_behind(late, &write(1)), "it is another's turn");
+    assert!(!waits.is_behind(late, &lock(FILE, 1, (10, 19), true)), "for other bytes it is not");
+    assert!(!waits.is_behind((SessionId(2), 1), &write(1)), "it is its own turn");
     waits.hold_lock(2, &write(1));
     waits.queue.leave((SessionId(2), 1));
     assert_eq!(waits.next_turns(FILE), [0u64; 0]);
     waits.drop_locks(2, FILE);
     assert_eq!(waits.next_turns(FILE), [3]);
+}
+
+#[test]
+fn a_request_cannot_slip_in_behind_an_unlock_that_is_on_its_way() {
+    let mut waits = Waits::default();
+    waits.hold_lock(1, &lock(FILE, 1, (0, 9), true));
+    let (late, wanted) = ((SessionId(1), 1), lock(FILE, 2, (0, 9), true));
+    assert!(!waits.is_behind(late, &wanted), "nobody waits");
+    assert_eq!(waits.wait(2, 1, &lock(FILE, 1, (0, 19), true)), LockWait::Busy);
+    assert!(waits.is_behind(late, &wanted));
+    assert!(!waits.is_behind(late, &lock(FILE, 2, (10, 19), true)), "these bytes are free");
+    assert!(!waits.is_behind(late, &lock(FILE, 1, (0, 9), false)), "the holder may downgrade");
+}
+
+#[test]
+fn a_session_that_retains_a_lock_lets_the_waiter_go_first_unless_its_changes_are_stuck_or_take_too_long() {
+    for is_stuck in [false, true] {
+        let mut waits = Waits::default();
+        let (write, late) = (lock(FILE, 1, (0, 19), true), (SessionId(1), 1));
+        let retained = LockRequest { owner: LockOwner::retained(LockKind::Posix), ..lock(FILE, 1, (0, 9), true) };
+        waits.hold_lock(1, &retained);
+        while waits.now < STORING_TIMEOUT {
+            assert_eq!(waits.wait(2, 1, &write), LockWait::Busy, "the changes come first");
+            assert!(waits.is_behind(late, &write));
+            assert_eq!(waits.wait(1, 1, &write), LockWait::Busy);
+            assert!(!waits.is_behind((SessionId(1), 2), &lock(FILE, 1, (20, 29), true)), "other bytes are free");
+            assert!(!waits.is_behind((SessionId(3), 1), &lock(FILE, 1, (10, 19), true)), "it retains nothing");
+            if is_stuck {
+                waits.queue.stall((SessionId(2), 1));
+                break;
+            }
+            waits.now += SECOND;
+        }
+        assert_eq!(waits.wait(1, 1, &write), LockWait::Free);
+        assert!(!waits.is_behind(late, &write));
+        // The session locks again, stores its changes, and retains the lock for new ones.
+        waits.queue.leave(late);
+        waits.drop_locks(1, FILE);
+        waits.hold_lock(1, &write);
+        assert_eq!(waits.next_turns(FILE), [0u64; 0]);
+        waits.drop_locks(1, FILE);
+        waits.hold_lock(1, &retained);
+        assert_eq!(waits.wait(1, 2, &write), LockWait::Busy);
+        waits.drop_locks(1, FILE);
+        assert_eq!(waits.next_turns(FILE), [2]);
+    }
 }
 
 #[test]
@@ -80,7 +132,7 @@ fn readers_go_together_and_do_not_wait_for_a_writer_that_waits() {
     waits.drop_locks(1, FILE);
     assert_eq!(waits.next_turns(FILE), [2, 4]);
     waits.hold_lock(2, &read(1));
-    assert!(!waits.queue.is_behind((SessionId(9), 1), &read(1), waits.now));
+    assert!(!waits.is_behind((SessionId(9), 1), &read(1)));
 }
 
 #[test]

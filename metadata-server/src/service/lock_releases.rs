@@ -131,13 +131,18 @@ async fn await_releases(
 }
 
 /// Asks the sessions whose retained locks are among the `conflicting` ones of a waiting request to store their changes.
-/// Completes when they have responded, and never if there are none.
-pub(super) async fn await_retained(context: &Context, leader: &Leader, conflicting: &[HeldLock], inode: InodeId) {
+/// Completes when they have responded, and never if there are none. Returns whether a retained lock stays.
+pub(super) async fn await_retained(
+    context: &Context,
+    leader: &Leader,
+    conflicting: &[HeldLock],
+    inode: InodeId,
+) -> bool {
     let holders = holders(conflicting.iter().filter(|held| held.owner.is_retained()));
     if holders.is_empty() {
         return std::future::pending().await;
     }
-    ask(context, leader, holders, inode).await;
+    ask(context, leader, holders, inode).await
 }
 
 /// Returns the locks of other sessions that conflict with `lock`.

@@ -38,7 +38,11 @@ pub(super) async fn wait(
         }
         tokio::select! {
             () = poll.notified() => {}
-            () = await_retained(context, leader, &held, lock.inode) => {}
+            stays = await_retained(context, leader, &held, lock.inode) => {
+                if stays {
+                    poll.stall();
+                }
+            }
             // Check again periodically, because another waiter may have let its turn expire without taking the lock.
             () = tokio::time::sleep_until(deadline.min(Instant::now() + TURN_TIMEOUT / 2)) => {}
             () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),

@@ -211,7 +211,7 @@ async fn answer(
             if matches!(mutation, Mutation::SetLock { .. }) {
                 turns::wait(context, leader, wait_limit, stamp.session, &mutation).await?;
             }
-            let mut mutation = leader.locks.enqueue(context, stamp.session, mutation);
+            let mut mutation = leader.locks.enqueue(context, stamp.session, mutation)?;
             lock_releases::before_request(context, leader, wait_limit, stamp.session, &mut mutation).await?;
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
             let sent = MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for };

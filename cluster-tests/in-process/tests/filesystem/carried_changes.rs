@@ -1,5 +1,6 @@
 //! A lock passes to another client only together with the changes that were made under it.
 
+use std::cell::Cell;
 use std::sync::atomic::Ordering;
 
 use cairn_client::filesystem::locks::Locked;
@@ -89,6 +90,41 @@ async fn changes_that_cannot_be_stored_keep_only_the_lock_from_other_clients() {
             drop(silence);
         };
         counter.expect_wait(theirs, repair).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_client_that_retains_a_lock_overtakes_a_waiter_only_if_its_changes_cannot_be_stored() {
+    for is_full in [false, true] {
+        let counter = Counter::start(false).await;
+        let (Scene { client, other, .. }, (inode, handle)) = (&counter.scene, counter.locked);
+        let theirs = other.handles.open(caller(), inode, read_write()).await.expect("open");
+        client.cluster.reserve_is_gone.store(is_full, Ordering::SeqCst);
+        let silence = (!is_full).then(|| client.cluster.block_writes.try_lock().expect("no put"));
+        counter.update(&UPDATE).await;
+        let (core, overtaken) = (client.core(), Cell::new(0));
+        let waits = async {
+            let locked = other.lock_waiting(REQUEST, theirs, lock(inode, 8, 0), std::future::pending()).await;
+            assert_eq!(locked, Ok(Locked::Granted));
+            assert!(counter.stored() == UPDATE);
+            assert_eq!(overtaken.get(), if is_full { 3 } else { 0 });
+            other.locks.close_locks(REQUEST, inode, 8).await;
+        };
+        let locks_again = async {
+            sleep(SECOND / 4).await;
+            for _ in 0..3 {
+                let locked = core.lock_waiting(REQUEST, handle, lock(inode, 7, 0), std::future::pending()).await;
+                assert_eq!(locked, Ok(Locked::Granted));
+                overtaken.set(overtaken.get() + 1);
+                core.locks.close_locks(REQUEST, inode, 7).await;
+            }
+        };
+        let repairs = async {
+            sleep(if is_full { 8 * SECOND } else { SECOND / 2 }).await;
+            client.cluster.reserve_is_gone.store(false, Ordering::SeqCst);
+            drop(silence);
+        };
+        tokio::join!(Box::pin(waits), Box::pin(locks_again), repairs);
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
@@ -12,8 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::leader::context::{Context, broken, require_session};
-use crate::lock_queue::{LockQueue, Ticket};
+use crate::lock_queue::{LockQueue, Locks, Ticket};
 use crate::namespace::locks;
+use crate::storage::StorageError;
 
 /// The waiting lock requests during one leader's term.
 #[derive(Default)]
@@ -28,20 +30,23 @@ struct State {
     polls: HashMap<Ticket, Arc<Notify>>,
 }
 
+impl State {
+    fn wake(&mut self, inode: InodeId, now: Duration, locks: &Locks<'_>) -> Result<(), StorageError> {
+        let woken = self.queue.next_turns(inode, now, locks)?;
+        woken.iter().filter_map(|ticket| self.polls.get(ticket)).for_each(|poll| poll.notify_one());
+        Ok(())
+    }
+}
+
 impl LockWaits {
     /// Wakes the waiters whose turn has come, after the locks of a file may have changed.
     fn check(&self, context: &Context, inode: InodeId) {
         let mut state = self.state.lock();
         let view = context.group.view();
-        match state.queue.next_turns(inode, context.clock.monotonic(), &|inode| locks::in_effect(&*view, inode, None)) {
-            Ok(woken) => {
-                for poll in woken.iter().filter_map(|ticket| state.polls.get(ticket)) {
-                    poll.notify_one();
-                }
-            }
-            // Each waiting client's poll repeats this check later, so logging the error is enough.
-            Err(error) => tracing::error!(
-                %error, %inode, "cannot read the locks of a file"),
+        // Each waiting client's poll repeats this check later, so logging the error is enough.
+        if let Err(error) = state.wake(inode, context.clock.monotonic(), &|inode| locks::in_effect(&*view, inode, None))
+        {
+            tracing::error!(%error, %inode, "cannot read the locks of a file");
         }
     }
 
@@ -80,15 +85,23 @@ impl LockWaits {
     /// Returns the mutation to propose. If an earlier, conflicting lock request currently has priority, this function
     /// sets the `behind` flag of a `SetLock`, which makes the mutation fail. A non-blocking request (`ticket` is 0) has
     /// no place in the queue, and may bypass the waiting requests.
-    pub(crate) fn enqueue(&self, context: &Context, session: SessionId, mutation: Mutation) -> Mutation {
-        match mutation {
-            Mutation::SetLock { lock, ticket, behind: _ } => {
-                let now = context.clock.monotonic();
-                let behind = ticket != 0 && self.state.lock().queue.is_behind((session, ticket), &lock, now);
-                Mutation::SetLock { lock, ticket, behind }
-            }
-            other => other,
+    pub(crate) fn enqueue(
+        &self,
+        context: &Context,
+        session: SessionId,
+        mutation: Mutation,
+    ) -> Result<Mutation, ServiceError> {
+        let Mutation::SetLock { lock, ticket, behind: _ } = mutation else { return Ok(mutation) };
+        let mut behind = false;
+        if ticket != 0 {
+            let mut state = self.state.lock();
+            let (view, now) = (context.group.view(), context.clock.monotonic());
+            let locks = |inode| locks::in_effect(&*view, inode, None);
+            // The queue may not have learned of the latest unlock yet.
+            state.wake(lock.inode, now, &locks).map_err(broken)?;
+            behind = state.queue.is_behind((session, ticket), &lock, now, &locks).map_err(broken)?;
         }
+        Ok(Mutation::SetLock { lock, ticket, behind })
     }
 
     /// Updates the queue after a mutation was applied or rejected.
@@ -152,6 +165,11 @@ impl LockPoll<'_> {
         }
         let now = context.clock.monotonic();
         state.queue.wait(self.ticket, lock, now, &|inode| locks::in_effect(&*view, inode, None)).map_err(broken)
+    }
+
+    /// Records that a retained lock stays. The next check lets the other waiters of its session proceed.
+    pub(crate) fn stall(&self) {
+        self.waits.state.lock().queue.stall(self.ticket);
     }
 
     /// Waits until it may be the waiter's turn.

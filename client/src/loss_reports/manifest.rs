@@ -26,7 +26,10 @@ pub(super) struct Manifest {
 const INTRODUCTION: &str = "\
 Cairn acknowledged the following changes, but could not store them in the cluster.
 Paths start at the mount point. A data file has the lost bytes at their original offsets.
-Only the listed ranges are valid, and their ends are exclusive. The rest of a data file is a hole.
+It has data only in the listed ranges, whose ends are exclusive. The rest of it is a hole.
+Writing a range back overwrites what others have written there since. Apply it to a copy of the file, and compare.
+A memory mapping is saved as whole pages. They also contain bytes that the application did not change, which may be old.
+Data that was appended must be appended again, because its offset may now belong to another client's data.
 `sync FILE` acknowledges a loss, after which the file can be renamed, and written through new descriptors.
 A program that has the file open must open it again or call fsync. After a lost exclusive lock, end its program.
 `sync DIRECTORY` allows changes again in the directory that contains a lost name. No command brings a loss back.

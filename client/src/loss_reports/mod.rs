@@ -170,7 +170,9 @@ fn log(item: &Item, known: &KnownPaths, reason: &str, recovery: &str) {
     match item.kind {
         LossKind::Data => tracing::error!(
             %path, inode, lost_bytes = item.bytes(), %reason, %recovery,
-            "written data could not be committed and is lost; {REMEDY}"
+            "written data could not be committed and is lost; {REMEDY}. Writing saved data back overwrites what others \
+             have written there since, so try it on a copy. Saved pages of a mapping also contain bytes that the \
+             application did not change, and appended data must be appended again"
         ),
         LossKind::Attributes => tracing::error!(
             %path, inode, %reason, %recovery,

@@ -128,6 +128,10 @@ async fn data_is_saved_at_its_offsets_and_only_for_its_owner() {
     for part in [PHRASE, "ERROR", "lost_bytes=6", "a conflict", "`sync FILE`", data.to_str().unwrap()] {
         assert!(line.contains(part), "{part}: {line}");
     }
+    let manifest = manifest_of(&root, USER);
+    for warning in ["overwrites what others have written", "did not change", "must be appended again"] {
+        assert!(line.contains(warning) && manifest.contains(warning), "{warning}: {line}\n{manifest}");
+    }
     let pattern = format!("{}/*/{}", root.display(), directory.file_name().unwrap().display());
     assert_eq!((received[0].count, received[0].lost_bytes, &received[0].recovery), (3, 12, &Some(pattern)));
 }

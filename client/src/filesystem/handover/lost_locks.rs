@@ -87,13 +87,15 @@ pub(crate) async fn record(
     Ok(())
 }
 
+/// Returns a reason that is still true after the stop has ended, because the manifest and the leader keep it.
 fn stopping_reason(cause: &str, user: Option<u32>, processes: &BTreeSet<(u32, String)>) -> String {
     let users = user.map_or("all users".to_owned(), |user| format!("user {user}"));
     let processes = Vec::from_iter(processes.iter().take(MAX_STOP_PROCESSES).map(stops::process_text));
-    let processes = if processes.is_empty() { String::new() } else { format!(": {}", processes.join(", ")) };
+    let processes =
+        if processes.is_empty() { String::new() } else { format!(", and concerned {}", processes.join(", ")) };
     format!(
-        "{cause}; changes of {users} on this mount fail until the program that had the lock has unlocked or closed the \
-         file, or has ended{processes}. `cairn-mount --clear-losses MOUNT_POINT` would let it continue without its lock"
+        "{cause}; this stopped the changes of {users} on this mount{processes}. `cairn-mount --list-stops MOUNT_POINT` \
+         shows whether the stop lasts. `--clear-losses` would let a stopped program continue without its lock"
     )
 }
 

@@ -59,6 +59,15 @@ impl LossView {
     pub(super) fn sender(&self) -> &str {
         self.client.as_ref().unwrap_or(&self.certificate)
     }
+
+    /// Returns whether two reports concern the same files for the same reason, as those of the pages of one mapping do.
+    fn is_like(&self, other: &Self) -> bool {
+        let names_all = |loss: &Self| loss.count == loss.paths.len() as u64;
+        (self.session, &self.reason, &self.paths) == (other.session, &other.reason, &other.paths)
+            && self.recovery.is_some() == other.recovery.is_some()
+            && names_all(self)
+            && names_all(other)
+    }
 }
 
 /// A file that a client writes through a shared mapping, in turn with another client's changes.
@@ -79,12 +88,19 @@ impl MappingView {
     }
 }
 
-/// Writes the newest reports, or nothing if there are none.
+/// Writes the newest reports, or nothing if there are none. Reports that are alike take only one place.
 pub(super) fn write(f: &mut dyn fmt::Write, losses: &[LossView]) -> fmt::Result {
     if !losses.is_empty() {
         writeln!(f, "losses")?;
     }
-    for loss in losses.iter().take(MAX_SHOWN) {
+    let mut groups: Vec<(&LossView, u64)> = Vec::new();
+    for loss in losses {
+        match groups.iter_mut().find(|(newest, _)| newest.is_like(loss)) {
+            Some((_, alike)) => *alike += 1,
+            None => groups.push((loss, 0)),
+        }
+    }
+    for &(loss, alike) in groups.iter().take(MAX_SHOWN) {
         let (time, sender) = (Timestamp { seconds: loss.time_s, nanos: 0 }, Printable(loss.sender()));
         let (changes, size) = (counted(loss.count, "change"), bytes(loss.lost_bytes));
         writeln!(f, "  {time}  {sender} lost {changes} ({size}): {}", Printable(&loss.reason))?;
@@ -99,10 +115,13 @@ pub(super) fn write(f: &mut dyn fmt::Write, losses: &[LossView]) -> fmt::Result 
             Some(recovery) => writeln!(f, "    saved on the client's machine in {}", Printable(recovery))?,
             None => writeln!(f, "    not saved")?,
         }
+        if alike > 0 {
+            writeln!(f, "    and {} of this kind, which --json shows", counted(alike, "earlier report"))?;
+        }
     }
-    match losses.len().saturating_sub(MAX_SHOWN) {
+    match groups.iter().skip(MAX_SHOWN).map(|(_, alike)| 1 + alike).sum::<u64>() {
         0 => Ok(()),
-        more => writeln!(f, "  and {}, which --json shows", counted(more as u64, "earlier report")),
+        more => writeln!(f, "  and {}, which --json shows", counted(more, "earlier report")),
     }
 }
 
@@ -144,6 +163,16 @@ pub(super) mod tests {
             "recovery": "/recovery/a", "count": 3, "lost_bytes": 2048, "paths": [{ "path": "/a", "lost": "data" }],
         });
         assert_eq!(serde_json::to_value(loss("a")).unwrap(), expected);
+    }
+
+    #[test]
+    fn reports_that_are_alike_hide_no_other_loss() {
+        let page = LossView { count: 1, ..loss("a") };
+        let mut losses = vec![page.clone(); 49];
+        losses.extend([loss("b"), LossView { recovery: None, ..page }]);
+        let text = shown(&losses);
+        assert!(text.contains("/recovery/a\n    and 48 earlier reports of this kind,"), "{text}");
+        assert!(text.contains("b failed") && text.ends_with("not saved\n"), "{text}");
     }
 
     #[test]

@@ -23,7 +23,8 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
     if losses.iter().flat_map(|loss| &loss.paths).any(|path| path.lost == LossKind::Locks.as_str()) {
         action.insert_str(
             0,
-            "first stop the programs that have lost locks, because they would overwrite the work of the new holders; ",
+            "if a program that has lost a lock still runs, stop it first, because it could overwrite the work of the new \
+             holder; ",
         );
     }
     findings.push(Finding::new("changes-lost", Severity::Notice, clients, text, action));

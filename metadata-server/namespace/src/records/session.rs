@@ -41,7 +41,7 @@ pub(crate) struct Open {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReservedInodes(pub(crate) Vec<(u64, u64)>);
 
-/// Version 2 has the fields of version 1, and means that the session must be resumed.
+/// Version 2 continues with `{must resume u8}`, which is always 1.
 impl Record for Session {
     const NAME: &'static str = "session";
 

@@ -93,7 +93,7 @@ fn change(mount: &Path) -> Changed {
 }
 
 /// The newest feature level of these programs.
-const NEWEST: u64 = 8;
+const NEWEST: u64 = 9;
 
 struct Release {
     commit: &'static str,

@@ -42,12 +42,12 @@ pub struct Arguments {
     pub protect: bool,
     /// Instead of mounting, list the lost locks and lost changes that make your changes on the mount fail, each with its
     /// path, its processes and its remedy. Root sees those of all users
-    #[arg(long, conflicts_with_all = ["config", "protect", "reload", "clear_losses"])]
+    #[arg(long, conflicts_with_all = ["config", "protect", "reload", "clear_losses"], help_heading = "Lost changes")]
     pub list_stops: bool,
     /// Instead of mounting, let all users make changes again that a lost lock or a lost change has stopped, also through
     /// open descriptors, whose next fsync still fails once. Nothing that was lost returns, and the descriptors of a lost
     /// lock stay stale, so first stop the programs that rely on it. This needs root
-    #[arg(long, conflicts_with_all = ["config", "protect", "reload"])]
+    #[arg(long, conflicts_with_all = ["config", "protect", "reload"], help_heading = "Lost changes")]
     pub clear_losses: bool,
     /// Instead of mounting, make the client of the mount hand it over to a new process with the same command line.
     /// Applications keep their open files and locks. If the new process fails, the old one continues

@@ -19,6 +19,11 @@ impl ClientError {
     pub fn is_unsupported(&self) -> bool {
         matches!(self, Self::TooOld { .. })
     }
+
+    /// Returns whether a mutation was not proposed, because the leader is too old or the feature level is too low.
+    pub(crate) fn needs_newer_cluster(&self) -> bool {
+        matches!(self, Self::TooOld { .. } | Self::Protocol { .. })
+    }
 }
 
 /// Sends a request to the metadata leader with `send`, and falls back to older forms of the request if necessary.

@@ -235,11 +235,8 @@ impl Writer {
             let pieces = split(file, parts.iter().map(|part| (Place::At(part.offset), part.data.clone())))?;
             let commit = Commit::Merged(fills_gaps.then(|| replaced_by(parts, &pieces)));
             match self.write_direct(whole, (&pieces, commit), failures).await {
-                // The leader is too old, or the feature level is too low. Nothing has been proposed.
-                Err(ClientError::TooOld { .. } | ClientError::Protocol { .. }) if fills_gaps => {
-                    return Err(FsError::NotSupported.into());
-                }
-                Err(ClientError::TooOld { .. } | ClientError::Protocol { .. }) => {
+                Err(error) if error.needs_newer_cluster() && fills_gaps => return Err(FsError::NotSupported.into()),
+                Err(error) if error.needs_newer_cluster() => {
                     self.write_direct(whole, (&pieces, Commit::Plain), failures).await?;
                 }
                 result => result?,

@@ -337,7 +337,7 @@ async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() 
     for (absence, (is_changed, is_leased)) in cases {
         let mut scene = Scene::lazy().await;
         let core = scene.client.core();
-        let (inode, handle) = scene.put(&core, "mapped", b"old").await;
+        let (inode, handle) = scene.put(&core, "mapped", b"the former page").await;
         core.writeback.sync_directory(caller()).await.expect("fsync");
         if !is_leased {
             scene.other.reader.attributes(REQUEST, inode).await.expect("stat");
@@ -345,7 +345,7 @@ async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() 
         }
         scene.client.leave(absence).await;
         if is_changed {
-            scene.other.handles.release(scene.put(&scene.other, "mapped", b"theirs").await.1);
+            scene.other.handles.release(scene.put(&scene.other, "mapped", b"their good page").await.1);
         }
         scene.client.cluster.cut_off(scene.client.mount.session, false);
         sleep(8 * SECOND).await;
@@ -369,7 +369,7 @@ async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() 
         now.drop_leftovers(leftovers.expect("a session")).await;
         assert_eq!(sync(&now, handle).await.is_err(), is_changed, "{absence:?}, {is_leased}");
         assert_eq!(scene.client.has_recovered(b"the mapped page"), is_changed, "{absence:?}");
-        let expected = if is_changed { "theirs" } else { "the mapped page" };
+        let expected = if is_changed { "their good page" } else { "the mapped page" };
         assert_eq!(scene.files().await["mapped"], expected.as_bytes(), "{absence:?}");
     }
 }

@@ -79,7 +79,11 @@ async fn a_local_lock_survives_the_compatible_locks_of_another_client() {
 async fn no_request_times_out_on_the_retained_lock_of_a_silent_client() {
     let scene = Scene::lazy().await;
     let (core, cluster) = (scene.client.core(), &scene.client.cluster);
-    let ((inode, _), (_, data)) = (scene.put(&core, "lock", b"-").await, scene.put(&core, "data", b"old").await);
+    // The client only reads this file, so the cluster grants its lock.
+    let (inode, made) = scene.put(&scene.other, "lock", b"-").await;
+    sync(&scene.other, made).await.expect("fsync");
+    scene.other.handles.release(made);
+    let (_, data) = scene.put(&core, "data", b"old").await;
     core.writeback.sync_directory(caller()).await.expect("fsync");
     // The calls of this client time out after 5 s.
     let hasty = mount(cluster).await.filesystem;

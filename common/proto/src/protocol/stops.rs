@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{InodeId, SessionId};
-use crate::protocol::metadata::NodeKind;
+use crate::protocol::attributes::NodeKind;
 
 /// The maximum number of stops that one report describes. The report only counts the others.
 pub const MAX_REPORTED_STOPS: usize = 16;

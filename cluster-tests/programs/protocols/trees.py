@@ -5,7 +5,16 @@ import errno
 import os
 import shutil
 
-from calls import RENAME_EXCHANGE, exists, opened, read, renameat2, text, version_of, write
+from calls import (
+    RENAME_EXCHANGE,
+    exists,
+    opened,
+    read,
+    renameat2,
+    text,
+    version_of,
+    write,
+)
 from rounds import Round, Worker, shared_numbers
 from tally import require
 

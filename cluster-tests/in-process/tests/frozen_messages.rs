@@ -32,7 +32,7 @@ use cairn_proto::protocol::losses::LossKind;
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};
 use cairn_proto::protocol::metadata::{
     AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
-    QueryResult, RenameMode, SessionEvent, TimeChange, XattrMode,
+    QueryResult, RecallScope, RenameMode, SessionEvent, TimeChange, XattrMode,
 };
 use cairn_proto::protocol::plan::{Change, DiskCondition};
 use cairn_proto::protocol::publication::{Condition, Content as PublishedContent};
@@ -111,6 +111,7 @@ fn service_messages() -> Tracer {
         MutationResult,
         Query,
         QueryResult,
+        RecallScope,
         SessionEvent,
         LossKind,
         StopKind,

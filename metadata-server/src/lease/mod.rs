@@ -18,7 +18,7 @@ mod exclusive;
 mod holders;
 mod idle;
 mod mutations;
-mod page_leases;
+mod partial_leases;
 mod pending_mutation;
 mod recall;
 mod report;

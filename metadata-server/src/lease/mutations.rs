@@ -162,7 +162,9 @@ impl LeaseTable {
                 continue;
             }
             let kind = if need.exclusive == Some(session) { Kind::Exclusive } else { Kind::Shared };
-            let same_data = kind == Kind::Shared && change.keeps_data && self.may_keep_pages(session, need.inode);
+            let may_keep = kind == Kind::Shared && self.may_keep_part(session, need.inode);
+            let same_data = may_keep && change.keeps_data;
+            let scope = change.scopes.get(&need.inode).filter(|_| may_keep).cloned().unwrap_or_default();
             let Some(known) = self.sessions.get_mut(&session) else { continue };
             if known.is_idle && kind == Kind::Shared {
                 self.lose(session, need.inode);
@@ -173,21 +175,23 @@ impl LeaseTable {
                 sole_waiter: kind == Kind::Exclusive && change.waits_alone,
                 same_data,
             };
-            let ticket = known.recalls.covering(need.inode, kind, need.last_name, allowed).unwrap_or_else(|| {
-                // A shared recall that accompanies or follows an exclusive one belongs to the same conflict.
-                let mut earlier = known.recalls.of_inode(need.inode).map(|(_, recall)| recall.kind());
-                conflict |= !own && (kind == Kind::Exclusive || earlier.all(|earlier| earlier == Kind::Shared));
-                drop(earlier);
-                let ticket = allowed.ticket(self.next_ticket);
-                self.next_ticket += 1;
-                known.recalls.insert(need.inode, ticket, Recall::new(kind, need.last_name, now, self.outages.storing));
-                self.holders.change(session, need.inode, |holding| {
-                    (holding.leased, holding.open) = (false, false);
-                    holding.recalls += 1;
+            let ticket =
+                known.recalls.covering(need.inode, kind, need.last_name, allowed, &scope).unwrap_or_else(|| {
+                    // A shared recall that accompanies or follows an exclusive one belongs to the same conflict.
+                    let mut earlier = known.recalls.of_inode(need.inode).map(|(_, recall)| recall.kind());
+                    conflict |= !own && (kind == Kind::Exclusive || earlier.all(|earlier| earlier == Kind::Shared));
+                    drop(earlier);
+                    let ticket = allowed.ticket(self.next_ticket);
+                    self.next_ticket += 1;
+                    let recall = Recall::new(kind, need.last_name, now, self.outages.storing).within(scope);
+                    known.recalls.insert(need.inode, ticket, recall);
+                    self.holders.change(session, need.inode, |holding| {
+                        (holding.leased, holding.open) = (false, false);
+                        holding.recalls += 1;
+                    });
+                    self.outputs.insert(Output::Notify(session));
+                    ticket
                 });
-                self.outputs.insert(Output::Notify(session));
-                ticket
-            });
             if let Some(waiters) = known.recalls.waiters_mut(ticket) {
                 waiters.insert(id);
             }

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::metadata::RecallScope;
 
 /// Identifies a request that is in progress on one leader: either a mutation, or a query that recalls an exclusive
 /// lease.
@@ -79,6 +80,8 @@ pub(super) struct PendingMutation {
     pub(super) waits_alone: bool,
     /// Whether the mutation cannot change the data of any file.
     pub(super) keeps_data: bool,
+    /// The inodes of which the mutation can change only a part.
+    pub(super) scopes: BTreeMap<InodeId, RecallScope>,
     /// The inodes on which the mutation blocks new leases.
     pub(super) fenced: BTreeSet<InodeId>,
     /// Further inodes on which new leases are blocked, so that the request finds them free when it is repeated.
@@ -98,6 +101,7 @@ impl PendingMutation {
             in_turn: false,
             waits_alone: false,
             keeps_data: false,
+            scopes: BTreeMap::new(),
             fenced: BTreeSet::new(),
             places: BTreeSet::new(),
             awaits: BTreeSet::new(),

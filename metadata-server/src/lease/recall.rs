@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{LeaseRecall, RecallOptions};
+use cairn_proto::protocol::metadata::{LeaseRecall, RecallOptions, RecallScope};
 
 use super::pending_mutation::{Kind, MutationId};
 
@@ -15,6 +15,8 @@ pub(super) struct Recall {
     kind: Kind,
     /// The last link to the file is being removed, so the response must say whether an application has the file open.
     pub(super) last_name: bool,
+    /// What the client must drop besides the attributes.
+    pub(super) scope: RecallScope,
     pub(super) issued: Duration,
     /// The value of `Outages::storing` when the recall was issued.
     pub(super) outages_before: Duration,
@@ -26,7 +28,17 @@ pub(super) struct Recall {
 
 impl Recall {
     pub(super) fn new(kind: Kind, last_name: bool, issued: Duration, outages_before: Duration) -> Self {
-        Self { kind, last_name, issued, outages_before, handed_out: None, waiters: BTreeSet::new() }
+        let scope = RecallScope::Everything;
+        Self { kind, last_name, scope, issued, outages_before, handed_out: None, waiters: BTreeSet::new() }
+    }
+
+    pub(super) fn within(self, scope: RecallScope) -> Self {
+        Self { scope, ..self }
+    }
+
+    /// Returns whether the client may keep a part of its lease.
+    pub(super) fn leaves_part(&self, ticket: u64) -> bool {
+        RecallOptions::of(ticket).same_data || self.scope != RecallScope::Everything
     }
 
     pub(super) fn kind(&self) -> Kind {
@@ -67,11 +79,18 @@ impl Recalls {
 
     /// Looks for an outstanding recall of the inode that has this kind and asks for at least as much as a new one would.
     /// `allowed` has the options of the new recall, each of which asks for less. Returns the recall's ticket.
-    pub(super) fn covering(&self, inode: InodeId, kind: Kind, last_name: bool, allowed: RecallOptions) -> Option<u64> {
+    pub(super) fn covering(
+        &self,
+        inode: InodeId,
+        kind: Kind,
+        last_name: bool,
+        allowed: RecallOptions,
+        scope: &RecallScope,
+    ) -> Option<u64> {
         let suffices = |ticket: u64, recall: &Recall| {
             let has = RecallOptions::of(ticket);
             let is_as_strict = has.after_turn <= allowed.after_turn && has.same_data <= allowed.same_data;
-            recall.kind == kind && recall.last_name >= last_name && is_as_strict
+            recall.kind == kind && recall.last_name >= last_name && is_as_strict && recall.scope.includes(scope)
         };
         self.of_inode(inode).find(|(ticket, recall)| suffices(*ticket, recall)).map(|(ticket, _)| ticket)
     }
@@ -132,7 +151,13 @@ impl Recalls {
         for ticket in tickets {
             let Some((inode, recall)) = self.remove(ticket) else { continue };
             let exclusive = matches!(recall.kind, Kind::Exclusive | Kind::Revoked);
-            events.push(LeaseRecall { inode, ticket, exclusive, last_name: recall.last_name });
+            events.push(LeaseRecall {
+                inode,
+                ticket,
+                exclusive,
+                last_name: recall.last_name,
+                scope: recall.scope.clone(),
+            });
             self.insert(inode, ticket, Recall { handed_out: Some(now), ..recall });
         }
         events

@@ -2,7 +2,7 @@
 //!
 //! The invariant is that a client may serve an inode from its cache only if one of these conditions holds:
 //!
-//! - The table records the client's session as a holder of a lease on the inode, which may be a page lease.
+//! - The table records the client's session as a holder of a lease on the inode, which may cover only a part of it.
 //! - The session has an unacknowledged recall of a shared or exclusive lease on the inode. If the exclusive lease ends
 //!   before the acknowledgment, the table records a shared lease in its place.
 //! - The session has not confirmed the current lease epoch, and its leases have not expired.
@@ -326,8 +326,8 @@ impl LeaseTable {
     /// the ID `ticket` is no longer outstanding.
     pub fn recall_done(&mut self, session: SessionId, ticket: u64, open: bool, now: Duration) -> Option<Duration> {
         let (inode, recall) = self.acknowledge(session, ticket, open)?;
-        if open {
-            self.keep_page_lease(session, inode, ticket);
+        if open && recall.leaves_part(ticket) {
+            self.holders.change(session, inode, |holding| holding.leased = true);
         }
         if recall.kind().has_ended() {
             // No lease was granted while the recall was outstanding, so the client has nothing cached. The response

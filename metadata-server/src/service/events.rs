@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_proto::ids::SessionId;
-use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::protocol::metadata::{LeaseRecall, RecallScope, SessionEvent};
 use cairn_proto::protocol::{ServiceError, WireVersion};
 
 use super::sessions;
@@ -29,7 +29,11 @@ pub(super) async fn poll(
         wakes = leader.parked.next(&leader.leases, session) => (Vec::new(), wakes),
         () = leader.load.begins(certificate, now) => (Vec::new(), Vec::new()),
     };
-    events.extend(recalls.iter().copied().map(SessionEvent::Recall));
+    let for_client = |recall: &LeaseRecall| match version >= WireVersion::V6 {
+        true => recall.clone(),
+        false => LeaseRecall { scope: RecallScope::Everything, ..recall.clone() },
+    };
+    events.extend(recalls.iter().map(for_client).map(SessionEvent::Recall));
     if !leader.load.covers(certificate, now()) {
         return Ok(events);
     }

@@ -102,7 +102,7 @@ component! {
 impl Recalls {
     /// Handles a recall and ignores duplicates. The leader resends a recall until it is acknowledged.
     async fn handle_recall(self: Arc<Self>, recall: LeaseRecall) {
-        let LeaseRecall { inode, ticket, exclusive, last_name } = recall;
+        let LeaseRecall { inode, ticket, exclusive, last_name, .. } = recall;
         let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
         let turn_over = if exclusive { turns::finish(&self.shared, inode, ticket).await } else { None };
         let begun = Instant::now();

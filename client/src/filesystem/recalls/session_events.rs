@@ -40,9 +40,10 @@ pub(crate) async fn run(
                 cairn_runtime::task::spawn(recalls.locks.clone().handle_release_check(inode, ticket));
             }
             ClientEvent::Recall(recall) => drop(cairn_runtime::task::spawn(async move {
+                let (inode, exclusive) = (recall.inode, recall.exclusive);
                 as_release(recalls.clone().handle_recall(recall)).await;
-                if !recall.exclusive {
-                    recalls.refresh_held_attributes(recall.inode).await;
+                if !exclusive {
+                    recalls.refresh_held_attributes(inode).await;
                 }
             })),
             ClientEvent::NewGeneration(generation) => {

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::lease_grant::{LeaseRecall, RecallOptions, SessionEvent};
+use super::lease_grant::{LeaseRecall, RecallOptions, RecallScope, SessionEvent};
 use crate::ids::{InodeId, RequestId};
 
 // The bits below `RELEASE_CHECK` and `WAKE` are random in the tickets of those events.
@@ -47,12 +47,20 @@ impl RecallOptions {
 #[serde(rename = "SessionEvent")]
 enum Encoded {
     Recall { inode: InodeId, ticket: u64, exclusive: bool, last_name: bool },
+    // The following variant was added in cairn/6.
+    NarrowRecall { inode: InodeId, ticket: u64, exclusive: bool, last_name: bool, scope: RecallScope },
 }
 
 impl Serialize for SessionEvent {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (inode, ticket, exclusive, last_name) = match *self {
-            Self::Recall(recall) => (recall.inode, recall.ticket, recall.exclusive, recall.last_name),
+            Self::Recall(LeaseRecall { inode, ticket, exclusive, last_name, scope: RecallScope::Everything }) => {
+                (inode, ticket, exclusive, last_name)
+            }
+            Self::Recall(LeaseRecall { inode, ticket, exclusive, last_name, ref scope }) => {
+                let scope = scope.clone();
+                return Encoded::NarrowRecall { inode, ticket, exclusive, last_name, scope }.serialize(serializer);
+            }
             Self::ReleaseCheck(inode, ticket) => (inode, ticket, false, false),
             Self::Wake(ticket) => (InodeId::ROOT, ticket, false, false),
             Self::MeasureLoad => (InodeId::ROOT, MEASURE_LOAD, false, false),
@@ -63,12 +71,19 @@ impl Serialize for SessionEvent {
 
 impl<'de> Deserialize<'de> for SessionEvent {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Encoded::Recall { inode, ticket, exclusive, last_name } = Encoded::deserialize(deserializer)?;
+        let (inode, ticket, exclusive, last_name, scope) = match Encoded::deserialize(deserializer)? {
+            Encoded::Recall { inode, ticket, exclusive, last_name } => {
+                (inode, ticket, exclusive, last_name, RecallScope::Everything)
+            }
+            Encoded::NarrowRecall { inode, ticket, exclusive, last_name, scope } => {
+                (inode, ticket, exclusive, last_name, scope)
+            }
+        };
         Ok(match ticket {
             RELEASE_CHECK.. => Self::ReleaseCheck(inode, ticket),
             WAKE..AFTER_TURN => Self::Wake(ticket),
             MEASURE_LOAD => Self::MeasureLoad,
-            _ => Self::Recall(LeaseRecall { inode, ticket, exclusive, last_name }),
+            _ => Self::Recall(LeaseRecall { inode, ticket, exclusive, last_name, scope }),
         })
     }
 }
@@ -77,6 +92,16 @@ impl<'de> Deserialize<'de> for SessionEvent {
 mod tests {
     use super::*;
     use crate::codec;
+    use crate::name::Name;
+
+    #[test]
+    fn a_narrow_recall_keeps_its_scope() {
+        for scope in [RecallScope::Entries(vec![Name::new("log").unwrap()]), RecallScope::DataFrom(4096)] {
+            let recall = LeaseRecall { inode: InodeId(7), ticket: 5, exclusive: false, last_name: false, scope };
+            let event = SessionEvent::Recall(recall);
+            assert_eq!(codec::decode::<SessionEvent>(&codec::encode(&event).unwrap()).unwrap(), event);
+        }
+    }
 
     #[test]
     fn every_event_keeps_its_released_bytes() {
@@ -100,7 +125,7 @@ mod tests {
             let options = RecallOptions { after_turn, sole_waiter, same_data };
             let (ticket, exclusive, last_name) = (options.ticket(number), after_turn, same_data);
             assert_eq!((RecallOptions::of(ticket), is_release_check(ticket)), (options, false));
-            let recall = LeaseRecall { inode, ticket, exclusive, last_name };
+            let recall = LeaseRecall { inode, ticket, exclusive, last_name, scope: RecallScope::Everything };
             check(SessionEvent::Recall(recall), 7, (high << 56) | number, [exclusive, last_name]);
         }
     }

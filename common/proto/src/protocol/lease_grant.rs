@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{CommitSequence, InodeId, LeaseGeneration};
+use crate::name::Name;
 use crate::protocol::attributes::Attributes;
 
 /// The shared leases that are granted with a response.
@@ -42,7 +43,7 @@ pub struct Covered {
 }
 
 /// An event that a client must handle. The module `compat` encodes it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionEvent {
     /// Another client is waiting for an inode.
     Recall(LeaseRecall),
@@ -56,7 +57,7 @@ pub enum SessionEvent {
 }
 
 /// Tells a client to release its leases on an inode, and then to send `RecallDone`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRecall {
     /// The inode.
     pub inode: InodeId,
@@ -66,6 +67,33 @@ pub struct LeaseRecall {
     pub exclusive: bool,
     /// The inode's last link is being removed. The client must report whether an application has the file open.
     pub last_name: bool,
+    /// What can change besides the attributes. A client older than `cairn/6` must be sent `Everything`.
+    pub scope: RecallScope,
+}
+
+/// The part of an inode that the mutations which wait for a shared recall can change, besides its attributes. The holder
+/// may keep the rest if it acknowledges the recall with `open`. The leader then recalls it again before the next change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum RecallScope {
+    /// Anything can change.
+    #[default]
+    Everything,
+    /// These entries of a directory.
+    Entries(Vec<Name>),
+    /// The data of a file from this offset on.
+    DataFrom(u64),
+}
+
+impl RecallScope {
+    /// Returns whether this scope contains all of `other`.
+    pub fn includes(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Everything, _) => true,
+            (Self::Entries(names), Self::Entries(others)) => others.iter().all(|name| names.contains(name)),
+            (Self::DataFrom(offset), Self::DataFrom(other)) => offset <= other,
+            _ => false,
+        }
+    }
 }
 
 /// What a recall allows the holder to do. An older client ignores these options, and releases everything at once.

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 pub use super::attributes::{AccessRule, Attributes, DirectoryEntry, NodeKind};
 pub use super::compat::{is_release_check, release_check_ticket, wake_ticket};
-pub use super::lease_grant::{ChangeEffects, Covered, LeaseGrant, LeaseRecall, RecallOptions, SessionEvent};
+pub use super::lease_grant::{
+    ChangeEffects, Covered, LeaseGrant, LeaseRecall, RecallOptions, RecallScope, SessionEvent,
+};
 pub use super::mutation::{
     AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,
     TimeChange, XattrMode,

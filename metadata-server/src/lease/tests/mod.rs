@@ -82,7 +82,7 @@ fn wait(until: u64) -> Readiness {
 /// The tickets of recalls that a session is sent now, with what they demand.
 fn recalls(table: &mut LeaseTable, session: SessionId, at: u64) -> Vec<(InodeId, u64, bool, bool)> {
     let events = table.take_recalls(session, ms(at)).into_iter();
-    let parts = |LeaseRecall { inode, ticket, exclusive, last_name }| (inode, ticket, exclusive, last_name);
+    let parts = |LeaseRecall { inode, ticket, exclusive, last_name, .. }| (inode, ticket, exclusive, last_name);
     events.map(parts).collect()
 }
 

@@ -1,8 +1,9 @@
-//! The rules for mutations that cannot change a file's data. They recall shared leases with the option `same_data`.
-//! A client that has the file open then keeps the kernel's pages, and the table keeps that client as a holder.
+//! The rules for mutations that change only a part of an inode. They recall shared leases with a scope, or with the
+//! option `same_data` if they cannot change a file's data. A client may then keep the rest, and the table keeps that
+//! client as a holder.
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::metadata::RecallOptions;
+use cairn_proto::protocol::metadata::RecallScope;
 
 use super::pending_mutation::{Kind, MutationId};
 use super::table::LeaseTable;
@@ -16,6 +17,13 @@ impl LeaseTable {
         }
     }
 
+    /// Records what a mutation can change in an inode, besides its attributes. Must be called before [`Self::need`].
+    pub fn narrow(&mut self, id: MutationId, inode: InodeId, scope: RecallScope) {
+        if let Some(change) = self.pending.get_mut(&id) {
+            change.scopes.insert(inode, scope);
+        }
+    }
+
     /// Returns whether a session other than `session` may still use pages of the file. That includes a session whose
     /// page lease another mutation is recalling.
     pub fn is_cached_elsewhere(&self, session: SessionId, inode: InodeId) -> bool {
@@ -23,17 +31,10 @@ impl LeaseTable {
         self.holders.on(inode).any(|(holder, on)| holder != session && (on.leased || is_recalled(holder)))
     }
 
-    /// Returns whether the session has a lease, or an outstanding recall that leaves it a page lease. A session that
+    /// Returns whether the session has a lease, or an outstanding recall that leaves it a part of one. A session that
     /// merely has the file open must not get one, because the commits of an exclusive holder would wait for its recall.
-    pub(super) fn may_keep_pages(&self, session: SessionId, inode: InodeId) -> bool {
+    pub(super) fn may_keep_part(&self, session: SessionId, inode: InodeId) -> bool {
         let mut recalls = self.recalls_of(session, inode);
-        self.holders.of(session, inode).leased || recalls.any(|(ticket, _)| RecallOptions::of(ticket).same_data)
-    }
-
-    /// Records the page lease that a client keeps when it acknowledges a recall of an open file.
-    pub(super) fn keep_page_lease(&mut self, session: SessionId, inode: InodeId, ticket: u64) {
-        if RecallOptions::of(ticket).same_data {
-            self.holders.change(session, inode, |holding| holding.leased = true);
-        }
+        self.holders.of(session, inode).leased || recalls.any(|(ticket, recall)| recall.leaves_part(ticket))
     }
 }

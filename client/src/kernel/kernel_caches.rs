@@ -23,6 +23,10 @@ pub trait KernelCaches: Send + Sync + 'static {
     fn invalidate_acls(&self, inode: InodeId);
     /// Invalidates the positive and negative entries of a directory.
     async fn invalidate_names(&self, directory: InodeId);
+    /// Like [`Self::invalidate_names`], but the entries with other names may stay. The directory's attributes may too.
+    async fn invalidate_entries(&self, directory: InodeId, _names: &[Name]) {
+        self.invalidate_names(directory).await;
+    }
     /// Invalidates the attributes and pages of a file. Before this returns, the kernel writes back the pages that an
     /// application has modified through a memory mapping. The call waits for locked pages, so it may never return.
     async fn invalidate_pages(&self, inode: InodeId);

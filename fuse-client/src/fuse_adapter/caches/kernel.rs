@@ -276,6 +276,22 @@ impl Kernel {
         }
     }
 
+    /// Invalidates the entries of a directory, or `only` those with these names.
+    async fn forget_names(&self, directory: InodeId, only: Option<&[Name]>) {
+        let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
+        let forget = names.forget(directory, only);
+        if forget == Forget::Nothing {
+            return;
+        }
+        // From now on, the kernel requests the directory's attributes before resolving a path through the directory.
+        // The client delays the response to that request until the entries are invalidated. If the directory is not in
+        // the kernel's cache, none of the directory's entries are cached.
+        or_wait("a directory", directory, notifier.invalidate_attributes(directory).map(drop)).await;
+        if let Forget::Names(which, readers) = forget {
+            expire(notifier, names.clone(), directory, which, readers);
+        }
+    }
+
     /// Waits until the cached entries of a directory are invalidated or have expired. Call this before sending the
     /// directory's attributes to the kernel.
     pub(crate) async fn names_forgotten(&self, directory: InodeId) {
@@ -435,18 +451,11 @@ impl KernelCaches for Kernel {
     }
 
     async fn invalidate_names(&self, directory: InodeId) {
-        let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
-        let forget = names.forget(directory);
-        if forget == Forget::Nothing {
-            return;
-        }
-        // From now on, the kernel requests the directory's attributes before resolving a path through the directory.
-        // The client delays the response to that request until the entries are invalidated. If the directory is not in
-        // the kernel's cache, none of the directory's entries are cached.
-        or_wait("a directory", directory, notifier.invalidate_attributes(directory).map(drop)).await;
-        if let Forget::Names(which, readers) = forget {
-            expire(notifier, names.clone(), directory, which, readers);
-        }
+        self.forget_names(directory, None).await;
+    }
+
+    async fn invalidate_entries(&self, directory: InodeId, names: &[Name]) {
+        self.forget_names(directory, Some(names)).await;
     }
 
     async fn invalidate_pages(&self, inode: InodeId) {

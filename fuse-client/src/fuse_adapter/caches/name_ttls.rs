@@ -190,17 +190,24 @@ impl NameTtls {
     }
 
     /// Starts the invalidation of a directory's entries after the lease on the directory has ended. Until the
-    /// invalidation is complete, no response about the directory may have a TTL.
-    pub(crate) fn forget(&self, inode: InodeId) -> Forget {
+    /// invalidation is complete, no response about the directory may have a TTL. `only` limits it to these names.
+    pub(crate) fn forget(&self, inode: InodeId, only: Option<&[Name]>) -> Forget {
         let now = Instant::now();
         let mut directories = self.directories.lock();
         self.recalls.fetch_add(1, Ordering::SeqCst);
         let Some(directory) = directories.get_mut(&inode) else { return Forget::Nothing };
-        let until = directory.names.values().map(|cached| cached.until).max().filter(|until| *until > now);
-        let Some(until) = until else {
+        let until = match only {
+            Some(only) => only.iter().filter_map(|name| directory.names.get(name)).map(|cached| cached.until).max(),
+            None => directory.names.values().map(|cached| cached.until).max(),
+        };
+        let Some(until) = until.filter(|until| *until > now) else {
             return if directory.at_work == 0 { Forget::Nothing } else { Forget::Begun };
         };
-        let (names, readers) = (std::mem::take(&mut directory.names), directory.fresh_readers(now));
+        let names: HashMap<Name, NameTtl> = match only {
+            Some(only) => only.iter().filter_map(|name| directory.names.remove_entry(name)).collect(),
+            None => std::mem::take(&mut directory.names),
+        };
+        let readers = directory.fresh_readers(now);
         self.begin(directory, until);
         names.iter().for_each(|(name, cached)| self.leaves(directory, (inode, name), *cached));
         let which = names.keys().cloned().collect();
@@ -357,7 +364,7 @@ mod tests {
         let grant_new = || names.grant(names.moment(), (OTHER, &new), Some(file), Reader::HoldsDirectory, TTL);
         grant(&names, ONE, "old");
         assert_eq!(other(asked), None);
-        names.forget(ONE);
+        names.forget(ONE, None);
         assert_eq!((other(asked), grant_new()), (Some((ONE, name("old"))), Duration::ZERO));
         names.forgotten(ONE);
         assert_eq!((other(asked), grant_new()), (None, TTL));
@@ -366,7 +373,7 @@ mod tests {
         let until = Instant::now();
         names.put(names.moment(), (ONE, &name("old")), NameTtl { stands_for: Some(file), until });
         std::thread::sleep(TAKES_EFFECT_WITHIN);
-        assert_eq!(names.forget(ONE), Forget::Nothing);
+        assert_eq!(names.forget(ONE, None), Forget::Nothing);
         assert_eq!([other(until), other(until + Duration::from_nanos(1))], [Some((ONE, name("old"))), None]);
     }
 
@@ -379,28 +386,40 @@ mod tests {
     #[test]
     fn names_of_the_directory_are_forgotten_and_no_others() {
         let names = NameTtls::default();
-        assert_eq!(names.forget(ONE), Forget::Nothing);
+        assert_eq!(names.forget(ONE, None), Forget::Nothing);
         for (directory, text) in [(ONE, "a"), (ONE, "b"), (ONE, "a"), (OTHER, "c")] {
             assert_eq!(grant(&names, directory, text), TTL);
         }
-        assert_eq!(which(names.forget(ONE)), [name("a"), name("b")]);
+        assert_eq!(which(names.forget(ONE, None)), [name("a"), name("b")]);
         assert!(names.is_forgetting(ONE) && !names.is_forgetting(OTHER));
         assert_eq!(grant(&names, ONE, "a"), Duration::ZERO, "it is not forgotten yet");
         assert_eq!(grant(&names, OTHER, "d"), TTL);
-        assert_eq!(names.forget(ONE), Forget::Begun);
+        assert_eq!(names.forget(ONE, None), Forget::Begun);
         names.forgotten(ONE);
-        assert_eq!(names.forget(ONE), Forget::Nothing);
+        assert_eq!(names.forget(ONE, None), Forget::Nothing);
         assert_eq!(grant(&names, ONE, "a"), TTL);
-        assert_eq!(which(names.forget(OTHER)), [name("c"), name("d")]);
+        assert_eq!(which(names.forget(OTHER, None)), [name("c"), name("d")]);
+    }
+
+    #[test]
+    fn a_recall_of_some_names_leaves_the_others() {
+        let names = NameTtls::default();
+        assert_eq!([grant(&names, ONE, "a"), grant(&names, ONE, "b")], [TTL; 2]);
+        let moment = names.moment();
+        assert_eq!(names.forget(ONE, Some(&[name("new")])), Forget::Nothing);
+        assert_eq!(names.grant(moment, (ONE, &name("new")), None, Reader::HoldsDirectory, TTL), Duration::ZERO);
+        assert_eq!(which(names.forget(ONE, Some(&[name("a"), name("new")]))), [name("a")]);
+        names.forgotten(ONE);
+        assert_eq!(which(names.forget(ONE, None)), [name("b")]);
     }
 
     #[test]
     fn what_leases_allowed_before_a_recall_is_not_cached_after_it() {
         let names = NameTtls::default();
         let moment = names.moment();
-        assert_eq!(names.forget(ONE), Forget::Nothing);
+        assert_eq!(names.forget(ONE, None), Forget::Nothing);
         let late = names.grant(moment, (ONE, &name("a")), None, Reader::HoldsDirectory, TTL);
-        assert_eq!((late, names.forget(ONE)), (Duration::ZERO, Forget::Nothing));
+        assert_eq!((late, names.forget(ONE, None)), (Duration::ZERO, Forget::Nothing));
     }
 
     #[test]
@@ -409,7 +428,7 @@ mod tests {
         let grant = |thread| names.grant(names.moment(), (ONE, &name("a")), None, Reader::Thread(thread), TTL);
         assert_eq!(grant(0), Duration::ZERO);
         assert_eq!(grant(77), TTL);
-        assert_eq!(names.forget(ONE), Forget::Names(vec![name("a")], vec![77]));
+        assert_eq!(names.forget(ONE, None), Forget::Names(vec![name("a")], vec![77]));
     }
 
     #[test]
@@ -419,10 +438,10 @@ mod tests {
         let cached = names.take((ONE, &name("covered"))).unwrap();
         assert_eq!(names.take((ONE, &name("covered"))), None);
         assert!(names.put(names.moment(), (OTHER, &name("new")), cached));
-        assert_eq!(which(names.forget(OTHER)), [name("new")]);
+        assert_eq!(which(names.forget(OTHER, None)), [name("new")]);
 
         grant(&names, ONE, "recalled");
-        assert_eq!(which(names.forget(ONE)), [name("recalled")]);
+        assert_eq!(which(names.forget(ONE, None)), [name("recalled")]);
         let cached = names.take((ONE, &name("recalled"))).expect("the call will look for it in vain");
         assert!(!names.put(names.moment(), (OTHER, &name("newer")), cached), "others are being forgotten there");
         names.forget_moved(ONE, (OTHER, &name("newer")), cached);
@@ -441,7 +460,7 @@ mod tests {
             cairn_runtime::task::spawn(async move { names.until_forgotten(ONE).await })
         };
         grant(&names, ONE, "a");
-        names.forget(ONE);
+        names.forget(ONE, None);
         let waits = getattr();
         tokio::task::yield_now().await;
         assert!(!waits.is_finished());
@@ -449,7 +468,7 @@ mod tests {
         assert!(waits.await.unwrap());
 
         names.grant(names.moment(), (ONE, &name("a")), None, Reader::HoldsDirectory, Duration::from_millis(1));
-        names.forget(ONE);
+        names.forget(ONE, None);
         // The invalidation never completes, as if it were blocked by the sender of the GETATTR.
         assert!(!getattr().await.unwrap());
         names.forgotten(ONE);

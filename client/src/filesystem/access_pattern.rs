@@ -65,13 +65,6 @@ impl<T> Burst<T> {
         self.events >= SUSTAINED_EVENTS
     }
 
-    /// Returns whether the client should request exclusive leases after the latest event. A refused request means that
-    /// other clients also use the directory. The client therefore backs off: after each attempt, it waits for twice as
-    /// many events before it tries again.
-    pub(super) fn is_attempt_due(&self) -> bool {
-        self.events.is_multiple_of(SUSTAINED_EVENTS) && (self.events / SUSTAINED_EVENTS).is_power_of_two()
-    }
-
     /// Resets the count of events, but keeps the caller's state.
     pub(super) fn restart(&mut self) {
         self.events = 0;
@@ -82,17 +75,17 @@ impl<T> Burst<T> {
 mod tests {
     use super::*;
 
-    fn attempts(pattern: &mut AccessPattern, directory: InodeId, events: u32) -> Vec<bool> {
-        (0..events).map(|_| pattern.record(directory).unwrap().is_attempt_due()).collect()
+    fn sustained(pattern: &mut AccessPattern, directory: InodeId, events: u32) -> Vec<bool> {
+        (0..events).map(|_| pattern.record(directory).unwrap().is_sustained()).collect()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_directory_is_worth_its_lease_once_several_names_are_made() {
         let (mut made, directory) = (AccessPattern::default(), InodeId(7));
-        assert_eq!(attempts(&mut made, directory, 9), [false, false, true, false, false, true, false, false, false]);
-        assert_eq!(attempts(&mut made, InodeId(8), 1), [false], "another directory");
+        assert_eq!(sustained(&mut made, directory, 4), [false, false, true, true]);
+        assert_eq!(sustained(&mut made, InodeId(8), 1), [false], "another directory");
         made.let_time_pass(directory);
-        assert_eq!(attempts(&mut made, directory, 3), [false, false, true], "that was long ago");
+        assert_eq!(sustained(&mut made, directory, 3), [false, false, true], "that was long ago");
         tokio::time::advance(BURST_GAP - Duration::from_millis(1)).await;
         assert!(made.record(directory).unwrap().is_sustained(), "the burst continues");
     }

@@ -60,7 +60,7 @@ impl Names {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
         let made = self.router.apply(request, mutation).await;
         let held = made.as_ref().ok().and_then(|(attributes, _, exclusive)| exclusive.then_some(attributes.inode));
-        self.policy.directory_answered(in_flight, held).await;
+        self.policy.directory_answered(in_flight, held, Some(parent)).await;
         let (attributes, ..) = made?;
         self.policy.record_create(request, parent, &name).await;
         Ok(self.cache.observe(attributes))

@@ -119,7 +119,7 @@ impl LeaseCache {
         let made = match (&result, mutation) {
             (MutationResult::Node { attributes, .. }, Mutation::Create { parent, exclusive_lease, .. }) => {
                 match attributes.kind {
-                    NodeKind::Directory if *exclusive_lease => held.take(attributes.inode),
+                    NodeKind::Directory if *exclusive_lease => held.take(attributes.inode, Some(*parent)),
                     NodeKind::Directory => {}
                     _ => held.put_unseen(attributes.inode, *parent),
                 }

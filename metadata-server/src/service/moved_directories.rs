@@ -35,7 +35,7 @@ pub(super) async fn flush_holders(
 }
 
 /// Returns the sessions that lose access, each with one directory that is delegated to the session. One directory is
-/// enough, because the recall of any delegation makes a client release all its delegations.
+/// enough, because the recall of any delegation makes a client with such a grant release all its delegations.
 fn holders(view: &dyn ReadView, leader: &Leader, rename: &Mutation) -> Result<Vec<(SessionId, InodeId)>, StorageError> {
     let mut losers = Vec::new();
     for (from, to) in directory_moves(view, rename)? {

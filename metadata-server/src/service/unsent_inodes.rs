@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::ServiceError;
+use tokio::time::Instant;
 
 use super::queries::recall_exclusive;
+use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::WaitLimit;
@@ -25,28 +27,36 @@ pub(super) async fn flush_creators(
     (session, granted): (SessionId, InodeId),
     absent: &[InodeId],
 ) -> Result<(), ServiceError> {
-    let creators: BTreeSet<_> = {
-        let view = context.group.view();
-        let creators = absent.iter().map(|inode| creator(&*view, leader, (session, granted), *inode));
-        creators.filter_map(Result::transpose).collect::<Result<_, _>>().map_err(broken)?
-    };
-    for (creator, directory) in creators {
-        recall_exclusive(context, leader, wait_limit, session, directory, creator).await?;
+    // One recall is usually enough. But its release may have begun before the inode was created in another directory.
+    let mut recalled = BTreeSet::new();
+    for inode in absent {
+        loop {
+            let found = creator(&*context.group.view(), leader, (session, granted), *inode, &recalled);
+            let Some((creator, directory)) = found.map_err(broken)? else { break };
+            if Instant::now() >= wait_limit.deadline {
+                return Err(unavailable("another client keeps creating directories"));
+            }
+            recall_exclusive(context, leader, wait_limit, session, directory, creator).await?;
+            recalled.insert(directory);
+        }
     }
     Ok(())
 }
 
-/// Returns the session that may have created an inode, and a directory that is delegated to that session. Recalling one
-/// delegation makes the client send its whole operation log.
+/// Returns the session that may have created an inode, and a directory that is delegated to that session and has
+/// not been `recalled` yet. Recalling one delegation makes the client send its whole operation log.
 fn creator(
     view: &dyn ReadView,
     leader: &Leader,
     (session, granted): (SessionId, InodeId),
     inode: InodeId,
+    recalled: &BTreeSet<InodeId>,
 ) -> Result<Option<(SessionId, InodeId)>, StorageError> {
     let Some(creator) = cluster::reserved_by(view, inode)?.filter(|creator| *creator != session) else {
         return Ok(None);
     };
-    let is_granted = |directory| leader.access.locations.lies_within(view, directory, granted);
-    Ok(cluster::delegated_directory(view, creator, &is_granted)?.map(|directory| (creator, directory)))
+    let is_wanted = |directory| -> Result<bool, StorageError> {
+        Ok(!recalled.contains(&directory) && leader.access.locations.lies_within(view, directory, granted)?)
+    };
+    Ok(cluster::delegated_directory(view, creator, &is_wanted)?.map(|directory| (creator, directory)))
 }

@@ -107,7 +107,7 @@ impl ChangedNames {
             // clients.
             return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { LEASES_AT_FIRST });
         }
-        changes.directories.record(directory)?.is_attempt_due().then_some(LEASES_AT_FIRST)
+        changes.directories.record(directory)?.is_sustained().then_some(LEASES_AT_FIRST)
     }
 
     /// Records how many leases were requested and whether any were obtained.
@@ -185,19 +185,24 @@ impl DelegationPolicy {
             }
             held.holds(parent)
         });
-        let now = self.shared.leases.time().now;
-        let is_wanted_elsewhere = self.cache.recent_recalls().contains(parent, now)
-            || to.is_some_and(|(to, _)| self.cache.recent_recalls().contains(to, now));
         // Requesting leases does not help if the client already holds the leases on all of these inodes. In that case,
         // something else prevents the local change.
+        if wanted.count() == 0 {
+            return false;
+        }
+        let directories = [Some(parent), to.map(|(to, _)| to).filter(|to| *to != parent)].into_iter().flatten();
+        let pauses = Vec::from_iter(directories.clone().map(|it| self.delegations.record_unleased_change(it)));
         let is_eager = self.shared.settings.leases_eagerly;
-        if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
+        if pauses.contains(&None) && !is_eager {
             return false;
         }
         let Some(most) = self.changed_names.add(parent, is_held).or(is_eager.then_some(LEASES_AT_FIRST)) else {
             return false;
         };
         let most = most.min(tunables().operations_per_batch);
+        if let Some(rest_of_look) = pauses.into_iter().flatten().max().filter(|pause| !pause.is_zero()) {
+            tokio::time::sleep(rest_of_look).await;
+        }
         let search = self.find_next_names(request, (parent, name), most, &mut wanted).await;
         self.changed_names.charge(&wanted);
         let is_given = match search {
@@ -211,6 +216,11 @@ impl DelegationPolicy {
             }
         };
         self.changed_names.answered(most, is_given);
+        for directory in directories {
+            if !is_given || !self.delegations.inspect(|held| held.holds(directory)) {
+                self.delegations.record_refusal(directory);
+            }
+        }
         is_given
     }
 
@@ -308,7 +318,7 @@ mod tests {
         changed.answered(256, true);
         assert_eq!(add(1), [Some(1024)]);
         changed.answered(1024, false);
-        assert_eq!(add(4), [None, None, Some(64), None], "others use them");
+        assert_eq!(add(1), [Some(64)], "others use them");
     }
 
     /// Removes 20,000 names and returns the number of requests for leases. `used` returns how many of the leases from

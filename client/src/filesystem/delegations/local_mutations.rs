@@ -74,6 +74,9 @@ impl Delegations {
                 let given = Circumstances { now, leases: &time, number, in_use: &in_use, expected, room };
                 let Some(change) = cache.make(&mut log.held, mutation, &given) else { return Ok(None) };
                 log.charge_next(change.added);
+                for (directory, _) in mutation.entries() {
+                    log.swept_conflicts(time.now).served(directory);
+                }
                 (change.effects.changed.clone(), change.result, change.effects, change.made)
             }
         };

@@ -3,6 +3,7 @@
 //! this module and its submodules take the lock of the operation log.
 
 mod batches;
+mod conflicts;
 mod local_mutations;
 mod log_sender;
 mod new_files;
@@ -11,6 +12,7 @@ pub(super) mod replay;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Mutation;
@@ -83,6 +85,32 @@ impl Delegations {
         !log.held.holds(directory) && log.is_offered()
     }
 
+    /// Records a change of a directory that needs the leader. If the conflicts over the directory allow a request for
+    /// leases, returns how long that request should wait for the end of another client's look.
+    pub(super) fn record_unleased_change(&self, directory: InodeId) -> Option<Duration> {
+        let now = self.shared.leases.time().now;
+        self.log.lock().swept_conflicts(now).unleased_change(directory, now)
+    }
+
+    /// Records that a request for leases in a directory has failed.
+    pub(super) fn record_refusal(&self, directory: InodeId) {
+        let now = self.shared.leases.time().now;
+        self.log.lock().conflicts.refused(directory, now);
+    }
+
+    /// Records that the release of these exclusive leases has ended.
+    pub(super) fn record_release(&self, inodes: &[InodeId]) {
+        let now = self.shared.leases.time().now;
+        let mut log = self.log.lock();
+        inodes.iter().for_each(|inode| log.conflicts.released(*inode, now));
+    }
+
+    /// Returns whether another client has recently used a directory that this client changes.
+    pub(super) fn has_recent_conflict(&self, directory: InodeId) -> bool {
+        let now = self.shared.leases.time().now;
+        self.log.lock().conflicts.is_recent(directory, now)
+    }
+
     /// Runs `read` on the delegated inodes. `read` must not take any lock.
     pub(super) fn inspect<T>(&self, read: impl FnOnce(&DelegatedInodes) -> T) -> T {
         read(&self.log.lock().held)
@@ -104,6 +132,7 @@ impl Delegations {
         &self,
         in_flight: InFlightRequest,
         held: Option<InodeId>,
+        created_in: Option<InodeId>,
     ) -> Option<LeaseRelease<'_>> {
         let was_recalled = {
             // This code marks the request as finished and records the delegation without releasing the lock in between.
@@ -111,7 +140,7 @@ impl Delegations {
             let mut cache = self.shared.leases.lock();
             let was_recalled = cache.exclusive_answered(in_flight, held);
             if let Some(directory) = held.filter(|_| !was_recalled) {
-                self.log.lock().held.take(directory);
+                self.log.lock().held.take(directory, created_in);
             }
             was_recalled
         };
@@ -142,16 +171,19 @@ impl Delegations {
             if !cache.was_recalled(&in_flight, *inode) {
                 match places.get(inode) {
                     Some(directory) => log.held.take_leased(*inode, *directory),
-                    None => log.held.take(*inode),
+                    None => log.held.take(*inode, None),
                 }
             }
         }
         cache.exclusive_answered(in_flight, None);
     }
 
-    /// Records that other clients may know about an inode from now on.
+    /// Records that other clients may know about an inode from now on, because a lease on it has been recalled.
     pub(super) fn mark_seen(&self, inode: InodeId) {
-        self.log.lock().held.seen(inode);
+        let now = self.shared.leases.time().now;
+        let mut log = self.log.lock();
+        log.held.seen(inode);
+        log.conflicts.refused(inode, now);
     }
 
     /// If the mutation renames or links inodes in the cluster, marks those inodes as visible to other clients. The new
@@ -172,19 +204,29 @@ impl Delegations {
         cache.gave_up(inode);
     }
 
-    /// If the recalled inode is delegated, starts to release all delegations. When another client accesses one inode,
-    /// that client is likely to access nearby inodes too. From then on, this client makes no changes under those
-    /// delegations.
+    /// If the recalled inode is delegated, starts to release its directory and the delegations that the other client
+    /// probably needs next. From then on, this client makes no changes under those delegations.
     pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> LeaseRelease<'_> {
         self.shared.leases.begin_lease_release(|| {
+            let time = self.shared.leases.time();
             let mut log = self.log.lock();
-            if !log.held.includes(recalled) {
-                return Vec::new();
+            let Some(directory) = log.held.directory_of(recalled) else { return Vec::new() };
+            let is_walk = match log.held.holds(directory) {
+                true => log.swept_conflicts(time.now).recalled(directory, time.now),
+                false => false,
+            };
+            // Before a directory moves out of the granted one, the leader recalls just one delegation. After an absence,
+            // the client does not know which delegations have been revoked.
+            if self.shared.settings.grant.is_subdirectory || !time.exclusive_valid() {
+                return log.held.release_all();
             }
-            if let Some(directory) = log.held.place_of(recalled) {
-                self.cache.recent_recalls().note(directory, self.shared.leases.time().now);
+            let mut directories = if is_walk { log.held.around(directory) } else { log.held.below(directory) };
+            // Applications are still working in the tree.
+            if !is_walk && directories.iter().any(|below| log.newest_of(*below).is_some()) {
+                directories.clear();
             }
-            log.held.release_all()
+            directories.insert(directory);
+            log.held.release_with_files(&directories)
         })
     }
 

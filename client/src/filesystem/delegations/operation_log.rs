@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::batches::{batch_length, fitting};
+use super::conflicts::Conflicts;
 use crate::handover::{BufferedOperation, Change, JournalLink, Kept, LogProgress};
 use crate::lease::DelegatedInodes;
 
@@ -91,6 +92,8 @@ pub(super) struct OperationLog {
 pub(super) struct LogState {
     /// The delegations under which this client may make changes locally.
     pub(super) held: DelegatedInodes,
+    /// What the delegations have been worth.
+    pub(super) conflicts: Conflicts,
     /// The inode numbers that are reserved for this client. Each pair is a range: the next free number and the
     /// exclusive end.
     pub(super) numbers: VecDeque<(u64, u64)>,
@@ -237,6 +240,12 @@ impl LogState {
     /// after the log has stopped.
     pub(super) fn is_on(&self) -> bool {
         !self.progress.is_lost && !self.numbers.is_empty()
+    }
+
+    /// Returns the conflicts, for a caller that may add a record.
+    pub(super) fn swept_conflicts(&mut self, now: Duration) -> &mut Conflicts {
+        self.conflicts.sweep(&self.held, now);
+        &mut self.conflicts
     }
 
     /// Returns whether a caller must wait before it adds another operation.

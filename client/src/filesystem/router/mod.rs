@@ -378,5 +378,6 @@ impl Router {
                 tracing::warn!(%request, %error, "cannot release exclusive leases");
             }
         }
+        self.delegations.record_release(leases.inodes());
     }
 }

@@ -1,4 +1,5 @@
-//! Local creates and removals in delegated directories that are large or have a default ACL.
+//! Local creates and removals in delegated directories that are large, have a default ACL, or are watched.
 
 mod inherited_acls;
 mod large_directories;
+mod looks;

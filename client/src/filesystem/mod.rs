@@ -397,7 +397,7 @@ impl Filesystem {
 
     /// Returns whether only a new modification time may be left to make the kernel drop outdated pages of a file.
     pub fn may_have_raced_pages(&self, inode: InodeId) -> bool {
-        self.shared.files.get(inode).is_some_and(|file| file.lock().pages.are_read_and_written())
+        self.shared.files.get(inode).is_some_and(|file| file.lock().pages.may_have_raced())
     }
 }
 

@@ -85,6 +85,10 @@ pub(crate) struct PageOrigins {
     /// A range that contains all pages.
     filled: Range<u64>,
     read_at: Option<Instant>,
+    /// Whether a READ has begun since the current writers have opened the file.
+    is_read_beside_writer: bool,
+    /// Whether a WRITE has followed such a READ, which may then have replaced its page with the old bytes.
+    may_have_raced: bool,
     /// Whether the file has been opened since this record was created.
     is_opened: bool,
     /// Ranges that do not overlap, by their start. They are recorded only while the file is open for writing.
@@ -142,6 +146,7 @@ impl PageOrigins {
         self.appenders -= u32::from(appends);
         if self.writers == 0 {
             self.outdated.clear();
+            self.is_read_beside_writer = false;
         }
     }
 
@@ -189,9 +194,19 @@ impl PageOrigins {
         self.readers > 0 || self.read_at.is_some()
     }
 
-    /// Returns whether READs may have filled pages beside writes.
-    pub(crate) fn are_read_and_written(&self) -> bool {
-        self.read_at.is_some() && self.has_writer()
+    /// Returns whether a READ may have brought back the bytes that a WRITE has replaced in the pages.
+    pub(crate) fn may_have_raced(&self) -> bool {
+        self.may_have_raced
+    }
+
+    /// Works like [`Self::may_have_raced`] for a caller that then has the pages dropped.
+    pub(crate) fn take_race(&mut self) -> bool {
+        std::mem::take(&mut self.may_have_raced)
+    }
+
+    /// Records that a WRITE has passed through the pages.
+    pub(crate) fn written(&mut self) {
+        self.may_have_raced |= self.is_read_beside_writer;
     }
 
     /// Returns whether the pages of a range show the file's contents, apart from the stores of applications.
@@ -229,6 +244,7 @@ impl PageOrigins {
     /// Records that a READ begins to fill pages.
     pub(crate) fn begin_read(&mut self, range: &Range<u64>) {
         self.read_at = Some(Instant::now());
+        self.is_read_beside_writer |= self.has_writer();
         self.begin_fill(range);
     }
 

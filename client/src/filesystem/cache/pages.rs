@@ -196,6 +196,19 @@ impl PageCache {
         }
     }
 
+    /// Prepares the end of an exclusive lease that no other client needs, while applications still read the file. The
+    /// pages stay if they show the stored data, and the client also has a shared lease. `is_unsent` means that the cluster
+    /// may not have granted that lease yet.
+    pub(crate) fn pass_to_shared_lease(&self, inode: InodeId, file: &mut FileInner, is_unsent: bool) {
+        let leases = &self.shared.leases;
+        let are_current =
+            !file.pages.take_race() && file.failures.count() == 0 && file.exclusive_lease.covers_pages(&leases.time());
+        let leased = leases.read_cached(|cache, time| cache.leased_version(inode, time));
+        if is_unsent || !are_current || leased.is_none() || leased != file.known.version() {
+            self.fills_unleased(inode);
+        }
+    }
+
     /// Records that a file has pages that were filled without a lease or have lost their lease. The kernel sends a
     /// GETATTR before it serves data from those pages, and the reply to that GETATTR makes the kernel drop the pages.
     /// Until the pages are dropped, the file's attributes get no TTL.
@@ -360,6 +373,7 @@ impl PageCache {
     /// Records that the pages contain a WRITE.
     pub(crate) fn written_into(&self, inner: &mut FileInner, range: Range<u64>, mark: PageMark, data: &[u8]) {
         inner.races.overtake(&range);
+        inner.pages.written();
         let needs_copy = self.needs_copy(inner, &range);
         inner.pages.filled_with(range, mark, data, needs_copy);
     }

@@ -123,11 +123,15 @@ impl Delegations {
         self.store_log_up_to(|log| log.newest_of(query.inode()?)).await
     }
 
+    /// Returns whether the log has operations that affect an inode.
+    pub(crate) fn has_unsent(&self, inode: InodeId) -> bool {
+        self.log.lock().newest_of(inode).is_some()
+    }
+
     /// If the queried inode has unsent changes, ensures that the response is not cached for that inode. Such changes
     /// were logged while the query waited for earlier operations, so the response may not include them.
     pub(crate) fn outdate_if_unsent(&self, query: &Query) {
-        let is_unsent = |inode: &InodeId| self.log.lock().newest_of(*inode).is_some();
-        if let Some(inode) = query.inode().filter(is_unsent) {
+        if let Some(inode) = query.inode().filter(|inode| self.has_unsent(*inode)) {
             self.shared.leases.lock().outdate_queries(inode);
         }
     }

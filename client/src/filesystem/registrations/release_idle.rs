@@ -99,6 +99,7 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
     // registrations were locked.
     let mut twice = Vec::new();
     batch.retain_mut(|(Registering { file, sending, .. }, mode)| {
+        let is_unsent = registrations.delegations.has_unsent(file.inode);
         let mut inner = file.lock();
         let clean = *mode == OpenMode::Read || inner.buffer.is_clean();
         let is_needed = *mode == OpenMode::Write && has_unknown_reader(registrations, file.inode, &mut inner);
@@ -117,10 +118,8 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
             later.push((file.clone(), *mode));
         }
         if released && *mode == OpenMode::Write {
-            // If applications still have the file open for reading, the kernel may have pages that only the exclusive
-            // lease covers. Those pages are recorded as having no lease from now on.
             if inner.exclusive_lease.is_held() && inner.registration(OpenMode::Read).is_used() {
-                registrations.cache.pages().fills_unleased(file.inode);
+                registrations.cache.pages().pass_to_shared_lease(file.inode, &mut inner, is_unsent);
             }
             *sending = Some(Releasing::begin(file, &mut inner, ReleasePhase::Sending));
         }

@@ -1,4 +1,5 @@
-//! A call on another client that cannot change a file's data leaves the kernel's pages, and the next change drops them.
+//! A call on another client that cannot change a file's data leaves the kernel's pages, and so does the end of an idle
+//! exclusive lease. The next change drops them.
 
 use std::sync::Arc;
 
@@ -144,4 +145,28 @@ async fn a_client_keeps_its_own_pages_when_it_opens_a_shared_file_to_write() {
     let number = served.other.handles.open(caller(), served.model, read_write()).await.expect("open");
     assert_eq!(served.other.handles.handle(number).expect("a handle").pages, KernelPages::Keep);
     assert_eq!(served.cluster.exclusive_holder(served.model), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pages_outlast_an_idle_exclusive_lease_until_another_client_writes() {
+    for data in [&b""[..], b"!"] {
+        let served = Served::new().await;
+        let Served { cluster, server, other, model, .. } = &served;
+        let handle = server.handles.open(caller(), *model, read_write()).await.expect("open");
+        if !data.is_empty() {
+            write(server, handle, 7, data).await;
+        }
+        assert!(cluster.exclusive_holder(*model).is_some());
+        server.handles.release(handle);
+        let queries = cluster.queries();
+        sleep(5 * SECOND).await;
+        assert_eq!((cluster.exclusive_holder(*model), cluster.queries()), (None, queries));
+        assert!(!served.dropped() && !server.cache.pages().answer_drops_pages(*model));
+        assert_eq!(served.pages_of_new_handle().await, KernelPages::Keep);
+
+        let theirs = other.handles.open(caller(), *model, read_write()).await.expect("open");
+        write(other, theirs, 0, b"W").await;
+        assert!(served.dropped());
+        assert_eq!(read(server, served.handle).await, [b"Weights", data].concat());
+    }
 }

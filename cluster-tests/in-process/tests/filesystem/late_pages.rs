@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::memory_cluster::{
-    MemoryCluster, Mount, append, caller, create_synced, mount, read, read_write, sync, truncate, until, write,
+    MemoryCluster, Mount, append, caller, create_synced, mount, read, read_only, read_write, sync, truncate, until,
+    write,
 };
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
@@ -422,10 +423,20 @@ async fn a_late_page_is_stored_after_a_copy_into_another_page_under_the_lease() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_pages_of_a_file_that_is_read_and_written_can_have_raced() {
+async fn only_a_write_that_follows_a_read_of_the_pages_can_have_raced() {
     let mapped = Mapped::new(8).await;
-    let (unread, _) = create_synced(&mapped.client, "unread", b"data").await;
-    assert!(mapped.client.may_have_raced_pages(mapped.inode) && !mapped.client.may_have_raced_pages(unread));
+    let through_pages = |inode, handle| KernelWrite { stores_mapping: false, ..mapped_write(inode, handle) };
+    let (unread, handle) = create_synced(&mapped.client, "unread", b"data").await;
+    mapped.write(through_pages(unread, handle), "A").await;
+    assert!(!mapped.client.may_have_raced_pages(mapped.inode) && !mapped.client.may_have_raced_pages(unread));
+    mapped.write(through_pages(mapped.inode, mapped.handle), "A").await;
+    assert!(mapped.client.may_have_raced_pages(mapped.inode));
+
+    // The shared lease does not take over such pages.
+    mapped.client.handles.open(caller(), mapped.inode, read_only()).await.expect("open");
+    let pages = mapped.client.cache.pages();
+    assert_eq!([(); 3].map(|()| pages.answer_drops_pages(mapped.inode)).last(), Some(&false));
     mapped.client.handles.release(mapped.handle);
-    assert!(!mapped.client.may_have_raced_pages(mapped.inode));
+    sleep(5 * SECOND).await;
+    assert!(pages.answer_drops_pages(mapped.inode) && !mapped.client.may_have_raced_pages(mapped.inode));
 }

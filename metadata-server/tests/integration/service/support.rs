@@ -529,7 +529,9 @@ impl Mount {
         loop {
             let events = self.events().await;
             let recalls = Vec::from_iter(events.iter().filter_map(|event| match *event {
-                SessionEvent::Recall(recall) => Some((recall.inode, recall.ticket, recall.exclusive, recall.last_name)),
+                SessionEvent::Recall(ref recall) => {
+                    Some((recall.inode, recall.ticket, recall.exclusive, recall.last_name))
+                }
                 SessionEvent::ReleaseCheck(inode, ticket) => Some((inode, ticket, false, false)),
                 SessionEvent::Wake(_) | SessionEvent::MeasureLoad => None,
             }));

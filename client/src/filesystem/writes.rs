@@ -32,7 +32,7 @@ use crate::blocks::upload::{Refusal, Upload};
 use crate::calls::context::{Context, check_deadline};
 use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::handover::WatchedWrite;
-use crate::lease::FileLease;
+use crate::lease::{FileLease, UnbufferedWrite};
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState, Ordered};
 
@@ -275,7 +275,9 @@ impl Writer {
         for _ in 0..2 {
             let may_ask = (!file.wait_while(FileLease::stops_writes).await || wants_next_turn()) && may_ask;
             let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
-                || (may_ask && self.registrations.acquire_exclusive(request, file).await?);
+                || (may_ask
+                    && !avoids_lease(write, data.len())
+                    && self.registrations.acquire_exclusive(request, file).await?);
             if !leased {
                 break;
             }
@@ -349,6 +351,7 @@ impl Writer {
             let overwritten = |bytes| self.reservation.charge_acknowledged(bytes);
             let full = inner.write((offset, data), caller.user(), caller.keeps_suid_sgid, charge, overwritten);
             inner.exclusive_lease.turn().wrote(time.now);
+            inner.exclusive_lease.turn().large_writes().wrote(data.len());
             (full, inner.buffer.dirty().is_half_full())
         };
         self.shared.files.mark_dirty(file);
@@ -370,15 +373,22 @@ impl Writer {
         }
         // Yield so that CPU-intensive work runs on the runtime.
         tokio::task::yield_now().await;
+        let (now, begun) = (|| self.shared.leases.time().now, self.shared.leases.time().now);
         self.store_pieces(request, file, pieces).await?;
+        let upload = now().saturating_sub(begun);
         let ordering = self.delegations.hurry(file.ordering()).await;
         let _writing = ordering.write_directly();
         self.writeback.flush_for_other(request, file).await?;
         check_deadline("write")?;
         check_no_loss(file, failures)?;
         let _sent = Context::current().deadline.map(|deadline| self.shared.sent.enter(vec![file.inode], deadline));
-        self.commit_direct(write, (pieces, commit), &ordering).await?;
-        file.lock().exclusive_lease.turn().wrote(self.shared.leases.time().now);
+        let sent = now();
+        let version = self.commit_direct(write, (pieces, commit), &ordering).await?;
+        let (ended, mut inner) = (now(), file.lock());
+        let turn = inner.exclusive_lease.turn();
+        turn.wrote(ended);
+        turn.large_writes().wrote(pieces.extents.iter().map(|(range, ..)| (range.end - range.start) as usize).sum());
+        turn.large_writes().committed(UnbufferedWrite { version, upload, commit: ended.saturating_sub(sent) });
         Ok(())
     }
 
@@ -387,12 +397,13 @@ impl Writer {
     }
 
     /// Commits an unbuffered write. An append is placed where the file ends when the metadata group applies the commit.
+    /// Returns the new data version.
     async fn commit_direct(
         &self,
         write: Write<'_>,
         (pieces, commit): (&Pieces, Commit),
         file: &Ordered<'_>,
-    ) -> Result<()> {
+    ) -> Result<DataVersion> {
         let Write { caller, watched, .. } = write;
         let (request, clear_suid_sgid) = (caller.request, !caller.keeps_suid_sgid);
         let mtime = Some(self.shared.leases.clock().time_of_day());
@@ -423,7 +434,7 @@ impl Writer {
                 Ok((attributes, _)) => {
                     pieces.uploads.iter().for_each(|upload| upload.committed());
                     self.shared.files.committed(&mut file.lock(), written, attributes);
-                    return Ok(());
+                    return Ok(attributes.data_version);
                 }
                 Err(error) => {
                     // The loop ends because each retry uses a newer partition table, newer replicas, or the default
@@ -445,6 +456,12 @@ fn check_no_loss(file: &FileState, failures: u64) -> Result<()> {
 /// Returns whether a file was opened for a lone write, and has not been registered since.
 fn is_unregistered(file: &FileState) -> bool {
     file.lock().registration(OpenMode::Write).is_missing()
+}
+
+/// Returns whether a write is faster without the exclusive lease. The pages of a mapping never are.
+fn avoids_lease(Write { file, requires, .. }: Write, bytes: usize) -> bool {
+    let is_plain = matches!(requires, Requires::Nothing) && !is_unregistered(file);
+    is_plain && file.lock().exclusive_lease.turn().large_writes().avoids_lease(bytes)
 }
 
 /// Returns the end offset of a write, or an error if it exceeds the maximum file size.

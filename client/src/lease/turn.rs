@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use super::large_writes::LargeWrites;
+
 /// A pause of this length ends a turn. It is about the time that an unbuffered write takes.
 const PAUSE: Duration = Duration::from_millis(3);
 /// The time for which the owners of locks may pause, or continue after the end of the turn. The client then reports its
@@ -33,6 +35,7 @@ pub struct Turn {
     /// Whether an fsync has followed that call.
     is_synced: bool,
     has_written: bool,
+    large_writes: LargeWrites,
     /// The number of fsyncs that have had data to store, in the previous turn and since.
     syncs: (u8, u8),
     /// Whether the latest recall of the exclusive lease allowed this client to finish its turn.
@@ -57,6 +60,11 @@ impl Turn {
         (self.has_written, self.last_call, self.is_synced) = (true, Some(now), false);
     }
 
+    /// Returns the record of the large writes.
+    pub fn large_writes(&mut self) -> &mut LargeWrites {
+        &mut self.large_writes
+    }
+
     /// Records an fsync. An application that syncs its writes gains nothing from buffering, so this counts as a pause.
     pub fn synced(&mut self) {
         self.is_synced = true;
@@ -77,6 +85,9 @@ impl Turn {
     /// progress.
     pub fn recalled(&mut self, in_turn: bool) {
         self.is_recalled_in_turn = in_turn;
+        if in_turn {
+            self.large_writes.begin_trial();
+        }
     }
 
     /// Records that a request for the lease was refused.

@@ -114,6 +114,9 @@ impl Registrations {
         if mode == OpenMode::Write {
             file.lock().exclusive_lease.turn().end_delay();
         }
+        if mode == OpenMode::Write && !file.lock().exclusive_lease.is_held() {
+            file.lock().exclusive_lease.turn().large_writes().begin_trial();
+        }
         Ok(())
     }
 

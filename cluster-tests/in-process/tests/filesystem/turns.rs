@@ -230,6 +230,33 @@ async fn writers_in_lockstep_fall_back_to_unbuffered_writes() {
     assert!(requests < writes * 3 / 2, "{requests} requests");
 }
 
+/// Over a fast link, the commits of unbuffered writes would take longer than their uploads.
+#[tokio::test(start_paused = true)]
+async fn large_writes_take_no_turns_over_slow_links_until_one_writer_is_left() {
+    const SEGMENT: usize = 129 << 10;
+    for (put_ms, is_slow) in [(100, true), (0, false)] {
+        let file = SharedFile::new(3, false).await;
+        file.cluster.latency_ms.store(1, Ordering::SeqCst);
+        file.cluster.put_ms.store(put_ms, Ordering::SeqCst);
+        let write_segment = async |client: usize, number: u64| {
+            file.write(client, (client * SEGMENT) as u64, &vec![number as u8; SEGMENT]).await;
+        };
+        file.run(3, write_segment).await;
+        let before = file.commits();
+        let shares = file.run(3, write_segment).await;
+        let (commits, writes) = (file.commits() - before, total(&shares));
+        assert_eq!(commits == writes, is_slow, "{commits} commits for {shares:?}");
+        let last = shares.iter().flat_map(|share| vec![(share.operations - 1) as u8; SEGMENT]);
+        assert!(file.cluster.contents(file.inode).into_iter().eq(last));
+        if is_slow {
+            for number in 0..20 {
+                write_segment(0, number).await;
+            }
+            assert_eq!(file.cluster.exclusive_holder(file.inode), Some(file.clients[0].0.session));
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_lock_that_outlasts_a_turn_is_reported_and_its_waiters_keep_their_order() {
     let file = SharedFile::new(4, false).await;

@@ -6,3 +6,4 @@ pub mod detached_call;
 pub mod errno;
 pub(crate) mod order;
 pub mod release_task;
+pub(crate) mod renamed_inodes;

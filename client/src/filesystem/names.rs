@@ -17,6 +17,7 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
+use crate::calls::renamed_inodes;
 use crate::cluster::ClientError;
 
 component! {
@@ -211,10 +212,23 @@ impl Names {
     pub async fn rename(
         &self,
         caller: Caller,
+        from: (InodeId, Name),
+        to: (InodeId, Name),
+        mode: RenameMode,
+    ) -> Result<(), ClientError> {
+        self.rename_after(caller, from, to, mode, || ()).await.map(drop)
+    }
+
+    /// Works like [`Self::rename`], and calls `begin` after the flush, before the rename can take effect. Returns the
+    /// result of `begin`, and the inodes that the rename has changed.
+    pub async fn rename_after<T>(
+        &self,
+        caller: Caller,
         (parent, name): (InodeId, Name),
         (new_parent, new_name): (InodeId, Name),
         mode: RenameMode,
-    ) -> Result<(), ClientError> {
+        begin: impl FnOnce() -> T,
+    ) -> Result<(T, Vec<InodeId>), ClientError> {
         let expected_dentries = self.expected_dentries([(parent, &name), (new_parent, &new_name)]);
         if self.shared.files.any_dirty() || self.shared.files.losses.has_any() || self.shared.locks.keeps_some() {
             self.flush_named(caller, parent, &name).await?;
@@ -228,11 +242,13 @@ impl Names {
         // the moved inode is known to be a different inode.
         let moved = replaced.and_then(|_| known(parent, &name)).map(|moved| moved.inode);
         let mutation = Mutation::Rename { parent, name, new_parent, new_name, mode };
-        self.submit_for_kernel(caller, mutation, expected_dentries).await?;
+        let begun = begin();
+        let (result, changed) = renamed_inodes::of(self.submit_for_kernel(caller, mutation, expected_dentries)).await;
+        result?;
         if let Some(replaced) = replaced.filter(|replaced| moved.is_some_and(|moved| moved != replaced.inode)) {
             self.cache.unlinked().add(replaced);
         }
-        Ok(())
+        Ok((begun, changed))
     }
 
     /// Flushes a file that is about to get a name. Fails if changes to the file are lost and no fsync has reported

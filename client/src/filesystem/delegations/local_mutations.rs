@@ -7,6 +7,7 @@ use cairn_runtime::boxed;
 use super::Delegations;
 use super::operation_log::Waiting;
 use crate::calls::context::user;
+use crate::calls::renamed_inodes;
 use crate::lease::{Circumstances, InUse, MutationScope};
 
 /// Indicates that the state of a file that the mutation affects may be changing, through the response to a flush or
@@ -32,6 +33,7 @@ impl Delegations {
         };
         let (result, effects) = made?;
         self.cache.update_open_files(&effects, None);
+        renamed_inodes::record(mutation, &effects.changed);
         // A reply with the attributes from before the mutation may still be on its way to the kernel. Invalidating the
         // attributes makes the kernel discard that reply.
         let cached = self.shared.leases.lock().kernel_cached_among(&effects.changed, self.shared.leases.time().now);

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::backend::Backend;
 use crate::calls::context::{Deadline, user};
+use crate::calls::renamed_inodes;
 use crate::cluster::{Changed, ClientError, SenderMemory};
 use crate::filesystem::shared::Shared;
 use crate::handover::{Outcome, WatchedWrite};
@@ -121,6 +122,7 @@ impl SuspendedEntries {
         let mut cache = self.leases.lock();
         match outcome {
             Ok(Changed { result: Ok(result), effects }) => {
+                renamed_inodes::record(mutation, &effects.changed);
                 // A rename onto another name of the same inode changes nothing. Both names remain, regardless of what
                 // was cached for those names.
                 let before = if effects.changed.is_empty() { (None, None) } else { before };

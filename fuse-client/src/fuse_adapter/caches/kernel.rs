@@ -24,12 +24,13 @@ use super::directory_dentries::DirectoryDentries;
 use super::found_names::{FoundNames, Lookup, Rival};
 use super::late_lookups::{PageLocks, Step};
 use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
-use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
+use super::name_ttls::{Forget, Moment, Move, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
 use super::overdue_pages::OverduePages;
 use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::truncations::Truncations;
+use crate::fuse_adapter::callers::kernel_stack::checks_a_change;
 use crate::fuse_adapter::callers::openers;
 use crate::fuse_adapter::locking::background_requests::BackgroundRequests;
 use crate::fuse_adapter::mounting::abilities::Agreement;
@@ -236,7 +237,7 @@ impl Kernel {
 
     /// Makes the kernel move the entries of the directories that a thread has found under a new parent. Call this
     /// before sending the parent's attributes to that thread.
-    pub(crate) async fn follow_moves(&self, thread: u32, parent: InodeId) {
+    async fn follow_moves(&self, thread: u32, parent: InodeId) {
         let mut limit = std::pin::pin!(self.moved.time_limit());
         let due = self.moved.take_due(thread, parent, Instant::now());
         for directory in due.into_iter().filter(|_| !is_own_thread(thread)) {
@@ -292,19 +293,47 @@ impl Kernel {
         }
     }
 
-    /// Waits until the cached entries of a directory are invalidated or have expired. Call this before sending the
-    /// directory's attributes to the kernel.
-    pub(crate) async fn names_forgotten(&self, directory: InodeId) {
-        if let Some(names) = self.names.get()
-            && !names.until_forgotten(directory).await
-        {
-            tracing::debug!(
-                %directory,
-                "waited for directory entries that an operation in progress kept locked; the directory's entries \
-                 temporarily get no TTL"
-            );
-            metrics::counter!(MOUNT_NAME_WAITS).increment(1);
+    /// Waits until a thread may get the attributes of a directory, which let it use the cached entries. A thread that is
+    /// about to change the directory never waits: it uses no more entries, and has the lock that the invalidation needs.
+    pub(crate) async fn until_usable(&self, thread: u32, directory: InodeId) {
+        let is_blind = AtomicBool::new(false);
+        let usable = async {
+            if let Some(names) = self.names.get()
+                && !names.until_forgotten(directory).await
+            {
+                // If the client cannot recognize the thread with the lock, the next directory would stall, too.
+                self.waited_for_ttl(directory, is_blind.load(Ordering::Relaxed));
+            }
+            self.follow_moves(thread, directory).await;
+        };
+        let has_lock = async {
+            let checks = checks_a_change(thread).await;
+            is_blind.store(checks.is_none(), Ordering::Relaxed);
+            checks == Some(true)
+        };
+        tokio::select! {
+            biased;
+            () = usable => {}
+            true = has_lock => {}
         }
+    }
+
+    /// Records that only a TTL ends the wait of a request. The entries of the directory, or those `everywhere`, then
+    /// get none for a while.
+    pub(crate) fn waited_for_ttl(&self, directory: InodeId, everywhere: bool) {
+        tracing::debug!(%directory, everywhere, "a request waits until directory entries expire");
+        metrics::counter!(MOUNT_NAME_WAITS).increment(1);
+        if let Some(names) = self.names.get() {
+            names.distrust((!everywhere).then_some(directory));
+        }
+    }
+
+    /// Delays the paths through the directory `to` if a rename is about to move a cached entry there.
+    pub(crate) fn begin_move(&self, from: (InodeId, &Name), to: InodeId) -> Option<Move> {
+        let moving = self.names.get()?.begin_move(from, to)?;
+        let notified = self.notifier.get()?.invalidate_attributes(to);
+        notified.inspect_err(|error| tracing::error!(%error, "cannot notify the kernel of a rename")).ok()?;
+        Some(moving)
     }
 
     /// Removes and returns the record of a cached entry that a rename is about to move, or that the response to a

@@ -9,11 +9,12 @@
 //! Instead, the client invalidates the directory's attributes, which needs no lock. The kernel then sends a GETATTR
 //! before resolving the next path through the directory. The client delays that GETATTR until the entries have been
 //! invalidated. The process that sent the GETATTR may itself hold the directory's lock, and thereby block the
-//! invalidation. The client therefore delays the GETATTR at most until the TTL of the entries has expired.
+//! invalidation. If the client cannot recognize such a process, the delay ends when the entries have expired.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -25,9 +26,11 @@ use tokio::sync::Notify;
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 use crate::fuse_adapter::callers::procfs::sees_callers;
 
-/// A GETATTR can time out while it waits for a directory's entries to be invalidated. For this long afterwards, the
-/// client does not let the kernel cache entries of that directory.
+/// A request can time out while it waits for a directory's entries to be invalidated. For this long afterwards, the
+/// client does not let the kernel cache entries of that directory, or of any directory if it cannot see the reason.
 const DISTRUST: Duration = Duration::from_secs(60);
+/// No delay times out sooner, so an entry that is about to expire does not make a prompt invalidation look blocked.
+const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum size at which a map of entries or directories is swept for expired items.
 const PRUNE_AT: usize = 1024;
 
@@ -76,8 +79,10 @@ pub(crate) struct NameTtls {
     /// The number of recalls. The counter is incremented under the lock of `directories`, after the recalled lease has
     /// ended.
     recalls: AtomicU64,
-    /// The number of invalidations in progress.
+    /// The number of invalidations and of [`Move`]s in progress.
     at_work: AtomicUsize,
+    /// The time until which no entry of the mount gets a TTL. This is locked after `directories`.
+    distrusted_until: Mutex<Option<Instant>>,
     ended: Notify,
     /// A thread holds this lock from the time it decides what to respond until it has written the response to the
     /// kernel.
@@ -95,9 +100,32 @@ struct Directory {
     readers: HashMap<u32, Instant>,
     /// The number of invalidations in progress in this directory.
     at_work: u32,
-    /// The latest expiry time of the entries that are being invalidated.
+    /// The number of [`Move`]s into this directory.
+    moves: u32,
+    /// The latest expiry time of the entries that are being invalidated or moved here.
     until: Option<Instant>,
     distrusted_until: Option<Instant>,
+}
+
+/// A rename in progress that moves a cached entry. Until this is dropped, requests for the attributes of the target
+/// directory wait. A call that finds the entry under its new name has thus begun before the rename took effect, unless
+/// a lease covers that name.
+#[derive(Debug)]
+pub(crate) struct Move {
+    names: Arc<NameTtls>,
+    to: InodeId,
+    pub(crate) cached: NameTtl,
+}
+
+impl Drop for Move {
+    fn drop(&mut self) {
+        if let Some(directory) = self.names.directories.lock().get_mut(&self.to) {
+            directory.moves -= 1;
+            directory.until = directory.until.filter(|_| directory.delays());
+        }
+        self.names.at_work.fetch_sub(1, Ordering::SeqCst);
+        self.names.ended.notify_waiters();
+    }
 }
 
 impl NameTtls {
@@ -140,7 +168,8 @@ impl NameTtls {
         let mut directories = self.directories.lock();
         prune(&mut directories, |_, directory| directory.is_needed(now));
         let directory = directories.entry(directory).or_default();
-        if !directory.may_be_cached(now) || self.moment() != moment {
+        let is_distrusted = self.distrusted_until.lock().is_some_and(|until| until > now);
+        if is_distrusted || !directory.may_be_cached(now) || self.moment() != moment {
             return Duration::ZERO;
         }
         if let Reader::Thread(thread) = reader {
@@ -215,19 +244,31 @@ impl NameTtls {
         Forget::Names(which, readers)
     }
 
+    /// Begins the move of an entry into the directory `to`, if the entry is cached. The caller must then invalidate the
+    /// attributes of that directory, before the rename can take effect.
+    pub(crate) fn begin_move(self: &Arc<Self>, (from, name): (InodeId, &Name), to: InodeId) -> Option<Move> {
+        let mut directories = self.directories.lock();
+        let source = directories.get(&from)?;
+        let cached = source.names.get(name).or_else(|| source.forgetting.get(name));
+        let cached = *cached.filter(|cached| cached.until > Instant::now())?;
+        let target = directories.entry(to).or_default();
+        target.moves += 1;
+        target.until = target.until.max(Some(cached.until));
+        self.at_work.fetch_add(1, Ordering::SeqCst);
+        Some(Move { names: self.clone(), to, cached })
+    }
+
     /// Starts the invalidation of a cached entry that a rename has moved to `to`, where the entry is not
     /// covered by a lease. Returns the threads that may still be processing a response about the entry.
     pub(crate) fn forget_moved(&self, from: InodeId, to: (InodeId, &Name), cached: NameTtl) -> Vec<u32> {
         let now = Instant::now();
         let mut directories = self.directories.lock();
-        let readers = directories.entry(from).or_default();
-        // Further renames may also move entries from this directory to names that no lease covers. The directory's
-        // entries therefore get no TTL for a while.
-        readers.distrusted_until = Some(now + DISTRUST);
-        let readers = readers.fresh_readers(now);
+        let readers = directories.get(&from).map(|from| from.fresh_readers(now)).unwrap_or_default();
         let directory = directories.entry(to.0).or_default();
         self.begin(directory, cached.until);
         self.leaves(directory, to, cached);
+        // Another rename may get the lock before the invalidation, and move the entry again.
+        directory.forgetting.insert(to.1.clone(), cached);
         readers
     }
 
@@ -242,7 +283,8 @@ impl NameTtls {
         if let Some(directory) = self.directories.lock().get_mut(&inode) {
             directory.at_work = directory.at_work.saturating_sub(1);
             if directory.at_work == 0 {
-                (directory.until, directory.forgetting) = (None, HashMap::new());
+                directory.until = directory.until.filter(|_| directory.delays());
+                directory.forgetting = HashMap::new();
                 let mut leaving = self.leaving.lock();
                 for left in std::mem::take(&mut directory.leaving) {
                     if let Entry::Occupied(mut places) = leaving.entry(left) {
@@ -258,25 +300,31 @@ impl NameTtls {
         self.ended.notify_waiters();
     }
 
-    /// Returns whether an invalidation of entries in the directory is in progress.
+    /// Returns whether entries of the directory are being invalidated, or moved into it.
     pub(crate) fn is_forgetting(&self, directory: InodeId) -> bool {
         self.at_work.load(Ordering::SeqCst) > 0
-            && self.directories.lock().get(&directory).is_some_and(|directory| directory.at_work > 0)
+            && self.directories.lock().get(&directory).is_some_and(Directory::delays)
     }
 
-    /// Waits until the directory's entries are invalidated. Returns false if the entries expire before the invalidation
-    /// completes.
+    /// Gives no TTL for a while to the entries of a directory, or to those of all directories.
+    pub(crate) fn distrust(&self, directory: Option<InodeId>) {
+        let until = Some(Instant::now() + DISTRUST);
+        match directory {
+            Some(directory) => self.directories.lock().entry(directory).or_default().distrusted_until = until,
+            None => *self.distrusted_until.lock() = until,
+        }
+    }
+
+    /// Waits until the directory's entries are invalidated. Returns false after a timeout, by which they have expired.
     pub(crate) async fn until_forgotten(&self, inode: InodeId) -> bool {
+        let earliest = Instant::now() + SHORTEST_TIMEOUT;
         while self.is_forgetting(inode) {
             // From this point on, this task is woken by every invalidation that completes.
             let ended = self.ended.notified();
             let until = self.directories.lock().get(&inode).and_then(|directory| directory.until);
             // If the entries have already expired, there is no need to wait.
             let Some(until) = until.filter(|until| *until > Instant::now()) else { return true };
-            if tokio::time::timeout_at(until.into(), ended).await.is_err() {
-                if let Some(directory) = self.directories.lock().get_mut(&inode) {
-                    directory.distrusted_until = Some(Instant::now() + DISTRUST);
-                }
+            if tokio::time::timeout_at(until.max(earliest).into(), ended).await.is_err() {
                 return false;
             }
         }
@@ -313,8 +361,12 @@ impl Directory {
         self.at_work == 0 && self.distrusted_until.is_none()
     }
 
+    fn delays(&self) -> bool {
+        self.at_work > 0 || self.moves > 0
+    }
+
     fn is_needed(&self, now: Instant) -> bool {
-        self.at_work > 0
+        self.delays()
             || self.distrusted_until.is_some_and(|until| until > now)
             || self.names.values().any(|cached| cached.until > now)
     }
@@ -336,8 +388,6 @@ pub(super) fn prune<K: Eq + Hash, V>(map: &mut HashMap<K, V>, is_needed: impl Fn
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     const ONE: InodeId = InodeId(7);
@@ -445,13 +495,50 @@ mod tests {
         let cached = names.take((ONE, &name("recalled"))).expect("the call will look for it in vain");
         assert!(!names.put(names.moment(), (OTHER, &name("newer")), cached), "others are being forgotten there");
         names.forget_moved(ONE, (OTHER, &name("newer")), cached);
+        assert_eq!(names.take((OTHER, &name("newer"))), Some(cached), "the next rename may precede the invalidation");
         names.forgotten(OTHER);
         assert!(names.is_forgetting(OTHER), "one of two");
         names.forgotten(OTHER);
         assert!(!names.is_forgetting(OTHER) && names.is_forgetting(ONE));
     }
 
-    #[tokio::test]
+    #[test]
+    fn the_target_directory_waits_from_the_start_of_a_move_until_the_entry_is_covered_or_forgotten() {
+        let (names, old, new) = (Arc::new(NameTtls::default()), name("old"), name("new"));
+        assert!(names.begin_move((ONE, &old), OTHER).is_none(), "an entry without a TTL delays nothing");
+        for is_covered in [true, false] {
+            grant(&names, ONE, "old");
+            let moving = names.begin_move((ONE, &old), OTHER).unwrap();
+            assert!(names.is_forgetting(OTHER) && !names.is_forgetting(ONE));
+            let cached = names.take((ONE, &old)).unwrap();
+            assert_eq!(cached, moving.cached);
+            if is_covered {
+                assert!(names.put(names.moment(), (OTHER, &new), cached));
+            } else {
+                names.forget_moved(ONE, (OTHER, &new), cached);
+            }
+            drop(moving);
+            assert_eq!(names.is_forgetting(OTHER), !is_covered);
+            assert_eq!(names.directories.lock()[&OTHER].until.is_some(), !is_covered);
+        }
+        grant(&names, ONE, "old");
+        let _moving = names.begin_move((ONE, &old), OTHER).unwrap();
+        names.forgotten(OTHER);
+        assert!(names.is_forgetting(OTHER) && names.directories.lock()[&OTHER].until.is_some());
+    }
+
+    #[test]
+    fn distrust_concerns_one_directory_or_all() {
+        let names = NameTtls::default();
+        names.distrust(Some(ONE));
+        assert_eq!([grant(&names, ONE, "a"), grant(&names, OTHER, "b")], [Duration::ZERO, TTL]);
+        names.distrust(None);
+        assert_eq!(grant(&names, OTHER, "b"), Duration::ZERO);
+        *names.distrusted_until.lock() = Some(Instant::now());
+        assert_eq!(grant(&names, OTHER, "b"), TTL);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_getattr_waits_until_names_are_forgotten_or_have_ended() {
         let names = Arc::new(NameTtls::default());
         assert!(names.until_forgotten(ONE).await);
@@ -470,8 +557,8 @@ mod tests {
         names.grant(names.moment(), (ONE, &name("a")), None, Reader::HoldsDirectory, Duration::from_millis(1));
         names.forget(ONE, None);
         // The invalidation never completes, as if it were blocked by the sender of the GETATTR.
+        let begun = tokio::time::Instant::now();
         assert!(!getattr().await.unwrap());
-        names.forgotten(ONE);
-        assert_eq!(grant(&names, ONE, "a"), Duration::ZERO, "the same would come again");
+        assert!(begun.elapsed() >= SHORTEST_TIMEOUT);
     }
 }

@@ -97,8 +97,7 @@ impl FuseAdapter {
             if must_notify {
                 kernel.invalidate_pages(inode(ino)).await;
             }
-            kernel.names_forgotten(inode(ino)).await;
-            kernel.follow_moves(pid, inode(ino)).await;
+            kernel.until_usable(pid, inode(ino)).await;
             let attributes = query(&admission, &kernel.moved.calls, attributes);
             let Some(guard) = guard else {
                 let attributes = attributes.await?;

@@ -3,30 +3,32 @@
 //! rename held the directory locks.
 
 use std::ffi::OsStr;
-use std::sync::Arc;
 
 use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::RenameMode;
-use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
 use fuser::{Errno, INodeNo, Owner, RenameFlags, ReplyEmpty};
 use tokio::time::{sleep_until, timeout_at};
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::caches::cache_ttls::CacheTtls;
-use crate::fuse_adapter::caches::name_ttls::NameTtl;
+use crate::fuse_adapter::caches::name_ttls::{Move, NameTtl};
 use crate::fuse_adapter::convert::{inode, name};
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::{checked, reply_empty};
 use crate::fuse_adapter::snapshots::snapshot_names::check_is_live;
-use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::filesystem::Caller;
 
 type Place = (InodeId, Name);
 
-/// A cached entry that is about to be moved to a name that no lease covers.
+/// The moves of cached entries that began before a rename took effect, and the inodes that the rename has changed.
+type Moves = ([Option<Move>; 2], Vec<InodeId>);
+
+/// A cached entry that is about to be moved to a name under which it may never have been correct.
 struct Uncovered {
+    from: InodeId,
     place: Place,
     cached: NameTtl,
 }
@@ -57,10 +59,16 @@ impl FuseAdapter {
         // The arrival has recorded only the source's directory.
         self.kernel.found.request(call.thread, call.operation, new.0, call.begun);
         let (caller, ttls, (from, to)) = (self.identify(&mut call), self.cache_ttls(), (old.clone(), new.clone()));
+        let (kernel, is_exchange) = (self.kernel.clone(), mode == RenameMode::Exchange);
         let work = async move |filesystem: Core| {
             check_is_live(&filesystem, caller, from.0, &from.1).await?;
             check_is_live(&filesystem, caller, to.0, &to.1).await?;
-            match (filesystem.names.rename(caller, from, to, mode).await, mode) {
+            let (old, new) = (from.clone(), to.clone());
+            let begin = move || {
+                let back = is_exchange.then(|| kernel.begin_move((new.0, &new.1), old.0));
+                [kernel.begin_move((old.0, &old.1), new.0), back.flatten()]
+            };
+            match (Box::pin(filesystem.names.rename_after(caller, from, to, mode, begin)).await, mode) {
                 // Only EINVAL tells the caller that a flag is not supported.
                 (Err(error), RenameMode::Whiteout { .. })
                     if error.is_unsupported() || matches!(error, ClientError::Protocol { .. }) =>
@@ -73,12 +81,13 @@ impl FuseAdapter {
         };
         let (in_flight, calls) = (self.in_flight.clone(), self.kernel.moved.calls.clone());
         // The kernel moves the entries only after a successful response.
-        let is_exchange = mode == RenameMode::Exchange;
-        let respond = move |result: Result<(), Errno>| match result.map(|()| renamed(&ttls, &old, &new, is_exchange)) {
+        let respond = move |result: Result<Moves, Errno>| match result
+            .map(|moves| renamed(&ttls, &old, &new, is_exchange, moves))
+        {
             Ok(uncovered) if !uncovered.is_empty() => {
                 cairn_runtime::task::spawn(in_flight.during(async move {
                     for name in uncovered {
-                        name.wait_until_safe(ttls.core(), caller).await;
+                        name.wait_until_safe(&ttls, caller).await;
                     }
                     reply.ok();
                 }));
@@ -90,8 +99,8 @@ impl FuseAdapter {
 }
 
 /// Updates the records of the cached entries that a rename moves. An exchange moves two entries. Returns the entries
-/// that are being invalidated because they must not stay cached.
-fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<Uncovered> {
+/// that are being invalidated, and that a call in progress must not find.
+fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool, (moves, changed): Moves) -> Vec<Uncovered> {
     let (kernel, old, new) = (&ttls.kernel, (old.0, &old.1), (new.0, &new.1));
     kernel.directories.renamed(old, new, exchanged);
     for place in [old, new] {
@@ -102,13 +111,18 @@ fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<U
     let moved = kernel.take_name(old);
     let replaced = kernel.take_name(new).filter(|_| exchanged);
     let mut uncovered = Vec::new();
-    for (cached, from, to) in [(moved, old.0, new), (replaced, new.0, old)] {
+    for (cached, from, to, begun) in [(moved, old.0, new, &moves[0]), (replaced, new.0, old, &moves[1])] {
         let Some(cached) = cached else { continue };
         let moment = kernel.moment();
         let is_covered = !ttls.core().cache.name_ttl(to.0, to.1, cached.stands_for).is_zero();
         if !(is_covered && kernel.keeps_moved_name(moment, to, cached)) {
             kernel.forget_moved_name(cached, from, to);
-            uncovered.push(Uncovered { place: (to.0, to.1.clone()), cached });
+            // An inode that the rename has changed had the new name just before or just after it. That is a correct
+            // result for every call that has begun earlier, and the later ones wait for the invalidation.
+            let was_correct = cached.stands_for.is_some_and(|inode| changed.contains(&inode));
+            if !(was_correct && begun.as_ref().is_some_and(|begun| begun.cached == cached)) {
+                uncovered.push(Uncovered { from, place: (to.0, to.1.clone()), cached });
+            }
         }
     }
     uncovered
@@ -119,9 +133,9 @@ impl Uncovered {
     /// entry is not enough, because that protects only the calls that start after the rename. A call that is already
     /// resolving a path in the directory finds the entry as soon as the rename returns, before any notification can
     /// take effect.
-    async fn wait_until_safe(self, core: Arc<Filesystem>, caller: Caller) {
-        let Self { place: (directory, name), cached } = self;
-        let until = cached.until.into();
+    async fn wait_until_safe(self, ttls: &CacheTtls, caller: Caller) {
+        let Self { from, place: (directory, name), cached } = self;
+        let (core, until) = (ttls.core(), cached.until.into());
         // The lookup runs in its own task, because the lookup may send the operation log, and sending must not be
         // canceled halfway.
         let found = cairn_runtime::task::spawn(async move { core.lookups.lookup(caller, directory, name).await });
@@ -130,11 +144,7 @@ impl Uncovered {
         {
             return;
         }
-        tracing::debug!(
-            %directory,
-            "another client changed a directory entry during its rename; the rename waits until the entry's TTL expires"
-        );
-        metrics::counter!(MOUNT_NAME_WAITS).increment(1);
+        ttls.kernel.waited_for_ttl(from, false);
         sleep_until(until).await;
     }
 }

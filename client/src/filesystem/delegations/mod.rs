@@ -207,6 +207,10 @@ impl Delegations {
     /// If the recalled inode is delegated, starts to release its directory and the delegations that the other client
     /// probably needs next. From then on, this client makes no changes under those delegations.
     pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> LeaseRelease<'_> {
+        // Without the delegation, each new file would need a flush and a release of its own.
+        if self.inspect(|held| held.holds(recalled)) {
+            self.new_files().finish();
+        }
         self.shared.leases.begin_lease_release(|| {
             let time = self.shared.leases.time();
             let mut log = self.log.lock();

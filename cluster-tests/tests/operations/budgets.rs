@@ -16,14 +16,15 @@ fn fuse_requests_stay_within_their_budgets() {
     let script = repository("cluster-tests/budgets/fuse_requests.py");
     let output = run(Command::new("python3").arg(script).args(mounts).args(endpoints));
     let measured: BTreeMap<String, Vec<f64>> = serde_json::from_str(&output).expect("the counts of each round");
-    let budgets = budgets();
+    let budgets: BTreeMap<String, f64> =
+        budgets().into_iter().filter_map(|budget| Some((budget.workload, budget.fuse_requests?))).collect();
     assert_eq!(Vec::from_iter(measured.keys()), Vec::from_iter(budgets.keys()), "the workloads of {TABLE}");
     let mut faults = Vec::new();
     for (workload, rounds) in measured {
         // The kernel repeats requests when a TTL expires or another test drops its caches. The cheapest round shows
         // the cost without these.
         let count = rounds.iter().copied().fold(f64::INFINITY, f64::min);
-        let budget = budgets[&workload].fuse_requests;
+        let budget = budgets[&workload];
         eprintln!("{workload:<14} {count:>7.3} FUSE requests, the least of {rounds:.2?}");
         if count > budget {
             faults.push(format!("{workload}: {count:.3} FUSE requests exceed the budget of {budget}"));

@@ -243,6 +243,11 @@ impl MemoryCluster {
         self.traffic.queries.load(Ordering::SeqCst)
     }
 
+    /// Returns the number of recalls that the leader has sent so far, one for each inode and holder.
+    pub fn recalls(&self) -> u64 {
+        self.traffic.recalls.load(Ordering::SeqCst)
+    }
+
     /// Returns the number of extents that the leader has read for queries so far.
     pub fn queried_extents(&self) -> u64 {
         self.traffic.extents.load(Ordering::SeqCst)

@@ -35,6 +35,7 @@ pub(super) struct Traffic {
     /// The polls that still wait, or that have ended without an event.
     pub(super) empty_polls: AtomicU64,
     pub(super) queries: AtomicU64,
+    pub(super) recalls: AtomicU64,
     pub(super) extents: AtomicU64,
     pub(super) opens: AtomicU64,
     pub(super) lock_changes: AtomicU64,
@@ -222,6 +223,8 @@ impl MemoryCluster {
             }
             (MetadataRequest::PollEvents { session, .. }, MetadataReply::Events(events)) => {
                 self.traffic.empty_polls.fetch_sub(u64::from(!events.is_empty()), Ordering::SeqCst);
+                let recalls = events.iter().filter(|event| matches!(event, SessionEvent::Recall(_)));
+                self.traffic.recalls.fetch_add(recalls.count() as u64, Ordering::SeqCst);
                 for event in events {
                     if let SessionEvent::Recall(recall) = event
                         && recall.exclusive

@@ -1,5 +1,6 @@
 //! Counts what operations cost a cluster in memory. Batches depend on speed, so the pace and the latency are fixed.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::budgets::Budget;
+use futures::future::{join, join_all};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::memory_cluster::{MemoryCluster, mount_as};
@@ -14,8 +16,11 @@ use crate::memory_cluster::{MemoryCluster, mount_as};
 /// The time for the work that operations leave for later: flushes, releases, access times and defragmentation.
 const SETTLING: Duration = Duration::from_secs(30);
 
-/// The calls, Raft entries and keys of one operation.
-pub(super) type Cost = [f64; 3];
+/// The number of clients in a parallel job.
+pub(super) const RANKS: usize = 4;
+
+/// The calls, recalls, Raft entries and keys of one operation.
+pub(super) type Cost = [f64; 4];
 
 pub(super) struct Meter {
     pub(super) cluster: Arc<MemoryCluster>,
@@ -24,7 +29,7 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    pub(super) async fn start(budget: Budget) -> Self {
+    pub(super) async fn start(budget: &Budget) -> Self {
         let cluster = MemoryCluster::start().await;
         cluster.listed_at_once.store(u32::MAX, Ordering::SeqCst);
         cluster.extents_at_once.store(u32::MAX, Ordering::SeqCst);
@@ -40,18 +45,74 @@ impl Meter {
 
     /// Performs the numbered operations, and returns their average cost.
     pub(super) async fn measure(&self, mut operation: impl AsyncFnMut(usize)) -> Cost {
-        let before = self.settled_counts().await;
-        let begun = Instant::now();
-        for number in 0..self.operations {
-            sleep_until(begun + self.interval * number as u32).await;
-            operation(number).await;
-        }
-        let after = self.settled_counts().await;
-        [0, 1, 2].map(|at| (after[at] - before[at]) as f64 / self.operations as f64)
+        self.settle().await;
+        let work = async {
+            let begun = Instant::now();
+            for number in 0..self.operations {
+                sleep_until(begun + self.interval * number as u32).await;
+                operation(number).await;
+            }
+        };
+        self.cost_of(work).await
     }
 
-    async fn settled_counts(&self) -> [u64; 3] {
+    /// Performs the numbered operations, while another process repeats `other` after each `pause`. Both count.
+    pub(super) async fn measure_beside(
+        &self,
+        operation: impl AsyncFn(usize),
+        pause: Duration,
+        other: impl AsyncFn(usize),
+    ) -> Cost {
+        self.settle().await;
+        let is_done = Cell::new(false);
+        let work = async {
+            self.process(1, operation).await;
+            is_done.set(true);
+        };
+        let beside = async {
+            for number in 0.. {
+                sleep(pause).await;
+                if is_done.get() {
+                    break;
+                }
+                other(number).await;
+            }
+        };
+        self.cost_of(join(work, beside)).await
+    }
+
+    /// Divides the operations among ranks that run at once. `operation` receives the rank and its own count.
+    pub(super) async fn on_all_ranks(&self, operation: impl AsyncFn(usize, usize)) {
+        let operation = &operation;
+        join_all((0..RANKS).map(|rank| self.process(RANKS, async move |number| operation(rank, number).await))).await;
+    }
+
+    /// Performs the share of one of several processes. It computes between its operations, so it never makes up for
+    /// the time that it has waited.
+    pub(super) async fn process(&self, processes: usize, operation: impl AsyncFn(usize)) {
+        let mut next = Instant::now();
+        for number in 0..self.operations / processes {
+            sleep_until(next).await;
+            let begun = Instant::now();
+            operation(number).await;
+            next += begun.elapsed() + self.interval * processes as u32;
+        }
+    }
+
+    /// Starts the work at once, and returns its cost for each operation.
+    pub(super) async fn cost_of(&self, work: impl Future) -> Cost {
+        let before = self.counts();
+        work.await;
+        self.settle().await;
+        let after = self.counts();
+        std::array::from_fn(|at| (after[at] - before[at]) as f64 / self.operations as f64)
+    }
+
+    pub(super) async fn settle(&self) {
         sleep(SETTLING).await;
-        [self.cluster.calls(), self.cluster.raft_entries(), self.cluster.written_keys()]
+    }
+
+    fn counts(&self) -> [u64; 4] {
+        [self.cluster.calls(), self.cluster.recalls(), self.cluster.raft_entries(), self.cluster.written_keys()]
     }
 }

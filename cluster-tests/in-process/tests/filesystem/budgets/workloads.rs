@@ -1,20 +1,13 @@
 //! The calls that a client receives from the programs in `cluster-tests/budgets/fuse_requests.py`.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-use cairn_client::filesystem::Filesystem;
-use cairn_client::open_files::OpenOptions;
-use cairn_cluster_tests::harness::{Seed, random_bytes};
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode, TimeChange};
-use cairn_runtime::boxed;
 
+use super::directory::{Directory, data};
 use super::meter::{Cost, Meter};
+use super::sharing;
 use crate::filesystem::shared_database::Database;
-use crate::memory_cluster::{
-    append, caller, chmod, list_all, look_up, make_directory, name, own_directory, read, read_only, sync, write,
-};
+use crate::memory_cluster::{append, caller, chmod, list_all, look_up, name, own_directory, sync, write};
 
 /// Prepares the files of a workload, and returns the cost of one of its operations.
 pub(super) async fn measure(workload: &str, meter: &Meter) -> Cost {
@@ -53,7 +46,7 @@ pub(super) async fn measure(workload: &str, meter: &Meter) -> Cost {
         }
         "listing" => listing(meter, here).await,
         "remove_tree" => remove_tree(meter, here).await,
-        _ => panic!("the table names the unknown workload {workload}"),
+        _ => sharing::measure(workload, meter, here).await,
     }
 }
 
@@ -153,86 +146,4 @@ async fn remove_tree(meter: &Meter, here: &Directory) -> Cost {
         here.client.names.remove_directory(caller(), here.inode, name(&number.to_string())).await.expect("rmdir");
     };
     meter.measure(operation).await
-}
-
-/// Returns bytes that can be neither compressed nor deduplicated, and that are the same in every run.
-fn data(number: u64, length: usize) -> Vec<u8> {
-    random_bytes(&mut Seed(number).rng(0), length)
-}
-
-/// A directory on one client. Most files have a number as their name.
-struct Directory {
-    client: Arc<Filesystem>,
-    inode: InodeId,
-}
-
-impl Directory {
-    async fn on_new_client(&self, meter: &Meter) -> Self {
-        Self { client: meter.client().await, inode: self.inode }
-    }
-
-    #[boxed]
-    async fn subdirectory(&self, text: &str) -> Self {
-        let inode = match look_up(&self.client, self.inode, text).await {
-            Some(inode) => inode,
-            None => make_directory(&self.client, self.inode, text, 0o755).await,
-        };
-        Self { client: self.client.clone(), inode }
-    }
-
-    /// Creates and writes a file. Returns its inode and its handle.
-    #[boxed]
-    async fn create(&self, text: &str, length: usize) -> (InodeId, u64) {
-        self.client.reader.attributes(RequestId::random(), self.inode).await.expect("getattr");
-        assert_eq!(look_up(&self.client, self.inode, text).await, None);
-        let options = OpenOptions { write: true, truncate: true, ..OpenOptions::default() };
-        let (file, handle) =
-            self.client.handles.create(caller(), self.inode, name(text), 0o600, options).await.expect("create");
-        let capability = Bytes::from_static(b"security.capability");
-        self.client.lookups.xattr(caller(), file.inode, capability).await.expect_err("a new file has no capabilities");
-        write(&self.client, handle, 0, &data(file.inode.0, length)).await;
-        (file.inode, handle)
-    }
-
-    #[boxed]
-    async fn close(&self, handle: u64) {
-        let file = self.client.handles.handle(handle).expect("the file is open");
-        file.note_close();
-        if file.writable {
-            self.client.writeback.flush(RequestId::random(), &file).await.expect("close");
-        }
-        drop(file);
-        self.client.handles.release(handle);
-    }
-
-    async fn store(&self, number: usize, length: usize) {
-        let (_, handle) = self.create(&number.to_string(), length).await;
-        self.close(handle).await;
-    }
-
-    #[boxed]
-    async fn fill(&self, files: usize, length: usize) {
-        for number in 0..files {
-            self.store(number, length).await;
-        }
-        self.client.writeback.sync_directory(caller()).await.expect("fsync");
-    }
-
-    async fn find(&self, number: usize) -> InodeId {
-        look_up(&self.client, self.inode, &number.to_string()).await.expect("the name exists")
-    }
-
-    #[boxed]
-    async fn stat(&self, number: usize) {
-        let inode = self.find(number).await;
-        self.client.reader.attributes(RequestId::random(), inode).await.expect("getattr");
-    }
-
-    #[boxed]
-    async fn read(&self, number: usize) {
-        let inode = self.find(number).await;
-        let handle = self.client.handles.open(caller(), inode, read_only()).await.expect("open");
-        assert!(!read(&self.client, handle).await.is_empty());
-        self.close(handle).await;
-    }
 }

@@ -37,7 +37,7 @@ class CephFs:
         version = output_of("ceph-mon", "--version").split()[2]
         return (
             f"{version}, a monitor and an MDS on the first host, encrypted and authenticated. "
-            f"The client is ceph-fuse, with `{NO_PAGE_CACHE}` in the rows with two clients"
+            f"The client is ceph-fuse, with `{NO_PAGE_CACHE}` in the rows `shared-*`"
         )
 
     def start(self, site: Site) -> None:

@@ -1,10 +1,11 @@
 """The rows of the comparison: which workload runs on which client, how large it is, and which figures it yields."""
 
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from . import data_path, sharing, small_files
+from . import data_path, parallel, sharing, small_files
 from .data_path import SEQUENTIAL_READ, SEQUENTIAL_WRITE, SYNCED_WRITE, Result
 from .site import Site
 from .table import Figure, Wrong
@@ -14,6 +15,9 @@ from .workers import in_worker
 Figures = Mapping[str, Figure]
 PORT_MBIT = 400
 PORT_MB_PER_SECOND = PORT_MBIT // 8
+# With ports this slow, the links limit four clients on one machine, so a figure shows how many are in use at once.
+PARALLEL_PORT_MBIT = 100
+LIMITED_SHAPES = ("own-files", "one-file-segments", "one-file-strided")
 FILE_MIB = 256
 SECONDS = 3
 
@@ -78,6 +82,26 @@ def shared(workload: str, activity: str, site: Site) -> Figures:
     return {f"two clients {activity}, per second": Wrong(outcome.error) if outcome.error else outcome.rate()}
 
 
+def shape(name: str, site: Site) -> Figures:
+    description, rates = parallel.SHAPES[name]
+    return {f"{description}: {label}": rate for label, rate in rates(sharing.new_directory(site.mounts, name))}
+
+
+def limited_shape(name: str, site: Site) -> Figures:
+    description, rates = parallel.SHAPES[name]
+    directories = sharing.new_directory(site.mounts, f"limited-{name}")
+    with ExitStack() as stack:
+        for host in site.clients:
+            stack.enter_context(host.limited(PARALLEL_PORT_MBIT))
+        figures = dict(rates(directories))
+    return {f"{description}, ports of {PARALLEL_PORT_MBIT} Mbit/s: {label}": rate for label, rate in figures.items()}
+
+
+# These rows need `parallel.CLIENTS` clients, and get new clusters.
+PARALLEL_ROWS: dict[str, Callable[[Site], Figures]] = {
+    **{name: partial(shape, name) for name in parallel.SHAPES},
+    **{f"limited-{name}": partial(limited_shape, name) for name in LIMITED_SHAPES},
+}
 # The rows run in this order. Random writes come last, because they cause defragmentation in the background.
 ROWS: dict[str, Callable[[Site], Figures]] = {
     "small-files": small,

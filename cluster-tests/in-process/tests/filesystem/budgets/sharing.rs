@@ -1,5 +1,6 @@
 //! The workloads in which several clients work at once: a job that another client watches, and the ranks of one job.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,7 +43,7 @@ pub(super) async fn measure(workload: &str, meter: &Meter, here: &Directory) -> 
     }
 }
 
-/// Writes a line. A viewer looks ten times a second, each time with eight small reads, as HDF5 does.
+/// Writes a line. A viewer looks ten times a second, each time with eight small reads in 8 ms, as HDF5 does.
 async fn watched_log(meter: &Meter, here: &Directory, there: &Directory) -> Cost {
     let line = |number: u64| format!("{number:99}\n").into_bytes();
     let (_, handle) = here.create("log", LINE).await;
@@ -56,6 +57,7 @@ async fn watched_log(meter: &Meter, here: &Directory, there: &Directory) -> Cost
         for _ in 0..8 {
             let last = there.attributes(log.0).await.size / LINE as u64 - 1;
             assert_eq!(there.read_at(log, last * LINE as u64, LINE).await, line(last));
+            sleep(Duration::from_millis(1)).await;
         }
     };
     meter.measure_beside(add, Duration::from_millis(100), look).await
@@ -180,6 +182,8 @@ async fn ranks_publish(meter: &Meter, ranks: &[Directory]) -> Cost {
 /// Writes a record of a shared file, and waits for the other ranks, as `MPI_File_write_at_all` does.
 async fn ranks_in_step(meter: &Meter, ranks: &[Directory]) -> Cost {
     const RECORD: usize = 47_008;
+    // With slow disks, the lease moves rarely, but each move still serves only one record.
+    meter.cluster.put_ms.store(40, Ordering::SeqCst);
     ranks[0].store_path("data", 1).await;
     meter.settle().await;
     let work = async {

@@ -26,6 +26,8 @@ pub(super) async fn finish(shared: &Shared, inode: InodeId, ticket: u64) -> Opti
     let (file, in_turn) = (shared.files.get(inode)?, RecallOptions::of(ticket).after_turn);
     file.lock().exclusive_lease.turn().recalled(in_turn);
     if !in_turn {
+        finish_before_look(shared, &file).await;
+        file.lock().exclusive_lease.recalled();
         return None;
     }
     let end = shared.leases.time().now + if RecallOptions::of(ticket).sole_waiter { LONG_TURN } else { TURN };
@@ -33,7 +35,17 @@ pub(super) async fn finish(shared: &Shared, inode: InodeId, ticket: u64) -> Opti
     // An owner enters the lock table before it looks at this mark, so the next step sees every owner that missed it.
     let turn_over = file.begin_phase(ReleasePhase::TurnOver);
     wait_while(shared, &file, end, Turn::waits_for_unlock).await;
+    file.lock().exclusive_lease.recalled();
     Some(turn_over)
+}
+
+/// Lets a busy writer use a young lease before an ordinary recall ends it ([`crate::lease::Looks`]).
+async fn finish_before_look(shared: &Shared, file: &FileState) {
+    let now = || shared.leases.time().now;
+    let end = now() + file.lock().exclusive_lease.looks().recalled(now());
+    while now() < end && file.lock().exclusive_lease.is_busy(now()) {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
 }
 
 async fn wait_while(

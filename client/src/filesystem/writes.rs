@@ -273,7 +273,8 @@ impl Writer {
         // This client's turn with the lease may end while the write is waiting for buffer space. The write then makes a
         // second attempt.
         for _ in 0..2 {
-            let may_ask = (!file.wait_while(FileLease::stops_writes).await || wants_next_turn()) && may_ask;
+            let has_waited = file.wait_while(FileLease::stops_writes).await;
+            let may_ask = may_ask && (self.wait_for_look(file).await || !has_waited || wants_next_turn());
             let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
                 || (may_ask
                     && !avoids_lease(write, data.len())
@@ -291,6 +292,17 @@ impl Writer {
             }
         }
         Ok(Buffering::MustWait)
+    }
+
+    /// Lets the reader that has just ended a useful lease finish its look, and returns whether there was one. A wait under
+    /// a lock would only keep other clients from their locks.
+    async fn wait_for_look(&self, file: &FileState) -> bool {
+        let rest = file.lock().exclusive_lease.rest_of_look(self.shared.leases.time().now);
+        let waits = !rest.is_zero() && !self.shared.locks.concerns(file.inode);
+        if waits {
+            tokio::time::sleep(rest).await;
+        }
+        waits
     }
 
     /// Prepares a file for buffering a write. Waits for the file's in-flight changes, and then flushes the file if
@@ -350,7 +362,7 @@ impl Writer {
             }
             let overwritten = |bytes| self.reservation.charge_acknowledged(bytes);
             let full = inner.write((offset, data), caller.user(), caller.keeps_suid_sgid, charge, overwritten);
-            inner.exclusive_lease.turn().wrote(time.now);
+            inner.exclusive_lease.wrote(true, time.now);
             inner.exclusive_lease.turn().large_writes().wrote(data.len());
             (full, inner.buffer.dirty().is_half_full())
         };
@@ -385,8 +397,8 @@ impl Writer {
         let sent = now();
         let version = self.commit_direct(write, (pieces, commit), &ordering).await?;
         let (ended, mut inner) = (now(), file.lock());
+        inner.exclusive_lease.wrote(false, ended);
         let turn = inner.exclusive_lease.turn();
-        turn.wrote(ended);
         turn.large_writes().wrote(pieces.extents.iter().map(|(range, ..)| (range.end - range.start) as usize).sum());
         turn.large_writes().committed(UnbufferedWrite { version, upload, commit: ended.saturating_sub(sent) });
         Ok(())

@@ -7,8 +7,13 @@
 
 use std::time::Duration;
 
-use super::turn::Turn;
+use super::looks::Looks;
+use super::payback::Payback;
+use super::turn::{FileLocking, Turn};
 use crate::cluster::LeaseTime;
+
+/// The number of leases in a row that need not pay. Two clients often touch a new file before one begins its work.
+const FORGIVEN_LEASES: u8 = 2;
 
 /// A file's exclusive lease, its releases that are in progress, and the use that applications make of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -19,6 +24,12 @@ pub struct FileLease {
     /// The number of those recalls that are also in [`ReleasePhase::WritesWait`].
     stopping_writes: u32,
     turn: Turn,
+    looks: Looks,
+    payback: Payback,
+    /// Whether the lease ends because of a recall.
+    is_recalled: bool,
+    /// The number of leases that were forgiven since one has paid.
+    forgiven: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -108,7 +119,7 @@ impl FileLease {
         match (self.state, exclusive) {
             (State::None, true) if recalled => return true,
             (State::None, true) => self.apply(LeaseEvent::Granted),
-            (State::None, false) => self.turn.refused(now),
+            (State::None, false) => self.payback.refused(now),
             // Even if the response includes the lease, the cluster may have processed a release in flight afterwards.
             (State::Held { .. } | State::Storing | State::Sending(_), _) => {}
         }
@@ -118,6 +129,62 @@ impl FileLease {
     /// Returns the record of the applications' calls.
     pub fn turn(&mut self) -> &mut Turn {
         &mut self.turn
+    }
+
+    /// Returns the record of the readers' recalls.
+    pub fn looks(&mut self) -> &mut Looks {
+        &mut self.looks
+    }
+
+    /// Records a completed write.
+    pub fn wrote(&mut self, is_buffered: bool, now: Duration) {
+        self.turn.wrote(now);
+        if is_buffered { self.payback.served() } else { self.payback.unleased_call() }
+    }
+
+    /// Records a lock request. Passing the lease costs as much as one lock and its unlock, so a lease pays with its first
+    /// lock. Only the leader knows whether several clients could lock at the same time.
+    pub fn locked(&mut self) {
+        if self.is_held() { self.payback.paid() } else { self.payback.unleased_call() }
+    }
+
+    /// Records that the client begins to handle a recall.
+    pub fn recalled(&mut self) {
+        self.is_recalled |= self.is_held();
+    }
+
+    /// Records the response to a release, before the calls that wait for it continue.
+    pub fn released(&mut self, now: Duration) {
+        if !std::mem::take(&mut self.is_recalled) {
+            return;
+        }
+        if self.payback.has_paid() {
+            self.forgiven = 0;
+        } else if self.forgiven < FORGIVEN_LEASES {
+            (self.forgiven, self.payback) = (self.forgiven + 1, Payback::default());
+            return;
+        }
+        self.payback.recalled(now);
+    }
+
+    /// Lets the next write request the lease at once. An open gets no lease while another client keeps the file's
+    /// pages, which does not mean that a write would get none.
+    pub fn end_hold_off(&mut self) {
+        self.payback = Payback::default();
+    }
+
+    /// Returns how long a write should wait for the end of a reader's look before it requests the lease. Other writers
+    /// need no such pause, because the leader serves them first.
+    pub fn rest_of_look(&self, now: Duration) -> Duration {
+        match self.state == State::None && !self.turn.wants_next() {
+            true => self.payback.rest_of_look(now.saturating_sub(self.looks.extension())),
+            false => Duration::ZERO,
+        }
+    }
+
+    /// Returns whether the applications keep writing, so that a turn before a reader's look is of use.
+    pub fn is_busy(&self, now: Duration) -> bool {
+        !self.stops_writes() && self.turn.is_busy(now, FileLocking::Nothing)
     }
 
     /// Returns whether the lease is held and is not being released.
@@ -154,7 +221,7 @@ impl FileLease {
 
     /// Returns whether the lease may be requested.
     pub fn may_ask(&self, now: Duration) -> bool {
-        self.state == State::None && !self.turn.holds_off(now)
+        self.state == State::None && self.payback.may_ask(now)
     }
 
     /// Returns whether the lease is being released.
@@ -170,5 +237,48 @@ impl FileLease {
     /// Returns whether new lock owners must wait for the next turn.
     pub fn stops_lock_owners(&self) -> bool {
         self.ended_turns > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(1);
+
+    /// Acquires the lease, uses it and releases it after a recall. Returns whether it may be requested again at once.
+    fn lease_for(lease: &mut FileLease, writes: u32, locks: bool) -> bool {
+        lease.apply(LeaseEvent::Granted);
+        (0..writes).for_each(|_| lease.wrote(true, NOW));
+        if locks {
+            lease.locked();
+        }
+        lease.recalled();
+        lease.apply(LeaseEvent::Begin(ReleasePhase::Sending));
+        lease.released(NOW);
+        lease.apply(LeaseEvent::End(ReleasePhase::Sending));
+        lease.may_ask(NOW)
+    }
+
+    #[test]
+    fn the_third_lease_in_a_row_that_does_not_pay_starts_a_hold_off() {
+        let mut lease = FileLease::default();
+        assert_eq!(
+            [7, 7, 8, 7, 7, 7].map(|writes| lease_for(&mut lease, writes, false)),
+            [true, true, true, true, true, false]
+        );
+        (0..4).for_each(|_| lease.wrote(false, NOW));
+        assert!(lease.may_ask(NOW));
+        assert!(lease_for(&mut lease, 0, true), "one lock pays");
+    }
+
+    #[test]
+    fn only_a_reader_gets_time_for_a_look() {
+        for in_turn in [false, true] {
+            let mut lease = FileLease::default();
+            lease.turn().recalled(in_turn);
+            lease_for(&mut lease, 8, false);
+            assert_eq!(lease.rest_of_look(NOW).is_zero(), in_turn);
+        }
     }
 }

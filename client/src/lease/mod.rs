@@ -19,6 +19,7 @@ mod lease_cache;
 mod listing;
 mod local_mutation;
 mod logged_mutation;
+mod looks;
 mod name_ranges;
 mod payback;
 #[cfg(test)]
@@ -40,5 +41,6 @@ pub use lease_cache::{CacheLimits, LeaseCache};
 pub use listing::{ListingEntries, ListingEntry, NAME_HASHES, WholeListing, by_name_hash};
 pub use local_mutation::{LocalMutation, MutationScope, NameEffect, NamesBefore};
 pub use logged_mutation::{Circumstances, InUse, LoggedMutation, moved_bytes};
+pub use looks::Looks;
 pub use payback::Payback;
 pub use turn::{FileLocking, Turn};

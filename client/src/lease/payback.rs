@@ -16,8 +16,10 @@ const FEWEST_CALLS: u8 = 4;
 const MOST_CALLS: u8 = 128;
 /// An inode without a recall or a refusal for this long counts as quiet, which ends a hold-off.
 const QUIET: Duration = Duration::from_secs(1);
+/// A short hold-off ends sooner: after this time for each of its calls.
+const QUIET_PER_CALL: Duration = Duration::from_millis(25);
 /// The time that another client gets for the remaining calls of its look.
-const LOOK: Duration = Duration::from_millis(5);
+pub(super) const LOOK: Duration = Duration::from_millis(5);
 
 /// What the exclusive leases on one inode have been worth.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,6 +38,11 @@ impl Payback {
     /// Records a call that the lease has served without the leader.
     pub fn served(&mut self) {
         self.served = PAYING_CALLS.min(self.served + 1);
+    }
+
+    /// Records that the lease has paid, whatever the number of its calls.
+    pub fn paid(&mut self) {
+        self.served = PAYING_CALLS;
     }
 
     /// Returns whether the current lease has served enough calls to pay for its recall.
@@ -64,7 +71,8 @@ impl Payback {
 
     /// Returns whether the lease may be requested.
     pub fn may_ask(&self, now: Duration) -> bool {
-        self.remaining == 0 || self.is_quiet(now)
+        let quiet = QUIET.min(QUIET_PER_CALL * u32::from(self.hold_off));
+        self.remaining == 0 || self.conflict.is_none_or(|at| now >= at + quiet)
     }
 
     /// Returns how long a change should wait before it requests the lease, so that the other client's look causes only
@@ -109,8 +117,11 @@ mod tests {
     #[test]
     fn a_hold_off_ends_when_the_inode_is_quiet() {
         let mut payback = Payback::default();
-        payback.refused(NOW);
-        assert!(!payback.may_ask(NOW + QUIET - TICK) && payback.may_ask(NOW + QUIET));
+        for quiet in [100, 200, 400, 800, 1000, 1000].map(Duration::from_millis) {
+            payback.refused(NOW);
+            assert!(!payback.may_ask(NOW + quiet - TICK) && payback.may_ask(NOW + quiet));
+        }
+        assert!(!payback.is_quiet(NOW + QUIET - TICK) && payback.is_quiet(NOW + QUIET));
     }
 
     #[test]

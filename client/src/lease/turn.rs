@@ -1,6 +1,6 @@
-//! Decides how long a client keeps a file's exclusive lease while another writer waits for it, and when it requests the
-//! lease again. A turn helps only if the applications keep writing or locking, so it ends when they pause. No guarantee
-//! depends on these decisions, because they only delay a request or the handling of a recall.
+//! Decides how long a client keeps a file's exclusive lease while another writer waits for it.
+//! A turn helps only if the applications keep writing or locking, so it ends when they pause. No guarantee
+//! depends on these decisions, because they only delay the handling of a recall.
 
 use std::time::Duration;
 
@@ -11,8 +11,6 @@ const PAUSE: Duration = Duration::from_millis(3);
 /// The time for which the owners of locks may pause, or continue after the end of the turn. The client then reports its
 /// local locks to the cluster.
 const UNLOCK_WITHIN: Duration = Duration::from_millis(60);
-/// The delay before a refused lease is requested again. A refusal usually means that the file is contended.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The locks that applications on this client hold or request on a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,8 +38,6 @@ pub struct Turn {
     syncs: (u8, u8),
     /// Whether the latest recall of the exclusive lease allowed this client to finish its turn.
     is_recalled_in_turn: bool,
-    /// The earliest time at which the lease may be requested again.
-    not_before: Duration,
 }
 
 impl Turn {
@@ -90,22 +86,6 @@ impl Turn {
         }
     }
 
-    /// Records that a request for the lease was refused.
-    pub(super) fn refused(&mut self, now: Duration) {
-        self.not_before = now + RETRY_DELAY;
-    }
-
-    /// Lets the next write request the lease at once. An open gets no lease while another client keeps the file's
-    /// pages, which does not mean that a write would get none.
-    pub fn end_delay(&mut self) {
-        self.not_before = Duration::ZERO;
-    }
-
-    /// Returns whether it is too early to request the lease again.
-    pub(super) fn holds_off(&self, now: Duration) -> bool {
-        now < self.not_before
-    }
-
     /// Returns whether a write that has waited for a release requests the lease. Normally it leaves the file to the other
     /// client. A request for the next turn is harmless, because the leader serves the other client first.
     pub fn wants_next(&self) -> bool {
@@ -123,12 +103,17 @@ impl Turn {
     }
 
     fn is_used(&self, now: Duration, locking: FileLocking) -> bool {
+        self.is_recalled_in_turn && self.is_busy(now, locking)
+    }
+
+    /// Returns whether the applications are writing or locking without a pause.
+    pub(super) fn is_busy(&self, now: Duration, locking: FileLocking) -> bool {
         let longest_pause = match locking {
             FileLocking::Local => UNLOCK_WITHIN,
             _ if self.is_synced => Duration::ZERO,
             _ => PAUSE,
         };
-        self.is_recalled_in_turn && (self.calls > 0 || self.last_call.is_some_and(|at| now < at + longest_pause))
+        self.calls > 0 || self.last_call.is_some_and(|at| now < at + longest_pause)
     }
 
     /// Records that the recalls which have ended the turn are complete.

@@ -1,7 +1,12 @@
-//! Detects inodes whose leases move back and forth between clients. An inode is contended when its leases were recalled
-//! several times within a short window. The leader then grants no lease on the inode for one window, and for twice as
-//! long each time that the contention recurs. The module keeps one entry in memory for each inode that was recently
-//! recalled, contended or locked locally.
+//! Decides when a lease is not worth its recall, for files and directories alike. The rules count work, so that they
+//! behave the same on fast and slow clusters. Time only shows that an inode has become quiet, which ends every hold-off.
+//!
+//! - An inode is *busy* after several changes that have recalled leases. A session then gets a shared lease only if it
+//!   has made enough queries between two changes, or if it makes all the changes itself.
+//! - An inode is *contended* after several wasted exclusive leases in a row. Nobody then gets the exclusive lease for a
+//!   number of mutations, which doubles each time that the contention recurs.
+//!
+//! The module keeps one entry in memory for each inode that was recently recalled or locked locally.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,11 +17,18 @@ use super::rules::LeaseRules;
 
 /// Expired entries are removed only when there are at least this many entries.
 const SWEEP_MIN: usize = 1024;
-/// The longest time for which an inode is contended before the leader tries leases again.
-const LONGEST: Duration = Duration::from_secs(1);
-/// A contention recurs if it begins within this many windows after the previous one. Shared leases return after one
-/// window, and their recalls need another.
-const RECURS_WITHIN_WINDOWS: u32 = 3;
+/// The number of queries between two changes from which a shared lease pays for its recall. It must exceed the queries
+/// that Linux needs for one create.
+pub(super) const PAYING_QUERIES: u32 = 12;
+/// The leader cannot see the calls that a lease serves. A session that has made enough queries is therefore trusted for
+/// this many changes, and must then make them again.
+pub(super) const TRUSTED_CHANGES: u32 = 32;
+/// The number of mutations for which an inode is contended at first, and at most.
+pub(super) const CONTENDED_MUTATIONS: (u32, u32) = (64, 1024);
+/// A contention ends after this many mutations of one session, if no other session has used the inode in between.
+pub(super) const LONE_MUTATIONS: u32 = 32;
+/// Wasted leases are forgotten after this many times `LeaseRules::quiet` without a mutation or a release.
+const FORGOTTEN_AFTER: u32 = 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Contention {
@@ -27,54 +39,176 @@ pub(super) struct Contention {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Heat {
-    /// The times of the most recent recalls. The list has at most `LeaseRules::hot_recalls` elements.
-    recalls: Vec<Duration>,
-    /// The end and the length of the latest contention.
-    latest: Option<(Duration, Duration)>,
+    /// The time of the latest mutation or release.
+    active: Duration,
+    /// The number of mutations that have recalled other sessions' leases since the inode was last quiet.
+    conflicts: u32,
+    /// The sessions that have queried the inode while it was busy.
+    readers: BTreeMap<SessionId, Reader>,
+    /// The latest mutations, which all came from one session.
+    run: Option<Run>,
+    /// The number of exclusive leases in a row that were wasted.
+    wasted: u32,
+    /// The time at which a recalled exclusive lease last ended.
+    released: Option<Duration>,
+    /// The length of the latest contention, in mutations.
+    length: u32,
+    /// The mutations that remain of that contention.
+    remaining: u32,
     /// The holder of the exclusive lease, if it has begun to grant locks.
     locker: Option<SessionId>,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Reader {
+    /// The session's queries since the latest change.
+    queries: u32,
+    /// The number of further changes for which it gets leases at once.
+    trusted: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Run {
+    session: SessionId,
+    mutations: u32,
+    /// The number of those mutations since another session's latest query.
+    alone: u32,
+}
+
 impl Heat {
-    /// Returns the length of the latest contention, if one that began now would be its recurrence.
-    fn recent_length(&self, now: Duration, rules: &LeaseRules) -> Option<Duration> {
-        self.latest.filter(|(end, _)| now < *end + RECURS_WITHIN_WINDOWS * rules.hot_window).map(|(_, length)| length)
+    fn is_quiet(&self, now: Duration, rules: &LeaseRules) -> bool {
+        now >= self.active + rules.quiet
+    }
+
+    fn is_forgotten(&self, now: Duration, rules: &LeaseRules) -> bool {
+        now >= self.active + FORGOTTEN_AFTER * rules.quiet
+    }
+
+    fn is_busy(&self, now: Duration, rules: &LeaseRules) -> bool {
+        self.conflicts >= rules.hot_recalls && !self.is_quiet(now, rules)
+    }
+
+    fn run_of(&self, session: SessionId) -> Option<Run> {
+        self.run.filter(|run| run.session == session)
+    }
+
+    /// Records activity, after ending what the pause before it has ended.
+    fn touch(&mut self, now: Duration, rules: &LeaseRules) {
+        if self.is_forgotten(now, rules) {
+            (self.wasted, self.length) = (0, 0);
+        }
+        if self.is_quiet(now, rules) {
+            self.end_hold_offs();
+        }
+        self.active = self.active.max(now);
+    }
+
+    fn end_hold_offs(&mut self) {
+        (self.conflicts, self.remaining) = (0, 0);
+        self.readers.clear();
     }
 }
 
 impl Contention {
-    /// Records that leases on the inode are being recalled.
-    pub(super) fn recalled(&mut self, inode: InodeId, now: Duration, rules: &LeaseRules) {
-        if self.is_contended(inode, now) {
-            return;
-        }
-        let heat = self.heat(inode, now, rules);
-        heat.recalls.retain(|at| now.saturating_sub(*at) < rules.hot_window);
-        heat.recalls.push(now);
-        if heat.recalls.len() >= rules.hot_recalls {
-            heat.recalls.clear();
-            let length = heat.recent_length(now, rules).map_or(rules.hot_window, |length| LONGEST.min(2 * length));
-            heat.latest = Some((now + length, length));
+    /// Records a mutation, which either changes the inode or only depends on it, as a lock request does.
+    pub(super) fn mutated(&mut self, inode: InodeId, by: SessionId, changes: bool, now: Duration, rules: &LeaseRules) {
+        let Some(heat) = self.inodes.get_mut(&inode) else { return };
+        heat.touch(now, rules);
+        let (mutations, alone) = heat.run_of(by).map_or((0, 0), |run| (run.mutations, run.alone));
+        let run = Run { session: by, mutations: mutations.saturating_add(1), alone: alone.saturating_add(1) };
+        heat.run = Some(run);
+        heat.remaining = if run.alone >= LONE_MUTATIONS { 0 } else { heat.remaining.saturating_sub(1) };
+        if changes {
+            heat.readers.retain(|session, reader| {
+                *reader = Reader { queries: 0, trusted: reader.trusted.saturating_sub(1) };
+                reader.trusted > 0 && *session != by
+            });
         }
     }
 
-    /// Records that a session grants the inode's locks. A sweep forgets that, and one recall too many is then counted.
+    /// Records that a mutation recalls leases of other sessions.
+    pub(super) fn recalled(&mut self, inode: InodeId, now: Duration, rules: &LeaseRules) {
+        if let Some(heat) = self.heat(inode, now, rules) {
+            heat.conflicts = heat.conflicts.saturating_add(1);
+        }
+    }
+
+    /// Records that a session's query asks for a shared lease.
+    pub(super) fn queried(&mut self, inode: InodeId, session: SessionId, now: Duration, rules: &LeaseRules) {
+        let Some(heat) = self.inodes.get_mut(&inode).filter(|heat| heat.is_busy(now, rules)) else { return };
+        if let Some(run) = heat.run.as_mut().filter(|run| run.session != session) {
+            run.alone = 0;
+        }
+        let reader = heat.readers.entry(session).or_default();
+        reader.queries = reader.queries.saturating_add(1);
+        if reader.queries >= PAYING_QUERIES {
+            reader.trusted = TRUSTED_CHANGES;
+        }
+    }
+
+    /// Records the end of a recalled exclusive lease. One that has paid for its recall ends every hold-off.
+    pub(super) fn lease_ended(&mut self, inode: InodeId, is_wasted: bool, now: Duration, rules: &LeaseRules) {
+        let Some(heat) = self.heat(inode, now, rules) else { return };
+        heat.released = Some(now);
+        if !is_wasted {
+            (heat.wasted, heat.length) = (0, 0);
+            return heat.end_hold_offs();
+        }
+        heat.wasted += 1;
+        if heat.wasted >= rules.hot_recalls {
+            heat.length = (2 * heat.length).clamp(CONTENDED_MUTATIONS.0, CONTENDED_MUTATIONS.1);
+            (heat.wasted, heat.remaining, heat.run) = (0, heat.length, None);
+            heat.conflicts = heat.conflicts.max(rules.hot_recalls);
+        }
+    }
+
+    /// Returns the time at which a recalled exclusive lease last ended. The current one is younger than that.
+    pub(super) fn last_release(&self, inode: InodeId) -> Option<Duration> {
+        self.inodes.get(&inode)?.released
+    }
+
+    /// Records that a session grants the inode's locks. A sweep forgets that, and one wasted turn too many is then counted.
     pub(super) fn set_locker(&mut self, inode: InodeId, session: SessionId, now: Duration, rules: &LeaseRules) {
-        self.heat(inode, now, rules).locker = Some(session);
+        if let Some(heat) = self.heat(inode, now, rules) {
+            heat.locker = Some(session);
+        }
     }
 
     pub(super) fn take_locker(&mut self, inode: InodeId) -> Option<SessionId> {
         self.inodes.get_mut(&inode)?.locker.take()
     }
 
-    pub(super) fn is_contended(&self, inode: InodeId, now: Duration) -> bool {
-        self.inodes.get(&inode).and_then(|heat| heat.latest).is_some_and(|(end, _)| now < end)
+    /// Returns whether any lease on the inode may be refused. A contended inode is also busy.
+    pub(super) fn is_busy(&self, inode: InodeId, now: Duration, rules: &LeaseRules) -> bool {
+        self.busy(inode, now, rules).is_some()
     }
 
-    /// Returns whether shared leases may be granted. They return one window after the exclusive lease, because writers
-    /// need that long to request it again. Their unbuffered calls would otherwise cause the next contention before then.
-    pub(super) fn allows_shared(&self, inode: InodeId, now: Duration, rules: &LeaseRules) -> bool {
-        self.inodes.get(&inode).and_then(|heat| heat.latest).is_none_or(|(end, _)| now >= end + rules.hot_window)
+    /// Returns whether a writer that has waited for its turn may have the exclusive lease.
+    pub(super) fn allows_turn(&self, inode: InodeId, now: Duration, rules: &LeaseRules) -> bool {
+        self.busy(inode, now, rules).is_none_or(|heat| heat.remaining == 0)
+    }
+
+    /// Returns whether a session may have the exclusive lease although it does not wait for a turn. Another session
+    /// that is using the inode would recall that lease at once.
+    pub(super) fn allows_exclusive(
+        &self,
+        inode: InodeId,
+        session: SessionId,
+        now: Duration,
+        rules: &LeaseRules,
+    ) -> bool {
+        let is_alone = |heat: &Heat| heat.run_of(session).is_some_and(|run| run.alone >= rules.hot_recalls);
+        self.busy(inode, now, rules).is_none_or(|heat| heat.remaining == 0 && is_alone(heat))
+    }
+
+    /// Returns whether a session may have a shared lease.
+    pub(super) fn allows_shared(&self, inode: InodeId, session: SessionId, now: Duration, rules: &LeaseRules) -> bool {
+        self.busy(inode, now, rules).is_none_or(|heat| {
+            heat.readers.get(&session).is_some_and(|reader| reader.trusted > 0)
+                || heat
+                    .run_of(session)
+                    .is_some_and(|run| run.mutations >= PAYING_QUERIES || run.alone >= rules.hot_recalls)
+        })
     }
 
     #[cfg(test)]
@@ -82,18 +216,23 @@ impl Contention {
         self.inodes.len()
     }
 
-    fn heat(&mut self, inode: InodeId, now: Duration, rules: &LeaseRules) -> &mut Heat {
-        if self.inodes.len() >= SWEEP_MIN.max(self.swept * 2) {
-            self.sweep(now, rules);
-        }
-        self.inodes.entry(inode).or_default()
+    fn busy(&self, inode: InodeId, now: Duration, rules: &LeaseRules) -> Option<&Heat> {
+        self.inodes.get(&inode).filter(|heat| heat.is_busy(now, rules))
     }
 
-    fn sweep(&mut self, now: Duration, rules: &LeaseRules) {
-        self.inodes.retain(|_, heat| {
-            heat.recent_length(now, rules).is_some()
-                || heat.recalls.last().is_some_and(|at| now.saturating_sub(*at) < rules.hot_window)
-        });
-        self.swept = self.inodes.len();
+    /// Returns the entry of an inode that is active now. If inodes are quiet at once, there is nothing to remember.
+    fn heat(&mut self, inode: InodeId, now: Duration, rules: &LeaseRules) -> Option<&mut Heat> {
+        if rules.quiet.is_zero() {
+            return None;
+        }
+        if self.inodes.len() >= SWEEP_MIN.max(self.swept * 2) {
+            // Most entries come from a single recall, and have nothing to keep once the inode is quiet.
+            let has_history = |heat: &Heat| (heat.wasted > 0 || heat.length > 0) && !heat.is_forgotten(now, rules);
+            self.inodes.retain(|_, heat| !heat.is_quiet(now, rules) || has_history(heat));
+            self.swept = self.inodes.len();
+        }
+        let heat = self.inodes.entry(inode).or_default();
+        heat.touch(now, rules);
+        Some(heat)
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::limits::TURN;
 
 use super::pending_mutation::{Kind, MutationId};
 use super::recall::Recall;
@@ -19,8 +20,25 @@ impl LeaseTable {
 
     /// Records that the replicated state no longer shows the session's exclusive lease on the inode.
     pub fn released(&mut self, session: SessionId, inode: InodeId, now: Duration) {
-        self.count_wasted_turn(session, inode, now);
+        if self.is_recalling(session, inode) {
+            let is_wasted =
+                self.is_wasted_turn(session, inode, now).unwrap_or_else(|| self.is_wasted(session, inode, now));
+            self.contention.lease_ended(inode, is_wasted, now, &self.rules);
+        }
         self.end_lease(session, inode, Kind::Released, now);
+    }
+
+    /// Returns whether an exclusive lease that ends with an ordinary recall has been too short to pay for it. The leader
+    /// cannot count the holder's calls, so only the holder notices a lease that was long but idle.
+    fn is_wasted(&self, session: SessionId, inode: InodeId, now: Duration) -> bool {
+        let Some(previous) = self.contention.last_release(inode) else { return false };
+        let changes = |id: &MutationId| self.pending.get(id).is_some_and(|change| change.fenced.contains(&inode));
+        let mut exclusive = self.recalls_of(session, inode).filter(|(_, recall)| recall.kind() == Kind::Exclusive);
+        exclusive.any(|(_, recall)| match recall.waiters.iter().any(changes) {
+            true => recall.issued < previous + self.rules.quiet,
+            // A holder that is busy finishes a turn before it yields to a reader again.
+            false => recall.issued < previous + TURN && now < recall.issued + TURN,
+        })
     }
 
     fn end_lease(&mut self, session: SessionId, inode: InodeId, kind: Kind, now: Duration) {

@@ -14,12 +14,14 @@ use super::table::{LeaseTable, Output};
 
 impl LeaseTable {
     /// Returns whether a mutation may acquire the exclusive lease on an inode for the session that sent the mutation.
-    /// Returns false while another request is waiting for the inode, or while the inode is contended (its leases keep
-    /// moving between clients).
+    /// Returns false while another request is waiting for the inode, or if the lease is unlikely to pay for its
+    /// recall.
     pub fn may_take_exclusive(&self, change: MutationId, inode: InodeId, now: Duration) -> bool {
         let Some(sender) = self.pending.get(&change).map(|change| change.sender) else { return false };
         let recalled = self.holders.of(sender, inode).recalls > 0;
-        !self.shares_fence(change, inode) && !recalled && !self.contention.is_contended(inode, now)
+        !self.shares_fence(change, inode)
+            && !recalled
+            && self.contention.allows_exclusive(inode, sender, now, &self.rules)
     }
 
     /// Registers a mutation of a session, or a query that needs to recall a lease.
@@ -93,6 +95,7 @@ impl LeaseTable {
             if need.last_name && need.open {
                 change.openers.insert(change.sender);
             }
+            self.contention.mutated(need.inode, change.sender, need.change, now, &self.rules);
             self.recall(id, &mut change, need, now);
         }
         self.pending.insert(id, change);
@@ -197,9 +200,9 @@ impl LeaseTable {
             }
             change.awaits.insert((session, kind, ticket));
         }
-        // The end of a turn counts only if the turn was wasted, which the release shows.
+        // The end of a turn, or a query's recall, counts only if the lease was wasted, which the release shows.
         let ends_turn = change.in_turn && need.exclusive.is_some_and(|holder| holder != change.sender);
-        if conflict && !ends_turn {
+        if conflict && need.change && !ends_turn {
             self.contention.recalled(need.inode, now, &self.rules);
         }
     }

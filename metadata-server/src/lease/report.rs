@@ -64,9 +64,9 @@ impl LeaseTable {
         self.mutation_fences.contains_key(&inode)
     }
 
-    /// Returns whether the inode is contended, in which case no leases are granted on it.
+    /// Returns whether the inode is busy or contended, in which case most requests for a lease are refused.
     pub fn is_contended(&self, inode: InodeId, now: Duration) -> bool {
-        self.contention.is_contended(inode, now)
+        self.contention.is_busy(inode, now, &self.rules)
     }
 
     /// Returns the time at which the oldest unacknowledged recall was issued.

@@ -21,11 +21,10 @@ pub struct LeaseRules {
     pub recall_timeout: Duration,
     /// The interval at which an unacknowledged recall is sent again.
     pub redeliver: Duration,
-    /// The number of recalls within `hot_window` that makes an inode contended. No leases are granted on a contended
-    /// inode.
-    pub hot_recalls: usize,
-    /// The window in which recalls are counted. It is also the time for which an inode is contended at first.
-    pub hot_window: Duration,
+    /// The number of recalls that makes an inode busy, and of wasted exclusive leases that makes it contended.
+    pub hot_recalls: u32,
+    /// An inode without a mutation for this long is quiet, and thus neither busy nor contended.
+    pub quiet: Duration,
     /// The maximum number of leases per session.
     pub max_leases: usize,
     /// The number of leases of all sessions from which a session gets no more than an equal share.
@@ -42,7 +41,7 @@ impl Default for LeaseRules {
             recall_timeout: SHARED_LEASE / 3,
             redeliver: SHARED_LEASE / 4,
             hot_recalls: 4,
-            hot_window: Duration::from_millis(100),
+            quiet: Duration::from_millis(100),
             max_leases: tunables().leases_per_session,
             max_total: tunables().leases_in_total,
         }

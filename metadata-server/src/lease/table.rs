@@ -279,8 +279,9 @@ impl LeaseTable {
     /// Grants the session shared leases on the inodes. The caller must call this function before it reads the data for
     /// the response. Returns the inodes on which no lease was granted. No lease is granted while a pending mutation
     /// blocks leases on the inode, or while the session's lease on the inode is being recalled. A lease is also refused
-    /// if the inode's leases keep moving between clients, or if the session has too many leases.
+    /// if it is unlikely to pay for its recall, or if the session has too many leases.
     pub fn grant(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
+        inodes.iter().for_each(|inode| self.contention.queried(*inode, session, now, &self.rules));
         let is_rejected = |inode: &&InodeId| !self.try_grant(session, **inode, now);
         inodes.iter().filter(is_rejected).copied().collect()
     }
@@ -288,7 +289,8 @@ impl LeaseTable {
     pub(super) fn try_grant(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
         let may_hold = self.sessions.get(&session).is_some_and(Session::may_hold);
         let holding = self.holders.of(session, inode);
-        let free = !self.mutation_fences.contains_key(&inode) && self.contention.allows_shared(inode, now, &self.rules);
+        let free = !self.mutation_fences.contains_key(&inode)
+            && self.contention.allows_shared(inode, session, now, &self.rules);
         let granted = may_hold && free && holding.recalls == 0 && (holding.leased || self.make_room(session));
         if granted {
             self.holders.change(session, inode, |holding| (holding.leased, holding.open) = (true, false));

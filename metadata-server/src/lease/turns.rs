@@ -47,7 +47,7 @@ impl LeaseTable {
         let mut others = self.pending.iter().filter(|(other, change)| **other != id && needs_inode(change));
         !others.any(|(_, other)| goes_first(other))
             && self.holders.of(sender, inode).recalls == 0
-            && !self.contention.is_contended(inode, now)
+            && self.contention.allows_turn(inode, now, &self.rules)
     }
 
     /// Records that the holder of a file's exclusive lease begins to grant the file's locks.
@@ -55,21 +55,18 @@ impl LeaseTable {
         self.contention.set_locker(inode, holder, now, &self.rules);
     }
 
-    /// Counts the release of an exclusive lease toward contention if the holder has used less than a short turn.
+    /// Returns whether the holder of an exclusive lease has used less than a short turn, or None if the lease has also
+    /// had an ordinary recall.
     ///
     /// Passing the lease takes two Raft entries, as do one lock and its unlock. A turn with local locks is therefore
     /// wasted only if several clients wait, which could otherwise lock different ranges at the same time.
-    pub(super) fn count_wasted_turn(&mut self, session: SessionId, inode: InodeId, now: Duration) {
+    pub(super) fn is_wasted_turn(&mut self, session: SessionId, inode: InodeId, now: Duration) -> Option<bool> {
         let has_locked = self.contention.take_locker(inode) == Some(session);
-        let may_be_wasted = |ticket: u64| {
-            let options = RecallOptions::of(ticket);
-            options.after_turn && !(has_locked && options.sole_waiter)
-        };
         let exclusive = self.recalls_of(session, inode).filter(|(_, recall)| recall.kind() == Kind::Exclusive);
-        // Any other recall has been counted already.
-        let is_early = exclusive.map(|(ticket, recall)| may_be_wasted(ticket) && now < recall.issued + TURN);
-        if is_early.min() == Some(true) {
-            self.contention.recalled(inode, now, &self.rules);
-        }
+        let is_early = exclusive.map(|(ticket, recall)| {
+            let options = RecallOptions::of(ticket);
+            options.after_turn.then_some(!(has_locked && options.sole_waiter) && now < recall.issued + TURN)
+        });
+        is_early.min().flatten()
     }
 }

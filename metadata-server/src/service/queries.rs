@@ -130,7 +130,7 @@ async fn attempt(
     let QueryRequest { session, query, lease } = *sent;
     // The wait comes first, so that a waiting query keeps no view, and its confirmation of leadership does not age.
     let permit = if is_long { Some(context.long_queries.enter(session, wait_limit.deadline).await?) } else { None };
-    let mut grants = LeaseGrants { session, lease, granted: BTreeSet::new(), epoch: None };
+    let mut grants = LeaseGrants { session, lease, asked: BTreeSet::new(), granted: BTreeSet::new(), epoch: None };
     if lease && !leaves_other_holder(context, session, query).map_err(broken)? {
         grants.take(context, leader, &subject(query).into_iter().collect());
     }
@@ -164,7 +164,7 @@ fn read(
         // Some inodes, such as the inode that a lookup finds, are known only from the result of the read. Leases must
         // be granted before reading, so the leader grants leases on these inodes and then repeats the read.
         let mut found = returned_inodes(query, &answer);
-        if found.iter().any(|inode| !grants.granted.contains(inode)) {
+        if found.iter().any(|inode| !grants.asked.contains(inode)) {
             for inode in exclusive_candidates(query, &answer) {
                 if other_exclusive_holder(&*view, session, inode)?.is_some() {
                     found.remove(&inode);
@@ -299,6 +299,8 @@ struct LeaseGrants {
     session: SessionId,
     /// Whether the client has asked for leases.
     lease: bool,
+    /// The lease table counts a session's queries, so it is asked only once for each inode.
+    asked: BTreeSet<InodeId>,
     granted: BTreeSet<InodeId>,
     /// The lease epoch of the first grant. If another epoch begins, the client uses none of the response's leases.
     epoch: Option<LeaseGeneration>,
@@ -309,7 +311,7 @@ impl LeaseGrants {
         if !self.lease || inodes.is_empty() {
             return;
         }
-        let wanted: Vec<InodeId> = inodes.difference(&self.granted).copied().collect();
+        let wanted: Vec<InodeId> = inodes.iter().copied().filter(|inode| self.asked.insert(*inode)).collect();
         let now = context.clock.monotonic();
         let mut refused: Vec<InodeId> = Vec::new();
         leader.leases.in_pieces(&wanted, |table, piece| {

@@ -290,6 +290,9 @@ impl Locks {
                 self.router.submit(request, carrying.retain(lock.inode, lock.owner, lock.range, false)).await?;
             }
             let is_given = self.lock_owned(request, &changing, handle, lock, attempt).await?;
+            if let Some(file) = &file {
+                file.lock().exclusive_lease.locked();
+            }
             Ok(is_given.then_some(GivenLock { changing, replaced }))
         })
     }

@@ -1,6 +1,7 @@
 //! Registers open files with the cluster, so that the cluster does not delete them. Also acquires and releases the
 //! exclusive leases on open files.
 
+mod lease_releases;
 pub(super) mod release_idle;
 mod repeated_lookups;
 
@@ -10,8 +11,10 @@ use cairn_proto::extent::Extent;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::metadata::{Attributes, Mutation, OpenMode, Query};
+use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 
+use self::lease_releases::LeaseReleases;
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::lookups::Lookups;
@@ -33,6 +36,8 @@ component! {
         delegations: Arc<Delegations>,
         router: Arc<Router>,
         lookups: Arc<Lookups>,
+    } with {
+        releases: LeaseReleases = LeaseReleases::default(),
     }
 }
 
@@ -112,7 +117,7 @@ impl Registrations {
         let mutation = typed!(Mutation::Open { inode: file.inode, mode, exclusive_lease: mode == OpenMode::Write });
         self.open_in_cluster(request, registering, mode, mutation).await?;
         if mode == OpenMode::Write {
-            file.lock().exclusive_lease.turn().end_delay();
+            file.lock().exclusive_lease.end_hold_off();
         }
         if mode == OpenMode::Write && !file.lock().exclusive_lease.is_held() {
             file.lock().exclusive_lease.turn().large_writes().begin_trial();
@@ -121,7 +126,7 @@ impl Registrations {
     }
 
     /// Requests the exclusive lease on a file that is open for writing. Does nothing if the lease is already held or
-    /// was recently refused. Returns whether writes may be buffered.
+    /// is unlikely to pay. Returns whether writes may be buffered.
     pub(super) async fn acquire_exclusive(
         self: &Arc<Self>,
         request: RequestId,
@@ -134,6 +139,7 @@ impl Registrations {
             let _reference = self.shared.files.reference(file.inode, OpenMode::Write);
             self.register_locked(request, &registering, OpenMode::Write).await?;
         }
+        let is_locked = self.shared.locks.concerns(file.inode);
         {
             let mut inner = file.lock();
             let time = self.shared.leases.time();
@@ -144,10 +150,16 @@ impl Registrations {
             if !registered || !inner.exclusive_lease.may_ask(time.now) {
                 return Ok(false);
             }
+            if !is_locked && !inner.exclusive_lease.turn().wants_next() {
+                inner.exclusive_lease.looks().asks();
+            }
         }
         let mutation = typed!(Mutation::AcquireExclusive { inode: file.inode });
-        self.open_in_cluster(request, &registering, OpenMode::Write, mutation).await?;
-        Ok(file.lock().exclusive_lease.may_buffer(&self.shared.leases.time()))
+        let answer = self.open_in_cluster(request, &registering, OpenMode::Write, mutation).await;
+        let mut inner = file.lock();
+        let time = self.shared.leases.time();
+        inner.exclusive_lease.looks().answered(time.now);
+        answer.map(|()| inner.exclusive_lease.may_buffer(&time))
     }
 
     /// Submits a mutation that registers a file or requests its exclusive lease.
@@ -217,7 +229,23 @@ impl Registrations {
     /// The future must be polled to completion, because the phase must not end while the release is in flight.
     pub(super) async fn send_release(&self, request: RequestId, leases: LeaseRelease<'_>, sending: Vec<Releasing>) {
         debug_assert!(leases.inodes().iter().eq(sending.iter().map(|sending| &sending.file.inode)));
-        self.router.release_exclusive(request, leases).await;
-        sending.into_iter().for_each(|sending| self.shared.files.note_changes(&sending.file));
+        self.releases.send(leases.inodes(), |inodes| self.give_up(request, inodes)).await;
+        drop(leases);
+        for sending in sending {
+            sending.file.lock().exclusive_lease.released(self.shared.leases.time().now);
+            self.shared.files.note_changes(&sending.file);
+        }
+    }
+
+    async fn give_up(&self, request: RequestId, mut inodes: Vec<InodeId>) {
+        // Two releases of one lease may overlap.
+        inodes.sort_unstable();
+        inodes.dedup();
+        for inodes in inodes.chunks(tunables().leases_per_message) {
+            if let Err(error) = self.router.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() }).await
+            {
+                tracing::warn!(%request, %error, "cannot release exclusive leases");
+            }
+        }
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn rules() -> LeaseRules {
         redeliver: 100 * TICK,
         // Contention affects only performance, so this threshold is never reached.
         hot_recalls: 100,
-        hot_window: Duration::ZERO,
+        quiet: Duration::ZERO,
         max_leases: 100,
         max_total: 100,
     }

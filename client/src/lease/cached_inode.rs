@@ -10,9 +10,10 @@ use cairn_proto::inode_flags::is_hidden_xattr;
 use cairn_proto::limits::POSIX_ACL_MAX_BYTES;
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
+use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind, XattrPresence};
 use cairn_proto::tunables::tunables;
 
+use super::entry_credit::EntryCredit;
 use super::listing::{Listing, ListingEntries, ListingEntry, WholeListing, by_name_hash};
 use super::name_ranges::NameRanges;
 use crate::cluster::extent_page::AllExtents;
@@ -38,6 +39,9 @@ pub(super) struct CachedInode {
     pub(super) target: Option<Bytes>,
     xattrs: BTreeMap<Bytes, Option<Bytes>>,
     xattr_names: Option<Vec<Bytes>>,
+    /// The kinds of extended attributes that a directory has, if a recall of entries has dropped `attributes`.
+    kept_presence: Option<XattrPresence>,
+    pub(super) credit: EntryCredit,
     /// For a directory, the inode that `..` refers to.
     pub(super) parent: Option<InodeId>,
     /// All extents of a file, and the data version that they belong to.
@@ -139,6 +143,17 @@ impl CachedInode {
         (self.complete, self.ranges) = (false, NameRanges::default());
         self.forget_listing();
         self.names.remove(name);
+    }
+
+    /// Drops what a change of these entries outdates, and returns the dropped attributes.
+    pub(super) fn forget_entries(&mut self, names: &[Name]) -> Option<Attributes> {
+        names.iter().for_each(|name| self.forget_name(name));
+        self.kept_presence = self.xattr_presence();
+        self.attributes.take()
+    }
+
+    fn xattr_presence(&self) -> Option<XattrPresence> {
+        self.attributes.map(|known| known.xattrs).or(self.kept_presence)
     }
 
     /// Returns the memory usage of the directory's entries, as a number of cached names.
@@ -243,7 +258,7 @@ impl CachedInode {
         if let Some(known) = self.xattrs.get(name) {
             return Some(known.clone());
         }
-        let has_none = self.attributes.is_some_and(|known| !known.xattrs.may_have(name))
+        let has_none = self.xattr_presence().is_some_and(|presence| !presence.may_have(name))
             || (!is_hidden_xattr(name)
                 && self.xattr_names.as_ref().is_some_and(|names| !names.iter().any(|known| known == name)));
         has_none.then_some(None)
@@ -251,7 +266,7 @@ impl CachedInode {
 
     /// Returns the names of all extended attributes, if they are known.
     pub(super) fn xattr_names(&self) -> Option<Vec<Bytes>> {
-        let has_none = self.attributes.is_some_and(|known| !known.xattrs.any());
+        let has_none = self.xattr_presence().is_some_and(|presence| !presence.any());
         if has_none { Some(Vec::new()) } else { self.xattr_names.clone() }
     }
 

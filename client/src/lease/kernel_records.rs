@@ -46,6 +46,13 @@ impl KernelRecords {
         cached
     }
 
+    /// Works like [`Self::take`] for a directory whose lease continues to cover its ACLs and some of its entries.
+    pub(super) fn take_attributes(&mut self, inode: InodeId, now: Duration) -> KernelCached {
+        let cached = KernelCached { acls: false, ..self.cached(inode, now) };
+        self.ttls.entry(inode).and_modify(|(attributes, _)| *attributes = Duration::ZERO);
+        cached
+    }
+
     /// Removes all records except those of pages, and returns what the kernel may have cached.
     pub(super) fn take_all(&mut self, now: Duration) -> Vec<(InodeId, KernelCached)> {
         let inodes: BTreeSet<InodeId> = self.ttls.keys().chain(&self.acls).copied().collect();

@@ -8,7 +8,7 @@
 //! - No mutation of the inode by this client is in flight.
 //!
 //! The client serves a cached entry until the leases expire. It does not serve the entry while it has a mutation of the
-//! inode in flight. A recall drops the entry.
+//! inode in flight. A recall drops the entry, or the part that it names.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Range};
@@ -158,6 +158,22 @@ impl LeaseCache {
         self.kernel.take(inode, now)
     }
 
+    /// Applies the recall of some entries of a directory, and keeps the other entries and the extended attributes.
+    /// Returns `None` if those are not worth another recall, in which case the caller must call [`Self::recall`].
+    /// Otherwise it must invalidate the named entries in the kernel too, and acknowledge the recall with `open`.
+    pub fn recall_entries(&mut self, directory: InodeId, names: &[Name], now: Duration) -> Option<KernelCached> {
+        // The response to this client's own mutation would drop the entries, because a recall has overtaken it.
+        let cached = self.inodes.get_mut(&directory).filter(|_| !self.mutating.contains(&directory))?;
+        let names_before = cached.names_known();
+        if names_before == 0 || !cached.credit.pay() {
+            return None;
+        }
+        cached.forget_entries(names).into_iter().for_each(|attributes| self.last.keep(attributes));
+        self.names_known -= names_before - cached.names_known();
+        self.requests.recalled(directory);
+        Some(self.kernel.take_attributes(directory, now))
+    }
+
     /// Drops a lease that has ended while the client was idle. The next open keeps the kernel's pages if the data is
     /// still the same.
     pub fn lose(&mut self, inode: InodeId, now: Duration) -> KernelCached {
@@ -258,6 +274,7 @@ impl LeaseCache {
         }
         let cached = self.inodes.get_mut(&inode)?;
         cached.used = true;
+        cached.credit.used();
         Some(cached)
     }
 
@@ -274,6 +291,13 @@ impl LeaseCache {
         let cached = self.inodes.get_mut(&parent)?;
         cached.used = true;
         cached.name(name)
+    }
+
+    /// Works like [`Self::name`] for the lookup of an application, which makes the directory's entries worth keeping.
+    pub fn serve_name(&mut self, parent: InodeId, name: &Name, time: &LeaseTime) -> Option<KnownName> {
+        let known = self.name(parent, name, time)?;
+        self.inodes.get_mut(&parent)?.credit.served();
+        Some(known)
     }
 
     fn is_mutating_name(&self, parent: InodeId, name: &Name) -> bool {

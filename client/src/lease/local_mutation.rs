@@ -314,6 +314,7 @@ impl LeaseCache {
         let cached = self.inodes.entry(inode).or_default();
         cached.set_attributes(self.accesses.shown(*attributes), sequence);
         cached.used = true;
+        cached.credit.changed();
         cached.forget_listing();
         if contested {
             cached.forget_xattrs();

@@ -8,6 +8,7 @@
 
 mod cached_inode;
 mod delegations;
+mod entry_credit;
 mod fact;
 mod file_lease;
 mod in_flight_mutations;

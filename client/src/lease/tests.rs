@@ -563,3 +563,23 @@ fn an_evicted_file_keeps_its_pages_until_it_changes_or_the_kernel_forgets_it() {
     assert!(!keeps_pages(1, 7, |cache| _ = cache.unused(FILE)));
     assert!(!keeps_pages(1, 7, |cache| cache.lost_bytes(FILE)));
 }
+
+#[test]
+fn a_recall_of_entries_leaves_the_others_only_while_they_are_used() {
+    let (mut cache, now) = (cache(), time().now);
+    let all = || Fact::Neighbors { inode: DIRECTORY, names: vec![(name("old"), FILE)], start: true, end: true };
+    learn(&mut cache, 1, vec![Fact::Attributes(attributes(DIRECTORY, 1)), all()]);
+    assert_eq!(cache.clone().recall_entries(DIRECTORY, &[name("new")], now), None, "nothing has been used");
+    assert_eq!(cache.serve_name(DIRECTORY, &name("new"), &time()), Some(KnownName::Absent));
+    let mut changing = cache.clone();
+    let _change = changing.begin_mutation(MutationScope { inodes: vec![DIRECTORY], ..MutationScope::default() });
+    assert_eq!(changing.recall_entries(DIRECTORY, &[name("new")], now), None);
+    let late = cache.begin_request();
+    assert!(cache.recall_entries(DIRECTORY, &[name("new")], now).is_some());
+    cache.answered(late, Some(&granted()), CommitSequence(1), vec![all()]);
+    assert_eq!(cache.name(DIRECTORY, &name("new"), &time()), None);
+    assert_eq!(cache.name(DIRECTORY, &name("old"), &time()), Some(KnownName::Present(FILE)));
+    assert_eq!(cache.clone().recall_entries(DIRECTORY, &[name("newer")], now), None, "one lookup pays once");
+    assert_eq!((cache.attributes(DIRECTORY, &time()), cache.names_known), (None, 1));
+    assert_eq!(cache.xattr(DIRECTORY, b"user.x", &time()), Some(None));
+}

@@ -148,10 +148,10 @@ impl State {
         stood_for
     }
 
-    fn forget_names(&mut self, directory: InodeId) {
+    fn forget_names(&mut self, directory: InodeId, is_affected: impl Fn(&Name) -> bool) {
         self.told += 1;
         self.names_told = self.told;
-        self.names.retain(|(parent, _), _| *parent != directory);
+        self.names.retain(|(parent, name), _| *parent != directory || !is_affected(name));
     }
 }
 
@@ -169,7 +169,11 @@ impl KernelCaches for SimKernel {
     fn invalidate_acls(&self, _inode: InodeId) {}
 
     async fn invalidate_names(&self, directory: InodeId) {
-        self.state.lock().forget_names(directory);
+        self.state.lock().forget_names(directory, |_| true);
+    }
+
+    async fn invalidate_entries(&self, directory: InodeId, names: &[Name]) {
+        self.state.lock().forget_names(directory, |name| names.contains(name));
     }
 
     async fn invalidate_pages(&self, inode: InodeId) {

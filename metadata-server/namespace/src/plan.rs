@@ -80,6 +80,15 @@ pub fn keeps_data(mutation: &Mutation) -> bool {
     }
 }
 
+/// Returns the entries of a directory that a mutation can change, if it can change nothing else but the directory's
+/// attributes. No mutation moves or removes a directory in which it also names an entry, so the result holds in every
+/// state. A batch has no result, because no other client has a lease on a delegated directory.
+pub fn changed_entries(mutation: &Mutation, directory: InodeId) -> Option<Vec<Name>> {
+    let entries = mutation.entries().filter(|(parent, _)| *parent == directory);
+    let names: Vec<Name> = entries.map(|(_, name)| name.clone()).collect();
+    (!names.is_empty() && names.iter().all(|name| name.check().is_ok())).then_some(names)
+}
+
 struct Plan<'v> {
     view: &'v dyn ReadView,
     affected: Vec<AffectedInode>,

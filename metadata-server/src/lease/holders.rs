@@ -7,8 +7,10 @@ use cairn_proto::ids::{InodeId, SessionId};
 /// The lease state of one session for one inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
-    /// The session has a shared lease, or a page lease.
+    /// The session has a shared lease, or a part of one.
     pub(super) leased: bool,
+    /// The session has kept the other entries of the directory at its last recall. This ends with the lease.
+    pub(super) keeps_entries: bool,
     /// The session has no shared lease, but an application on its client has, or may have, the file open.
     pub(super) open: bool,
     /// The number of recalls that the session has not acknowledged.
@@ -54,6 +56,7 @@ impl Holders {
     pub(super) fn change(&mut self, session: SessionId, inode: InodeId, change: impl FnOnce(&mut Holding)) {
         let mut holding = self.of(session, inode);
         change(&mut holding);
+        holding.keeps_entries &= holding.leased;
         if holding == Holding::default() {
             self.by_inode.remove(&(inode, session));
             if let Some(inodes) = self.by_session.get_mut(&session) {
@@ -73,7 +76,7 @@ impl Holders {
             let key = (inode, session);
             match self.by_inode.get_mut(&key) {
                 Some(holding) if holding.recalls > 0 => {
-                    (holding.leased, holding.open) = (false, false);
+                    *holding = Holding { recalls: holding.recalls, ..Holding::default() };
                     self.by_session.entry(session).or_default().insert(inode);
                 }
                 _ => drop(self.by_inode.remove(&key)),

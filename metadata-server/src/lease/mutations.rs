@@ -263,9 +263,14 @@ impl LeaseTable {
     /// The session also keeps its existing leases until they are recalled. The client's kernel may still use data that
     /// is cached under these leases, such as directory entries that the mutation did not change.
     pub fn finish(&mut self, id: MutationId, changed: &[InodeId], now: Duration) -> Vec<InodeId> {
-        let Some(sender) = self.pending.get(&id).map(|change| change.sender) else { return Vec::new() };
+        let Some(change) = self.pending.get_mut(&id) else { return Vec::new() };
+        let (sender, rivaled) = (change.sender, std::mem::take(&mut change.rivaled));
         self.abandon(id);
-        changed.iter().copied().filter(|inode| self.try_grant(sender, *inode, now)).collect()
+        changed
+            .iter()
+            .copied()
+            .filter(|inode| !rivaled.contains(inode) && self.try_grant(sender, *inode, now))
+            .collect()
     }
 
     /// Removes a mutation that has ended without changing anything. The caller must not call this function while the

@@ -82,6 +82,8 @@ pub(super) struct PendingMutation {
     pub(super) keeps_data: bool,
     /// The inodes of which the mutation can change only a part.
     pub(super) scopes: BTreeMap<InodeId, RecallScope>,
+    /// The directories in which another session's mutation may change one of the same entries.
+    pub(super) rivaled: BTreeSet<InodeId>,
     /// The inodes on which the mutation blocks new leases.
     pub(super) fenced: BTreeSet<InodeId>,
     /// Further inodes on which new leases are blocked, so that the request finds them free when it is repeated.
@@ -102,6 +104,7 @@ impl PendingMutation {
             waits_alone: false,
             keeps_data: false,
             scopes: BTreeMap::new(),
+            rivaled: BTreeSet::new(),
             fenced: BTreeSet::new(),
             places: BTreeSet::new(),
             awaits: BTreeSet::new(),

@@ -289,8 +289,9 @@ impl LeaseTable {
     pub(super) fn try_grant(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
         let may_hold = self.sessions.get(&session).is_some_and(Session::may_hold);
         let holding = self.holders.of(session, inode);
+        // The next change recalls a session that keeps entries in any case.
         let free = !self.mutation_fences.contains_key(&inode)
-            && self.contention.allows_shared(inode, session, now, &self.rules);
+            && (holding.keeps_entries || self.contention.allows_shared(inode, session, now, &self.rules));
         let granted = may_hold && free && holding.recalls == 0 && (holding.leased || self.make_room(session));
         if granted {
             self.holders.change(session, inode, |holding| (holding.leased, holding.open) = (true, false));
@@ -328,8 +329,8 @@ impl LeaseTable {
     /// the ID `ticket` is no longer outstanding.
     pub fn recall_done(&mut self, session: SessionId, ticket: u64, open: bool, now: Duration) -> Option<Duration> {
         let (inode, recall) = self.acknowledge(session, ticket, open)?;
-        if open && recall.leaves_part(ticket) {
-            self.holders.change(session, inode, |holding| holding.leased = true);
+        if open {
+            self.keep_part(session, inode, ticket, &recall);
         }
         if recall.kind().has_ended() {
             // No lease was granted while the recall was outstanding, so the client has nothing cached. The response

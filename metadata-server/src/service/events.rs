@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::{LeaseRecall, RecallScope, SessionEvent};
 use cairn_proto::protocol::{ServiceError, WireVersion};
 
-use super::sessions;
+use super::{scope, sessions};
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 
@@ -14,7 +15,7 @@ use crate::leader::leadership::Leader;
 pub(super) async fn poll(
     context: &Context,
     leader: &Leader,
-    (certificate, version): (&str, WireVersion),
+    (certificate, grant, version): (&str, Grant, WireVersion),
     session: SessionId,
     wait: Duration,
 ) -> Result<Vec<SessionEvent>, ServiceError> {
@@ -29,7 +30,11 @@ pub(super) async fn poll(
         wakes = leader.parked.next(&leader.leases, session) => (Vec::new(), wakes),
         () = leader.load.begins(certificate, now) => (Vec::new(), Vec::new()),
     };
-    let for_client = |recall: &LeaseRecall| match version >= WireVersion::V6 {
+    let hides_names = |recall: &LeaseRecall| {
+        matches!(recall.scope, RecallScope::Entries(_))
+            && !scope::may_list(context, leader, (session, grant), recall.inode)
+    };
+    let for_client = |recall: &LeaseRecall| match version >= WireVersion::V6 && !hides_names(recall) {
         true => recall.clone(),
         false => LeaseRecall { scope: RecallScope::Everything, ..recall.clone() },
     };

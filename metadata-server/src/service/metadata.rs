@@ -238,7 +238,7 @@ async fn answer(
         }
         MetadataRequest::PollEvents { session, wait_ms } => {
             let wait = poll_wait(incoming, wait_ms);
-            events::poll(context, leader, (&peer.name, incoming.version), session, wait)
+            events::poll(context, leader, (&peer.name, grant, incoming.version), session, wait)
                 .await
                 .map(MetadataReply::Events)
         }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
 use cairn_proto::protocol::metadata::{
-    Attributes, ChangeEffects, Covered, MetadataReply, Mutation, MutationResult, NodeKind, Query, QueryResult, Stamp,
-    TakenFor,
+    Attributes, ChangeEffects, Covered, MetadataReply, Mutation, MutationResult, NodeKind, Query, QueryResult,
+    RecallScope, Stamp, TakenFor,
 };
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
@@ -244,6 +244,11 @@ fn enter(
         known.take &= sent.is_batch()
             || table.may_take_exclusive(id, known.inode, now)
             || table.may_take_turn(id, known.inode, known.exclusive, now);
+        // A delegation would take all entries from a client that is using them, and its next path would end it.
+        known.take = known.take && (sent.is_batch() || !table.are_entries_kept_elsewhere(session, known.inode));
+        if let Some(names) = plan::changed_entries(&sent.mutation, known.inode) {
+            table.narrow(id, known.inode, RecallScope::Entries(names));
+        }
         needs.push(Need {
             inode: known.inode,
             change: known.change || known.take,

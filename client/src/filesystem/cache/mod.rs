@@ -98,7 +98,7 @@ impl MetadataCache {
     /// Returns the cached result of a lookup, with TTLs.
     pub fn cached_name(&self, parent: InodeId, name: &Name) -> Option<CachedName> {
         let (known, name_ttl) = self.shared.leases.read_cached(|cache, time| {
-            let known = cache.name(parent, name, time)?;
+            let known = cache.serve_name(parent, name, time)?;
             Some((known, cache.name_ttl(parent, name, known, time)))
         })?;
         let cached = match known {
@@ -129,7 +129,7 @@ impl MetadataCache {
 
     /// Returns the attributes of the inode that a name refers to, or `NotFound` if the name is known not to exist.
     pub fn try_lookup(&self, parent: InodeId, name: &Name) -> Option<Result<Attributes, ClientError>> {
-        match self.shared.leases.read_cached(|cache, time| cache.name(parent, name, time))? {
+        match self.shared.leases.read_cached(|cache, time| cache.serve_name(parent, name, time))? {
             KnownName::Absent => {
                 self.shared.leases.hit();
                 Some(Err(FsError::NotFound.into()))

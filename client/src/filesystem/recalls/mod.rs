@@ -6,7 +6,8 @@
 //! 3. It flushes the dirty data, reports its locks to the cluster, and releases the exclusive lease.
 //! 4. It acknowledges the recall.
 //!
-//! If the waiting mutation cannot change the data, an open file keeps its pages under a page lease.
+//! If the waiting mutation cannot change the data, an open file keeps its pages under a page lease. If it changes only
+//! some entries of a directory, the client may keep the others.
 //!
 //! Clients that write or lock one file take turns with the lease. If only such clients are waiting, this client finishes
 //! its turn before the first step.
@@ -16,6 +17,7 @@
 //! ([`crate::calls::release_task`]). Two recalls of one lease may overlap. Each then performs all steps, because the
 //! client cannot tell whether the second recall concerns a newer lease.
 
+mod invalidations;
 mod orphaned_registrations;
 pub(super) mod session_events;
 
@@ -25,12 +27,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::{LeaseRecall, OpenMode, RecallOptions};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{LeaseRecall, OpenMode, RecallOptions, RecallScope};
 use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::invalidations::Invalidations;
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::locks::Locks;
@@ -93,6 +97,7 @@ component! {
     } with {
         /// The IDs (tickets) of the recalls that are being handled.
         tickets: Mutex<BTreeSet<u64>> = Mutex::default(),
+        invalidations: Invalidations = Invalidations::default(),
         /// Held while the client switches to a new lease epoch.
         switching_epoch: tokio::sync::Mutex<()> = tokio::sync::Mutex::default(),
         newest_epoch: watch::Sender<LeaseGeneration> = watch::Sender::new(LeaseGeneration(0)),
@@ -102,7 +107,7 @@ component! {
 impl Recalls {
     /// Handles a recall and ignores duplicates. The leader resends a recall until it is acknowledged.
     async fn handle_recall(self: Arc<Self>, recall: LeaseRecall) {
-        let LeaseRecall { inode, ticket, exclusive, last_name, .. } = recall;
+        let LeaseRecall { inode, ticket, exclusive, last_name, scope } = recall;
         let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
         let turn_over = if exclusive { turns::finish(&self.shared, inode, ticket).await } else { None };
         let begun = Instant::now();
@@ -110,21 +115,29 @@ impl Recalls {
         // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
         let now = self.shared.leases.time().now;
         self.cache.recent_recalls().note(inode, now);
+        if let (RecallScope::Entries(names), false) = (&scope, exclusive)
+            && self.keep_other_entries(inode, names, now).await
+        {
+            return self.acknowledge(request, (inode, ticket), exclusive, true, begun).await;
+        }
         let lease = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
-        let (cached, keeps_pages) = {
+        let (invalidation, keeps_pages) = {
             let mut cache = self.shared.leases.lock();
-            match RecallOptions::of(ticket).same_data.then(|| cache.recall_metadata(inode, now)).flatten() {
-                Some(cached) => (cached, true),
-                None => (cache.recall(inode, exclusive, now), false),
-            }
+            let (cached, keeps_pages) =
+                match RecallOptions::of(ticket).same_data.then(|| cache.recall_metadata(inode, now)).flatten() {
+                    Some(cached) => (cached, true),
+                    None => (cache.recall(inode, exclusive, now), false),
+                };
+            (self.invalidations.begin(inode, cached), keeps_pages)
         };
         let delegations = lease.as_ref().map(|lease| self.announce(inode, lease));
         self.delegations.mark_seen(inode);
         self.cache.mark_capability_stale(inode);
         match keeps_pages {
-            true => self.cache.invalidate_attributes(inode, cached).await,
-            false => self.cache.invalidate_kernel(inode, cached, exclusive).await,
+            true => self.cache.invalidate_attributes(inode, invalidation.cached).await,
+            false => self.cache.invalidate_kernel(inode, invalidation.cached, exclusive).await,
         }
+        drop(invalidation);
         let _writes_wait = turn_over.as_ref().map(|turn_over| turn_over.file.begin_phase(ReleasePhase::WritesWait));
         if let Some((lease, delegations)) = lease.zip(delegations) {
             match delegations.inodes().is_empty() {
@@ -139,6 +152,38 @@ impl Recalls {
             self.cache.invalidate_kernel(inode, KernelCached::default(), false).await;
             open = self.is_open(inode, last_name);
         }
+        self.acknowledge(request, (inode, ticket), exclusive, open, begun).await;
+    }
+
+    /// Drops the attributes, the listing and these entries of a directory, if the other entries are worth keeping.
+    /// Otherwise returns false, and the caller must drop everything.
+    async fn keep_other_entries(&self, directory: InodeId, names: &[Name], now: Duration) -> bool {
+        // Under a delegation that the leader has revoked, the cache can have entries that the cluster lacks.
+        if self.delegations.inspect(|held| held.holds(directory)) {
+            return false;
+        }
+        let invalidation = {
+            let mut cache = self.shared.leases.lock();
+            let Some(cached) = cache.recall_entries(directory, names, now) else { return false };
+            self.invalidations.begin(directory, cached)
+        };
+        self.delegations.mark_seen(directory);
+        if invalidation.cached.names {
+            self.shared.kernel().invalidate_entries(directory, names).await;
+        }
+        self.cache.invalidate_attributes(directory, invalidation.cached).await;
+        true
+    }
+
+    /// Tells the leader that a recall is complete.
+    async fn acknowledge(
+        &self,
+        request: RequestId,
+        (inode, ticket): (InodeId, u64),
+        exclusive: bool,
+        open: bool,
+        begun: Instant,
+    ) {
         if let Err(error) = self.shared.backend.recall_done(ticket, open).await {
             tracing::warn!(%request, %inode, %error, "cannot respond to a recall");
         }

@@ -17,6 +17,7 @@ mod handover;
 mod handover_crash;
 mod handover_support;
 mod idle;
+mod kept_entries;
 mod kept_locks;
 mod kept_pages;
 mod late_pages;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use cairn_meta::lease::{LeaseExpiry, LeaseTable, MutationId, Need, Output, Readiness, Renewal};
 use cairn_proto::ids::{CommitSequence, InodeId};
-use cairn_proto::protocol::metadata::LeaseRecall;
+use cairn_proto::protocol::metadata::{LeaseRecall, RecallScope};
 
 use super::state::{Cluster, Command, Eviction, KeepAlive, Lane, QueryStage, Stage, Work, inode, rules, session};
-use super::{Leases, Without};
+use super::{Leases, Without, entries};
 
 pub(super) fn failover(model: &Leases, cluster: &mut Cluster) {
     cluster.term += 1;
@@ -103,12 +103,19 @@ pub(super) fn take_declaration(model: &Leases, cluster: &mut Cluster, mount: usi
 /// been sent yet.
 pub(super) fn hand_out(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let now = cluster.now();
-    for LeaseRecall { inode, ticket, exclusive, .. } in cluster.table.take_recalls(session(mount), now) {
-        if super::mount::is_recalled(cluster, mount, inode, ticket, exclusive) {
+    for LeaseRecall { inode, ticket, exclusive, scope, .. } in cluster.table.take_recalls(session(mount), now) {
+        if let RecallScope::Entries(names) = scope {
+            super::mount::recall_entries(model, cluster, mount, ticket, &names);
+        } else if super::mount::is_recalled(cluster, mount, inode, ticket, exclusive) {
             let open = model.pages && model.without != Without::OpenInAnswer;
             cluster.table.recall_done(session(mount), ticket, open, now);
         }
     }
+}
+
+pub(super) fn acknowledge(cluster: &mut Cluster, mount: usize, place: usize) {
+    let (now, (ticket, keeps)) = (cluster.now(), cluster.mounts[mount].acknowledgments.remove(place));
+    cluster.table.recall_done(session(mount), ticket, keeps, now);
 }
 
 pub(super) fn recall_done(cluster: &mut Cluster, mount: usize, ticket: u64) {
@@ -159,7 +166,7 @@ pub(super) fn read_query(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let (value, sequence) = read.unwrap_or((cluster.values[number], CommitSequence(cluster.sequence)));
     // The leader does not respond to an unknown session.
     let Some(generation) = cluster.table.epoch(session(mount)) else { return };
-    query.stage = QueryStage::Answered { value, sequence, refused, generation };
+    query.stage = QueryStage::Answered { value, entries: cluster.entries, sequence, refused, generation };
 }
 
 pub(super) fn look_again(cluster: &mut Cluster, mount: usize) {
@@ -236,6 +243,9 @@ pub(super) fn pin(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lan
     } else if lane == Lane::Own {
         cluster.table.wait_for_turn(change);
     }
+    if let Some(scope) = entries::scope(model, work.command) {
+        cluster.table.narrow(change, inode(0), scope);
+    }
     let pinned = enter(cluster, change, work.command, &[]);
     set_stage(cluster, mount, lane, Stage::Waiting { change, pinned });
 }
@@ -279,6 +289,9 @@ pub(super) fn apply(model: &Leases, cluster: &mut Cluster, mount: usize, lane: L
     if !refused.is_empty() && model.without != Without::NotPinned && command != Command::GiveUp {
         let pinned = enter(cluster, change, command, &refused);
         return set_stage(cluster, mount, lane, Stage::Waiting { change, pinned });
+    }
+    if let Some((place, value)) = entries::changed(model, command) {
+        cluster.entries[place] = value;
     }
     let changed = match command {
         Command::Change(value) => {

@@ -17,6 +17,7 @@
 //! - *memory is true*: any value that a client may serve from its cache is the result of the last applied change. This
 //!   is stronger than linearizability, because it also holds before the change is answered.
 //! - *pages are true*: the same holds for the data that a shared lease or a page lease covers.
+//! - *names are true*: the same holds for the entries of a directory, including those that do not exist.
 //! - *one actor*: a client that may use an exclusive lease is its holder in the replicated state, and no other client
 //!   may then serve the file from its cache.
 //! - *no late flush*: data that was written under an exclusive lease is applied under that lease or not at all.
@@ -24,6 +25,7 @@
 //!
 //! File locks have a model of their own in `locks/`.
 
+mod entries;
 mod leader;
 mod locks;
 mod mount;
@@ -62,8 +64,13 @@ enum Without {
     FlushBeforeAnswer,
     /// A session ends only after it can no longer use any lease.
     EvictLate,
-    /// A client keeps a page lease only if it reports the file as open.
+    /// A client keeps a part of a lease only if its acknowledgment says so.
     OpenInAnswer,
+    /// A recall names the entry that changes.
+    RightName,
+    /// The lease table knows which entries a change affects, and grants no lease to a sender whose entry another change
+    /// may have overwritten.
+    Scopes,
     /// An open acquires no exclusive lease while another client keeps its pages.
     PageCheck,
     /// A session that has ended cannot change anything.
@@ -99,6 +106,9 @@ struct Leases {
     /// The clients have the first file open. A request for the exclusive lease is an open, and the second mount's first
     /// change leaves the data as it is.
     pages: bool,
+    /// The number of lookups that follow a query, each of which pays for one recall of entries. Unless this is zero,
+    /// the first inode is a directory.
+    lookups: u8,
 }
 
 impl Model for Leases {
@@ -120,7 +130,7 @@ impl Model for Leases {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![
+        let mut properties = vec![
             Property::always("memory is true", |_, cluster: &Cluster| {
                 let told = |mount: usize, inode: usize| cluster.told(mount, inode);
                 let is_true = |mount: usize, inode: usize| {
@@ -144,7 +154,12 @@ impl Model for Leases {
             Property::sometimes("told from memory", |_, cluster: &Cluster| {
                 (0..cluster.mounts.len()).any(|mount| cluster.told(mount, 0).or(cluster.told(mount, 1)).is_some())
             }),
-        ]
+        ];
+        if self.lookups > 0 {
+            properties.push(Property::always(NAMES, |_, cluster: &Cluster| entries::are_true(cluster)));
+            properties.push(Property::sometimes("entries are kept", |_, cluster: &Cluster| entries::are_kept(cluster)));
+        }
+        properties
     }
 }
 
@@ -164,6 +179,7 @@ const SHARED: Leases = Leases {
     held: false,
     evictions: 0,
     pages: false,
+    lookups: 0,
 };
 
 /// Like `SHARED`, with a leader change.
@@ -233,6 +249,25 @@ fn is_needed(model: Leases, without: Without, property: &'static str) {
 
 const MEMORY: &str = "memory is true";
 const PAGES: &str = "pages are true";
+const NAMES: &str = "names are true";
+
+#[test]
+fn kept_entries_are_coherent() {
+    let budgets = &[READER, Budget { changes: 2, ..IDLE }];
+    let changed = Leases { budgets, lookups: 2, ..SHARED };
+    check::holds("leases: two entries change in turn", changed.clone());
+    is_needed(changed.clone(), Without::RightName, NAMES);
+    is_needed(changed.clone(), Without::OpenInAnswer, NAMES);
+    is_needed(changed, Without::RecallStamp, NAMES);
+    for lookups in [1, 2] {
+        let overlapping = Leases { mounts: 3, budgets: &[READER, WRITER, WRITER], ticks: 0, lookups, ..SHARED };
+        check::holds("leases: two entries change at once", overlapping);
+    }
+    let budgets = &[Budget { changes: 1, ..READER }, Budget { changes: 2, ..IDLE }];
+    let own = Leases { budgets, ticks: 0, lookups: 2, ..SHARED };
+    check::holds("leases: two mounts change one entry", own.clone());
+    is_needed(own, Without::Scopes, NAMES);
+}
 
 #[test]
 fn page_leases_are_coherent() {

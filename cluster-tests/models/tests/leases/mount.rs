@@ -6,10 +6,11 @@ use cairn_client::lease::{Fact, LeaseEvent, MutationScope, ReleasePhase};
 use cairn_meta::lease::Renewal;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
+use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, RecallOptions, XattrPresence};
 
 use super::state::{Cluster, Command, KeepAlive, Lane, Mount, Query, QueryStage, Stage, Work, inode, rules};
-use super::{Leases, Without, leader};
+use super::{Leases, Without, entries, leader};
 
 /// Returns attributes that encode the value as the file size.
 fn attributes(inode: InodeId, value: u8) -> Attributes {
@@ -106,10 +107,12 @@ pub(super) fn send_query(cluster: &mut Cluster, mount: usize) {
 }
 
 pub(super) fn take_answer(model: &Leases, cluster: &mut Cluster, mount: usize) {
-    let number = usize::from(model.renames);
+    let (number, time) = (usize::from(model.renames), cluster.time(mount));
     let mount = &mut cluster.mounts[mount];
-    let Some(Query { mut request, stage: QueryStage::Answered { value, sequence, refused, mut generation } }) =
-        mount.query.take()
+    let Some(Query {
+        mut request,
+        stage: QueryStage::Answered { value, entries: all, sequence, refused, mut generation },
+    }) = mount.query.take()
     else {
         return;
     };
@@ -122,8 +125,12 @@ pub(super) fn take_answer(model: &Leases, cluster: &mut Cluster, mount: usize) {
         generation = mount.adopted;
     }
     let grant = LeaseGrant { generation, refused: if refused { vec![inode(number)] } else { Vec::new() } };
-    let facts = vec![Fact::Attributes(attributes(inode(number), value))];
+    let mut facts = vec![Fact::Attributes(attributes(inode(number), value))];
+    facts.extend((model.lookups > 0).then(|| entries::fact(all)));
     mount.cache.answered(request, Some(&grant), sequence, facts);
+    for _ in 0..model.lookups {
+        mount.cache.serve_name(inode(0), &entries::name(0), &time);
+    }
 }
 
 // --- Changes.
@@ -134,7 +141,8 @@ fn send(model: &Leases, mount: &mut Mount, lane: Lane, command: Command) {
         _ if model.without == Without::Busy => Some(Vec::new()),
         _ => Some(vec![inode(0)]),
     };
-    let own = touched.map(|inodes| mount.cache.begin_mutation(MutationScope { inodes, ..MutationScope::default() }));
+    let names = Vec::from_iter(entries::changed(model, command).map(|(place, _)| (inode(0), entries::name(place))));
+    let own = touched.map(|inodes| mount.cache.begin_mutation(MutationScope { inodes, names, flushes: false }));
     let request = (command == Command::Acquire).then(|| mount.cache.begin_exclusive_request());
     mount.work[lane as usize] = Some(Work { command, own, request, stage: Stage::Sent, outcome: None });
 }
@@ -161,7 +169,7 @@ pub(super) fn buffer(cluster: &mut Cluster, mount: usize) {
     mount.dirty = Some(value + mount.budget.writes);
 }
 
-pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
+pub(super) fn take_done(model: &Leases, cluster: &mut Cluster, number: usize, lane: Lane) {
     let now = cluster.now();
     let mount = &mut cluster.mounts[number];
     let Some(work) = mount.work[lane as usize].take() else { return };
@@ -175,7 +183,8 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
     if let Some(own) = work.own {
         let held = held.into_iter().map(|(inode, value)| attributes(inode, value)).collect();
         let changed = work.outcome.unwrap_or_default();
-        mount.cache.mutation_made(own, &ChangeEffects { sequence, changed, held, generation }, Vec::new());
+        let names = entries::effects(model, work.command);
+        mount.cache.mutation_made(own, &ChangeEffects { sequence, changed, held, generation }, names);
     }
     if let Some(request) = work.request {
         let recalled = mount.cache.exclusive_answered(request, Some(inode(0)));
@@ -210,6 +219,17 @@ pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, inode: InodeId, t
         mount.obeying = Some(ticket);
     }
     !exclusive
+}
+
+/// Delivers the recall of some entries of the directory.
+pub(super) fn recall_entries(model: &Leases, cluster: &mut Cluster, mount: usize, ticket: u64, names: &[Name]) {
+    let now = cluster.now();
+    let mount = &mut cluster.mounts[mount];
+    let keeps = mount.cache.recall_entries(inode(0), names, now).is_some();
+    if !keeps {
+        let _ = mount.cache.recall(inode(0), false, now);
+    }
+    mount.acknowledgments.push((ticket, keeps && model.without != Without::OpenInAnswer));
 }
 
 /// Flushes dirty data, or releases the lease if there is none. The recall is acknowledged after the release.

@@ -8,6 +8,7 @@ use cairn_meta::lease::{LeaseExpiry, LeaseRules, LeaseTable, MutationId, Output,
 use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, SessionId};
 
 use super::Leases;
+use super::entries::Entries;
 
 /// The number of files.
 pub(super) const INODES: usize = 2;
@@ -86,6 +87,7 @@ pub(super) enum QueryStage {
     Recalling(MutationId),
     Answered {
         value: u8,
+        entries: Entries,
         sequence: CommitSequence,
         refused: bool,
         generation: LeaseGeneration,
@@ -166,6 +168,8 @@ pub(super) struct Mount {
     pub(super) declaration: Option<(LeaseGeneration, u64)>,
     pub(super) query: Option<Query>,
     pub(super) work: [Option<Work>; 2],
+    /// The in-flight acknowledgments of a directory's recalls, each with whether the client has kept entries.
+    pub(super) acknowledgments: Vec<(u64, bool)>,
     /// The ticket of the exclusive recall that the client is handling.
     pub(super) obeying: Option<u64>,
     /// A recall overtook the grant of an exclusive lease, so the client still has to release that lease.
@@ -183,6 +187,7 @@ pub(super) struct Cluster {
     /// The state machine: each file's value, the file that the name refers to, the exclusive holder of the first file,
     /// and the sessions that have ended or are idle.
     pub(super) values: [u8; INODES],
+    pub(super) entries: Entries,
     pub(super) name: usize,
     pub(super) sequence: u64,
     pub(super) holder: Option<usize>,
@@ -222,6 +227,7 @@ impl Cluster {
                 declaration: None,
                 query: None,
                 work: [None, None],
+                acknowledgments: Vec::new(),
                 obeying: None,
                 owes_give_up: false,
                 exclusive: FileLease::default(),
@@ -237,6 +243,7 @@ impl Cluster {
         Self {
             ticks: 0,
             values: [0; INODES],
+            entries: [1, 0],
             name: 0,
             sequence: 1,
             holder: model.held.then_some(0),

@@ -57,8 +57,10 @@ pub(super) enum Step {
     Answer { mount: usize, lane: Lane },
     /// The answer arrives.
     TakeDone { mount: usize, lane: Lane },
-    /// Recalls arrive. Those of shared leases are acknowledged immediately.
+    /// Recalls arrive. Those of shared leases are acknowledged immediately, except for a directory.
     TakeMail { mount: usize },
+    /// The acknowledgment of a directory's recall arrives.
+    Acknowledge { mount: usize, place: usize },
 }
 
 /// Lists all enabled steps. The caller discards steps that change nothing.
@@ -91,6 +93,7 @@ fn at_leader(cluster: &Cluster, mount: usize, steps: &mut Vec<Step>) {
     if matches!(state.keep_alive, Some(KeepAlive::Sent { .. })) {
         steps.push(Step::AnswerKeepAlive { mount });
     }
+    steps.extend((0..state.acknowledgments.len()).map(|place| Step::Acknowledge { mount, place }));
     if state.declaration.is_some() {
         steps.push(Step::TakeDeclaration { mount });
     }
@@ -191,8 +194,9 @@ pub(super) fn take(model: &Leases, cluster: &mut Cluster, step: Step) {
         Step::Look { mount, lane } => leader::look(model, cluster, mount, lane),
         Step::Apply { mount, lane } => leader::apply(model, cluster, mount, lane),
         Step::Answer { mount, lane } => leader::answer(model, cluster, mount, lane),
-        Step::TakeDone { mount, lane } => mount::take_done(cluster, mount, lane),
+        Step::TakeDone { mount, lane } => mount::take_done(model, cluster, mount, lane),
         Step::TakeMail { mount } => leader::hand_out(model, cluster, mount),
+        Step::Acknowledge { mount, place } => leader::acknowledge(cluster, mount, place),
     }
     leader::note_evictions(model, cluster);
 }

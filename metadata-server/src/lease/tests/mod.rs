@@ -5,6 +5,7 @@ mod contention;
 mod exclusive;
 mod failover;
 mod idle;
+mod kept_entries;
 mod many_recalls;
 mod page_leases;
 mod sessions;

@@ -182,6 +182,20 @@ pub(super) fn limit_reply(
     Ok(())
 }
 
+/// Returns whether a grant allows listing a directory. A lease does not prove that, because the attributes need less.
+pub(super) fn may_list(
+    context: &Context,
+    leader: &Leader,
+    (session, grant): (SessionId, Grant),
+    mut directory: InodeId,
+) -> bool {
+    grant == Grant::ALL || {
+        let view = context.group.view();
+        let found = Check::new(&*view, &leader.access.locations, grant, session).require(&mut directory, Need::Read);
+        matches!(found, Ok(Some(_)))
+    }
+}
+
 /// Filters `sessions`, keeping each session that may read every file in `files`. When the last link to a file is
 /// removed, the leader registers a session as a reader of the file if the session reports the file as open or does not
 /// respond. A registered reader can keep reading the file, so only sessions that already had read access may be

@@ -1,5 +1,7 @@
 //! Splits a response from the cluster into cacheable facts, each of which concerns one inode.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_proto::extent::Extent;
 use cairn_proto::ids::{DataVersion, InodeId};
@@ -118,6 +120,13 @@ impl Fact {
             }
             (Query::Lookup { parent, name }, Err(FsError::NotFound)) => {
                 vec![Self::Name { parent: *parent, name: name.clone(), inode: None }]
+            }
+            (Query::Lookups { parent, names, .. }, Ok(QueryResult::Entries { entries, .. })) => {
+                let found: BTreeMap<&Name, InodeId> = entries.iter().map(|entry| (&entry.name, entry.inode)).collect();
+                let of_name =
+                    |name: &Name| Self::Name { parent: *parent, name: name.clone(), inode: found.get(name).copied() };
+                let attributes = entries.iter().filter_map(|entry| entry.attributes);
+                names.iter().map(of_name).chain(attributes.flat_map(|found| Self::of_entry(*parent, found))).collect()
             }
             (Query::Neighbors { parent, .. }, Ok(QueryResult::Neighbors { names, start, end })) => {
                 vec![Self::Neighbors { inode: *parent, names: names.clone(), start: *start, end: *end }]

@@ -48,6 +48,9 @@ pub(super) fn of_query(query: &Query, answer: &Result<QueryResult, FsError>) -> 
         Ok(QueryResult::Files(files)) => of_files(files.iter().map(|(shown, _)| shown)),
         _ => Vec::new(),
     };
+    if let Query::Lookups { parent, names, .. } = query {
+        uses.extend(names.iter().map(|name| (*parent, Use::Lookup(name.clone()))));
+    }
     uses.extend(match query {
         Query::Lookup { parent, name } => Some((*parent, Use::Lookup(name.clone()))),
         Query::ReadDirectory { inode, .. }
@@ -57,6 +60,7 @@ pub(super) fn of_query(query: &Query, answer: &Result<QueryResult, FsError>) -> 
         | Query::SomeExtents { inode, .. }
         | Query::Contents { inode, .. } => Some((*inode, Use::Read)),
         Query::Attributes { .. }
+        | Query::Lookups { .. }
         | Query::Files { .. }
         | Query::ReadLink { .. }
         | Query::Xattr { .. }

@@ -35,6 +35,7 @@ mod management;
 mod metadata;
 mod moved_directories;
 mod mutations;
+mod next_names;
 mod operation_log;
 mod parity_check;
 mod plan;

@@ -15,7 +15,7 @@ use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
-use super::{claim_uses, short_read};
+use super::{claim_uses, next_names, short_read};
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken, require_session};
 use crate::leader::leadership::Leader;
@@ -51,6 +51,7 @@ pub(super) async fn answer(
     {
         recall_exclusive(context, leader, wait_limit, sent.session, inode, holder).await?;
     }
+    next_names::recall_writer(context, leader, wait_limit, sent.session, sent.query).await?;
     let mut is_long = false;
     loop {
         let Some(outcome) = attempt(context, leader, wait_limit, sent, is_long).await? else {
@@ -69,6 +70,8 @@ pub(super) async fn answer(
                     let now = context.clock.monotonic();
                     leader.leases.with(|table| table.locks_locally(sent.session, lock.inode, now));
                 }
+                next_names::recall_before_removal(context, leader, sent.session, sent.query, &answer)
+                    .map_err(broken)?;
                 let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
                 let grant = grants.finish(leader, sent.query, &answer);
                 return Ok(MetadataReply::Answered { answer: complete(context, leader, answer), sequence, grant });
@@ -224,6 +227,9 @@ fn first_read(view: &dyn ReadView, query: &Query, lease: bool) -> Result<Answer,
         Query::ReadDirectory { inode, after, up_to, limit, attributes: true } if lease => {
             namespace::answer(view, &Query::ReadDirectory { inode, after, up_to, limit, attributes: false })
         }
+        Query::Lookups { parent, ref names, attributes: true, for_removal } if lease => {
+            namespace::answer(view, &Query::Lookups { parent, names: names.clone(), attributes: false, for_removal })
+        }
         // The scan for the names also reads the values, which must not fill the engine's cache.
         Query::Xattrs { .. } => in_background(|| namespace::answer(view, query)),
         _ => namespace::answer(view, query),
@@ -235,7 +241,10 @@ fn returned_inodes(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
     let mut returned: BTreeSet<InodeId> = subject(query).into_iter().collect();
     match (query, answer) {
         (_, Ok(QueryResult::Attributes(found))) => drop(returned.insert(found.inode)),
-        (Query::ReadDirectory { attributes: true, .. }, Ok(QueryResult::Entries { entries, .. })) => {
+        (
+            Query::ReadDirectory { attributes: true, .. } | Query::Lookups { attributes: true, .. },
+            Ok(QueryResult::Entries { entries, .. }),
+        ) => {
             returned.extend(entries.iter().map(|entry| entry.inode));
         }
         (_, Ok(QueryResult::Files(files))) => returned.extend(files.iter().map(|(file, _)| file.inode)),
@@ -286,6 +295,7 @@ fn shows_state(query: &Query, inode: InodeId) -> bool {
         // A listing depends only on the directory itself. If another session holds the exclusive lease on a listed
         // inode, that entry is returned without attributes.
         Query::ReadDirectory { inode: directory, .. }
+        | Query::Lookups { parent: directory, .. }
         | Query::Neighbors { parent: directory, .. }
         | Query::Scan { directory, .. } => inode == *directory,
         // The response contains the state of the parent, not of the directory itself.

@@ -1,13 +1,15 @@
 //! Acquires exclusive leases on existing files and directories. An application that removes or renames several entries
 //! of a directory usually continues with the remaining entries, as `rm -r` and `mv *` do. The client then uses one
-//! mutation to lease all the inodes that a tree walk would visit next, and removes or renames those inodes locally.
+//! mutation to lease all the inodes that a tree walk would visit next, and removes or renames those inodes locally. If the
+//! removed names are numbered, it leases the next numbers instead. In a directory that it cannot lease, it announces them
+//! to the leader, which recalls other clients' leases on them in one batch.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, TakenFor};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, Query, TakenFor};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use parking_lot::Mutex;
@@ -16,6 +18,7 @@ use tokio::time::Instant;
 use super::DelegationPolicy;
 use crate::cluster::ClientError;
 use crate::filesystem::access_pattern::AccessPattern;
+use crate::filesystem::lookups::numbered_names::{Guess, Run, Runs, uncached};
 use crate::lease::{DelegatedInodes, ListingEntry, moved_bytes};
 
 /// For this long after a successful request for leases, the client may send the next request immediately. It does not
@@ -39,6 +42,7 @@ pub(super) struct ChangedNames(Mutex<Changes>);
 #[derive(Debug, Default)]
 struct Changes {
     directories: AccessPattern,
+    removed: AccessPattern<Runs>,
     /// The time of the last successful request for leases, and the number of leases that were requested.
     held: Option<(Instant, usize)>,
     /// The amount by which the budget is overdrawn, measured in leases. Each request for leases increases this debt,
@@ -83,6 +87,25 @@ impl ChangedNames {
         if matches!(mutation, Mutation::Unlink { .. } | Mutation::RemoveDirectory { .. } | Mutation::Rename { .. }) {
             let mut changes = self.0.lock();
             changes.debt = changes.debt.saturating_sub(LEASES_PER_CHANGE);
+        }
+    }
+
+    /// Records the removal of a file, and returns what its name suggests. A window stays due until it is announced.
+    fn guess(&self, mutation: &Mutation) -> Option<(InodeId, Guess)> {
+        let Mutation::Unlink { parent, name } = mutation else { return None };
+        let mut changes = self.0.lock();
+        let runs = &mut changes.removed.record(*parent)?.state;
+        let guess = runs.guess(name, |_| false);
+        runs.note(name.clone());
+        if let Guess::Due(run) = &guess {
+            runs.repeat_after(run, 0);
+        }
+        Some((*parent, guess))
+    }
+
+    fn announced(&self, directory: InodeId, run: &Run) {
+        if let Some(removals) = self.0.lock().removed.get(directory) {
+            removals.state.repeat_after(run, usize::MAX);
         }
     }
 
@@ -141,13 +164,39 @@ impl DelegationPolicy {
         expected_dentries: Vec<TakenFor>,
     ) -> Result<MutationResult, ClientError> {
         self.changed_names.count(&mutation);
-        self.router.route(request, &mutation, expected_dentries, pin!(self.acquire_existing(request, &mutation))).await
+        let guess = self.changed_names.guess(&mutation);
+        let run = match &guess {
+            Some((_, Guess::Due(run) | Guess::Within(run))) => Some(run),
+            _ => None,
+        };
+        let acquire = async {
+            let is_given = self.acquire_existing(request, &mutation, run).await;
+            if let Some((parent, Guess::Due(run))) = &guess
+                && !self.delegations.inspect(|held| held.holds(*parent))
+            {
+                self.announce_removals(*parent, run);
+            }
+            is_given
+        };
+        self.router.route(request, &mutation, expected_dentries, pin!(acquire)).await
+    }
+
+    /// Tells the leader which files the application will probably remove after the current one. Nothing waits for the
+    /// response, and errors are ignored, because each removal still recalls what is left.
+    fn announce_removals(&self, parent: InodeId, run: &Run) {
+        self.changed_names.announced(parent, run);
+        let query =
+            Query::Lookups { parent, names: run.names().skip(1).collect(), attributes: false, for_removal: true };
+        let backend = self.shared.backend.clone();
+        cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
+            drop(backend.query(RequestId::random(), query, false).await);
+        });
     }
 
     /// Decides whether to acquire leases for a removal or rename. With the leases, the client can perform the operation
     /// locally instead of sending it to the cluster. Returns whether the caller should try again to perform the
     /// operation locally.
-    async fn acquire_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
+    async fn acquire_existing(&self, request: RequestId, mutation: &Mutation, run: Option<&Run>) -> bool {
         let (parent, name, to) = match mutation {
             Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => (*parent, name, None),
             Mutation::Rename { parent, name, new_parent, new_name, mode } if !mode.keeps_old_name() => {
@@ -203,7 +252,10 @@ impl DelegationPolicy {
         if let Some(rest_of_look) = pauses.into_iter().flatten().max().filter(|pause| !pause.is_zero()) {
             tokio::time::sleep(rest_of_look).await;
         }
-        let search = self.find_next_names(request, (parent, name), most, &mut wanted).await;
+        let search = match run {
+            Some(run) if self.find_numbered(request, (parent, name), run, most, &mut wanted).await => Ok(()),
+            _ => self.find_next_names(request, (parent, name), most, &mut wanted).await,
+        };
         self.changed_names.charge(&wanted);
         let is_given = match search {
             Ok(()) => self.lease_in_advance(request, wanted).await,
@@ -222,6 +274,41 @@ impl DelegationPolicy {
             }
         }
         is_given
+    }
+
+    /// Adds the files that follow this name in its run. Returns false and adds nothing if a tree walk serves better,
+    /// because it covers the whole directory or because the run ends soon.
+    async fn find_numbered(
+        &self,
+        request: RequestId,
+        (parent, name): (InodeId, &Name),
+        run: &Run,
+        most: usize,
+        found: &mut Candidates,
+    ) -> bool {
+        let leases = &self.shared.leases;
+        if leases.lock().remembered(parent).is_none_or(|known| known.size <= most as u64) {
+            return false;
+        }
+        let count = most.saturating_sub(found.count()).min(tunables().server_page_entries as usize - 1);
+        let next = Vec::from_iter(run.onward().skip(1).take(count));
+        let mut names = uncached(leases, parent, next.iter().cloned());
+        if !names.is_empty() {
+            found.listed += names.len();
+            names.insert(0, name.clone());
+            let query = Query::Lookups { parent, names, attributes: true, for_removal: false };
+            drop(self.router.query(request, query).await);
+        }
+        let files = {
+            let cache = leases.lock();
+            let known = next.iter().filter_map(|name| cache.remembered(cache.guess(parent, name)?));
+            Vec::from_iter(known.filter(|known| known.kind != NodeKind::Directory && known.links == 1))
+        };
+        let is_long = 2 * files.len() > count;
+        if is_long {
+            self.delegations.inspect(|held| files.iter().for_each(|file| found.add(held, file.inode, Some(parent))));
+        }
+        is_long
     }
 
     /// Adds the inodes that a tree walk would visit next, starting at this name. The walk ascends only into directories

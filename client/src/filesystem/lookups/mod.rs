@@ -2,6 +2,7 @@
 //! is served from memory. Any other lookup takes one linearizable query.
 
 mod attribute_prefetch;
+pub(super) mod numbered_names;
 
 use std::sync::Arc;
 
@@ -49,10 +50,15 @@ impl Lookups {
         if self.shared.leases.read_cached(|cache, time| cache.name(parent, &name, time)).is_none() {
             self.router.fetch_neighbors(caller.request, parent, &name).await;
         }
-        if let Some(answer) = self.cache.try_lookup(parent, &name) {
-            return answer;
-        }
-        Ok(self.cache.observe(self.router.ask(caller.request, typed!(Query::Lookup { parent, name })).await?))
+        let answer = match self.cache.try_lookup(parent, &name) {
+            Some(answer) => answer,
+            None => {
+                let query = typed!(Query::Lookup { parent, name: name.clone() });
+                self.router.ask(caller.request, query).await.map(|found| self.cache.observe(found))
+            }
+        };
+        self.prefetch.looked_up(parent, name, answer.is_ok());
+        answer
     }
 
     /// Returns the attributes of an inode.

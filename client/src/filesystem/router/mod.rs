@@ -1,6 +1,7 @@
 //! Sends the queries and mutations of the other components. The router orders these requests relative to the operation
 //! log, requests leases, and caches the responses.
 
+mod found_names;
 mod mutation_properties;
 mod room_requests;
 mod suspended_entries;
@@ -21,6 +22,7 @@ use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
+use self::found_names::FoundNames;
 use self::mutation_properties::{Follows, MutationProperties, Shortcut, Visible, WritesBack};
 use self::room_requests::RoomRequests;
 use self::suspended_entries::SuspendedEntries;
@@ -29,8 +31,8 @@ use super::delegations::Delegations;
 use super::shared::Shared;
 use crate::calls::context::Context;
 use crate::calls::release_task::{forbid_in_release, is_release};
-use crate::cluster::ClientError;
 use crate::cluster::slot_pool::SlotClass;
+use crate::cluster::{ClientError, SenderMemory};
 use crate::handover::WatchedWrite;
 use crate::lease::DelegatedInodes;
 use crate::lease_manager::LeaseRelease;
@@ -43,6 +45,7 @@ component! {
         delegations: Arc<Delegations>,
     } with {
         room_requests: Arc<RoomRequests> = Arc::default(),
+        found_names: FoundNames = FoundNames::default(),
     }
 }
 
@@ -78,6 +81,7 @@ impl Router {
                 None => {
                     self.delegations.outdate_if_unsent(&query);
                     in_flight.answered(&query, &answer);
+                    self.found_names.note(&query, &answer.result);
                     return Ok(answer.result?);
                 }
             }
@@ -245,6 +249,7 @@ impl Router {
         }
         self.delegations.mark_moved_as_seen(mutation, &suspended.inodes());
         suspended.invalidate_kernel(&suspended.inodes()).await;
+        suspended.suspend(self.found_names.take(mutation)).await;
         let (mut settling, mut _sent) = (None, None);
         let outcome = match (&suspended.inodes()[..], properties.shortcut) {
             // A successor finds the outcome of a write by its stamp, so the write needs a request of its own.

@@ -1,6 +1,6 @@
 //! Commits dirty data that no application flushes. Data is committed when it is older than the flush interval, or
-//! earlier if the space reservation runs low. This module also starts to upload full blocks while the application is
-//! still writing.
+//! earlier if the space reservation runs low. When one closed inline file is due, all others join its batch. This module
+//! also starts to upload full blocks while the application is still writing.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -34,10 +34,17 @@ pub(crate) async fn run(writeback: Weak<Writeback>) {
                 writeback.shared.journal.trim();
             }
             let interval = writeback.shared.settings.flush_interval;
-            for file in writeback.shared.files.dirty_files() {
+            let files = writeback.shared.files.dirty_files();
+            let is_old = |file: &FileState| file.lock().buffer.due(interval).is_some_and(|(old, _)| old);
+            let has_batch = files.iter().any(|file| is_old(file) && is_closed_and_inline(file));
+            for file in files {
                 let Some((old, stored)) = file.lock().buffer.due(interval) else { continue };
                 if old {
                     writeback.flush_in_background(file, Scope::Old);
+                } else if has_batch && is_closed_and_inline(&file) {
+                    // A file whose create is unsent is stored more cheaply together with it.
+                    writeback.delegations.new_files().log_contents_of(&file);
+                    writeback.flush_in_background(file, Scope::All);
                 } else if stored >= writeback.shared.settings.commit_batch_bytes || (pressed && stored > 0) {
                     writeback.flush_in_background(file, Scope::Stored);
                 } else if pressed && writeback.reservation.is_pressed() && no_upload_under_way(&file) {
@@ -48,6 +55,11 @@ pub(crate) async fn run(writeback: Weak<Writeback>) {
         };
         tokio::time::sleep((began.elapsed() * SCAN_INTERVAL_RATIO).clamp(MIN_SCAN_INTERVAL, CHECK_INTERVAL)).await;
     }
+}
+
+fn is_closed_and_inline(file: &FileState) -> bool {
+    let inner = file.lock();
+    !inner.is_open() && inner.fits_inline()
 }
 
 fn no_upload_under_way(file: &FileState) -> bool {

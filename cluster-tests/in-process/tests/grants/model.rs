@@ -209,6 +209,8 @@ impl Model {
     fn query(&self, query: &Query) -> Verdict {
         match query {
             Query::Lookup { parent, .. } | Query::UploadHolders { directory: parent, .. } => self.search(*parent),
+            Query::Lookups { parent, for_removal: false, .. } => self.search(*parent),
+            Query::Lookups { parent, for_removal: true, .. } => self.add_name(*parent),
             Query::LiesWithin { inode, top } => self.stat(*inode).max(self.stat(*top)),
             Query::Neighbors { parent, .. } | Query::Scan { directory: parent, .. } => self.read(*parent),
             Query::Attributes { inode }

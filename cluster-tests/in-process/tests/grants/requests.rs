@@ -194,6 +194,8 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
 pub(super) fn queries(Site { directory, file: inode }: Site, session: SessionId) -> Vec<Query> {
     let mut all = vec![
         Query::Lookup { parent: directory, name: name(ENTRY) },
+        Query::Lookups { parent: directory, names: vec![name(ENTRY)], attributes: true, for_removal: false },
+        Query::Lookups { parent: directory, names: vec![name(ENTRY)], attributes: false, for_removal: true },
         Query::Neighbors { parent: directory, name: name(ENTRY), limit: 10 },
         Query::Scan { directory, from: Bytes::new(), limit: 10 },
         Query::Attributes { inode },

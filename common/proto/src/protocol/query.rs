@@ -160,6 +160,19 @@ pub enum Query {
         /// The files. Those beyond the limit `files_per_query` are omitted.
         inodes: Vec<InodeId>,
     },
+    // The following variants were added in cairn/6.
+    /// Looks up the names that an application is expected to use next. The response has the entries that exist, in the
+    /// order of the request. An inode whose exclusive lease another session keeps has no attributes.
+    Lookups {
+        /// The directory.
+        parent: InodeId,
+        /// The names. The application is waiting for the first. More than `server_page_entries` are `Invalid`.
+        names: Vec<Name>,
+        /// Whether to return the attributes of each entry.
+        attributes: bool,
+        /// Whether the entries will be removed. The leader then starts to recall other sessions' shared leases on them.
+        for_removal: bool,
+    },
 }
 
 crate::requests! {
@@ -183,13 +196,16 @@ crate::requests! {
     V4 LiesWithin -> bool: { LiesWithin(is_inside) => is_inside }
     V4 UploadHolders -> (Vec<(InodeId, u32)>, Option<u64>): { UploadHolders { found, next } => (found, next) }
     V4 Files -> Vec<(Attributes, Option<Vec<Extent>>)>: { Files(files) => files }
+    V6 Lookups -> Vec<DirectoryEntry>: { Entries { entries, .. } => entries }
 }
 
 impl Query {
     /// Returns the inode that the query concerns, if there is one.
     pub fn inode(&self) -> Option<InodeId> {
         match self {
-            Self::Lookup { parent, .. } | Self::Neighbors { parent, .. } => Some(*parent),
+            Self::Lookup { parent, .. } | Self::Lookups { parent, .. } | Self::Neighbors { parent, .. } => {
+                Some(*parent)
+            }
             Self::Scan { directory, .. } | Self::UploadHolders { directory, .. } => Some(*directory),
             Self::Attributes { inode }
             | Self::ReadLink { inode }
@@ -216,7 +232,7 @@ pub enum QueryResult {
     Bytes(Bytes),
     /// Entries of a directory.
     Entries {
-        /// The entries, in the order of their cookies.
+        /// The entries. A listing has them in the order of their cookies.
         entries: Vec<DirectoryEntry>,
         /// True if no further entries follow.
         end: bool,

@@ -24,6 +24,7 @@ use read_directory::Page;
 pub(crate) fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryResult, FsError>, StorageError> {
     Fault::split(match query {
         Query::Lookup { parent, name } => names::lookup(view, *parent, name),
+        Query::Lookups { parent, names, attributes, .. } => names::lookups(view, *parent, names, *attributes),
         Query::Neighbors { parent, name, limit } => names::neighbors(view, *parent, name, *limit),
         Query::Scan { directory, from, limit } => scan::scan(view, *directory, from, *limit),
         Query::Attributes { inode } => attributes(view, *inode),

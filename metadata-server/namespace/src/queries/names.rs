@@ -1,11 +1,11 @@
-//! Looks up a name, the neighbors of a name, the target of a symlink, or the parent of a directory.
+//! Looks up names, the neighbors of a name, the target of a symlink, or the parent of a directory.
 
 use std::ops::ControlFlow;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{NodeKind, QueryResult};
+use cairn_proto::protocol::metadata::{DirectoryEntry, NodeKind, QueryResult};
 use cairn_proto::tunables::tunables;
 
 use crate::fault::{Fault, corrupt};
@@ -19,6 +19,25 @@ pub(super) fn lookup(view: &dyn ReadView, parent: InodeId, name: &Name) -> Resul
     read::directory(view, parent)?;
     let entry = read::entry(view, parent, name.as_bytes())?.ok_or(FsError::NotFound)?;
     Ok(QueryResult::Attributes(read::named_inode(view, entry.inode)?.attributes(entry.inode)))
+}
+
+pub(super) fn lookups(
+    view: &dyn ReadView,
+    parent: InodeId,
+    names: &[Name],
+    with_attributes: bool,
+) -> Result<QueryResult, Fault> {
+    if names.len() > tunables().server_page_entries as usize {
+        return Err(FsError::Invalid.into());
+    }
+    let (directory, mut entries) = (read::directory(view, parent)?, Vec::new());
+    for name in names {
+        name.check()?;
+        let Some(Entry { inode, kind, cookie }) = read::entry(view, parent, name.as_bytes())? else { continue };
+        let attributes = if with_attributes { Some(read::named_inode(view, inode)?.attributes(inode)) } else { None };
+        entries.push(DirectoryEntry { name: name.clone(), inode, kind, cookie, attributes });
+    }
+    Ok(QueryResult::Entries { entries, end: true, last_cookie: directory.next_cookie - 1 })
 }
 
 pub(super) fn neighbors(view: &dyn ReadView, parent: InodeId, name: &Name, limit: u32) -> Result<QueryResult, Fault> {

@@ -238,6 +238,9 @@ pub(super) fn query() -> impl Strategy<Value = Query> {
         (inode(), name()).prop_map(|(parent, name)| Query::Lookup { parent, name }),
         inode().prop_map(|inode| Query::Attributes { inode }),
         (inode(), name(), word()).prop_map(|(parent, name, limit)| Query::Neighbors { parent, name, limit }),
+        (inode(), name(), 0..7_usize, any::<bool>()).prop_map(|(parent, name, n, attributes)| {
+            Query::Lookups { parent, names: vec![name; n], attributes, for_removal: !attributes }
+        }),
         inode().prop_map(|inode| Query::ReadLink { inode }),
         (inode(), number(), number(), word(), any::<bool>()).prop_map(|(inode, after, up_to, limit, attributes)| {
             Query::ReadDirectory { inode, after, up_to, limit, attributes }

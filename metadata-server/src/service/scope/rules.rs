@@ -135,6 +135,8 @@ impl Check<'_> {
     pub(super) fn query(&mut self, query: &mut Query) -> Result<(), Refusal> {
         let (inode, need) = match query {
             Query::Lookup { parent, .. } | Query::UploadHolders { directory: parent, .. } => (parent, Need::Search),
+            Query::Lookups { parent, for_removal: false, .. } => (parent, Need::Search),
+            Query::Lookups { parent, for_removal: true, .. } => return self.change(parent, Need::ChangeEntries),
             Query::Neighbors { parent, .. } | Query::Scan { directory: parent, .. } => (parent, Need::Read),
             Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } | Query::SomeExtents { inode, .. } => {
                 (inode, Need::Read)

@@ -362,8 +362,7 @@ impl Writer {
             }
             let overwritten = |bytes| self.reservation.charge_acknowledged(bytes);
             let full = inner.write((offset, data), caller.user(), caller.keeps_suid_sgid, charge, overwritten);
-            inner.exclusive_lease.wrote(true, time.now);
-            inner.exclusive_lease.turn().large_writes().wrote(data.len());
+            inner.exclusive_lease.buffered(data.len(), time.now);
             (full, inner.buffer.dirty().is_half_full())
         };
         self.shared.files.mark_dirty(file);
@@ -396,11 +395,9 @@ impl Writer {
         let _sent = Context::current().deadline.map(|deadline| self.shared.sent.enter(vec![file.inode], deadline));
         let sent = now();
         let version = self.commit_direct(write, (pieces, commit), &ordering).await?;
-        let (ended, mut inner) = (now(), file.lock());
-        inner.exclusive_lease.wrote(false, ended);
-        let turn = inner.exclusive_lease.turn();
-        turn.large_writes().wrote(pieces.extents.iter().map(|(range, ..)| (range.end - range.start) as usize).sum());
-        turn.large_writes().committed(UnbufferedWrite { version, upload, commit: ended.saturating_sub(sent) });
+        let (ended, bytes) = (now(), pieces.extents.iter().map(|(range, ..)| (range.end - range.start) as usize).sum());
+        let unbuffered = UnbufferedWrite { bytes, version, upload, commit: ended.saturating_sub(sent) };
+        file.lock().exclusive_lease.committed(unbuffered, ended);
         Ok(())
     }
 

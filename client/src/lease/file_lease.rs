@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use super::large_writes::UnbufferedWrite;
 use super::looks::Looks;
 use super::payback::Payback;
 use super::turn::{FileLocking, Turn};
@@ -30,6 +31,9 @@ pub struct FileLease {
     is_recalled: bool,
     /// The number of leases that were forgiven since one has paid.
     forgiven: u8,
+    /// Whether the latest recalled lease was a turn with a single write. If the next request fails too, the writers
+    /// probably wait for each other after each write.
+    has_wasted_turn: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -119,6 +123,7 @@ impl FileLease {
         match (self.state, exclusive) {
             (State::None, true) if recalled => return true,
             (State::None, true) => self.apply(LeaseEvent::Granted),
+            (State::None, false) if self.has_wasted_turn => self.payback.give_up(now),
             (State::None, false) => self.payback.refused(now),
             // Even if the response includes the lease, the cluster may have processed a release in flight afterwards.
             (State::Held { .. } | State::Storing | State::Sending(_), _) => {}
@@ -136,10 +141,20 @@ impl FileLease {
         &mut self.looks
     }
 
-    /// Records a completed write.
-    pub fn wrote(&mut self, is_buffered: bool, now: Duration) {
+    /// Records a buffered write of this length.
+    pub fn buffered(&mut self, bytes: usize, now: Duration) {
         self.turn.wrote(now);
-        if is_buffered { self.payback.served() } else { self.payback.unleased_call() }
+        self.turn.large_writes().wrote(bytes);
+        self.payback.served();
+    }
+
+    /// Records a completed write that was not buffered.
+    pub fn committed(&mut self, write: UnbufferedWrite, now: Duration) {
+        self.turn.wrote(now);
+        self.payback.unleased_call();
+        if self.turn.large_writes().committed(write) {
+            self.payback.still_shared(now);
+        }
     }
 
     /// Records a lock request. Passing the lease costs as much as one lock and its unlock, so a lease pays with its first
@@ -158,6 +173,10 @@ impl FileLease {
         if !std::mem::take(&mut self.is_recalled) {
             return;
         }
+        let is_wasted_turn = self.turn.wants_next() && self.payback.is_wasted();
+        if std::mem::replace(&mut self.has_wasted_turn, is_wasted_turn) && is_wasted_turn {
+            return self.payback.give_up(now);
+        }
         if self.payback.has_paid() {
             self.forgiven = 0;
         } else if self.forgiven < FORGIVEN_LEASES {
@@ -170,7 +189,7 @@ impl FileLease {
     /// Lets the next write request the lease at once. An open gets no lease while another client keeps the file's
     /// pages, which does not mean that a write would get none.
     pub fn end_hold_off(&mut self) {
-        self.payback = Payback::default();
+        (self.payback, self.has_wasted_turn) = (Payback::default(), false);
     }
 
     /// Returns how long a write should wait for the end of a reader's look before it requests the lease. Other writers
@@ -242,6 +261,8 @@ impl FileLease {
 
 #[cfg(test)]
 mod tests {
+    use cairn_proto::ids::DataVersion;
+
     use super::*;
 
     const NOW: Duration = Duration::from_secs(1);
@@ -249,7 +270,7 @@ mod tests {
     /// Acquires the lease, uses it and releases it after a recall. Returns whether it may be requested again at once.
     fn lease_for(lease: &mut FileLease, writes: u32, locks: bool) -> bool {
         lease.apply(LeaseEvent::Granted);
-        (0..writes).for_each(|_| lease.wrote(true, NOW));
+        (0..writes).for_each(|_| lease.buffered(1, NOW));
         if locks {
             lease.locked();
         }
@@ -260,6 +281,47 @@ mod tests {
         lease.may_ask(NOW)
     }
 
+    /// Returns the number of unbuffered writes until the lease may be requested. Each takes `step`, and follows this
+    /// many commits of other clients.
+    fn hold_off(lease: &mut FileLease, others: u64, step: Duration) -> u32 {
+        let mut writes = 0;
+        while !lease.may_ask(NOW + step * writes) {
+            writes += 1;
+            let version = DataVersion(u64::from(writes) * (others + 1));
+            let write = UnbufferedWrite { bytes: 1, version, upload: step / 2, commit: step / 2 };
+            lease.committed(write, NOW + step * writes);
+        }
+        writes
+    }
+
+    /// Returns the lease after turns with these numbers of writes.
+    fn after_turns(writes: &[u32]) -> FileLease {
+        let mut lease = FileLease::default();
+        lease.turn().recalled(true);
+        for writes in writes {
+            lease_for(&mut lease, *writes, false);
+        }
+        lease
+    }
+
+    #[test]
+    fn a_wasted_turn_and_another_failure_start_the_longest_hold_off() {
+        for (turns, expected) in [(&[2][..], 0), (&[2, 2], 128), (&[2, 3], 0), (&[2, 8, 2], 0)] {
+            assert_eq!(hold_off(&mut after_turns(turns), 0, Duration::ZERO), expected, "{turns:?}");
+        }
+        for (writes, expected) in [(2, 128), (3, 4)] {
+            let mut lease = after_turns(&[writes]);
+            assert!(!lease.answered(false, false, NOW));
+            assert_eq!(hold_off(&mut lease, 0, Duration::ZERO), expected);
+        }
+    }
+
+    #[test]
+    fn slow_writes_shorten_a_hold_off_only_if_the_other_writers_have_gone() {
+        let step = Duration::from_millis(100);
+        assert_eq!([1, 0].map(|others| hold_off(&mut after_turns(&[1, 1]), others, step)), [128, 10]);
+    }
+
     #[test]
     fn the_third_lease_in_a_row_that_does_not_pay_starts_a_hold_off() {
         let mut lease = FileLease::default();
@@ -267,8 +329,7 @@ mod tests {
             [7, 7, 8, 7, 7, 7].map(|writes| lease_for(&mut lease, writes, false)),
             [true, true, true, true, true, false]
         );
-        (0..4).for_each(|_| lease.wrote(false, NOW));
-        assert!(lease.may_ask(NOW));
+        assert_eq!(hold_off(&mut lease, 0, Duration::ZERO), 4);
         assert!(lease_for(&mut lease, 0, true), "one lock pays");
     }
 

@@ -8,10 +8,12 @@ use cairn_proto::ids::DataVersion;
 use cairn_proto::limits::TURN;
 use cairn_proto::tunables::tunables;
 
-/// The number of writes that are sent unbuffered as a trial, and again for each that has used its link well.
+/// The number of large writes that are sent unbuffered as a trial. The first ones may still wait for others' turns.
 const TRIAL_WRITES: u8 = 4;
-/// At most this many unbuffered writes follow the last one that has used its link well.
-const MOST_WRITES: u8 = 16;
+/// The number of further ones that a write earns by using its link well.
+const EARNED_WRITES: u8 = 2;
+/// At most this many unbuffered large writes follow the last one that has used its link well.
+const MOST_WRITES: u8 = 8;
 /// A write has used its link well if the upload took more than this many times as long as the commit. That is not so on
 /// a fast link, or if the commit has waited for another client's turn.
 const UPLOAD_TO_COMMIT: u32 = 4;
@@ -19,6 +21,8 @@ const UPLOAD_TO_COMMIT: u32 = 4;
 /// The course of a write that was not buffered.
 #[derive(Clone, Copy, Debug)]
 pub struct UnbufferedWrite {
+    /// The length of the write.
+    pub bytes: usize,
     /// The data version that the commit has produced.
     pub version: DataVersion,
     /// The duration of the upload.
@@ -32,8 +36,9 @@ pub struct UnbufferedWrite {
 pub struct LargeWrites {
     /// Whether the latest write was large. Linux splits a write from an unaligned buffer, so its small rest may follow.
     was_large: bool,
-    /// The number of unbuffered writes after which a large one requests the lease.
+    /// The number of large writes that precede the next request for the lease.
     remaining: u8,
+    was_recalled: bool,
     /// The data version that the latest unbuffered write has produced.
     version: Option<DataVersion>,
 }
@@ -44,24 +49,34 @@ impl LargeWrites {
         self.remaining = self.remaining.max(TRIAL_WRITES);
     }
 
+    /// Records a recall of the lease. The first may come from another writer's open, which does not wait for a turn.
+    pub(super) fn recalled(&mut self, in_turn: bool) {
+        if !std::mem::replace(&mut self.was_recalled, true) || in_turn {
+            self.begin_trial();
+        }
+    }
+
     /// Returns whether a write of this length does not request the lease.
     pub fn avoids_lease(&self, bytes: usize) -> bool {
         self.remaining > 0 && (self.was_large || is_large(bytes))
     }
 
-    /// Records a write, buffered or not.
-    pub fn wrote(&mut self, bytes: usize) {
+    /// Records a buffered write.
+    pub(super) fn wrote(&mut self, bytes: usize) {
         self.was_large = is_large(bytes);
     }
 
-    /// Records that the latest write was not buffered. Returns whether another client has changed the file's data since
+    /// Records a write that was not buffered. Returns whether another client has changed the file's data since
     /// the previous such write, without making this one wait for a turn.
-    pub fn committed(&mut self, write: UnbufferedWrite) -> bool {
+    pub(super) fn committed(&mut self, write: UnbufferedWrite) -> bool {
+        self.wrote(write.bytes);
         let is_shared = self.version.replace(write.version).is_some_and(|previous| previous.0 + 1 < write.version.0);
-        self.remaining = match is_shared && self.was_large && write.upload > UPLOAD_TO_COMMIT * write.commit {
-            true => MOST_WRITES.min(self.remaining + TRIAL_WRITES),
-            false => self.remaining.saturating_sub(1),
-        };
+        if self.was_large {
+            self.remaining = match is_shared && write.upload > UPLOAD_TO_COMMIT * write.commit {
+                true => MOST_WRITES.min(self.remaining + EARNED_WRITES),
+                false => self.remaining.saturating_sub(1),
+            };
+        }
         is_shared && write.commit < write.upload + TURN
     }
 }
@@ -81,8 +96,7 @@ mod tests {
     /// Records an unbuffered write that follows this many commits of other clients.
     fn write(writes: &mut LargeWrites, bytes: usize, others: u64, (upload, commit): (Duration, Duration)) -> bool {
         let version = DataVersion(writes.version.map_or(0, |previous| previous.0) + others + 1);
-        writes.wrote(bytes);
-        writes.committed(UnbufferedWrite { version, upload, commit })
+        writes.committed(UnbufferedWrite { bytes, version, upload, commit })
     }
 
     /// Returns how many of 100 large writes precede the first request for the lease.
@@ -110,9 +124,19 @@ mod tests {
     }
 
     #[test]
+    fn only_the_first_recall_and_the_end_of_a_turn_begin_a_trial() {
+        let mut writes = LargeWrites::default();
+        let trials = [false, false, true].map(|in_turn| {
+            writes.recalled(in_turn);
+            unbuffered(&mut writes, 0, SLOW_UPLOAD)
+        });
+        assert_eq!(trials, [4, 0, 4]);
+    }
+
+    #[test]
     fn the_last_writer_requests_the_lease_soon() {
         let mut writes = in_trial();
-        assert_eq!([3, 0].map(|others| unbuffered(&mut writes, others, SLOW_UPLOAD)), [100, 16]);
+        assert_eq!([3, 0].map(|others| unbuffered(&mut writes, others, SLOW_UPLOAD)), [100, 8]);
     }
 
     #[test]

@@ -10,6 +10,8 @@ use std::time::Duration;
 /// A lease has paid once it has served this many calls. Acquiring, flushing and releasing take three Raft entries and
 /// two recalls, and delay the other client.
 const PAYING_CALLS: u8 = 8;
+/// A lease that has served at most this many calls has served one write, which Linux may have split.
+const ONE_WRITE: u8 = 2;
 /// The number of calls without a lease that follow the first lease that has not paid.
 const FEWEST_CALLS: u8 = 4;
 /// The limit of the doubling.
@@ -50,6 +52,11 @@ impl Payback {
         self.served == PAYING_CALLS
     }
 
+    /// Returns whether the current lease has saved no commit at all.
+    pub(super) fn is_wasted(&self) -> bool {
+        self.served <= ONE_WRITE
+    }
+
     /// Records that a recall has ended the lease. Must be called once for each lease, when it has been released.
     pub fn recalled(&mut self, now: Duration) {
         match self.has_paid() {
@@ -62,6 +69,19 @@ impl Payback {
     pub fn refused(&mut self, now: Duration) {
         let hold_off = self.hold_off.saturating_mul(2).clamp(FEWEST_CALLS, MOST_CALLS);
         *self = Self { served: 0, hold_off, remaining: hold_off, conflict: Some(now) };
+    }
+
+    /// Starts the longest hold-off without the doubling.
+    pub(super) fn give_up(&mut self, now: Duration) {
+        self.hold_off = MOST_CALLS;
+        self.refused(now);
+    }
+
+    /// Records that the conflict continues, so that a hold-off lasts for its calls however slow they are.
+    pub(super) fn still_shared(&mut self, now: Duration) {
+        if self.remaining > 0 {
+            self.conflict = Some(now);
+        }
     }
 
     /// Records a call that went to the leader because the client had no lease.

@@ -81,9 +81,7 @@ impl Turn {
     /// progress.
     pub fn recalled(&mut self, in_turn: bool) {
         self.is_recalled_in_turn = in_turn;
-        if in_turn {
-            self.large_writes.begin_trial();
-        }
+        self.large_writes.recalled(in_turn);
     }
 
     /// Returns whether a write that has waited for a release requests the lease. Normally it leaves the file to the other

@@ -230,6 +230,31 @@ async fn writers_in_lockstep_fall_back_to_unbuffered_writes() {
     assert!(requests < writes * 3 / 2, "{requests} requests");
 }
 
+/// The leader takes a slow handover for a turn that was used, so only the clients can count the wasted ones.
+#[tokio::test(start_paused = true)]
+async fn ranks_in_step_cost_one_entry_for_each_record_however_slow_the_handover() {
+    const STEPS: u64 = 100;
+    for latency_ms in [1, 15] {
+        let file = SharedFile::new(4, false).await;
+        file.cluster.latency_ms.store(latency_ms, Ordering::SeqCst);
+        file.cluster.put_ms.store(4 * latency_ms, Ordering::SeqCst);
+        let before = file.cluster.raft_entries();
+        for step in 0..STEPS {
+            let write_record = async |rank: usize| {
+                file.write(rank, 8192 * (4 * step + rank as u64), &record(rank, step).repeat(1024)).await;
+            };
+            join_all((0..4).map(write_record)).await;
+            sleep(5 * MILLISECOND).await;
+        }
+        let entries = file.cluster.raft_entries() - before;
+        assert!(entries < 4 * STEPS * 11 / 10, "{entries} entries with a latency of {latency_ms} ms");
+        for _ in 0..128 {
+            file.write(0, 0, b"alone").await;
+        }
+        assert_eq!(file.cluster.exclusive_holder(file.inode), Some(file.clients[0].0.session));
+    }
+}
+
 /// Over a fast link, the commits of unbuffered writes would take longer than their uploads.
 #[tokio::test(start_paused = true)]
 async fn large_writes_take_no_turns_over_slow_links_until_one_writer_is_left() {
@@ -249,7 +274,7 @@ async fn large_writes_take_no_turns_over_slow_links_until_one_writer_is_left() {
         let last = shares.iter().flat_map(|share| vec![(share.operations - 1) as u8; SEGMENT]);
         assert!(file.cluster.contents(file.inode).into_iter().eq(last));
         if is_slow {
-            for number in 0..20 {
+            for number in 0..9 {
                 write_segment(0, number).await;
             }
             assert_eq!(file.cluster.exclusive_holder(file.inode), Some(file.clients[0].0.session));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::cluster::{Answer, LeaseClock, LeaseTime};
-use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::ids::{CommitSequence, DataVersion, InodeId};
 use cairn_proto::protocol::metadata::{LeaseGrant, Query};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -80,6 +80,11 @@ impl LeaseManager {
         let mut cache = self.cache.lock();
         let time = self.clock.read();
         read(&mut cache, &time)
+    }
+
+    /// Returns the length of a file's [prefix](crate::lease::Prefix), if it has the bytes of this data version, or zero.
+    pub fn unchanged_since(&self, inode: InodeId, version: DataVersion) -> u64 {
+        self.read_cached(|cache, time| cache.prefix(inode, time)).map_or(0, |prefix| prefix.end_in(version))
     }
 
     /// Counts a request that was served from memory.

@@ -16,6 +16,7 @@ use cairn_proto::tunables::tunables;
 use super::entry_credit::EntryCredit;
 use super::listing::{Listing, ListingEntries, ListingEntry, WholeListing, by_name_hash};
 use super::name_ranges::NameRanges;
+use super::prefix::Prefix;
 use crate::cluster::extent_page::AllExtents;
 
 /// The longest value of an extended attribute that is cached, in bytes. Every access control list fits.
@@ -60,6 +61,8 @@ pub(super) struct CachedInode {
     pub(super) pages_of: Option<DataVersion>,
     /// The data version that a page lease covers. Attributes replace it.
     pub(super) page_lease: Option<DataVersion>,
+    /// The start of a file's data that the last recall has left. It outlasts newer attributes, but not an own mutation.
+    pub(super) prefix: Option<Prefix>,
     /// Whether the inode has been used since the last eviction scan that visited the inode.
     pub(super) used: bool,
 }

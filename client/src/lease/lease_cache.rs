@@ -30,6 +30,7 @@ use super::in_flight_requests::{InFlightRequest, InFlightRequests};
 use super::kernel_records::{KernelCached, KernelRecords};
 use super::last_attributes::LastAttributes;
 use super::listing::{ListingEntries, WholeListing};
+use super::prefix::Prefix;
 use super::unsent_accesses::UnsentAccesses;
 use crate::cluster::extent_page::AllExtents;
 use crate::handover::SavedCache;
@@ -521,7 +522,7 @@ impl LeaseCache {
 
     /// Applies the recall for a mutation that cannot change data, which leaves a page lease. Returns `None` and changes
     /// nothing if no lease covers the file's data. The leader keeps the page lease only if the acknowledgment says that
-    /// the file is open. Otherwise the caller must call [`Self::end_page_lease`] first.
+    /// the file is open. Otherwise the caller must call [`Self::end_partial_lease`] first.
     pub fn recall_metadata(&mut self, inode: InodeId, now: Duration) -> Option<KernelCached> {
         let cached = self.inodes.get(&inode).filter(|_| !self.mutating.contains(&inode))?;
         let (version, used) = (cached.leased_version()?, cached.used);
@@ -533,8 +534,24 @@ impl LeaseCache {
         Some(in_kernel)
     }
 
-    /// Ends a page lease. The next open keeps the pages if the data is still the same.
-    pub fn end_page_lease(&mut self, inode: InodeId) {
+    /// Works like [`Self::recall_metadata`] for a mutation that cannot change the data below `offset`, which leaves a prefix.
+    pub fn recall_data(&mut self, inode: InodeId, offset: u64, now: Duration) -> Option<KernelCached> {
+        let cached = self.inodes.get(&inode).filter(|_| !self.mutating.contains(&inode))?;
+        let whole = cached.attributes.map(|known| Prefix { version: known.data_version, end: known.size });
+        let (prefix, used) = (whole.or(cached.prefix)?, cached.used);
+        let in_kernel = self.recall(inode, false, now);
+        let kept = self.inodes.entry(inode).or_default();
+        (kept.prefix, kept.used) = (Some(Prefix { end: prefix.end.min(offset), ..prefix }), used);
+        Some(in_kernel)
+    }
+
+    /// Returns the start of a file that has not changed since an earlier data version.
+    pub fn prefix(&mut self, inode: InodeId, time: &LeaseTime) -> Option<Prefix> {
+        self.read_cached(inode, time)?.prefix
+    }
+
+    /// Ends a page lease or a prefix. The next open keeps the pages if the data is still the same.
+    pub fn end_partial_lease(&mut self, inode: InodeId) {
         if self.inodes.get(&inode).is_some_and(|cached| cached.attributes.is_none()) {
             self.forget_all_but_pages(inode);
         }

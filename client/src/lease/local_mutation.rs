@@ -313,7 +313,7 @@ impl LeaseCache {
         }
         let cached = self.inodes.entry(inode).or_default();
         cached.set_attributes(self.accesses.shown(*attributes), sequence);
-        cached.used = true;
+        (cached.used, cached.prefix) = (true, None);
         cached.credit.changed();
         cached.forget_listing();
         if contested {

@@ -23,6 +23,7 @@ mod logged_mutation;
 mod looks;
 mod name_ranges;
 mod payback;
+mod prefix;
 #[cfg(test)]
 mod release_tests;
 #[cfg(test)]
@@ -44,4 +45,5 @@ pub use local_mutation::{LocalMutation, MutationScope, NameEffect, NamesBefore};
 pub use logged_mutation::{Circumstances, InUse, LoggedMutation, moved_bytes};
 pub use looks::Looks;
 pub use payback::Payback;
+pub use prefix::Prefix;
 pub use turn::{FileLocking, Turn};

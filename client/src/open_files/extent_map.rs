@@ -190,6 +190,16 @@ impl ExtentMap {
         self.cover(from, to);
     }
 
+    /// Moves to a later version, in which the bytes below the offset that `unchanged` returns for the present version are
+    /// the same. Does nothing if there are no such bytes.
+    pub(crate) fn carry_over(&mut self, version: DataVersion, unchanged: impl FnOnce(DataVersion) -> u64) {
+        let end = if self.version < version && !self.covered.is_empty() { unchanged(self.version) } else { 0 };
+        if end > 0 {
+            self.forget(end, u64::MAX);
+            (self.version, self.skipped, self.previous, self.early) = (version, Default::default(), None, None);
+        }
+    }
+
     /// Returns whether the changes in flight can lead from the known extents to a later version.
     fn may_reach(&self, version: DataVersion) -> bool {
         !self.covered.is_empty() && self.version < version && version.0 <= self.version.0 + CHANGES_IN_FLIGHT
@@ -327,6 +337,19 @@ mod tests {
 
     fn inline(offset: u64, bytes: &[u8]) -> Extent {
         Extent { offset, length: bytes.len() as u64, content: ExtentContent::Inline(bytes.to_vec().into()) }
+    }
+
+    #[test]
+    fn only_the_unchanged_start_is_carried_over_and_only_to_a_later_version() {
+        let (mut map, later) = (ExtentMap::default(), DataVersion(5));
+        map.insert_all(VERSION, &AllExtents::complete(vec![inline(0, b"abcd")]));
+        map.sought(VERSION, 0..4, false);
+        map.carry_over(later, |_| 0);
+        map.carry_over(DataVersion(0), |_| 3);
+        assert!(map.all(VERSION, 1).is_some());
+        map.carry_over(later, |_| 3);
+        assert_eq!([3, 4].map(|to| map.lookup(later, 0, to)), [Some(vec![inline(0, b"abc")]), None]);
+        assert_eq!((map.seek(later, 0, false), map.lookup(later, 4, 9)), (Some(ControlFlow::Continue(3)), None));
     }
 
     #[test]

@@ -7,5 +7,6 @@ mod block_gc;
 mod carried_changes;
 mod check;
 mod leases;
+mod prefixes;
 mod rebalance;
 mod recalls;

@@ -89,6 +89,23 @@ pub fn changed_entries(mutation: &Mutation, directory: InodeId) -> Option<Vec<Na
     (!names.is_empty() && names.iter().all(|name| name.check().is_ok())).then_some(names)
 }
 
+/// Returns the offset below which a mutation changes no existing byte of a file, if it can change that file's data.
+///
+/// The state machine decides where an append begins, but never places it below the end of the file. A client keeps
+/// nothing beyond the size that it knows, and a truncation recalls the rest. An append thus needs no lower limit.
+pub fn changed_data(mutation: &Mutation, file: InodeId) -> Option<u64> {
+    let offset = match mutation {
+        Mutation::Commit { append: true, .. } | Mutation::CommitStored { append: true, .. } => Some(u64::MAX),
+        Mutation::Commit { extents, .. }
+        | Mutation::CommitStored { extents, .. }
+        | Mutation::CommitMerged { extents, .. } => extents.iter().map(|new| new.extent.offset).min(),
+        Mutation::SetAttributes { changes, .. } => changes.size,
+        Mutation::Allocate { offset, .. } | Mutation::CopyRange { offset, .. } => Some(*offset),
+        _ => None,
+    };
+    offset.filter(|offset| *offset > 0 && mutation.inode() == Some(file))
+}
+
 struct Plan<'v> {
     view: &'v dyn ReadView,
     affected: Vec<AffectedInode>,

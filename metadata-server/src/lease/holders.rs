@@ -22,6 +22,9 @@ pub(super) struct Holding {
 pub(super) struct Holders {
     by_inode: BTreeMap<(InodeId, SessionId), Holding>,
     by_session: BTreeMap<SessionId, BTreeSet<InodeId>>,
+    /// For a session that has kept only the start of a file, the offset at which that ends at the latest. Any change of
+    /// the holding removes the entry, so that the session then counts as caching everything.
+    prefixes: BTreeMap<(SessionId, InodeId), u64>,
 }
 
 const FIRST: SessionId = SessionId(0);
@@ -53,7 +56,18 @@ impl Holders {
         self.by_inode.len()
     }
 
+    /// Returns the offset from which the session certainly caches nothing of a file, if there is one.
+    pub(super) fn prefix(&self, session: SessionId, inode: InodeId) -> Option<u64> {
+        self.prefixes.get(&(session, inode)).copied()
+    }
+
+    /// Records that a session's lease covers only the data below `end`.
+    pub(super) fn limit_to_prefix(&mut self, session: SessionId, inode: InodeId, end: u64) {
+        self.prefixes.insert((session, inode), end);
+    }
+
     pub(super) fn change(&mut self, session: SessionId, inode: InodeId, change: impl FnOnce(&mut Holding)) {
+        self.prefixes.remove(&(session, inode));
         let mut holding = self.of(session, inode);
         change(&mut holding);
         holding.keeps_entries &= holding.leased;
@@ -73,6 +87,7 @@ impl Holders {
     /// Removes the leases and open-file records of the session. Its unacknowledged recalls remain.
     pub(super) fn drop_leases(&mut self, session: SessionId) {
         for inode in self.by_session.remove(&session).unwrap_or_default() {
+            self.prefixes.remove(&(session, inode));
             let key = (inode, session);
             match self.by_inode.get_mut(&key) {
                 Some(holding) if holding.recalls > 0 => {
@@ -88,6 +103,7 @@ impl Holders {
     pub(super) fn remove(&mut self, session: SessionId) {
         for inode in self.by_session.remove(&session).unwrap_or_default() {
             self.by_inode.remove(&(inode, session));
+            self.prefixes.remove(&(session, inode));
         }
     }
 }

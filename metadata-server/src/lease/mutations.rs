@@ -168,6 +168,9 @@ impl LeaseTable {
             let may_keep = kind == Kind::Shared && self.may_keep_part(session, need.inode);
             let same_data = may_keep && change.keeps_data;
             let scope = change.scopes.get(&need.inode).filter(|_| may_keep).cloned().unwrap_or_default();
+            if self.is_beyond_prefix(session, need.inode, &scope) {
+                continue;
+            }
             let Some(known) = self.sessions.get_mut(&session) else { continue };
             if known.is_idle && kind == Kind::Shared {
                 self.lose(session, need.inode);

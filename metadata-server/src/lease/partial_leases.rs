@@ -77,6 +77,14 @@ impl LeaseTable {
                 holding.open &= !keeps_entries;
             });
         }
+        if let RecallScope::DataFrom(offset) = recall.scope {
+            self.holders.limit_to_prefix(session, inode, offset);
+        }
+    }
+
+    /// Returns whether the session has kept only the start of a file, and a mutation with this scope cannot change that.
+    pub(super) fn is_beyond_prefix(&self, session: SessionId, inode: InodeId, scope: &RecallScope) -> bool {
+        self.holders.prefix(session, inode).is_some_and(|end| RecallScope::DataFrom(end).includes(scope))
     }
 
     /// Returns whether a session other than `session` has found the entries of a directory worth keeping when they last

@@ -249,6 +249,10 @@ fn enter(
         if let Some(names) = plan::changed_entries(&sent.mutation, known.inode) {
             table.narrow(id, known.inode, RecallScope::Entries(names));
         }
+        // The holder of an exclusive lease can change any byte, so nobody else keeps a part of its file.
+        if let Some(offset) = plan::changed_data(&sent.mutation, known.inode).filter(|_| known.exclusive.is_none()) {
+            table.narrow(id, known.inode, RecallScope::DataFrom(offset));
+        }
         needs.push(Need {
             inode: known.inode,
             change: known.change || known.take,

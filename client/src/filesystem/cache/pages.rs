@@ -223,14 +223,17 @@ impl PageCache {
         unleased.insert(inode, Unleased { newest, is_notified: false, stale_since });
     }
 
-    /// Records that a read is about to return data of this version. A read that began without a lease has usually
-    /// obtained one. Its pages then cannot become stale, because a recall waits for them.
-    pub(crate) fn finished_read(&self, file: &FileState, version: Option<DataVersion>) {
+    /// Records that a read which asked for bytes up to `end` is about to return data of this version. A read that began
+    /// without the whole lease has usually obtained it, or lies within the prefix. Its pages then cannot become stale,
+    /// because a recall waits for them.
+    pub(crate) fn finished_read(&self, file: &FileState, version: Option<DataVersion>, end: u64) {
         if !self.has_unleased_pages(file.inode) {
             return;
         }
         let leased = self.leased_version(file.inode, &file.lock());
-        if leased.is_some() && leased == version {
+        let is_covered =
+            |version| leased == Some(version) || end <= self.shared.leases.unchanged_since(file.inode, version);
+        if version.is_some_and(is_covered) {
             self.recalled.lock().remove(&file.inode);
         } else if let Some(pages) = self.unleased.lock().get_mut(&file.inode) {
             pages.stale_since.get_or_insert_with(Instant::now);

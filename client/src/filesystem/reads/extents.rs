@@ -25,6 +25,11 @@ pub(in crate::filesystem) struct LiveExtents<'r> {
 }
 
 impl LiveExtents<'_> {
+    /// Keeps the extents of the file's [prefix](crate::lease::Prefix) for a data version that the client has seen.
+    fn carry_over(&self, extents: &mut ExtentMap, version: DataVersion) {
+        extents.carry_over(version, |old| self.shared.leases.unchanged_since(self.file.inode, old));
+    }
+
     /// Prepares a change without the exclusive lease, after which the extents must show what the kernel's pages contain.
     /// They are unknown if no READ of this client has filled the pages.
     pub(in crate::filesystem) async fn load_for_pages(&self) -> Result<(), ClientError> {
@@ -53,6 +58,7 @@ impl ExtentSource for LiveExtents<'_> {
     /// Searches the extents of the open file, and then those in the lease cache.
     fn search<T>(&self, version: DataVersion, search: impl Fn(&ExtentMap) -> Option<T>) -> Option<T> {
         let mut inner = self.file.lock();
+        self.carry_over(&mut inner.extents, version);
         if let Some(found) = search(&inner.extents) {
             return Some(found);
         }
@@ -67,6 +73,7 @@ impl ExtentSource for LiveExtents<'_> {
         let page = ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))?;
         let mut inner = self.file.lock();
         inner.saw_bytes(page.version(), page.file_size());
+        self.carry_over(&mut inner.extents, page.version());
         inner.extents.insert_page(&page);
         Ok(page)
     }

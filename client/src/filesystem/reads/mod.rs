@@ -1,5 +1,5 @@
 //! Reads files. A read resolves the extents of the newest known data version, fetches their blocks, and overlays this
-//! client's dirty bytes on the result.
+//! client's dirty bytes on the result. That version is current, or has the current bytes in the range that is read.
 
 pub(super) mod extents;
 mod next_files;
@@ -168,13 +168,13 @@ impl Reader {
     ) -> Result<(Bytes, PageMark), ClientError> {
         let file = handle.file();
         self.access_times.handle_accessed(handle);
-        let size = file.lock().known.size();
-        self.next_files.advance(file.inode, offset..offset.saturating_add(length.into()), size);
+        let (size, end) = (file.lock().known.size(), offset.saturating_add(length.into()));
+        self.next_files.advance(file.inode, offset..end, size);
         if offset == 0 || size <= tunables().read_ahead_after_bytes {
             self.expect_extents(file.inode).await;
         }
         let (buffer, view) = self.read_file(request, file, offset, length, Some(&handle.streams)).await?;
-        self.cache.pages().finished_read(file, view.version);
+        self.cache.pages().finished_read(file, view.version, end);
         Ok((buffer, view.pages))
     }
 
@@ -190,8 +190,21 @@ impl Reader {
     ) -> Result<(Bytes, View), ClientError> {
         // Getting the attributes ensures that the known data version is the newest, either through a lease or by a query
         // to the leader.
-        self.attributes(request, file.inode).await?;
+        if !self.is_in_prefix(file, offset.saturating_add(length.into())) {
+            self.attributes(request, file.inode).await?;
+        }
         self.read_known(request, file, (offset, length), streams).await
+    }
+
+    /// Returns whether the known data version has the current bytes up to `end`, although the file may have changed beyond.
+    /// A writer needs the whole lease, because every change by another client must write the stores of its mappings back.
+    fn is_in_prefix(&self, file: &FileState, end: u64) -> bool {
+        let inner = file.lock();
+        let only_reads = !inner.pages.has_writer() && !inner.exclusive_lease.owns_memory();
+        let unchanged = |version| self.shared.leases.unchanged_since(file.inode, version);
+        let is_in_prefix = only_reads && inner.known.version().is_some_and(|it| (1..=unchanged(it)).contains(&end));
+        self.shared.leases.hits(is_in_prefix.into());
+        is_in_prefix
     }
 
     /// Lets reads of these ranges, which are in ascending order, share their queries. [`Self::read_known`] follows.
@@ -290,9 +303,11 @@ impl Reader {
     }
 
     fn try_read_handle(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<(Bytes, PageMark)> {
-        let file = handle.file();
-        let must_wait = || self.is_in_doubt(file) || self.shared.returned_pages.has_any(file.inode);
-        self.cache.try_attributes(file.inode).filter(|_| !must_wait())?;
+        let (file, end) = (handle.file(), offset.saturating_add(length.into()));
+        let is_leased = self.cache.try_attributes(file.inode).is_some() || self.is_in_prefix(file, end);
+        if !is_leased || self.is_in_doubt(file) || self.shared.returned_pages.has_any(file.inode) {
+            return None;
+        }
         let view = view(file, offset, u64::from(length));
         let mut stored = Bytes::new();
         if let Some(range) = view.stored_range(offset) {
@@ -304,7 +319,7 @@ impl Reader {
         }
         let buffer = view.overlay(offset, stored);
         self.next_files.advance(file.inode, offset..view.end, view.remote_size);
-        self.cache.pages().finished_read(file, view.version);
+        self.cache.pages().finished_read(file, view.version, end);
         self.access_times.handle_accessed(handle);
         Some((buffer, view.pages))
     }

@@ -7,7 +7,8 @@
 //! 4. It acknowledges the recall.
 //!
 //! If the waiting mutation cannot change the data, an open file keeps its pages under a page lease. If it changes only
-//! some entries of a directory, the client may keep the others.
+//! some entries of a directory, the client may keep the others. If it changes a file from an offset on, the client keeps
+//! the prefix.
 //!
 //! Clients that write or lock one file take turns with the lease. If only such clients are waiting, this client finishes
 //! its turn before the first step.
@@ -121,19 +122,22 @@ impl Recalls {
             return self.acknowledge(request, (inode, ticket), exclusive, true, begun).await;
         }
         let lease = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
-        let (invalidation, keeps_pages) = {
+        let same_data = RecallOptions::of(ticket).same_data;
+        let (invalidation, keeps_part) = {
             let mut cache = self.shared.leases.lock();
-            let (cached, keeps_pages) =
-                match RecallOptions::of(ticket).same_data.then(|| cache.recall_metadata(inode, now)).flatten() {
-                    Some(cached) => (cached, true),
-                    None => (cache.recall(inode, exclusive, now), false),
-                };
-            (self.invalidations.begin(inode, cached), keeps_pages)
+            let kept = match scope {
+                _ if same_data => cache.recall_metadata(inode, now),
+                RecallScope::DataFrom(offset) if !exclusive => cache.recall_data(inode, offset, now),
+                _ => None,
+            };
+            let cached = kept.unwrap_or_else(|| cache.recall(inode, exclusive, now));
+            (self.invalidations.begin(inode, cached), kept.is_some())
         };
         let delegations = lease.as_ref().map(|lease| self.announce(inode, lease));
         self.delegations.mark_seen(inode);
         self.cache.mark_capability_stale(inode);
-        match keeps_pages {
+        // Linux would drop the pages of a prefix as soon as it saw the new attributes.
+        match keeps_part && same_data {
             true => self.cache.invalidate_attributes(inode, invalidation.cached).await,
             false => self.cache.invalidate_kernel(inode, invalidation.cached, exclusive).await,
         }
@@ -146,9 +150,9 @@ impl Recalls {
             }
         }
         let mut open = self.is_open(inode, last_name);
-        if keeps_pages && !open {
+        if keeps_part && !open {
             // The leader will not recall the pages. The file may be open for writing, or may be opened just now.
-            self.shared.leases.lock().end_page_lease(inode);
+            self.shared.leases.lock().end_partial_lease(inode);
             self.cache.invalidate_kernel(inode, KernelCached::default(), false).await;
             open = self.is_open(inode, last_name);
         }

@@ -35,6 +35,7 @@ mod new_files;
 mod objects;
 mod opens;
 mod overdue_pages;
+mod prefixes;
 mod quota_bound;
 mod quotas;
 mod read_ahead;

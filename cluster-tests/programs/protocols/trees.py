@@ -61,6 +61,27 @@ def publish_directory(round: Round) -> None:
     require(all(sum(own[entry] for own in wins) == 1 for entry in range(entries)), "an entry has not one publisher")
 
 
+def publish_file(round: Round) -> None:
+    """All workers move the same files from private directories into a new one, as a compiler cache does."""
+    entries = round.amount(1, 8)
+
+    def work(worker: Worker) -> None:
+        for entry in range(entries):
+            worker.meet()
+            for name in FILES:
+                own, public = worker.path(f"{entry}/own-{worker.rank}"), worker.path(f"{entry}/{name}")
+                os.makedirs(own)
+                write(f"{own}/{name}", text(entry, 20))
+                os.rename(f"{own}/{name}", public)
+                os.rmdir(own)
+                with worker.operation():
+                    require(version_of(read(public), 20) == entry, "another entry's file")
+
+    round.run([work] * round.crowd)
+    for entry in range(entries):
+        require(version_in(round.path(str(entry))) == entry, "another entry's files")
+
+
 def publish_release(round: Round) -> None:
     """A link is switched to each new directory, and old ones are removed. What the link names is complete."""
     releases, saved, removed = round.amount(3, 30), shared_numbers(1), shared_numbers(1)
@@ -263,6 +284,7 @@ def tree_scan(round: Round) -> None:
 
 PROTOCOLS = [
     publish_directory,
+    publish_file,
     publish_release,
     publish_exchange,
     publish_marker,

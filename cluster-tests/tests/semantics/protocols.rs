@@ -1,6 +1,8 @@
 //! Runs `programs/protocols`, in which processes cooperate through files as real programs do.
 
 use std::fs::{self, Permissions};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -26,7 +28,10 @@ fn pass_on_mounts(count: usize, options: &[&str]) {
     mounts.extend((1..count).map(|_| cluster.add_mount()));
     let above = mounts[0].parent().expect("the cluster's directory");
     fs::set_permissions(above, Permissions::from_mode(0o755)).expect("chmod");
-    pass_on(&mounts, size(0, 90, 1200), options);
+    let metrics = (1..=count).map(|number| format!("--metrics={}", cluster.metrics_address(&format!("mount{number}"))));
+    let metrics = Vec::from_iter(metrics);
+    let options = Vec::from_iter(metrics.iter().map(String::as_str).chain(options.iter().copied()));
+    pass_on(&mounts, size(0, 90, 1200), &options);
 }
 
 #[test]
@@ -42,6 +47,28 @@ fn an_unexpected_errno_fails_its_protocol() {
     tester.arg("--fsize=0").arg(repository(TESTER)).arg("--only=log-create,claim-symlink");
     let (status, text) = said(tester.arg(folder.path()));
     assert!(status == 1 && text.contains("EFBIG") && text.ends_with("FAILED: log-create\n"), "{text}");
+}
+
+#[test]
+fn a_wait_for_a_ttl_fails_its_protocol_and_so_does_a_slow_lookup_on_an_idle_machine() {
+    let folder = tempfile::tempdir().expect("temporary folder");
+    let (waits, timeouts) = ("cairn_mount_name_waits_total", r#"cairn_mount_kernel_timeouts_total{wait="lookup"}"#);
+    for (metric, options, expected) in [(waits, &[][..], 1), (timeouts, &[][..], 0), (timeouts, &["--idle"][..], 1)] {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
+        let mut tester = Command::new(repository(TESTER));
+        tester.arg(format!("--metrics={}", listener.local_addr().expect("address"))).arg("--only=claim-symlink");
+        // The tester reads the metrics before and after its only round.
+        let server = std::thread::spawn(move || {
+            for value in [5, 6] {
+                let (mut stream, _) = listener.accept().expect("accept");
+                BufReader::new(&stream).lines().find(|line| line.as_ref().expect("request").is_empty());
+                write!(stream, "HTTP/1.0 200 OK\r\n\r\n{metric} {value}\n").expect("response");
+            }
+        });
+        let (status, text) = said(tester.args(options).arg(folder.path()));
+        assert!(status == expected && text.contains(metric), "{text}");
+        server.join().expect("server");
+    }
 }
 
 #[test]

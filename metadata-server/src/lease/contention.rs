@@ -2,7 +2,7 @@
 //! behave the same on fast and slow clusters. Time only shows that an inode has become quiet, which ends every hold-off.
 //!
 //! - An inode is *busy* after several changes that have recalled leases. A session then gets a shared lease only if it
-//!   has made enough queries between two changes, or if it makes all the changes itself.
+//!   has made enough queries between two changes by other sessions, or if it is the inode's only user.
 //! - An inode is *contended* after several wasted exclusive leases in a row. Nobody then gets the exclusive lease for a
 //!   number of mutations, which doubles each time that the contention recurs.
 //!
@@ -17,12 +17,12 @@ use super::rules::LeaseRules;
 
 /// Expired entries are removed only when there are at least this many entries.
 const SWEEP_MIN: usize = 1024;
-/// The number of queries between two changes from which a shared lease pays for its recall. It must exceed the queries
-/// that Linux needs for one create.
-pub(super) const PAYING_QUERIES: u32 = 12;
+/// The number of queries between other sessions' changes from which a shared lease pays for its recall. It must exceed
+/// the queries that Linux needs for one create.
+pub(super) const PAYING_QUERIES: u32 = 10;
 /// The leader cannot see the calls that a lease serves. A session that has made enough queries is therefore trusted for
-/// this many changes, and must then make them again.
-pub(super) const TRUSTED_CHANGES: u32 = 32;
+/// some changes, and must then make them again. The number of changes doubles each time, within these limits.
+pub(super) const TRUSTED_CHANGES: (u32, u32) = (2, 32);
 /// The number of mutations for which an inode is contended at first, and at most.
 pub(super) const CONTENDED_MUTATIONS: (u32, u32) = (64, 1024);
 /// A contention ends after this many mutations of one session, if no other session has used the inode in between.
@@ -61,17 +61,30 @@ struct Heat {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Reader {
-    /// The session's queries since the latest change.
+    /// The session's queries since the latest change by another session.
     queries: u32,
     /// The number of further changes for which it gets leases at once.
     trusted: u32,
+    /// The number of changes for which it was last trusted. It shrinks while the session is absent.
+    earned: u32,
+}
+
+impl Reader {
+    /// Records another session's change, and returns whether the record is still of use.
+    fn outlasts_change(&mut self) -> bool {
+        match (self.trusted, std::mem::take(&mut self.queries)) {
+            (1.., _) => self.trusted -= 1,
+            (0, 0) => self.earned = self.earned.saturating_sub(1),
+            (0, _) => self.earned = 0,
+        }
+        self.earned > 0
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Run {
     session: SessionId,
-    mutations: u32,
-    /// The number of those mutations since another session's latest query.
+    /// The number of its mutations since another session's latest query.
     alone: u32,
 }
 
@@ -114,15 +127,11 @@ impl Contention {
     pub(super) fn mutated(&mut self, inode: InodeId, by: SessionId, changes: bool, now: Duration, rules: &LeaseRules) {
         let Some(heat) = self.inodes.get_mut(&inode) else { return };
         heat.touch(now, rules);
-        let (mutations, alone) = heat.run_of(by).map_or((0, 0), |run| (run.mutations, run.alone));
-        let run = Run { session: by, mutations: mutations.saturating_add(1), alone: alone.saturating_add(1) };
+        let run = Run { session: by, alone: heat.run_of(by).map_or(1, |run| run.alone.saturating_add(1)) };
         heat.run = Some(run);
         heat.remaining = if run.alone >= LONE_MUTATIONS { 0 } else { heat.remaining.saturating_sub(1) };
         if changes {
-            heat.readers.retain(|session, reader| {
-                *reader = Reader { queries: 0, trusted: reader.trusted.saturating_sub(1) };
-                reader.trusted > 0 && *session != by
-            });
+            heat.readers.retain(|session, reader| *session == by || reader.outlasts_change());
         }
     }
 
@@ -141,8 +150,9 @@ impl Contention {
         }
         let reader = heat.readers.entry(session).or_default();
         reader.queries = reader.queries.saturating_add(1);
-        if reader.queries >= PAYING_QUERIES {
-            reader.trusted = TRUSTED_CHANGES;
+        if reader.queries == PAYING_QUERIES {
+            reader.earned = (2 * reader.earned).clamp(TRUSTED_CHANGES.0, TRUSTED_CHANGES.1);
+            reader.trusted = reader.earned;
         }
     }
 
@@ -205,9 +215,7 @@ impl Contention {
     pub(super) fn allows_shared(&self, inode: InodeId, session: SessionId, now: Duration, rules: &LeaseRules) -> bool {
         self.busy(inode, now, rules).is_none_or(|heat| {
             heat.readers.get(&session).is_some_and(|reader| reader.trusted > 0)
-                || heat
-                    .run_of(session)
-                    .is_some_and(|run| run.mutations >= PAYING_QUERIES || run.alone >= rules.hot_recalls)
+                || heat.run_of(session).is_some_and(|run| run.alone >= rules.hot_recalls)
         })
     }
 

@@ -1,5 +1,5 @@
 //! Tracks the inodes whose leases were recalled recently. A recent recall indicates that another client is also using
-//! the inode.
+//! the inode, so the client avoids the kernel's pages, which could show zeros beside that client's changes of the size.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

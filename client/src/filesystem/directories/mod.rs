@@ -256,6 +256,7 @@ impl Directories {
             if !self.shared.settings.no_directory_atime {
                 self.access_times.accessed(inode);
             }
+            self.lookups.listing_begins();
             (*stream, fresh) = self.begin(caller.request, inode, plus).await?;
         }
         let mut taken = 0;
@@ -531,6 +532,9 @@ impl Directories {
     ) -> Result<Page, ClientError> {
         let query = typed!(Query::ReadDirectory { inode, after, up_to, limit, attributes: plus });
         let (entries, end, last_cookie) = self.router.ask(request, query).await?;
+        if plus {
+            self.lookups.note_omitted(&entries);
+        }
         let next = (!end).then(|| entries.last().map_or(after, |entry| entry.cookie));
         let page_attributes = entries.iter().map(|entry| entry.attributes).collect();
         let entries = Arc::new(entries.iter().map(ListingEntry::from).collect());

@@ -183,6 +183,7 @@ impl Lookups {
         });
         // Errors are ignored here, because the lookup of the name itself reports them.
         if let Ok((entries, ..)) = self.router.ask(request, query).await {
+            self.note_omitted(&entries);
             let last = entries.last().map_or(after, |entry| entry.cookie);
             let is_found = self.cache.try_lookup(directory, name).is_some();
             self.prefetch.fetched(directory, after..last + 1, is_found);

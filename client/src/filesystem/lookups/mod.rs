@@ -3,6 +3,7 @@
 
 mod attribute_prefetch;
 pub(super) mod numbered_names;
+mod omitted_files;
 
 use std::sync::Arc;
 
@@ -16,8 +17,10 @@ use cairn_proto::protocol::metadata::{Attributes, Query, Statfs};
 use cairn_proto::protocol::quotas::TightestLimits;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
+use parking_lot::Mutex;
 
 use self::attribute_prefetch::AttributePrefetch;
+use self::omitted_files::OmittedFiles;
 use super::Caller;
 use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
@@ -36,6 +39,7 @@ component! {
         access_times: Arc<AccessTimes>,
     } with {
         prefetch: AttributePrefetch = AttributePrefetch::default(),
+        omitted: Mutex<OmittedFiles> = Mutex::default(),
     }
 }
 
@@ -54,7 +58,8 @@ impl Lookups {
             Some(answer) => answer,
             None => {
                 let query = typed!(Query::Lookup { parent, name: name.clone() });
-                self.router.ask(caller.request, query).await.map(|found| self.cache.observe(found))
+                let found = self.router.ask(caller.request, query).await;
+                found.inspect(|found| self.recall_omitted(found.inode)).map(|found| self.cache.observe(found))
             }
         };
         self.prefetch.looked_up(parent, name, answer.is_ok());
@@ -66,6 +71,7 @@ impl Lookups {
         if let Some(attributes) = self.cache.try_attributes(inode) {
             return Ok(attributes);
         }
+        self.recall_omitted(inode);
         let file = self.shared.files.get(inode);
         let asked = file.as_ref().map(|file| file.lock().known.marks());
         let fresh = match self.router.ask(request, typed!(Query::Attributes { inode })).await {

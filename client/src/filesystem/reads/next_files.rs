@@ -51,11 +51,7 @@ impl NextFiles {
     /// not support the query.
     async fn query(&self, page: &FilePage) {
         let query = async || {
-            // A lease on a file that another client is changing would only be recalled.
-            let now = self.shared.leases.time().now;
-            let is_needed =
-                |file: &InodeId| self.cached(*file).is_none() && !self.cache.recent_recalls().contains(*file, now);
-            let inodes = Vec::from_iter(page.files.iter().copied().filter(is_needed));
+            let inodes = Vec::from_iter(page.files.iter().copied().filter(|file| self.cached(*file).is_none()));
             if !inodes.is_empty() {
                 drop(self.router.query(RequestId::random(), Query::Files { inodes }).await);
             }

@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::memory_cluster::{
-    MemoryCluster, Mount, append, caller, create, impatient, mount, mount_as, read, read_write, sync, until, write,
+    MemoryCluster, Mount, append, caller, create, impatient, list_all, mount, mount_as, read, read_write, sync, until,
+    write,
 };
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
@@ -214,6 +215,54 @@ async fn ranks_with_overlapping_lock_times_take_turns() {
         assert!((0..share.operations).zip(records).all(|(number, found)| found == record(rank, number)));
     }
     file.assert_took_turns(&shares);
+}
+
+/// A look reads the size eight times. Without a pause between looks, the reader chases the end of the file.
+#[tokio::test(start_paused = true)]
+async fn a_look_costs_the_writer_one_commit_and_never_starves() {
+    for pause in [100, 10, 0].map(Duration::from_millis) {
+        let file = SharedFile::new(1, true).await;
+        file.cluster.jitter_ms.store(0, Ordering::SeqCst);
+        let (reader, end) = (mount(&file.cluster).await.filesystem, Instant::now() + RUN);
+        let follow = async {
+            let mut sizes = BTreeSet::new();
+            while Instant::now() < end {
+                for _ in 0..8 {
+                    sizes.insert(reader.reader.attributes(RequestId::random(), file.inode).await.expect("stat").size);
+                }
+                sleep(pause.max(MILLISECOND)).await;
+            }
+            sizes.len() as u64
+        };
+        let before = file.commits();
+        let (shares, looks) =
+            tokio::join!(file.run(1, async |_, number| file.write(0, 0, &record(0, number)).await), follow);
+        let (commits, writes) = (file.commits() - before, total(&shares));
+        let counts = format!("{commits} commits for {writes} writes and {looks} looks, {pause:?} apart");
+        assert!(looks >= 20 && commits <= looks + 10 && commits < writes / 20, "{counts}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_listing_recalls_open_files_in_batches_and_a_plain_one_recalls_none() {
+    let cluster = MemoryCluster::start().await;
+    let (writer, reader) = (mount(&cluster).await, mount(&cluster).await.filesystem);
+    let mut logs = Vec::new();
+    for number in 0..200_u8 {
+        // Numbered names would be read ahead by another rule.
+        let text = String::from_iter([number / 16, number % 16].map(|letter| char::from(b'a' + letter)));
+        let (inode, handle) = create(&writer.filesystem, &text).await;
+        write(&writer.filesystem, handle, 0, b"line").await;
+        logs.push(inode);
+    }
+    sleep(RUN).await;
+    cluster.latency_ms.store(1, Ordering::SeqCst);
+    list_all(&reader, InodeId::ROOT, false).await;
+    assert!(logs.iter().all(|log| cluster.exclusive_holder(*log) == Some(writer.session)));
+    let before = cluster.raft_entries();
+    assert_eq!(list_all(&reader, InodeId::ROOT, true).await.len(), logs.len());
+    assert!(logs.iter().all(|log| cluster.exclusive_holder(*log).is_none()));
+    assert!(cluster.raft_entries() - before < 30, "{} entries", cluster.raft_entries() - before);
 }
 
 /// Each write waits for the other client's, so every turn would be wasted.

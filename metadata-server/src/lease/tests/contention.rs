@@ -99,29 +99,39 @@ fn sessions_that_all_change_an_inode_get_no_leases() {
 }
 
 #[test]
-fn a_busy_reader_gets_its_lease_back_after_each_change_and_is_checked_now_and_then() {
-    let mut table = busy();
-    for round in 0..=2 * TRUSTED_CHANGES {
-        let expected = if round % TRUSTED_CHANGES == 0 { PAYING_QUERIES } else { 1 };
-        assert_eq!(queries_until_lease(&mut table, A, 0), expected, "round {round}");
-        assert!(!grant(&mut table, C, X, 0), "one query for each change is not enough");
-        assert_eq!(change(&mut table, B, 0), 1);
+fn a_busy_reader_gets_its_lease_back_after_each_change_and_is_checked_less_and_less_often() {
+    let (mut table, (first, longest)) = (busy(), TRUSTED_CHANGES);
+    for trusted in [first, 2 * first, 4 * first, 8 * first, longest, longest] {
+        for round in 0..trusted {
+            assert_eq!(queries_until_lease(&mut table, A, 0), if round == 0 { PAYING_QUERIES } else { 1 });
+            assert!(!grant(&mut table, C, X, 0), "one query for each change is not enough");
+            assert_eq!(change(&mut table, B, 0), 1);
+        }
     }
-    change(&mut table, A, 0);
-    assert_eq!(queries_until_lease(&mut table, A, 0), PAYING_QUERIES, "it has become a writer");
+    assert!(!bounce(&mut table, A, B, 0), "it has slowed down");
+    let queries = [(); 3].map(|()| (queries_until_lease(&mut table, A, 0), change(&mut table, B, 0)).0);
+    assert_eq!(queries, [PAYING_QUERIES, 1, PAYING_QUERIES]);
+}
+
+/// Each transaction of SQLite creates and removes a journal.
+#[test]
+fn a_session_earns_a_lease_across_its_own_changes() {
+    let mut table = busy();
+    for query in 1..=PAYING_QUERIES {
+        assert!(!grant(&mut table, A, X, 0), "the session is not alone");
+        assert_eq!(grant(&mut table, C, X, 0), query == PAYING_QUERIES);
+        change(&mut table, C, 0);
+    }
 }
 
 #[test]
-fn the_only_writer_gets_shared_leases_and_the_exclusive_one_if_nobody_reads() {
+fn a_writer_that_is_alone_gets_all_leases() {
     let mut table = busy();
-    for count in 1..=PAYING_QUERIES {
-        assert!(!bounce(&mut table, A, C, 0) && !may_take(&mut table, C, 0).0);
-        assert_eq!(grant(&mut table, C, X, 0), count == PAYING_QUERIES);
-    }
-    for alone in 2..=4 {
+    for alone in 1..=4 {
         change(&mut table, C, 0);
-        assert_eq!(may_take(&mut table, C, 0).0, alone == 4);
+        assert_eq!((may_take(&mut table, C, 0).0, grant(&mut table, C, X, 0)), (alone == 4, alone == 4));
     }
+    assert!(!grant(&mut table, A, X, 0) && !may_take(&mut table, C, 0).0);
 }
 
 #[test]

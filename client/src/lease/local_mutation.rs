@@ -64,8 +64,10 @@ pub enum NameEffect {
         /// The kind of inode that was created.
         node: NewNode,
     },
-    /// An extended attribute now has this value, or no longer exists (`None`).
-    Xattr(InodeId, Bytes, Option<Bytes>),
+    /// An inode that was created locally has this extended attribute.
+    Xattr(InodeId, Bytes, Bytes),
+    /// An extended attribute has changed. Another client may have changed it again before the leader responded.
+    UnknownXattr(InodeId, Bytes),
     /// Any extended attribute of an inode may have changed.
     UnknownXattrs(InodeId),
     /// A file may have lost its capabilities.
@@ -149,10 +151,9 @@ impl NameEffect {
                 };
                 vec![old, moved(&from, &to, before.0), Self::Renamed]
             }
-            (Mutation::SetXattr { inode, name, value, .. }, _) => {
-                vec![Self::Xattr(*inode, name.clone(), Some(value.clone()))]
+            (Mutation::SetXattr { inode, name, .. } | Mutation::RemoveXattr { inode, name }, _) => {
+                vec![Self::UnknownXattr(*inode, name.clone())]
             }
-            (Mutation::RemoveXattr { inode, name }, _) => vec![Self::Xattr(*inode, name.clone(), None)],
             // The new access control list is not cached, because the server may not store the list exactly as it was
             // set. The attributes show whether the server stored a list at all.
             (Mutation::SetAcl { inode, kind, .. }, _) => vec![Self::UnknownAcl(*inode, *kind)],
@@ -180,6 +181,7 @@ impl NameEffect {
             Self::Name(parent, ..) | Self::Unknown(parent, _) | Self::Moved { to: (parent, _), .. } => Some(*parent),
             Self::New { inode, .. }
             | Self::Xattr(inode, ..)
+            | Self::UnknownXattr(inode, _)
             | Self::UnknownXattrs(inode)
             | Self::UnknownAcl(inode, _)
             | Self::UnknownCapability(inode) => Some(*inode),
@@ -341,16 +343,21 @@ impl LeaseCache {
             }
             NameEffect::Name(_, name, stands_for) => cached.set_name(name, stands_for),
             NameEffect::Unknown(_, name) => cached.forget_name(&name),
+            // Another client may have created an entry before the leader responded.
+            NameEffect::New { node: NewNode::Directory, .. } if cached.attributes.is_some_and(|it| it.size > 0) => {}
             NameEffect::New { parent, node: NewNode::Directory, .. } => return cached.set_empty(parent),
             NameEffect::New { node: NewNode::Symlink(target), .. } => cached.target = Some(target),
             NameEffect::Xattr(_, name, value) => {
+                cached.forget_xattr(&name);
+                cached.set_xattr(name, Some(value));
+            }
+            NameEffect::UnknownXattr(_, name) => {
                 // The cluster ends these labels when it sets an attribute.
                 let label = cached.xattr(LABEL_XATTR).flatten().unwrap_or_default();
                 if name != LABEL_XATTR && (label.ends_with(IMPLICIT_LABEL) || label.ends_with(DELETED_LABEL)) {
                     cached.forget_xattr(LABEL_XATTR);
                 }
                 cached.forget_xattr(&name);
-                cached.set_xattr(name, value);
             }
             NameEffect::UnknownXattrs(_) => cached.forget_xattrs(),
             NameEffect::UnknownCapability(_) if cached.xattr(CAPABILITY_XATTR) == Some(None) => {}

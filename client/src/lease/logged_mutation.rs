@@ -252,7 +252,7 @@ impl Draft<'_> {
             let (name, value) =
                 (Bytes::from_static(kind.xattr_name().as_bytes()), self.cache.shared_acl(acl.to_xattr()));
             self.added_bytes += charge::of_xattr(&name, value.len());
-            self.acls.push(NameEffect::Xattr(made.inode, name, Some(value)));
+            self.acls.push(NameEffect::Xattr(made.inode, name, value));
         }
         Some(made)
     }

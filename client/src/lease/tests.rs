@@ -10,7 +10,7 @@ use cairn_proto::ids::{CommitSequence, DataVersion, InodeId, LeaseGeneration};
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, ChangeEffects, DirectoryEntry, LeaseGrant, Mutation, MutationResult, NewNode,
-    NodeKind, Query, QueryResult, RenameMode, XattrPresence,
+    NodeKind, Query, QueryResult, RenameMode, XattrMode, XattrPresence,
 };
 use cairn_proto::tunables::Tunables;
 
@@ -167,6 +167,23 @@ fn the_newest_of_two_local_mutations_wins_and_a_name_that_both_touched_is_unknow
     cache.mutation_made(first, &earlier, names);
     assert_eq!(cache.attributes(DIRECTORY, &time()).unwrap().size, 9);
     assert_eq!(cache.name(DIRECTORY, &name("x"), &time()), None, "which came last is not known");
+}
+
+#[test]
+fn a_lease_with_a_response_does_not_cover_what_another_client_has_changed_before_it() {
+    let (mut cache, new) = (cache(), InodeId(9));
+    let change = cache.begin_mutation(MutationScope::default());
+    let made = NameEffect::New { inode: new, parent: DIRECTORY, node: NewNode::Directory };
+    cache.mutation_made(change, &effects(1, vec![new], vec![attributes(new, 1)]), vec![made]);
+    assert_eq!(cache.name(new, &name("theirs"), &time()), None);
+
+    let xattrs = XattrPresence { others: true, ..XattrPresence::default() };
+    let mutation = Mutation::SetXattr { inode: FILE, name: "user.x".into(), value: "1".into(), mode: XattrMode::Any };
+    let change = cache.begin_mutation(MutationScope::of(&mutation, &cache));
+    let held = Attributes { xattrs, ..attributes(FILE, 1) };
+    let names = NameEffect::of(&mutation, &MutationResult::Attributes(held), (None, None));
+    cache.mutation_made(change, &effects(2, vec![FILE], vec![held]), names);
+    assert_eq!((size(&mut cache), cache.xattr(FILE, b"user.x", &time())), (Some(1), None));
 }
 
 #[test]

@@ -343,8 +343,9 @@ impl LeaseCache {
             }
             NameEffect::Name(_, name, stands_for) => cached.set_name(name, stands_for),
             NameEffect::Unknown(_, name) => cached.forget_name(&name),
-            // Another client may have created an entry before the leader responded.
-            NameEffect::New { node: NewNode::Directory, .. } if cached.attributes.is_some_and(|it| it.size > 0) => {}
+            // Another client may have filled or moved the directory before the leader responded.
+            NameEffect::New { node: NewNode::Directory, .. }
+                if cached.attributes.is_some_and(|it| it.size > 0 || it.ctime != it.mtime) => {}
             NameEffect::New { parent, node: NewNode::Directory, .. } => return cached.set_empty(parent),
             NameEffect::New { node: NewNode::Symlink(target), .. } => cached.target = Some(target),
             NameEffect::Xattr(_, name, value) => {

@@ -172,10 +172,13 @@ fn the_newest_of_two_local_mutations_wins_and_a_name_that_both_touched_is_unknow
 #[test]
 fn a_lease_with_a_response_does_not_cover_what_another_client_has_changed_before_it() {
     let (mut cache, new) = (cache(), InodeId(9));
-    let change = cache.begin_mutation(MutationScope::default());
-    let made = NameEffect::New { inode: new, parent: DIRECTORY, node: NewNode::Directory };
-    cache.mutation_made(change, &effects(1, vec![new], vec![attributes(new, 1)]), vec![made]);
-    assert_eq!(cache.name(new, &name("theirs"), &time()), None);
+    let moved = Attributes { ctime: Timestamp { seconds: 1, nanos: 0 }, ..attributes(new, 0) };
+    for changed in [attributes(new, 1), moved] {
+        let change = cache.begin_mutation(MutationScope::default());
+        let made = NameEffect::New { inode: new, parent: DIRECTORY, node: NewNode::Directory };
+        cache.mutation_made(change, &effects(1, vec![new], vec![changed]), vec![made]);
+        assert_eq!((cache.name(new, &name("theirs"), &time()), cache.parent(new, &time())), (None, None));
+    }
 
     let xattrs = XattrPresence { others: true, ..XattrPresence::default() };
     let mutation = Mutation::SetXattr { inode: FILE, name: "user.x".into(), value: "1".into(), mode: XattrMode::Any };

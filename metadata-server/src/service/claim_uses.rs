@@ -48,7 +48,7 @@ pub(super) fn of_query(query: &Query, answer: &Result<QueryResult, FsError>) -> 
         Ok(QueryResult::Files(files)) => of_files(files.iter().map(|(shown, _)| shown)),
         _ => Vec::new(),
     };
-    if let Query::Lookups { parent, names, .. } = query {
+    if let Query::Lookups { parent, names, for_removal: false, .. } = query {
         uses.extend(names.iter().map(|name| (*parent, Use::Lookup(name.clone()))));
     }
     uses.extend(match query {

@@ -315,7 +315,7 @@ impl NameTtls {
         }
     }
 
-    /// Waits until the directory's entries are invalidated. Returns false after a timeout, by which they have expired.
+    /// Waits until the directory's entries are invalidated or have expired. Returns false if an invalidation is blocked.
     pub(crate) async fn until_forgotten(&self, inode: InodeId) -> bool {
         let earliest = Instant::now() + SHORTEST_TIMEOUT;
         while self.is_forgetting(inode) {
@@ -325,7 +325,8 @@ impl NameTtls {
             // If the entries have already expired, there is no need to wait.
             let Some(until) = until.filter(|until| *until > Instant::now()) else { return true };
             if tokio::time::timeout_at(until.max(earliest).into(), ended).await.is_err() {
-                return false;
+                // A rename that waits for the cluster blocks no invalidation.
+                return self.directories.lock().get(&inode).is_none_or(|directory| directory.at_work == 0);
             }
         }
         true
@@ -560,5 +561,10 @@ mod tests {
         let begun = tokio::time::Instant::now();
         assert!(!getattr().await.unwrap());
         assert!(begun.elapsed() >= SHORTEST_TIMEOUT);
+
+        names.forgotten(ONE);
+        grant(&names, OTHER, "old");
+        let _slow_rename = names.begin_move((OTHER, &name("old")), ONE).unwrap();
+        assert!(getattr().await.unwrap());
     }
 }

@@ -10,6 +10,7 @@
 //! in which it was made, because the leases and fences that it relies on end with that term.
 
 mod fair_queue;
+mod shared_files;
 mod window;
 mod work;
 
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use cairn_proto::clock::HybridClock;
 use cairn_proto::codec::{self, CodecError};
-use cairn_proto::ids::RequestId;
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::limits::{MAX_ENTRY_BYTES, MAX_HEADER_BYTES};
 use cairn_proto::protocol::ServiceError;
 use futures::StreamExt;
@@ -37,6 +38,7 @@ use super::types::{CommandBatch, OutcomeBatch, TypeConfig};
 use crate::errors::{internal, invalid, unavailable};
 use cairn_meta_namespace::command::{Action, Command, Outcome};
 use fair_queue::{FairQueue, Queued};
+use shared_files::{SharedFiles, committed_by};
 use window::Window;
 use work::{Lane, Size, UnitTimes};
 
@@ -67,6 +69,8 @@ struct Submitted {
 /// An entry that is no longer in flight.
 struct Finished {
     proposals: Vec<Submitted>,
+    /// The files whose data the entry has committed.
+    files: Vec<InodeId>,
     work: Duration,
     /// The time until the entry was committed.
     commit: Option<Duration>,
@@ -98,6 +102,7 @@ impl Proposer {
             waiting: FairQueue::new(),
             unit_times: UnitTimes::default(),
             window: Window::default(),
+            shared_files: SharedFiles::default(),
             in_flight: FuturesUnordered::new(),
         };
         cairn_runtime::task::spawn(batcher.run(proposals));
@@ -141,6 +146,7 @@ struct Batcher {
     waiting: FairQueue<Lane, Proposal>,
     unit_times: UnitTimes,
     window: Window,
+    shared_files: SharedFiles,
     in_flight: FuturesUnordered<BoxFuture<'static, Finished>>,
 }
 
@@ -149,12 +155,13 @@ impl Batcher {
         loop {
             // Proposals time out in order of arrival, so this bounds the queue while no entry finishes.
             self.waiting.drop_oldest(|proposal| proposal.answer.is_closed());
-            let may_submit = !self.waiting.is_empty() && !self.window.room().is_zero();
+            let may_submit = !self.waiting.is_empty() && self.shared_files.is_due() && !self.window.room().is_zero();
             tokio::select! {
                 biased;
                 Some(finished) = self.in_flight.next() => self.finish(finished),
                 received = proposals.recv() => {
                     let Some(item) = received else { return };
+                    self.shared_files.arrived(committed_by(&item.action));
                     let (lane, may_overtake) = work::lane_of(&item.action);
                     self.waiting.push(Queued { lane, may_overtake, work: self.unit_times.estimate(item.size), item });
                 }
@@ -196,6 +203,7 @@ impl Batcher {
             proposals.push(Submitted { lane, charged, size, answer });
         }
         metrics::proposed(commands.len());
+        let files = Vec::from_iter(commands.iter().filter_map(|command| committed_by(&command.action)));
         let entry = match CommandBatch::new(commands) {
             Ok(entry) => entry,
             Err(error) => return answer_all(proposals, &internal(error)),
@@ -205,13 +213,15 @@ impl Batcher {
             return answer_all(proposals, &internal(fatal));
         }
         self.window.begin(work);
+        self.shared_files.submitted(files.iter().copied(), !self.waiting.is_empty());
         self.in_flight.push(Box::pin(async move {
             let commit = committed.await.is_ok().then(|| begun.elapsed());
-            Finished { proposals, work, commit, result: result.await.ok() }
+            Finished { proposals, files, work, commit, result: result.await.ok() }
         }));
     }
 
-    fn finish(&mut self, Finished { proposals, work, commit, result }: Finished) {
+    fn finish(&mut self, Finished { proposals, files, work, commit, result }: Finished) {
+        self.shared_files.finished(files, !self.waiting.is_empty());
         self.window.end(work, commit);
         let error = match result {
             Some(Ok(response)) => return self.deliver(proposals, response.data),

@@ -13,8 +13,9 @@ use super::queries::recall_exclusive;
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::WaitLimit;
-use crate::namespace::cluster;
+use crate::leader::sessions::mutation_fence::{MutationFence, WaitLimit};
+use crate::lease::Need;
+use crate::namespace::{self, cluster};
 use crate::storage::{ReadView, StorageError};
 
 /// The leader does not know the given inodes. This function finds the clients that may have created the inodes, and
@@ -40,7 +41,30 @@ pub(super) async fn flush_creators(
             recalled.insert(directory);
         }
     }
-    Ok(())
+    if recalled.is_empty() {
+        return Ok(());
+    }
+    // The creator may still have the delegation of a new file's directory. The recall of the file's own lease tells it
+    // that another client knows the file, which it may then no longer change locally.
+    let mut sent = Vec::new();
+    for inode in absent {
+        let view = context.group.view();
+        if namespace::exists(&*view, *inode).map_err(broken)?
+            && leader.access.locations.lies_within(&*view, *inode, granted).map_err(broken)?
+        {
+            sent.push(*inode);
+        }
+    }
+    let mut fence = MutationFence::begin(leader, session, |table, id| {
+        let (view, now) = (context.group.view(), context.clock.monotonic());
+        for inode in sent {
+            let exclusive = cluster::exclusive_holder(&*view, inode).map_err(broken)?;
+            let need = Need { inode, change: true, exclusive, last_name: false, suspended: true, open: false };
+            table.need(id, &[need], now);
+        }
+        Ok(table.poll(id, now))
+    })?;
+    fence.ready(context, wait_limit).await.map(drop)
 }
 
 /// Returns the session that may have created an inode, and a directory that is delegated to that session and has

@@ -142,6 +142,20 @@ async fn a_file_that_has_moved_into_a_recalled_directory_is_changed_for_all_to_s
     assert_eq!(scene.other.lookups.attributes(caller().request, file).await.expect("stat").mode, 0o600);
 }
 
+/// The leader recalls the client's oldest directory, which is not that of the file.
+#[tokio::test(start_paused = true)]
+async fn an_unsent_file_that_is_reached_by_its_number_is_changed_for_all_to_see() {
+    let scene = Scene::new().await;
+    let kept = scene.directory(scene.top, "kept").await;
+    let file = create(&scene.writer.filesystem, kept, "file").await;
+    assert_eq!(scene.cluster.find(file), None);
+    let mode = async || scene.other.lookups.attributes(caller().request, file).await.expect("stat").mode;
+    assert_eq!(mode().await, 0o644);
+    assert!(scene.is_delegated(kept));
+    chmod(&scene.writer.filesystem, file, 0o600).await;
+    assert_eq!(mode().await, 0o600);
+}
+
 #[tokio::test(start_paused = true)]
 async fn clients_that_create_in_one_directory_request_no_delegation() {
     const FILES: usize = 200;

@@ -82,9 +82,21 @@ impl Meter {
     }
 
     /// Divides the operations among ranks that run at once. `operation` receives the rank and its own count.
+    ///
+    /// Mutations that arrive together share a Raft entry, and chance would decide whether two ranks stay in step for a
+    /// whole run. A round trip therefore takes one millisecond for each rank, and each rank returns to its own.
     pub(super) async fn on_all_ranks(&self, operation: impl AsyncFn(usize, usize)) {
-        let operation = &operation;
-        join_all((0..RANKS).map(|rank| self.process(RANKS, async move |number| operation(rank, number).await))).await;
+        self.cluster.latency_ms.store(RANKS as u32 / 2, Ordering::SeqCst);
+        let start = Instant::now();
+        let staggered = &async |rank: usize, number: usize| {
+            let begun = Instant::now();
+            operation(rank, number).await;
+            if !begun.elapsed().is_zero() {
+                let phase = start.elapsed().as_millis() as usize % RANKS;
+                sleep(Duration::from_millis(((RANKS + rank - phase) % RANKS) as u64)).await;
+            }
+        };
+        join_all((0..RANKS).map(|rank| self.process(RANKS, async move |number| staggered(rank, number).await))).await;
     }
 
     /// Performs the share of one of several processes. It computes between its operations, so it never makes up for

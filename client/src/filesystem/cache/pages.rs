@@ -231,8 +231,10 @@ impl PageCache {
             return;
         }
         let leased = self.leased_version(file.inode, &file.lock());
-        let is_covered =
-            |version| leased == Some(version) || end <= self.shared.leases.unchanged_since(file.inode, version);
+        // A change beyond the prefix causes no recall, so it would not publish the stores of a writable mapping.
+        let only_reads = !file.lock().pages.has_writer();
+        let is_in_prefix = |version| only_reads && end <= self.shared.leases.unchanged_since(file.inode, version);
+        let is_covered = |version| leased == Some(version) || is_in_prefix(version);
         if version.is_some_and(is_covered) {
             self.recalled.lock().remove(&file.inode);
         } else if let Some(pages) = self.unleased.lock().get_mut(&file.inode) {

@@ -11,12 +11,15 @@ use super::payback::LOOK;
 
 /// The number of times that the turn and the look are doubled at most.
 const MOST_DOUBLINGS: u8 = 2;
+/// The number of looks in a row with a single recall after which both times are halved again.
+const CALM_LOOKS: u8 = 8;
 
 /// The recent ordinary recalls of one file's exclusive lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Looks {
     young_until: Duration,
     doublings: u8,
+    calm: u8,
 }
 
 impl Looks {
@@ -33,8 +36,11 @@ impl Looks {
     /// Records an ordinary recall, and returns for how long the writer may continue.
     pub fn recalled(&mut self, now: Duration) -> Duration {
         let (is_young, turn) = (now < std::mem::take(&mut self.young_until), TURN * (1 << self.doublings));
-        self.doublings =
-            if is_young { MOST_DOUBLINGS.min(self.doublings + 1) } else { self.doublings.saturating_sub(1) };
+        (self.doublings, self.calm) = match (is_young, self.calm + 1) {
+            (true, _) => (MOST_DOUBLINGS.min(self.doublings + 1), 0),
+            (false, CALM_LOOKS) => (self.doublings.saturating_sub(1), 0),
+            (false, calm) => (self.doublings, calm),
+        };
         if is_young { turn } else { Duration::ZERO }
     }
 
@@ -51,12 +57,15 @@ mod tests {
     #[test]
     fn turns_and_looks_grow_while_young_leases_are_recalled() {
         let (mut looks, young) = (Looks::default(), TURN - Duration::from_micros(1));
-        let times = [TURN, young, young, young, young, TURN, TURN].map(|age| {
+        let mut recall = |age| {
             looks.asks();
             looks.answered(Duration::ZERO);
             (looks.recalled(age).as_millis(), (LOOK + looks.extension()).as_millis())
-        });
-        assert_eq!(times, [(0, 5), (20, 10), (40, 20), (80, 20), (80, 20), (0, 10), (0, 5)]);
+        };
+        let times = [TURN, young, young, young, young].map(&mut recall);
+        assert_eq!(times, [(0, 5), (20, 10), (40, 20), (80, 20), (80, 20)]);
+        let calm = [TURN; 2 * CALM_LOOKS as usize].map(&mut recall);
+        assert_eq!([calm[6], calm[7], calm[14], calm[15]], [(0, 20), (0, 10), (0, 10), (0, 5)]);
     }
 
     #[test]

@@ -60,11 +60,6 @@ impl UploadSlots {
         drained.map_or(FIRST_BYTES, |drained| drained.max(LEAST_BYTES)).min(self.most_bytes)
     }
 
-    /// Returns whether the link is known to upload this many bytes within the given time.
-    pub fn uploads_within(&self, bytes: usize, time: Duration) -> bool {
-        self.rate.lock().is_some_and(|rate| bytes as f64 <= rate * time.as_secs_f64())
-    }
-
     /// Waits until the limit on concurrent uploads allows a block of this size to be uploaded.
     pub(super) async fn take(&self, bytes: usize) -> Taken<'_> {
         let slots = if bytes <= SMALL_BLOCK_BYTES { &self.small } else { &self.large };

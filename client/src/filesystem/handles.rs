@@ -77,9 +77,6 @@ impl Handles {
             return Ok(self.add_handle(caller.user(), reference, options, Some(known))?.0);
         }
         let known = self.registrations.keep_open(caller.request, &reference).await?;
-        if options.write && reference.file().lock().size() == 0 {
-            reference.file().lock().exclusive_lease.turn().large_writes().opened_empty();
-        }
         // A new registration has brought current attributes, which usually show that the file has no flags.
         if !is_first || reference.file().lock().known.newest().is_none_or(|known| known.xattrs.others) {
             self.updates.check_flags(caller, inode, options).await?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::extent::{Extent, NewExtent, Replaced};
 use cairn_proto::ids::{DataVersion, Generation, RequestId};
-use cairn_proto::limits::{FILE_MAX_BYTES, TURN};
+use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Mutation, OpenMode};
 use cairn_proto::tunables::tunables;
@@ -35,9 +35,6 @@ use crate::handover::WatchedWrite;
 use crate::lease::{FileLease, UnbufferedWrite};
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState, Ordered};
-
-/// A smaller write is buffered even if other writers are expected, because its commit would cost a single writer too much.
-const CAUTIOUS_ABOVE_BYTES: usize = 512 << 10;
 
 /// The position of a write.
 #[derive(Clone, Copy, Debug)]
@@ -157,7 +154,7 @@ impl Writer {
         let must_follow = self.shared.returned_pages.has_any(write.file.inode)
             || (!matches!(write.requires, Requires::CurrentPages)
                 && !self.shared.sent.late([write.file.inode]).is_empty());
-        if must_follow || self.shared.backend.has_session_ended() || self.is_cautious(write, data.len()) {
+        if must_follow || self.shared.backend.has_session_ended() {
             return Ok(Buffering::MustWait);
         }
         let charge = self.reservation.try_charge(DirtyMap::cost(data.len()));
@@ -180,11 +177,9 @@ impl Writer {
     #[boxed]
     pub(super) async fn perform<'w>(&'w self, write: Write<'w>, data: &Bytes, failures: Followed) -> Result<()> {
         let (file, Followed(failures)) = (write.file, failures);
-        let is_cautious = self.is_cautious(write, data.len());
-        // A write that does not use the lease must not prolong a turn.
-        let _call = (!is_cautious).then(|| begin_call(&self.shared, file));
+        let _call = begin_call(&self.shared, file);
         let is_lone = is_unregistered(file) && file.lock().history.allows(data.len());
-        if !is_lone && !is_cautious && self.buffer_under_lease(write, data, true).await? == Buffering::Done {
+        if !is_lone && self.buffer_under_lease(write, data, true).await? == Buffering::Done {
             return Ok(());
         }
         file.lock().history.wrote(data.len());
@@ -199,17 +194,6 @@ impl Writer {
                 result => return result,
             }
         }
-    }
-
-    /// Returns whether a write is not buffered because other writers are expected. A single writer loses little, because
-    /// that happens only if the link may need longer than a turn for the write.
-    fn is_cautious(&self, Write { file, requires, .. }: Write, bytes: usize) -> bool {
-        let expects_writers = || file.lock().exclusive_lease.turn().large_writes().expects_writers();
-        bytes > CAUTIOUS_ABOVE_BYTES
-            && matches!(requires, Requires::Nothing | Requires::NoPages)
-            && expects_writers()
-            && !is_unregistered(file)
-            && !self.writeback.uploads().uploads_within(bytes, TURN)
     }
 
     /// Waits for changes that have timed out. They could still change the file's size, or undo a write.

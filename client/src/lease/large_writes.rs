@@ -14,8 +14,6 @@ const TRIAL_WRITES: u8 = 4;
 const EARNED_WRITES: u8 = 2;
 /// At most this many unbuffered large writes follow the last one that has used its link well.
 const MOST_WRITES: u8 = 8;
-/// The number of large writes to a prepared file that are not buffered even under the lease.
-const CAUTIOUS_WRITES: u8 = 2;
 /// A write has used its link well if the upload took more than this many times as long as the commit. That is not so on
 /// a fast link, or if the commit has waited for another client's turn.
 const UPLOAD_TO_COMMIT: u32 = 4;
@@ -40,8 +38,6 @@ pub struct LargeWrites {
     was_large: bool,
     /// The number of large writes that precede the next request for the lease.
     remaining: u8,
-    /// The number of large writes for which other writers are still expected.
-    cautious: u8,
     was_recalled: bool,
     /// The data version that the latest unbuffered write has produced.
     version: Option<DataVersion>,
@@ -51,17 +47,6 @@ impl LargeWrites {
     /// Records that another client may be writing the file.
     pub fn begin_trial(&mut self) {
         self.remaining = self.remaining.max(TRIAL_WRITES);
-    }
-
-    /// Records that an application opens an existing, empty file for writing. Such a file has often been prepared for
-    /// several writers, whose opens would wait for all that the first one has buffered.
-    pub fn opened_empty(&mut self) {
-        self.cautious = CAUTIOUS_WRITES;
-    }
-
-    /// Returns whether other writers may be about to open the file.
-    pub fn expects_writers(&self) -> bool {
-        self.cautious > 0
     }
 
     /// Records a recall of the lease. The first may come from another writer's open, which does not wait for a turn.
@@ -87,7 +72,6 @@ impl LargeWrites {
         self.wrote(write.bytes);
         let is_shared = self.version.replace(write.version).is_some_and(|previous| previous.0 + 1 < write.version.0);
         if self.was_large {
-            self.cautious = self.cautious.saturating_sub(1);
             self.remaining = match is_shared && write.upload > UPLOAD_TO_COMMIT * write.commit {
                 true => MOST_WRITES.min(self.remaining + EARNED_WRITES),
                 false => self.remaining.saturating_sub(1),

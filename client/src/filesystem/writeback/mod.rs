@@ -70,11 +70,6 @@ component! {
 }
 
 impl Writeback {
-    /// Returns the uploads in progress and their throughput.
-    pub(super) fn uploads(&self) -> &UploadSlots {
-        &self.uploads
-    }
-
     /// Commits all buffered changes of a file.
     pub(super) async fn flush_file(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
         if !file.is_dirty() {

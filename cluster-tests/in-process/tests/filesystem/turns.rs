@@ -304,29 +304,6 @@ async fn ranks_in_step_cost_one_entry_for_each_record_however_slow_the_handover(
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn two_large_writes_to_a_prepared_file_are_not_buffered_over_a_slow_link() {
-    const MIB: usize = 1 << 20;
-    for (bytes, put_ms, is_empty, expected) in
-        [(MIB, 100, true, 2), (MIB, 100, false, 0), (MIB / 2, 100, true, 0), (MIB, 0, true, 1)]
-    {
-        let cluster = MemoryCluster::start().await;
-        let filesystem = mount(&cluster).await.filesystem;
-        let (inode, created) = create(&filesystem, "prepared").await;
-        if !is_empty {
-            write(&filesystem, created, 0, b"x").await;
-        }
-        sync(&filesystem, created).await.expect("fsync");
-        cluster.put_ms.store(put_ms, Ordering::SeqCst);
-        let handle = filesystem.handles.open(caller(), inode, read_write()).await.expect("open");
-        let before = cluster.attributes(inode).data_version.0;
-        for number in 0..3 {
-            write(&filesystem, handle, (number * bytes) as u64, &vec![number as u8; bytes]).await;
-        }
-        assert_eq!(cluster.attributes(inode).data_version.0 - before, expected, "{bytes} bytes in {put_ms} ms");
-    }
-}
-
 /// Over a fast link, the commits of unbuffered writes would take longer than their uploads.
 #[tokio::test(start_paused = true)]
 async fn large_writes_take_no_turns_over_slow_links_until_one_writer_is_left() {

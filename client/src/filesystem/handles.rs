@@ -260,6 +260,8 @@ impl Handles {
         let may_cache = match options.mode() {
             // Appends bypass the page cache, because the kernel may not know where the file currently ends.
             OpenMode::Write if options.append => false,
+            // With O_DIRECT alone, Linux would end a read at the size that it has cached.
+            _ if options.direct && !options.write_only => false,
             // An append must drop the last page, and Linux lets a concurrent read use a page that is being dropped.
             _ if file.lock().pages.has_appender() => false,
             OpenMode::Write => has_pages || (is_alone && file.lock().exclusive_lease.may_buffer(&time)),

@@ -63,6 +63,9 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Waits until the client has handled the writebacks of all mappings that were removed before this call. Waiting is
     /// necessary only with a kernel that ends a writeback before the client has received it.
     async fn await_writebacks(&self) {}
+    /// Waits briefly until the reads of a file have applied the size that they have requested. An invalidation would
+    /// make the kernel discard it.
+    async fn await_sizes(&self, _inode: InodeId) {}
     /// Returns whether applications use the file system through a kernel, so that a loss can stop their users.
     fn has_applications(&self) -> bool {
         true

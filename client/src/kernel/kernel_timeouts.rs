@@ -17,6 +17,8 @@ pub enum KernelWait {
     Lookup,
     /// A thread applies the response to its truncation.
     Truncation,
+    /// A thread receives and applies the size for its read.
+    Size,
     /// A call of the client through its own mount returns.
     OwnCall,
     /// A caller goes to sleep, so that /proc shows its system call.
@@ -32,6 +34,7 @@ impl KernelWait {
             Self::Releases => "releases",
             Self::Lookup => "lookup",
             Self::Truncation => "truncation",
+            Self::Size => "size",
             Self::OwnCall => "own_call",
             Self::Caller => "caller",
         };

@@ -19,6 +19,8 @@ pub struct OpenOptions {
     pub no_atime: bool,
     /// Whether O_SYNC or O_DSYNC is set.
     pub synchronous: bool,
+    /// Whether O_DIRECT is set.
+    pub direct: bool,
 }
 
 impl OpenOptions {

@@ -106,6 +106,7 @@ pub(crate) fn open_options(flags: i32) -> OpenOptions {
         truncate: flags & libc::O_TRUNC != 0,
         no_atime: flags & libc::O_NOATIME != 0,
         synchronous: flags & libc::O_DSYNC != 0,
+        direct: flags & libc::O_DIRECT != 0,
     }
 }
 

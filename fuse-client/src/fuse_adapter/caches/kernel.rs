@@ -23,6 +23,7 @@ use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
 use super::found_names::{FoundNames, Lookup, Rival};
 use super::late_lookups::{PageLocks, Step};
+use super::late_sizes::LateSizes;
 use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, Move, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
@@ -69,6 +70,7 @@ pub(crate) struct Kernel {
     pub(crate) moved: MovedDirectories,
     pub(crate) found: FoundNames,
     pub(crate) truncations: Truncations,
+    pub(crate) late_sizes: LateSizes,
     pub(crate) page_locks: PageLocks,
     pub(crate) overdue_pages: OverduePages,
     pub(crate) recent_replies: RecentReplies,
@@ -543,6 +545,10 @@ impl KernelCaches for Kernel {
     async fn await_releases(&self, handles: &[u64]) {
         let _exemptions = Vec::from_iter(handles.iter().filter_map(|handle| self.exempt(Resource::Handle(*handle))));
         self.releases.pass(handles).await;
+    }
+
+    async fn await_sizes(&self, inode: InodeId) {
+        self.late_sizes.until_applied(inode).await;
     }
 
     async fn await_writebacks(&self) {

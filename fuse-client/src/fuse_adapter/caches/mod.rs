@@ -6,6 +6,7 @@ pub(super) mod directory_dentries;
 pub(super) mod found_names;
 pub(super) mod kernel;
 pub(super) mod late_lookups;
+pub(super) mod late_sizes;
 pub(super) mod lock_waiters;
 pub(super) mod moved_directories;
 pub(super) mod name_ttls;

@@ -4,7 +4,7 @@
 
 use std::ffi::OsStr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::lifecycle::request::Admission;
@@ -65,18 +65,24 @@ impl FuseAdapter {
     /// Handles GETATTR and STATX. `reads` is true if the kernel needs the attributes to serve a read from its page
     /// cache.
     pub(crate) fn reply_attributes<R: AttributesReply>(&self, call: Call, ino: INodeNo, reads: bool, reply: R) {
+        let size_request = reads.then(|| self.kernel.late_sizes.begin(inode(ino), call.thread));
         let (for_read, invalidation) = reads.then(|| self.kernel.overdue_pages.begin_request(inode(ino))).unzip();
         let invalidation = invalidation.flatten();
         let must_notify =
             reads && self.kernel.limits.is_some() && self.core().kernel_writes.delay_keeps_stale_pages(inode(ino));
+        let cached = || match reads {
+            true => self.core().cache.try_attributes(inode(ino)).map(|attributes| (attributes, None)),
+            false => self.core().cache.cached_attributes(inode(ino)).map(|(attributes, ttl)| (attributes, Some(ttl))),
+        };
         if invalidation.is_none()
             && !must_notify
-            && let Some((attributes, ttl)) = self.core().cache.cached_attributes(inode(ino))
+            && let Some((attributes, ttl)) = cached()
             && !self.kernel.must_see_requests(inode(ino))
             && !self.core().is_growing(inode(ino))
             && !self.kernel.truncations.delays(inode(ino), End::InAttributes(attributes.size))
         {
             call.served(true);
+            let ttl = ttl.unwrap_or_else(|| self.core().cache.ttl_before_read(&attributes));
             if reads && self.core().cache.pages().answer_drops_pages(inode(ino)) {
                 return reply.send(Duration::ZERO, &as_if_modified(attributes));
             }
@@ -115,13 +121,18 @@ impl FuseAdapter {
         };
         let respond = move |result: Result<Attributes, Errno>| {
             match result {
-                Ok(attributes) if reads && ttls.core().cache.pages().answer_drops_pages(attributes.inode) => {
-                    reply.send(Duration::ZERO, &as_if_modified(attributes));
+                Ok(attributes) if reads => {
+                    let (since, core) = (Instant::now(), ttls.core());
+                    let ttl = core.cache.ttl_before_read(&attributes);
+                    match core.cache.pages().answer_drops_pages(attributes.inode) {
+                        true => reply.send(Duration::ZERO, &as_if_modified(attributes)),
+                        false => reply.send(ttls.kernel.attribute_ttl(attributes.inode, ttl, since), &attributes),
+                    }
                 }
                 Ok(attributes) => reply.send(ttls.attributes(&attributes), &attributes),
                 Err(errno) => reply.refuse(errno),
             }
-            drop(in_progress);
+            drop((in_progress, size_request));
         };
         self.run(call, work, respond, drop);
     }

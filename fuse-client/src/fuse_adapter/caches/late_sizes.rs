@@ -1,0 +1,154 @@
+//! Keeps the notification of a recall from overtaking the size that a read is waiting for.
+//!
+//! Before a read through its pages, Linux requests the attributes. It discards the response if a notification arrives
+//! before the thread has applied it, and the read then ends at the old size. A recall therefore lets such threads go
+//! first. The change waits for the recall, so the kernel then has the current size, and needs no further response.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use cairn_client::kernel::kernel_timeouts::KernelWait;
+use cairn_proto::ids::InodeId;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::late_lookups::{APPLIED_AFTER, POLL_INTERVAL, progress};
+use super::name_ttls::prune;
+use super::recent_replies::TAKES_EFFECT_WITHIN;
+
+/// The longest delay of a recall. Together with the wait for the pages, it is shorter than a shared lease.
+const LONGEST_WAIT: Duration = Duration::from_millis(100);
+
+/// The latest request of each thread that reads a file.
+#[derive(Debug, Default)]
+pub(crate) struct LateSizes(Mutex<HashMap<InodeId, Vec<Arc<Request>>>>);
+
+#[derive(Debug)]
+struct Request {
+    thread: u32,
+    answered: OnceLock<Instant>,
+}
+
+/// A request for the attributes before a read. Drop it after the response, which wakes the thread.
+#[derive(Debug)]
+pub(crate) struct SizeRequest(Arc<Request>);
+
+impl Drop for SizeRequest {
+    fn drop(&mut self) {
+        self.0.answered.get_or_init(Instant::now);
+    }
+}
+
+impl Request {
+    fn is_recent(&self) -> bool {
+        self.answered.get().is_none_or(|at| at.elapsed() < TAKES_EFFECT_WITHIN)
+    }
+}
+
+impl LateSizes {
+    /// Records a request, which also shows that its thread has applied the previous response.
+    pub(crate) fn begin(&self, inode: InodeId, thread: u32) -> SizeRequest {
+        let (request, mut files) = (Arc::new(Request { thread, answered: OnceLock::new() }), self.0.lock());
+        if !files.contains_key(&inode) {
+            prune(&mut files, |_, requests| requests.iter().any(|request| request.is_recent()));
+        }
+        let requests = files.entry(inode).or_default();
+        requests.retain(|earlier| earlier.thread != thread && earlier.is_recent());
+        requests.push(request.clone());
+        SizeRequest(request)
+    }
+
+    /// Waits until the threads that read a file have applied its size, but at most for [`LONGEST_WAIT`].
+    pub(crate) async fn until_applied(&self, inode: InodeId) {
+        if !self.until_applied_by(inode, progress).await {
+            KernelWait::Size.timed_out(Some(inode));
+        }
+    }
+
+    /// Returns false if the time has run out. `observe` works like [`progress`].
+    async fn until_applied_by(&self, inode: InodeId, observe: impl Fn(u32) -> Option<(bool, Duration)>) -> bool {
+        let deadline = Instant::now() + LONGEST_WAIT;
+        // A response from before the recall may have an older size, so a request that follows it is awaited too.
+        for _ in 0..2 {
+            let requests = self.0.lock().get(&inode).cloned().unwrap_or_default();
+            for request in requests {
+                let mut first_cpu_time = None;
+                let mut is_applying = || {
+                    observe(request.thread).is_some_and(|(runs, time)| {
+                        runs && time.saturating_sub(*first_cpu_time.get_or_insert(time)) < APPLIED_AFTER
+                    })
+                };
+                while self.is_latest(inode, &request) && (request.answered.get().is_none() || is_applying()) {
+                    if Instant::now() >= deadline {
+                        return false;
+                    }
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                if let Some(requests) = self.0.lock().get_mut(&inode) {
+                    requests.retain(|other| !Arc::ptr_eq(other, &request));
+                }
+            }
+        }
+        true
+    }
+
+    fn is_latest(&self, inode: InodeId, request: &Arc<Request>) -> bool {
+        let is_listed = |requests: &Vec<_>| requests.iter().any(|other| Arc::ptr_eq(other, request));
+        request.is_recent() && self.0.lock().get(&inode).is_some_and(is_listed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    const FILE: InodeId = InodeId(5);
+    const ASLEEP: Option<(bool, Duration)> = Some((false, Duration::ZERO));
+    const PREEMPTED: Option<(bool, Duration)> = Some((true, Duration::ZERO));
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recall_waits_for_a_response_but_not_for_ever() {
+        for (delay, is_applied) in [(LONGEST_WAIT / 2, true), (LONGEST_WAIT * 2, false)] {
+            let sizes = LateSizes::default();
+            let request = sizes.begin(FILE, 1);
+            assert_eq!(sizes.until_applied_by(InodeId(6), |_| PREEMPTED).now_or_never(), Some(true));
+            let respond = tokio::time::sleep(delay).map(|()| drop(request));
+            assert_eq!(tokio::join!(sizes.until_applied_by(FILE, |_| ASLEEP), respond).0, is_applied);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_thread_that_has_hardly_run_since_a_recent_response_is_awaited() {
+        let sizes = LateSizes::default();
+        for (seen, is_applied) in [(ASLEEP, true), (None, true), (PREEMPTED, false)] {
+            drop(sizes.begin(FILE, 1));
+            assert_eq!(sizes.until_applied_by(FILE, |_| seen).await, is_applied);
+        }
+        let begun = Instant::now();
+        assert!(sizes.until_applied_by(FILE, |_| Some((true, begun.elapsed()))).await);
+        drop(sizes.begin(FILE, 1));
+        tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
+        assert_eq!(sizes.until_applied_by(FILE, |_| PREEMPTED).now_or_never(), Some(true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_reader_delays_a_recall_for_two_requests() {
+        let (sizes, mut requests) = (LateSizes::default(), 0);
+        let read = async {
+            loop {
+                let _request = sizes.begin(FILE, 1);
+                requests += 1;
+                tokio::time::sleep(LONGEST_WAIT / 10).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = read => {}
+            is_applied = sizes.until_applied_by(FILE, |_| PREEMPTED) => assert!(is_applied),
+        }
+        assert_eq!(requests, 3);
+    }
+}

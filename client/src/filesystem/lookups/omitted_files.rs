@@ -59,7 +59,7 @@ impl OmittedFiles {
 }
 
 impl Lookups {
-    /// Records the start of a listing, which has to earn its batches anew.
+    /// Records the start of a listing, which has to earn its batches again.
     pub(in crate::filesystem) fn listing_begins(&self) {
         self.omitted.lock().asked = 0;
     }

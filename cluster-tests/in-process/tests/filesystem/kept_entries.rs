@@ -140,7 +140,7 @@ async fn a_client_that_may_not_list_a_directory_learns_no_names() {
     for (mode, may_list) in [(0o755, true), (0o711, false)] {
         let site = Site::new().await;
         chmod(&site.writer, site.directory, mode).await;
-        site.cluster.grant("guest", "/d", false, (1, u32::MAX)).await;
+        site.cluster.grant("guest", "/", false, (1, u32::MAX)).await;
         let site = Site { reader: mount_under(&site.cluster, "guest", impatient(true)).await.filesystem, ..site };
         for _ in 0..3 {
             look_up(&site.reader, site.directory, "kept").await.unwrap();

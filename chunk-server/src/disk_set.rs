@@ -194,6 +194,7 @@ impl DiskSlot {
 
     fn reopen(&self, options: StoreOptions) {
         let former = std::mem::replace(&mut *self.state.write(), SlotState::Opening(Instant::now()));
+        self.returns.store(false, Ordering::Relaxed);
         let directory = match former {
             SlotState::Open { store, directory: Some(directory) } => {
                 until_unused(store);
@@ -216,9 +217,9 @@ impl DiskSlot {
         }
     }
 
-    /// Sets whether the disk would be reopened promptly if it failed now.
-    pub fn set_returns(&self, returns: bool) {
-        self.returns.store(returns, Ordering::Relaxed);
+    /// Records that the disk would be reopened promptly if it failed now. That ends when the reopening has begun.
+    pub fn expect_return(&self) {
+        self.returns.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the disk is expected to be available soon. That is the case if the server started opening the

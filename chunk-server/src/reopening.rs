@@ -57,7 +57,9 @@ pub async fn run(disks: Arc<DiskSet>, options: StoreOptions) {
                 // a second attempt.
                 drop(blocking::run(move || disks.reopen(number, options)));
             }
-            slot.set_returns(tries.count == 0);
+            if tries.count == 0 {
+                slot.expect_return();
+            }
         }
         tokio::time::sleep(TICK).await;
     }

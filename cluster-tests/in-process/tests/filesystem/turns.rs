@@ -315,7 +315,8 @@ async fn large_writes_take_no_turns_over_slow_links_until_one_writer_is_left() {
         let write_segment = async |client: usize, number: u64| {
             file.write(client, (client * SEGMENT) as u64, &vec![number as u8; SEGMENT]).await;
         };
-        file.run(3, write_segment).await;
+        // A block that has just been deleted would be uploaded twice, so no contents return over the slow link.
+        file.run(3, async |client, number| write_segment(client, 100 + number).await).await;
         let before = file.commits();
         let shares = file.run(3, write_segment).await;
         let (commits, writes) = (file.commits() - before, total(&shares));
@@ -324,7 +325,7 @@ async fn large_writes_take_no_turns_over_slow_links_until_one_writer_is_left() {
         assert!(file.cluster.contents(file.inode).into_iter().eq(last));
         if is_slow {
             for number in 0..9 {
-                write_segment(0, number).await;
+                write_segment(0, 200 + number).await;
             }
             assert_eq!(file.cluster.exclusive_holder(file.inode), Some(file.clients[0].0.session));
         }

@@ -522,7 +522,8 @@ mod tests {
             assert_eq!(names.is_forgetting(OTHER), !is_covered);
             assert_eq!(names.directories.lock()[&OTHER].until.is_some(), !is_covered);
         }
-        grant(&names, ONE, "old");
+        // The inode that is being forgotten would get no TTL.
+        names.grant(names.moment(), (ONE, &old), None, Reader::HoldsDirectory, TTL);
         let _moving = names.begin_move((ONE, &old), OTHER).unwrap();
         names.forgotten(OTHER);
         assert!(names.is_forgetting(OTHER) && names.directories.lock()[&OTHER].until.is_some());

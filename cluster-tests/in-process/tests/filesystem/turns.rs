@@ -246,6 +246,7 @@ async fn a_look_costs_the_writer_one_commit_and_never_starves() {
 #[tokio::test(start_paused = true)]
 async fn a_long_listing_recalls_open_files_in_batches_and_a_plain_one_recalls_none() {
     let cluster = MemoryCluster::start().await;
+    cluster.listed_at_once.store(u32::MAX, Ordering::SeqCst);
     let (writer, reader) = (mount(&cluster).await, mount(&cluster).await.filesystem);
     let mut logs = Vec::new();
     for number in 0..200_u8 {

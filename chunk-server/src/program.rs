@@ -8,7 +8,7 @@ use anyhow::Context;
 use cairn_net::exit_status::{self, Misconfigured};
 use cairn_net::identity::{ACCESS_FILE, Identity};
 use cairn_net::membership::{KnownServers, RENEWED, follow_access_list, keep_renewed};
-use cairn_net::transport::quic::QuicTransport;
+use cairn_net::transport::quic::{QuicTransport, close_before_exit};
 use cairn_proto::protocol::Role;
 use cairn_runtime::config::{self, NodeConfig};
 use cairn_runtime::idle_memory::{self, HugePages};
@@ -16,10 +16,10 @@ use cairn_runtime::listen_address;
 use cairn_runtime::locked_storage;
 use cairn_runtime::machine::{self, Defaults, Machine};
 use cairn_runtime::service_notify::{self, Probe};
+use cairn_runtime::stop_signal::StopSignal;
 use cairn_runtime::telemetry::{self, Health, metric_names};
 use cairn_runtime::workers;
 use clap::Parser;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::arguments::Arguments;
 use crate::block_store::{DiskQueues, DiskStore, StoreOptions, index_database};
@@ -84,21 +84,11 @@ fn start() -> anyhow::Result<()> {
 
 async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     // Install the signal handlers before any slow step, so that no signal is lost.
-    let mut terminate = signal(SignalKind::terminate()).context("cannot install the handler for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the handler for SIGINT")?;
-    let stop = async {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
-    tokio::pin!(stop);
+    let mut stop = StopSignal::install().context("cannot install the signal handlers")?;
     let data = config.data()?.to_path_buf();
     let disk_directories = config.disks()?;
-    tokio::select! {
-        () = locked_storage::wait(|| DataDirectory::check_unlocked(&data, &disk_directories)) => {}
-        () = &mut stop => return Ok(()),
-    }
+    let unlocked = locked_storage::wait(|| DataDirectory::check_unlocked(&data, &disk_directories));
+    let Some(()) = stop.unless_received(unlocked).await else { return Ok(()) };
     let renewed = config.data()?.join(RENEWED);
     let identity = Identity::load_renewed(&config.identity, &renewed)?;
     identity.watch(Arc::new(cairn_proto::clock::SystemClock));
@@ -114,12 +104,8 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     );
     // Wait until the machine has the configured addresses, because the network may be set up after this process has
     // started.
-    for address in [config.listen().ok(), config.metrics].into_iter().flatten() {
-        tokio::select! {
-            there = listen_address::wait_for(address) => there?,
-            () = &mut stop => return Ok(()),
-        }
-    }
+    let addresses = listen_address::wait_for(config.listen, config.metrics);
+    let Some(()) = stop.unless_received(addresses).await.transpose()? else { return Ok(()) };
     let mut directory = DataDirectory::open(&data, &disk_directories, peer.cluster, &config.name)?;
     // Start the HTTP endpoint before the disks are opened. Opening them can take hours, and the server must respond to
     // health checks meanwhile.
@@ -132,6 +118,9 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     index_database::provide_threads(disk_directories.len()).context("cannot start threads")?;
     let known = directory.take_disks();
     let mut opening = Opening::begin(known, options).await.context("cannot open the disks")?;
+    let mut stop = std::pin::pin!(async move {
+        stop.received().await;
+    });
     let Some(disks) = opening.serving(&mut stop).await.context("cannot open the disks")? else {
         tracing::info!("stopped before the disks were open; recovery resumes at the next start");
         return Ok(());
@@ -153,7 +142,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
         settings.metadata.search.clone(),
         Some(file),
     );
-    let server = ChunkServer::start(&identity, transport.clone(), disks.clone(), settings)?;
+    let server = ChunkServer::start(&identity, transport, disks.clone(), settings)?;
     service_notify::ready();
     let readiness = server.readiness();
     health.ready_if(move || std::future::ready(readiness()));
@@ -166,7 +155,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     health.stopping();
     reopening.abort();
     server.stop().await;
-    transport.close();
+    close_before_exit().await;
     opening.stop().await.context("cannot stop opening the disks")?;
     // Flush the indexes explicitly. A store flushes its index when its last reference is dropped, but repair tasks may
     // still hold references at this point.

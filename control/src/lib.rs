@@ -28,6 +28,7 @@ mod trash;
 
 use std::process::ExitCode;
 
+use cairn_net::transport::quic::close_before_exit;
 use cairn_runtime::boxed;
 use cairn_runtime::help_text::{examples, section};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -238,6 +239,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
     restrict_umask();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let outcome = check_token(&line, &arguments.command).and_then(|()| runtime.block_on(execute(&arguments.command)));
+    runtime.block_on(close_before_exit());
     // A thread may still be blocked in a probe of an unresponsive mount, so do not wait for it.
     runtime.shutdown_background();
     let code = outcome.unwrap_or_else(|error| {

@@ -16,12 +16,12 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{NewNode, NodeKind};
 use cairn_runtime::config::{self, NodeConfig};
+use cairn_runtime::stop_signal::StopSignal;
 use cairn_runtime::telemetry::{self, Health, MetricsServer};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::arguments::{Command, Common, HolderRole, Holding, Service};
 use crate::cluster::{Session, joining};
@@ -37,7 +37,7 @@ use crate::{controller, mounts, node};
 pub(crate) async fn run(command: Command) -> Result<(), Error> {
     match command {
         Command::Controller(arguments) => {
-            let role = Role::start(&arguments.common).await?;
+            let Some(role) = Role::start(&arguments.common).await? else { return Ok(()) };
             let session = Arc::new(Session::start(&role.config, "csi-controller")?);
             let (endpoint, listener) = SocketFile::listen(&arguments.service.endpoint)?;
             controller::start(identity(&arguments.service), session.clone()).serve(listener);
@@ -49,7 +49,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
             Ok(())
         }
         Command::Node(arguments) => {
-            let role = Role::start(&arguments.common).await?;
+            let Some(role) = Role::start(&arguments.common).await? else { return Ok(()) };
             let holder = role.holder(&arguments.common, &arguments.holding)?;
             let session = Arc::new(Session::start(&role.config, "csi-node")?);
             let launcher = mounts::Launcher::new(&arguments.common.state_dir, role.config_file);
@@ -59,7 +59,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
             result
         }
         Command::Mounts(arguments) => {
-            let role = Role::start(&arguments.common).await?;
+            let Some(role) = Role::start(&arguments.common).await? else { return Ok(()) };
             let holder = role.holder(&arguments.common, &arguments.holding)?;
             let linger = Duration::from_secs(arguments.linger);
             arguments.cache.choose(&role.config).map_err(Misconfigured)?;
@@ -83,7 +83,9 @@ struct Role {
 }
 
 impl Role {
-    async fn start(common: &Common) -> Result<Self, Error> {
+    /// Returns `None` if the process is told to stop before it has joined the cluster.
+    async fn start(common: &Common) -> Result<Option<Self>, Error> {
+        let mut signal = StopSignal::install().map_err(Error::io("handle the signals of", Path::new("cairn-csi")))?;
         let node = common.node_name();
         telemetry::init("cairn-csi", &node);
         let metrics = match common.metrics {
@@ -92,23 +94,27 @@ impl Role {
         };
         let health = metrics.as_ref().map(MetricsServer::health).unwrap_or_default();
         health.not_ready("the driver has not joined the cluster yet");
-        let listen = |kind| signal(kind).map_err(Error::io("handle the signals of", Path::new("cairn-csi")));
         let config_file = match (&common.config, &common.token_file) {
-            (_, Some(token_file)) => joining::join(&common.state_dir, token_file, &node).await?,
+            (_, Some(token_file)) => {
+                let joining = joining::join(&common.state_dir, token_file, &node);
+                let Some(file) = signal.unless_received(joining).await else { return Ok(None) };
+                file?
+            }
             (file, None) => file.clone().expect("the command line has a configuration or a token"),
         };
-        // Until now, the process has held nothing, so a signal could end it at once.
-        let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
         let stopping = health.clone();
         let stop = async move {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
+            signal.received().await;
             tracing::info!("stopping");
             stopping.stopping();
         };
-        Ok(Self { config: config::load(&config_file)?, config_file, health, stop: stop.boxed(), _metrics: metrics })
+        Ok(Some(Self {
+            config: config::load(&config_file)?,
+            config_file,
+            health,
+            stop: stop.boxed(),
+            _metrics: metrics,
+        }))
     }
 
     fn holder(&self, common: &Common, holding: &Holding) -> Result<Arc<Holder>, Error> {

@@ -5,6 +5,7 @@
 use std::process::ExitCode;
 
 use cairn_net::exit_status;
+use cairn_net::transport::quic::close_before_exit;
 use cairn_runtime::telemetry;
 use clap::Parser;
 
@@ -26,6 +27,7 @@ pub fn main() -> ExitCode {
         }
     };
     let result = runtime.block_on(commands::run(command));
+    runtime.block_on(close_before_exit());
     // Do not wait for calls that are still running. Their callers repeat them.
     runtime.shutdown_background();
     let Err(error) = result else { return ExitCode::SUCCESS };

@@ -20,6 +20,7 @@ use cairn_client::lifecycle::serving::Serving;
 use cairn_client::lifecycle::startup::{Connector, StartError};
 use cairn_client::settings::MountSettings;
 use cairn_net::exit_status::{self, Misconfigured};
+use cairn_net::transport::quic::close_before_exit;
 use cairn_proto::ids::InodeId;
 use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
 use cairn_proto::printable::PrintableLines;
@@ -122,6 +123,7 @@ pub fn main() -> ExitCode {
     if let Some(control) = observers.control {
         runtime.block_on(control.end(Ending::Unmounted { failed: reason.is_some() }));
     }
+    runtime.block_on(close_before_exit());
     // Do not wait for tasks that are still waiting for servers.
     runtime.shutdown_background();
     let Some(reason) = reason else { return ExitCode::SUCCESS };
@@ -272,7 +274,7 @@ async fn run(
     let mut metrics = None;
     // A previous client still uses the address.
     if let Some(address) = config.metrics.filter(|_| !arguments.take_over) {
-        listen_address::wait_for(address).await?;
+        listen_address::wait_for(None, Some(address)).await?;
         let health = metrics.insert(telemetry::serve_metrics(address).await?).health();
         health.not_ready("the file system is not mounted yet: the client is waiting for a session with the cluster");
     }

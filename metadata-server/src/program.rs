@@ -15,7 +15,7 @@ use anyhow::{Context, bail};
 use cairn_net::exit_status::{self, Misconfigured};
 use cairn_net::identity::{ACCESS_FILE, Identity, read_access_list};
 use cairn_net::membership::{LeaderSearch, RENEWED, follow_access_list, keep_renewed};
-use cairn_net::transport::quic::{QuicServer, QuicTransport};
+use cairn_net::transport::quic::{QuicServer, QuicTransport, close_before_exit};
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::MetadataNodeId;
 use cairn_proto::printable::ShellPath;
@@ -28,11 +28,11 @@ use cairn_runtime::listen_address;
 use cairn_runtime::locked_storage;
 use cairn_runtime::machine::{self, Machine};
 use cairn_runtime::service_notify::{self, Probe};
+use cairn_runtime::stop_signal::StopSignal;
 use cairn_runtime::telemetry::{self, AuditLog, Health, metric_names};
 use cairn_runtime::workers;
 use clap::Parser;
 use tokio::runtime::Handle;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::arguments::{Arguments, Command, FormatArguments, RecoverArguments, RestoreArguments};
 use crate::namespace;
@@ -181,15 +181,15 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
 /// Runs the server. The leader's workers run on `background`.
 async fn run(config: NodeConfig, background: &Handle) -> anyhow::Result<()> {
     // The handlers are installed first, so that a signal during startup also causes an orderly shutdown.
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut stop = StopSignal::install()?;
     telemetry::init("cairn-meta", &config.name);
     metric_names::begin_at_zero(&[metric_names::LEASE_EVICTIONS]);
     let directories = [Some(config.data()?), config.audit_log.as_deref().and_then(Path::parent)];
-    tokio::select! {
-        () = locked_storage::wait(|| directories.into_iter().flatten().try_for_each(locked_storage::check)) => {}
-        _ = terminate.recv() => return Ok(()),
-        _ = interrupt.recv() => return Ok(()),
-    }
+    let machine_is_ready = async {
+        locked_storage::wait(|| directories.into_iter().flatten().try_for_each(locked_storage::check)).await;
+        listen_address::wait_for(config.listen, config.metrics).await
+    };
+    let Some(()) = stop.unless_received(machine_is_ready).await.transpose()? else { return Ok(()) };
     let server = Server::start(&config, background).await?;
     stalls::start_monitor(Handle::current()).context("cannot start a thread")?;
     service_notify::ready();
@@ -202,8 +202,7 @@ async fn run(config: NodeConfig, background: &Handle) -> anyhow::Result<()> {
     service_notify::watch(probes);
     let mut failure = server.group.failure();
     let signal = tokio::select! {
-        _ = terminate.recv() => "SIGTERM",
-        _ = interrupt.recv() => "SIGINT",
+        signal = stop.received() => signal,
         // After a failure, the Raft log or the state cannot be trusted, so the server must stop serving requests.
         _ = failure.wait_for(Option::is_some) => FAILURE,
     };
@@ -226,7 +225,6 @@ async fn run(config: NodeConfig, background: &Handle) -> anyhow::Result<()> {
 struct Server {
     group: Arc<MetadataGroup>,
     service: Arc<MetadataService>,
-    transport: Arc<QuicTransport>,
     endpoint: cairn_net::transport::quic::QuicServerHandle,
     health: Health,
     _metrics: Option<telemetry::MetricsServer>,
@@ -244,12 +242,8 @@ impl Server {
         let identity = Identity::load_renewed(&config.identity, &renewed)?;
         identity.watch(Arc::new(SystemClock));
         check_identity(&identity, config, &node, data)?;
-        listen_address::wait_for(listen).await?;
         let metrics = match config.metrics {
-            Some(address) => {
-                listen_address::wait_for(address).await?;
-                Some(telemetry::serve_metrics(address).await?)
-            }
+            Some(address) => Some(telemetry::serve_metrics(address).await?),
             None => None,
         };
         let transport = Arc::new(QuicTransport::new(&identity)?);
@@ -321,7 +315,7 @@ impl Server {
         keep_renewed(&identity, transport.clone(), servers, renewed, Arc::new(SystemClock));
         tracing::info!(node = %node.node, cluster = %node.cluster, address = %endpoint.local_address(), "ready");
         let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
-        Ok(Self { group, service, transport, endpoint, health, _metrics: metrics })
+        Ok(Self { group, service, endpoint, health, _metrics: metrics })
     }
 
     /// Returns the health probes that `/healthz` and the service manager's watchdog use.
@@ -342,7 +336,7 @@ impl Server {
         self.service.shutdown().await;
         self.endpoint.shutdown(STOP_GRACE).await;
         self.group.shutdown().await;
-        self.transport.close();
+        close_before_exit().await;
     }
 }
 

@@ -16,12 +16,13 @@ use cairn_client::lifecycle::cache_choice;
 use cairn_client::lifecycle::startup::{Connector, StartError};
 use cairn_client::settings::MountSettings;
 use cairn_net::exit_status;
+use cairn_net::transport::quic::close_before_exit;
 use cairn_proto::tunables::Tunables;
 use cairn_runtime::idle_memory::{self, HugePages};
 use cairn_runtime::service_notify::{self, Probe};
+use cairn_runtime::stop_signal::StopSignal;
 use cairn_runtime::{config, listen_address, telemetry};
 use clap::Parser;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::arguments::Arguments;
 use crate::catalog::ClusterCatalog;
@@ -55,6 +56,7 @@ pub fn main() -> ExitCode {
     runtime.spawn(managing_memory);
     runtime.spawn(cairn_runtime::pauses::watch());
     let result = runtime.block_on(run(arguments));
+    runtime.block_on(close_before_exit());
     // Do not wait for tasks that are still waiting for servers.
     runtime.shutdown_background();
     let Err(error) = result else { return ExitCode::SUCCESS };
@@ -69,6 +71,7 @@ pub fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
+    let mut stop = StopSignal::install()?;
     // Logging is not available until the configuration has been read.
     let loaded = config::load(&arguments.config);
     let mut config = loaded.inspect_err(|error| telemetry::print_error(format!("cairn-s3: {error}")))?;
@@ -80,7 +83,9 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let tls = arguments.tls_certificate.zip(arguments.tls_key);
     let tls = tls.map(|(certificate, key)| http::load_tls(&certificate, &key)).transpose()?;
     let address = arguments.listen.or(config.listen).unwrap_or(SocketAddr::from(DEFAULT_ADDRESS));
-    listen_address::wait_for(address).await?;
+    config.metrics = arguments.metrics.or(config.metrics);
+    let addresses = listen_address::wait_for(Some(address), config.metrics);
+    let Some(()) = stop.unless_received(addresses).await.transpose()? else { return Ok(()) };
     let limits = ConnectionLimits {
         connections: arguments.max_connections as usize,
         header_timeout: Duration::from_secs(arguments.header_timeout),
@@ -89,11 +94,8 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let settings =
         Settings { domains: arguments.domain, ignored_headers: arguments.ignore_header, is_tls: tls.is_some() };
     let endpoint = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
-    let metrics = match arguments.metrics.or(config.metrics) {
-        Some(address) => {
-            listen_address::wait_for(address).await?;
-            Some(telemetry::serve_metrics(address).await?)
-        }
+    let metrics = match config.metrics {
+        Some(address) => Some(telemetry::serve_metrics(address).await?),
         None => None,
     };
     let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
@@ -109,12 +111,13 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         session.cache = MountSettings::default().cache;
     }
     let connector = Connector::with_state(&config, Path::new("/"), Path::new(&endpoint), session, state)?;
-    let client = Client::connect(&connector).await?.keep_session(connector);
+    let Some(client) = stop.unless_received(Client::connect(&connector)).await.transpose()? else { return Ok(()) };
+    let client = client.keep_session(connector);
     let served = async {
         let catalog = ClusterCatalog::of(client.clone());
-        catalog.check().await.context("cannot read the access keys and buckets")?;
+        let Some(checked) = stop.unless_received(catalog.check()).await else { return Ok(()) };
+        checked.context("cannot read the access keys and buckets")?;
         let gateway = Gateway::new(&client, catalog.clone(), settings);
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let listener = Listener::bind(address, tls, limits)?;
         cairn_runtime::task::spawn(catalog.clone().keep_current());
         let expiry =
@@ -122,10 +125,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         tracing::info!(endpoint, "serving S3");
         report_readiness(&health, client.clone(), catalog);
         let stop = async {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
+            stop.received().await;
             service_notify::stopping();
             health.stopping();
             expiry.abort();

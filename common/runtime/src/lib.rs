@@ -28,6 +28,7 @@ pub mod program_version;
 pub mod quantity;
 pub mod rate_options;
 pub mod service_notify;
+pub mod stop_signal;
 pub mod supervision;
 pub mod task;
 pub mod telemetry;

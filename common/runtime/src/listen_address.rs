@@ -16,19 +16,26 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this machine still does not have the address {} after {} s: write the address of one of its interfaces into \
-     the configuration (`ip address` lists them), or bring that interface up",
+     `{key}` in the configuration (`ip address` lists them), or bring that interface up",
     address.ip(),
     TIMEOUT.as_secs()
 )]
 pub struct NoSuchAddress {
+    /// The configuration key that has the address.
+    pub key: &'static str,
     /// The address that the server should listen on.
     pub address: SocketAddr,
 }
 
-/// Waits until this machine has the given IP address. Usually the address already exists and the function returns
-/// immediately. Call this function before starting anything else.
-pub async fn wait_for(address: SocketAddr) -> Result<(), NoSuchAddress> {
-    wait_until(address, TIMEOUT, exists).await
+/// Waits until this machine has the IP addresses of the keys `listen` and `metrics`. Usually they already exist and the
+/// function returns immediately. Call this function before starting anything else.
+pub async fn wait_for(listen: Option<SocketAddr>, metrics: Option<SocketAddr>) -> Result<(), NoSuchAddress> {
+    for (key, address) in [("listen", listen), ("metrics", metrics)] {
+        if let Some(address) = address {
+            wait_until(key, address, TIMEOUT, exists).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether this machine has the IP address. The check binds an arbitrary port, so it does not tell whether the
@@ -41,6 +48,7 @@ fn exists(address: SocketAddr) -> bool {
 }
 
 async fn wait_until(
+    key: &'static str,
     address: SocketAddr,
     timeout: Duration,
     exists: impl Fn(SocketAddr) -> bool,
@@ -49,10 +57,10 @@ async fn wait_until(
     let mut is_logged = false;
     while !exists(address) {
         if !std::mem::replace(&mut is_logged, true) {
-            tracing::warn!(%address, ?timeout, "this machine does not have the address yet; waiting for it");
+            tracing::warn!(%address, ?timeout, "this machine does not have the address yet; waiting for the address of `{key}`");
         }
         if Instant::now() >= deadline {
-            return Err(NoSuchAddress { address });
+            return Err(NoSuchAddress { key, address });
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -67,13 +75,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_that_comes_late_is_waited_for_and_a_wrong_one_is_named() {
-        wait_for("127.0.0.1:7001".parse().unwrap()).await.unwrap();
+        wait_for("127.0.0.1:7001".parse().ok(), None).await.unwrap();
         // This address is reserved for documentation (RFC 5737), so no machine has it.
         let nobodys = "192.0.2.1:7001".parse().unwrap();
-        let message = wait_until(nobodys, RETRY_INTERVAL, exists).await.unwrap_err().to_string();
-        assert!(message.contains("192.0.2.1") && message.contains("configuration"), "{message}");
+        let message = wait_until("metrics", nobodys, RETRY_INTERVAL, exists).await.unwrap_err().to_string();
+        assert!(message.contains("192.0.2.1") && message.contains("`metrics` in the configuration"), "{message}");
         let attempts = AtomicU32::new(0);
         let late = |_| attempts.fetch_add(1, Ordering::Relaxed) >= 2;
-        wait_until(nobodys, TIMEOUT, late).await.unwrap();
+        wait_until("listen", nobodys, TIMEOUT, late).await.unwrap();
     }
 }

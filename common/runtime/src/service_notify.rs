@@ -14,6 +14,8 @@ use tokio::task::JoinHandle;
 
 use cairn_proto::printable::Printable;
 
+use crate::stop_signal::StopSignal;
+
 /// The minimum time between the start of a process and its exit after a failure. The systemd units allow ten starts per
 /// minute. With this minimum and `RestartSec=1`, a failing process starts at most once every seven seconds, which stays
 /// below that limit.
@@ -39,10 +41,20 @@ pub fn starting(status: &str, within: Duration) {
 }
 
 /// Delays the exit of a process after a failure that a restart may cure, such as a full disk or a port in use. Without
-/// the delay, the unit could reach its start limit and leave the service down permanently.
+/// the delay, the unit could reach its start limit and leave the service down permanently. A signal to stop ends the
+/// delay. Must be called outside of a tokio runtime.
 pub fn before_another_try(begun: Instant) {
-    if std::env::var_os("NOTIFY_SOCKET").is_some() {
-        std::thread::sleep(SHORTEST_LIFE.saturating_sub(begun.elapsed()));
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return;
+    }
+    let left = SHORTEST_LIFE.saturating_sub(begun.elapsed());
+    let delay = async {
+        StopSignal::install()?.unless_received(tokio::time::sleep(left)).await;
+        std::io::Result::Ok(())
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    if runtime.and_then(|runtime| runtime.block_on(delay)).is_err() {
+        std::thread::sleep(left);
     }
 }
 

@@ -6,6 +6,7 @@ mod leader_search;
 mod quic_distance;
 mod quic_failure;
 mod quic_identity;
+mod quic_limits;
 mod quic_transport;
 mod quic_versions;
 mod support;

@@ -59,6 +59,7 @@ fn register(client: &Client) {
                     "cairnctl: interrupted; if the command was making changes, they may be incomplete, so run it again",
                 );
             }
+            cairn_net::transport::quic::close_before_exit().await;
             std::process::exit(128 + kind.as_raw_value());
         });
     }

@@ -1,7 +1,8 @@
 //! The client side of the QUIC transport. Each call uses one stream of a pooled connection. The timeout covers the
 //! whole call, including connection setup. If the connection turns out to be dead before the first byte is sent, the
 //! call is retried once. So is a call to a chunk server whose process has ended while the connection was quiet, because
-//! the requests of chunk servers may be repeated. No other call is retried.
+//! the requests of chunk servers may be repeated. A call of a command is repeated until its timeout while the server has
+//! too many connections. No other call is retried.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use super::lane::{BulkLanes, Lane};
 use super::link::{Link, LinkMaker, unsent};
 use super::observed::Observed;
 use super::pool::{Key, Pool};
+use super::refusal::TOO_MANY;
 use super::reset_key::reset_key;
 use super::socket::granted_buffer_bytes;
 use super::stream::{FrameReader, ReadFrameError, WriteFrameError, write_request};
@@ -31,11 +33,17 @@ use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::{Role, Service};
 use cairn_runtime::telemetry::metric_names as names;
 
+/// The delay before a call is repeated that the server had no room for.
+const ROOM_DELAY: Duration = Duration::from_millis(200);
+
 /// Sends requests over QUIC. Must be used inside a tokio runtime. Dropping it closes its connections.
 pub struct QuicTransport {
     pool: Arc<Pool>,
     bulk_lanes: BulkLanes,
     unused_timeout: Duration,
+    /// Whether a call waits while the server has too many connections. Commands need this. All other programs try
+    /// another server or repeat the call themselves.
+    waits_for_room: bool,
     turn: AtomicUsize,
     observed: Arc<Observed>,
 }
@@ -85,6 +93,7 @@ impl QuicTransport {
             pool: Pool::new(cluster, maker),
             bulk_lanes: BulkLanes::new(tuning.machine.defaults(0).bulk_connections),
             unused_timeout: tuning.unused_timeout,
+            waits_for_room: matches!(role, Role::Admin | Role::Guest),
             turn: AtomicUsize::new(0),
             observed,
         })
@@ -93,6 +102,21 @@ impl QuicTransport {
     /// Closes all connections. Calls in progress fail, and later calls connect again.
     pub fn close(&self) {
         self.pool.close();
+    }
+
+    /// Repeats a call that the server has refused together with its connection. The last refusal is returned before
+    /// the timeout, so that the caller learns the cause.
+    async fn attempt_with_room(&self, key: Key, call: &Call, sent: &AtomicBool) -> Result<Answer, TransportError> {
+        let begun = Instant::now();
+        loop {
+            let result = self.attempt(key, call, sent).await;
+            let is_refused = matches!(&result, Err(TransportError::Unreachable { reason, .. }) if reason == TOO_MANY);
+            if !(is_refused && self.waits_for_room) || begun.elapsed() + 2 * ROOM_DELAY >= call.timeout {
+                return result;
+            }
+            sent.store(false, Ordering::Relaxed);
+            tokio::time::sleep(ROOM_DELAY).await;
+        }
     }
 
     async fn attempt(&self, key: Key, call: &Call, sent: &AtomicBool) -> Result<Answer, TransportError> {
@@ -147,7 +171,7 @@ impl Transport for QuicTransport {
         let key = Key { address, role, lane };
         let sent = AtomicBool::new(false);
         let time_limit = TransferTimeout::new(self, Some(address), call.timeout);
-        let result = match time_limit.wait(self.attempt(key, &call, &sent)).await {
+        let result = match time_limit.wait(self.attempt_with_room(key, &call, &sent)).await {
             Some(result) => result,
             None => {
                 let within = format!("within {} ms", call.timeout.as_millis());
@@ -239,11 +263,13 @@ mod tests {
     use bytes::Bytes;
     use futures::future::join_all;
     use parking_lot::Mutex;
+    use quinn::crypto::rustls::QuicServerConfig;
+    use quinn::{Endpoint, ServerConfig};
     use tokio::sync::Barrier;
 
     use super::*;
-    use crate::identity::ClusterAuthority;
-    use crate::transport::quic::QuicServer;
+    use crate::identity::{ClusterAuthority, server_config};
+    use crate::transport::quic::{CLOSE_TOO_MANY, NO_ROOM, QuicServer};
     use crate::transport::{Incoming, PeerIdentity, RequestHandler};
     use cairn_proto::ids::RequestId;
     use cairn_proto::protocol::ServiceError;
@@ -265,6 +291,38 @@ mod tests {
             self.senders.lock().extend(incoming.from);
             self.all_calls.wait().await;
             Ok(Answer { header: incoming.header, payload: vec![incoming.payload] })
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_command_waits_for_a_server_that_has_too_many_connections() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
+        let identity = |role, name| Identity::load(&authority.issue_into(folder.path(), role, name).unwrap()).unwrap();
+        let tls = QuicServerConfig::try_from(server_config(&identity(Role::Metadata, "meta1"), false).unwrap());
+        let config = ServerConfig::with_crypto(Arc::new(tls.unwrap()));
+        let server = Endpoint::server(config, (Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = server.local_addr().unwrap();
+        // Each call meets three refusals, and then a reason that does not promise that the request was left unread.
+        let refusals = Arc::new(AtomicUsize::new(0));
+        let counted = refusals.clone();
+        cairn_runtime::task::spawn(async move {
+            while let Some(incoming) = server.accept().await {
+                let connection = incoming.await.unwrap();
+                let _streams = connection.accept_bi().await.unwrap();
+                let reason = if counted.fetch_add(1, Ordering::SeqCst) < 3 { NO_ROOM } else { b"replaced" };
+                connection.close(CLOSE_TOO_MANY, reason);
+            }
+        });
+        for (role, name, attempts, words) in [(Role::Admin, "a", 4, "replaced"), (Role::Mount, "m", 1, TOO_MANY)] {
+            refusals.store(0, Ordering::SeqCst);
+            let tuning = Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, ..Tuning::default() };
+            let transport = QuicTransport::with_tuning(&identity(role, name), tuning).unwrap();
+            let (service, request, version) = (Service::Admin, RequestId::random(), Default::default());
+            let call = Call { service, request, timeout: LIMIT, header: Bytes::new(), payload: Vec::new(), version };
+            let error = transport.call(address, call).await.unwrap_err().to_string();
+            assert!(error.contains(words), "{error}");
+            assert_eq!(refusals.load(Ordering::SeqCst), attempts, "{name}");
         }
     }
 

@@ -3,8 +3,8 @@
 //! migrates the connection when this machine's address changes.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -16,11 +16,12 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::admission::{Admission, shown_by};
 use super::batching::BatchingRuntime;
+use super::exit::{CLOSE_TIMEOUT, ExitWatch};
 use super::lane::Lane;
 use super::liveness::{Liveness, Sample, Verdict};
 use super::negotiated;
 use super::observed::Observed;
-use super::refusal::{Refusal, explain};
+use super::refusal::{Refusal, TOO_MANY, explain};
 use super::socket::{TunedSocket, address_towards};
 use super::tuning::{Side, Tuning};
 use super::{CLOSE_DONE, CLOSE_UNREACHABLE, STREAM_ABORTED};
@@ -89,6 +90,8 @@ pub(super) struct Link {
     /// Whether the background task has stopped checking the server. The next awaited request notifies `needed`.
     is_quiet: AtomicBool,
     needed: Notify,
+    /// The number of packets that had been sent when this side closed the connection.
+    sent_before_close: OnceLock<u64>,
 }
 
 /// Keeps a link from being closed as unused while a request is in progress.
@@ -142,7 +145,10 @@ impl LinkMaker {
         let connecting = endpoint
             .connect_with(config, address, server_name)
             .map_err(|e| unreachable(format!("cannot start a connection: {e}")))?;
+        let exit = ExitWatch::new();
         let connection = tokio::select! {
+            biased;
+            () = exit.exiting() => return Err(unreachable("this process is exiting".to_owned())),
             result = tokio::time::timeout(self.tuning.connect_timeout, connecting) => match result {
                 Ok(Ok(connection)) => connection,
                 Ok(Err(error)) => return Err(unsent(address, &error)),
@@ -166,12 +172,13 @@ impl LinkMaker {
             ended: AtomicU64::new(0),
             is_quiet: AtomicBool::new(false),
             needed: Notify::new(),
+            sent_before_close: OnceLock::new(),
         });
         let (from, observed) = (address_towards(address).ok(), self.observed.clone());
         let path = Path { endpoint, tuning, closed_port, from, observed };
         // The connection is counted before any request can use it. `watch` subtracts it again.
         metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);
-        cairn_runtime::task::spawn(link.clone().watch(path, (side, lane), self.admission.clone(), server));
+        cairn_runtime::task::spawn(link.clone().watch(path, (side, lane), self.admission.clone(), server, exit));
         Ok(link)
     }
 
@@ -276,6 +283,7 @@ impl Link {
             Refusal::Broken(_) if self.unreachable.load(Ordering::Relaxed) => {
                 TransportError::NoAnswer { address, reason: NOBODY.to_owned() }
             }
+            Refusal::Broken(reason) if reason == TOO_MANY => TransportError::Unreachable { address, reason },
             Refusal::Broken(reason) => TransportError::NoAnswer { address, reason },
         }
     }
@@ -294,7 +302,20 @@ impl Link {
     }
 
     pub(super) fn close(&self) {
-        self.connection.close(CLOSE_DONE, b"done");
+        if self.is_open() {
+            self.sent_before_close.get_or_init(|| self.connection.stats().udp_tx.datagrams);
+            self.connection.close(CLOSE_DONE, b"done");
+        }
+    }
+
+    /// Waits until the packet of [`Self::close`] has left. quinn itself can only wait for three further round trips.
+    async fn close_sent(&self) {
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        while self.sent_before_close.get() == Some(&self.connection.stats().udp_tx.datagrams)
+            && Instant::now() < deadline
+        {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
 
     async fn watch(
@@ -303,6 +324,7 @@ impl Link {
         (side, lane): (Side, &'static str),
         admission: Admission,
         server: ShownCertificate,
+        exit: ExitWatch,
     ) {
         let (unused, closed_port) = (path.tuning.unused_timeout, path.closed_port.clone());
         let mut check = tokio::time::interval(unused / 4);
@@ -310,8 +332,13 @@ impl Link {
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut moved_bytes, mut liveness, mut is_looking) = (0, Liveness::default(), true);
         let mut revoked = std::pin::pin!(admission.close_when_revoked(&self.connection, Some(&server)));
+        let mut exiting = std::pin::pin!(exit.exiting());
         loop {
             tokio::select! {
+                () = &mut exiting => {
+                    self.close();
+                    break;
+                }
                 () = &mut revoked => {
                     tracing::warn!(server = %self.address, lane, "connection closed: the server's certificate was revoked");
                     break;
@@ -355,5 +382,6 @@ impl Link {
             }
         }
         metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).decrement(1.0);
+        self.close_sent().await;
     }
 }

@@ -4,7 +4,7 @@
 //! [`QuicTransport`] sends requests, and [`QuicServer`] serves them. Raft, metadata and bulk data traffic to the same
 //! server use separate connections ([`lane::Lane`]). Each connection has a single lock and a single driver task, so the
 //! kinds of traffic would delay each other on a shared connection. The transport retries a request only if no byte of
-//! the request was sent, or if a chunk server turns out to have closed a quiet connection. In all other cases, only the
+//! the request was read, or if a chunk server turns out to have closed a quiet connection. In all other cases, only the
 //! caller knows whether the request is safe to repeat. The transport keeps no persistent state.
 
 mod admission;
@@ -12,6 +12,7 @@ mod batching;
 mod budget;
 mod client;
 mod congestion;
+mod exit;
 #[cfg(test)]
 mod half_sent;
 mod lane;
@@ -27,6 +28,7 @@ mod stream;
 mod tuning;
 
 pub use client::QuicTransport;
+pub use exit::close_before_exit;
 pub use server::{QuicServer, QuicServerHandle};
 pub use tuning::Tuning;
 
@@ -72,6 +74,8 @@ const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);
 const CLOSE_REVOKED: VarInt = VarInt::from_u32(3);
 /// The close code for a connection that exceeds a connection limit.
 const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(4);
+/// The reason with which a server closes a new connection at a limit, before it has read any request.
+const NO_ROOM: &[u8] = b"too many connections";
 /// The stream error code for a request that was not processed because the server is shutting down.
 const STREAM_NOT_ACCEPTED: VarInt = VarInt::from_u32(16);
 /// The stream error code for an invalid frame, or for a response that would arrive too late.

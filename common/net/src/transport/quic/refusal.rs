@@ -13,6 +13,9 @@ pub(super) enum Refusal {
     Broken(String),
 }
 
+/// The explanation of a connection that the server has refused at a limit, without reading any request.
+pub(super) const TOO_MANY: &str = "it has too many connections; run fewer commands or clients at the same time";
+
 const CRYPTO: std::ops::Range<u64> = 0x100..0x200;
 
 /// Explains why a connection was closed.
@@ -33,6 +36,9 @@ pub(super) fn explain(error: &ConnectionError) -> Refusal {
         ConnectionError::ApplicationClosed(close) if close.error_code == super::CLOSE_REVOKED => Refusal::Identity(
             "this process's certificate was revoked; if that was a mistake, issue a new one with cairnctl".to_owned(),
         ),
+        ConnectionError::ApplicationClosed(close) if close.reason == super::NO_ROOM => {
+            Refusal::Broken(TOO_MANY.to_owned())
+        }
         ConnectionError::ApplicationClosed(close) => {
             Refusal::Broken(format!("it closed the connection: {}", String::from_utf8_lossy(&close.reason)))
         }

@@ -20,7 +20,7 @@ use super::reset_key::reset_key;
 use super::socket::{TunedSocket, granted_buffer_bytes};
 use super::stream::{FrameReader, ReadFrameError, write_answer};
 use super::tuning::{BUSY_STREAMS, MAX_STREAMS, Side, Tuning};
-use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_TOO_MANY, QuicError, STREAM_ABORTED, STREAM_NOT_ACCEPTED};
+use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_TOO_MANY, NO_ROOM, QuicError, STREAM_ABORTED, STREAM_NOT_ACCEPTED};
 use crate::identity::{Identity, ShownCertificate, server_config};
 use crate::transport::answering::{handle, outgoing};
 use crate::transport::frame::RequestFrame;
@@ -208,7 +208,7 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
     let Some(member) = shared.budgets.join(&peer, &connection).map(Arc::new) else {
         metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
         tracing::debug!(%from, peer = %peer.name, "connection refused: too many connections");
-        return connection.close(CLOSE_TOO_MANY, b"too many connections");
+        return connection.close(CLOSE_TOO_MANY, NO_ROOM);
     };
     if let Some(certificate) = &certificate
         && let Err(why) = shared.admission.admit(&connection, certificate).await

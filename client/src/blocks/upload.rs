@@ -13,6 +13,7 @@ use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::limits::CALL_TIMEOUT;
+use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
@@ -49,9 +50,9 @@ struct State {
     stored: Arc<OnceCell<Stored>>,
     /// The extra conditions for the next upload of the block. They are set when a commit of the block is rejected.
     terms: PutTerms,
-    /// Whether the next upload must go to the default pool. This is set if a commit was rejected and the directory's
+    /// Whether the next upload must go to the fallback pool. This is set if a commit was rejected and the directory's
     /// pool may have been the cause.
-    needs_default_pool: bool,
+    needs_fallback: bool,
     /// The list to which the block is added if it is never committed.
     discards: Option<Arc<Discards>>,
 }
@@ -60,6 +61,8 @@ struct State {
 struct Stored {
     block: BlockId,
     placed: Placed,
+    /// Whether the block is in the fallback pool.
+    is_fallback: bool,
 }
 
 impl Upload {
@@ -86,9 +89,9 @@ impl Upload {
     }
 
     /// Makes the block durable on a write quorum. Concurrent callers share one upload. If the directory's pool does not
-    /// accept the block promptly, the block goes to the default pool. The default pool tolerates the loss of a server,
-    /// and has the write reserve (disk space that is set aside for acknowledged writes). The leader later moves the
-    /// block to the directory's pool.
+    /// accept the block promptly, the block goes to the [fallback pool](PartitionTable::fallback_pool). That pool
+    /// tolerates the loss of a server, and has the write reserve (disk space that is set aside for acknowledged
+    /// writes). The leader later moves the block to the directory's pool.
     ///
     /// # Errors
     /// For bytes that are not charged to the space reservation, `NoSpace` means that nothing was changed. For charged
@@ -105,16 +108,17 @@ impl Upload {
         if self.inline {
             return Ok(());
         }
-        let (stored, terms, needs_default_pool) = {
+        let (stored, terms, needs_fallback) = {
             let mut state = self.state.lock();
             state.discards.get_or_insert_with(|| discards.clone());
-            (state.stored.clone(), state.terms, state.needs_default_pool)
+            (state.stored.clone(), state.terms, state.needs_fallback)
         };
         let put = || async {
             let slot = slots.take(self.bytes.len()).await;
             let hash = hash(self.bytes.clone()).await?;
             let (mut block, begun, mut placed) = (BlockId { pool, hash }, Instant::now(), None);
-            for pool in self.directory_pools(backend, pool).filter(|_| !needs_default_pool) {
+            let pools = self.directory_pools(&backend.partition_table(), pool);
+            for pool in pools.filter(|_| !needs_fallback) {
                 block.pool = pool;
                 placed = backend.try_put(request, block, self.bytes.clone(), terms.at_least).await;
                 if placed.is_some() {
@@ -122,26 +126,33 @@ impl Upload {
                 }
                 discards.add(block);
             }
+            let is_fallback = placed.is_none();
             let placed = match placed {
                 Some(placed) => placed,
-                None => {
-                    block.pool = PoolId::DEFAULT;
-                    self.put(backend, request, block, terms).await?
-                }
+                None => loop {
+                    block.pool = backend.partition_table().fallback_pool();
+                    let placed = self.put(backend, request, block, terms).await;
+                    // A directory pool can be removed during the put.
+                    if placed.is_ok() || block.pool == PoolId::DEFAULT || backend.partition_table().contains(block.pool)
+                    {
+                        break placed?;
+                    }
+                },
             };
             slots.stored(&slot, self.bytes.len(), begun.elapsed());
             backend.space_reservation().set_limit(slots.buffered_bytes_max());
-            Ok(Stored { block, placed })
+            Ok(Stored { block, placed, is_fallback })
         };
         stored.get_or_try_init(put).await.map(|_| ())
     }
 
-    /// Returns the pools to try before the default pool. Only a full block is written as shards, because a shorter one
+    /// Returns the pools to try before the fallback pool. Only a full block is written as shards, because a shorter one
     /// is likely to be merged or replaced soon.
-    fn directory_pools(&self, backend: &dyn Backend, wanted: PoolId) -> impl Iterator<Item = PoolId> + use<> {
+    fn directory_pools(&self, table: &PartitionTable, wanted: PoolId) -> impl Iterator<Item = PoolId> + use<> {
         let is_suitable = wanted.code().is_none() || self.bytes.len() as u64 >= tunables().block_bytes;
-        let replicated = wanted.code().map(|_| wanted.replicated(backend.partition_table().replicas));
-        is_suitable.then_some(wanted).into_iter().chain(replicated).filter(|pool| *pool != PoolId::DEFAULT)
+        let replicated = wanted.code().map(|_| wanted.replicated(table.replicas));
+        let fallback = table.fallback_pool();
+        is_suitable.then_some(wanted).into_iter().chain(replicated).filter(move |pool| *pool != fallback)
     }
 
     async fn put(
@@ -186,21 +197,19 @@ impl Upload {
     /// Records why a commit was rejected, so that [`Self::store`] uploads the block again if necessary.
     pub fn put_again(&self, refusal: Refusal) {
         let mut state = self.state.lock();
-        let Some((block, table, generation)) =
-            state.stored.get().map(|stored| (stored.block, stored.placed.table, stored.placed.generation))
-        else {
+        let Some(&Stored { block, placed: Placed { table, generation, .. }, is_fallback }) = state.stored.get() else {
             return;
         };
         match refusal {
-            Refusal::OtherOwners => (state.terms.newer_than, state.needs_default_pool) = (Some(table), true),
-            Refusal::TooFewReplicas if block.pool != PoolId::DEFAULT => state.needs_default_pool = true,
+            Refusal::OtherOwners => (state.terms.newer_than, state.needs_fallback) = (Some(table), true),
+            Refusal::TooFewReplicas if !is_fallback => state.needs_fallback = true,
             Refusal::OldReplicas(newest) if generation < newest => state.terms.at_least = newest,
             // The commit was rejected because of a different block, so this block need not be uploaded again.
             Refusal::OldReplicas(_) | Refusal::TooFewReplicas => return,
         }
         if let Some(discards) = &state.discards
-            && state.needs_default_pool
-            && block.pool != PoolId::DEFAULT
+            && state.needs_fallback
+            && !is_fallback
         {
             discards.add(block);
         }

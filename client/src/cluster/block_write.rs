@@ -135,6 +135,10 @@ impl ChunkClient {
                     )];
                     Some(table.epoch)
                 }
+                None if !table.rows.is_empty() => {
+                    let tried = format!("pool {} is no longer in the partition table", block.pool);
+                    return Err(ClientError::TimedOut { what: "store a block", waited: begun.elapsed(), tried });
+                }
                 None => {
                     put.tried = vec!["no chunk servers have registered with the cluster yet".into()];
                     Some(table.epoch)

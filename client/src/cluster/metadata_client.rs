@@ -256,12 +256,13 @@ impl MetadataClient {
         self.session.ask_or_fall_back("fetch the grant", RequestId::random(), message).await
     }
 
-    /// Returns the pool for new blocks of a file (see [`MetadataRequest::PoolOf`]). Falls back to the default pool if
+    /// Returns the pool for new blocks of a file (see [`MetadataRequest::PoolOf`]). Returns the fallback pool if
     /// the leader does not respond quickly.
     pub async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
         let message = typed!(MetadataRequest::PoolOf { session: self.session.id, inodes });
         let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
-        self.session.ask_until("look up a file's pool", request, &message, deadline).await.unwrap_or(PoolId::DEFAULT)
+        let pool = self.session.ask_until("look up a file's pool", request, &message, deadline).await;
+        pool.unwrap_or_else(|_| self.table().fallback_pool())
     }
 
     /// Makes inode 1 refer to the given directory in all later requests and responses. May be called only once, before

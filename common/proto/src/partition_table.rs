@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
 use crate::ids::{ChunkNodeId, DiskId, PartitionId, PoolId, TableEpoch};
-use crate::limits::{MAX_HEADER_BYTES, MAX_REPLICAS};
+use crate::limits::{DEFAULT_REPLICAS, MAX_HEADER_BYTES, MAX_REPLICAS};
 
 /// The next three constants are the sizes of a row without its owners, of one owner, and of the location of one disk.
 /// The sizes are measured as the decoder measures them when it checks its size limit: each integer counts with its full
@@ -172,9 +172,12 @@ impl PartitionTable {
         self.block_pools().map(|pool| self.replicas_of(pool)).fold(self.replicas, u8::max)
     }
 
-    /// Returns the highest number of servers over which any pool spreads a block.
-    pub fn most_servers(&self) -> u8 {
-        self.block_pools().map(|pool| pool.width(self.replicas)).fold(self.replicas, u8::max)
+    /// Returns the pool for a block that the pool of its directory does not accept. That is the default pool, unless
+    /// it has too few replicas to stay writable without a server, and the cluster has since gained a stronger pool.
+    pub fn fallback_pool(&self) -> PoolId {
+        let factors = (DEFAULT_REPLICAS..=MAX_REPLICAS).chain([2]);
+        let stronger = factors.filter(|factor| self.replicas < DEFAULT_REPLICAS.min(*factor));
+        stronger.map(PoolId::with_replicas).find(|pool| self.contains(*pool)).unwrap_or(PoolId::DEFAULT)
     }
 
     /// Returns the rows of a pool, which are empty if the table does not contain the pool.
@@ -256,6 +259,18 @@ mod tests {
 
     fn travels(table: &PartitionTable) -> bool {
         codec::encode(table).is_ok_and(|bytes| codec::decode::<PartitionTable>(&bytes).is_ok())
+    }
+
+    #[test]
+    fn only_a_default_pool_of_fewer_than_three_replicas_yields_to_a_stronger_pool() {
+        let fallback = |default, factors: &[u8]| {
+            let mut table = table(1, default, 0);
+            let pools = factors.iter().map(|factor| (PoolId::with_replicas(*factor), table.rows.clone()));
+            table.folder_pools = pools.collect();
+            table.replicas_of(table.fallback_pool())
+        };
+        assert_eq!([fallback(1, &[]), fallback(1, &[2]), fallback(1, &[2, 5]), fallback(1, &[2, 3, 5])], [1, 2, 5, 3]);
+        assert_eq!([fallback(2, &[1]), fallback(2, &[3]), fallback(3, &[2, 4]), fallback(4, &[3])], [2, 3, 3, 4]);
     }
 
     #[test]

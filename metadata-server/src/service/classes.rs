@@ -28,8 +28,17 @@ const COUNTED_MAX: usize = 20_000;
 /// The time that a chunk server has to report what compression saves. `cairnctl status` waits for it.
 const COMPRESSION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the failures that the stored data tolerates.
+/// Returns the failures that the stored data tolerates. The default pool is named by its replication factor, because
+/// the factor in the cluster's status may be another one.
 pub(super) async fn stored_data(context: &Context, leader: &Leader) -> Result<StoredData, ServiceError> {
+    let mut data = assess_pools(context, leader).await?;
+    for stored in data.pools.iter_mut().filter(|stored| stored.pool == PoolId::DEFAULT) {
+        stored.pool = PoolId::with_replicas(leader.cluster.replicas);
+    }
+    Ok(data)
+}
+
+async fn assess_pools(context: &Context, leader: &Leader) -> Result<StoredData, ServiceError> {
     let Observation { is_complete: have_reported, disk_view } =
         leader.replica_counter.observe(context, &leader.chunk_servers, context.clock.monotonic()).await?;
     let (view, disks) = (context.group.view(), drain::placement_disks(context, leader)?);
@@ -39,7 +48,7 @@ pub(super) async fn stored_data(context: &Context, leader: &Leader) -> Result<St
 
 /// Returns the classes of the directories, and the state of the pools and the labels.
 pub(super) async fn report(context: &Context, leader: &Leader) -> Result<ClassReport, ServiceError> {
-    let stored = stored_data(context, leader).await?;
+    let stored = assess_pools(context, leader).await?;
     let view = context.group.view();
     let (mut disks, default) = (drain::placement_disks(context, leader)?, leader.cluster.replicas);
     disks.retain(|disk| disk.gains);

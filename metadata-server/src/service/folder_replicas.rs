@@ -12,11 +12,12 @@ use cairn_proto::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
 use cairn_proto::storage_class::StorageClass;
 
 use super::compat;
-use crate::errors::invalid;
+use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::planner;
 use crate::leader::replication::drain;
+use crate::leader::replication::pool_use::root_class;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{ancestry, folder_pools, waiting_blocks};
@@ -88,7 +89,7 @@ fn check_disks(context: &Context, leader: &Leader, class: StorageClass) -> Resul
     let (default, label) = (leader.cluster.replicas, class.pool.label());
     let usable = disks.iter().filter(|disk| disk.weight > 0 && (label.is_none() || disk.label == label));
     let (servers, needed) = (usable.map(|disk| disk.node).collect::<BTreeSet<_>>().len(), class.pool.width(default));
-    if servers < needed.into() || table.rows.is_empty() {
+    if servers < needed.into() {
         let (word, part) = (DiskLabel::word(label), class.pool.code().map_or("replica", |_| "shard"));
         return Err(invalid(match label {
             None => format!(
@@ -100,6 +101,11 @@ fn check_disks(context: &Context, leader: &Leader, class: StorageClass) -> Resul
                  label more disks with `cairnctl disk label` first"
             ),
         }));
+    }
+    if table.rows.is_empty() {
+        return Err(unavailable(
+            "the cluster has no storage for blocks yet; `cairnctl status` shows what it is waiting for",
+        ));
     }
     // The size of the partition table is limited. The table must have space for a new pool's owner lists twice: once
     // for the disks that own each partition, and once for the disks to which a partition may move.
@@ -129,27 +135,29 @@ pub(super) fn paths_with_classes(view: &dyn ReadView) -> Result<Vec<(Vec<u8>, St
 pub(super) async fn report(context: &Context, leader: &Leader) -> Result<ReplicasReport, ServiceError> {
     let view = context.fresh_view().await?;
     let (default, now) = (leader.cluster.replicas, waiting_blocks::seconds(context.group.clock().now()));
-    let (folders, pending) = read_state(move || {
+    let (root, folders, pending) = read_state(move || {
         let folders = paths_with_classes(&*view)?.into_iter().map(|(path, class)| (path, class.pool.copies(default)));
         let queued = |directories| folder_pools::queued(&*view, directories, InodeId(0), COUNTED_MAX);
         let due = waiting_blocks::due(&*view, None, now, COUNTED_MAX)?.into_iter().map(|entry| entry.inode);
         let files: BTreeSet<InodeId> = due.chain(queued(false)?).collect();
-        Ok((folders.collect(), (queued(true)?.len() + files.len()) as u64))
+        Ok((root_class(&*view, default)?, folders.collect(), (queued(true)?.len() + files.len()) as u64))
     })
     .await?;
     let waits_for = leader.conversion.obstacle().filter(|_| pending > 0).map(|obstacle| obstacle.to_string());
     let converted_bytes = leader.conversion.bytes.load(Ordering::Relaxed);
-    Ok(ReplicasReport { default: leader.cluster.replicas, folders, pending, converted_bytes, waits_for })
+    Ok(ReplicasReport { default: root.pool.copies(default), folders, pending, converted_bytes, waits_for })
 }
 
 /// Finds the first of `inodes` that is inside the directory `granted`, and returns the pool of that inode.
-pub(super) fn pool_of(view: &dyn ReadView, granted: InodeId, inodes: &[InodeId]) -> Result<PoolId, StorageError> {
+/// A file that is in no directory gets the fallback pool.
+pub(super) fn pool_of(context: &Context, granted: InodeId, inodes: &[InodeId]) -> Result<PoolId, ServiceError> {
+    let view = context.group.view();
     for inode in inodes {
-        if let Some(pool) = folder_pools::pool_of(view, *inode)?
-            && ancestry::lies_within(view, *inode, granted)?
+        if let Some(pool) = folder_pools::pool_of(&*view, *inode).map_err(broken)?
+            && ancestry::lies_within(&*view, *inode, granted).map_err(broken)?
         {
             return Ok(pool);
         }
     }
-    Ok(PoolId::DEFAULT)
+    Ok(context.partition_table()?.fallback_pool())
 }

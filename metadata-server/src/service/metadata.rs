@@ -307,9 +307,7 @@ async fn answer(
         }
         MetadataRequest::Rights { .. } => Ok(compat::v2::rights_reply(grant)),
         MetadataRequest::PoolOf { inodes, .. } => {
-            folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes)
-                .map(MetadataReply::Pool)
-                .map_err(broken)
+            folder_replicas::pool_of(context, grant.folder, &inodes).map(MetadataReply::Pool)
         }
         MetadataRequest::Snapshots { session, directory, of_ancestors, name } => {
             snapshot_reads::list(context, leader.clone(), (session, grant), directory, of_ancestors, name).await

@@ -52,7 +52,7 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
         metadata,
         chunk: leader.chunk_servers.servers().into_iter().map(|server| chunk_status(server, timeout, now)).collect(),
         table: table.epoch,
-        replicas: record.replicas,
+        replicas: table.replicas_of(table.fallback_pool()),
         moving_partitions: table.all_rows().filter(|row| !row.next.is_empty()).count() as u64,
         under_replicated_blocks: redundancy.under_replicated(),
         sessions,

@@ -9,7 +9,7 @@ use crate::ids::InodeId;
 /// counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redundancy {
-    /// The default replication factor, which applies unless a directory has its own replication factor.
+    /// The replication factor of `/`, which applies unless a directory has its own replication factor.
     pub replicas: u8,
     /// The lowest replica count of any block. The value equals `replicas` if no replica is missing or there are no
     /// blocks.
@@ -22,7 +22,7 @@ pub struct Redundancy {
     pub is_complete: bool,
     /// Up to [`MAX_LOST_BLOCKS`] of the blocks that have no replica.
     pub lost: Vec<LostBlock>,
-    /// The replication factors that are set on directories and differ from the default.
+    /// The other replication factors that directories or blocks have.
     pub folder_replicas: Vec<u8>,
     /// Some files have not been converted to their directory's replication factor yet.
     pub is_converting: bool,

@@ -198,7 +198,7 @@ impl Forecast<'_> {
         ([present, kept, created], retained as u64, growth)
     }
 
-    /// Returns the tolerated failures of the directory whose class changes, or else of every pool.
+    /// Returns the tolerated failures of the directory whose class changes, or else of every pool in use.
     fn tolerances(&self, Proposal { unchanged, changed, .. }: &Proposal, after: &PartitionTable) -> Vec<Tolerance> {
         let tolerance = |former, class| Tolerance {
             class,
@@ -207,7 +207,7 @@ impl Forecast<'_> {
         };
         match unchanged.class.zip(changed.class) {
             Some((former, class)) => vec![tolerance(former, class)],
-            None => changed.pools.iter().map(|pool| tolerance(self.class(*pool), self.class(*pool))).collect(),
+            None => changed.used_pools().map(|pool| tolerance(self.class(*pool), self.class(*pool))).collect(),
         }
     }
 
@@ -231,7 +231,7 @@ impl Forecast<'_> {
                 (copies != self.table.replicas)
                     .then(|| format!("the class {copies} stores the small and recent blocks of the class {code}"))
             };
-            notes.extend(BTreeSet::from_iter(proposal.changed.pools.iter().filter_map(explain)));
+            notes.extend(BTreeSet::from_iter(proposal.changed.used_pools().filter_map(explain)));
         }
         if let Some(scale) = proposal.blocks.iter().filter_map(|(_, scale)| *scale).reduce(f64::max) {
             let unit = bytes((scale * MAX_BLOCK_BYTES as f64) as u64);
@@ -252,7 +252,7 @@ impl Forecast<'_> {
             notes.push(format!("snapshots or metadata backups retain about {retained} that conversions replace"));
         }
         let labels = BTreeMap::from_iter(proposal.changed.disks.iter().map(|disk| (disk.disk, disk.label)));
-        for pool in &proposal.changed.pools {
+        for pool in proposal.changed.used_pools() {
             if owners(&with.table, *pool).any(|disk| labels.get(disk).is_some_and(|label| *label != pool.label())) {
                 notes.push(format!(
                     "too few servers have a disk with the label {} for the class {}, so it uses other disks too",

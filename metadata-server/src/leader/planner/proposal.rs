@@ -7,6 +7,7 @@ use cairn_proto::ids::{InodeId, PoolId, RequestId};
 use cairn_proto::protocol::weights::FULL_WEIGHT;
 use cairn_proto::storage_class::StorageClass;
 
+use crate::leader::replication::pool_use::PoolUse;
 use crate::namespace::block_sample::{self, Destination};
 use crate::namespace::command::{Action, Command};
 use crate::namespace::feature_level::{Feature, Features};
@@ -30,6 +31,7 @@ pub(super) struct Proposal {
 pub(super) struct Settings {
     pub(super) disks: Vec<PlacementDisk>,
     pub(super) pools: Vec<PoolId>,
+    pub(super) in_use: PoolUse,
     /// The class of the directory, if the change is about one.
     pub(super) class: Option<StorageClass>,
     /// The destination of each sampled block.
@@ -81,6 +83,11 @@ impl Proposal {
 }
 
 impl Settings {
+    /// Returns the pools that a directory or a block uses.
+    pub(super) fn used_pools(&self) -> impl Iterator<Item = &PoolId> {
+        self.pools.iter().filter(|pool| self.in_use.contains(**pool))
+    }
+
     fn read(
         view: &dyn ReadView,
         mut disks: Vec<PlacementDisk>,
@@ -100,7 +107,7 @@ impl Settings {
             }
         }
         let class = directory.map_or(Ok(None), |directory| folder_pools::class_of(view, directory))?;
-        Ok(Self { disks, pools: pools(view)?, class, destinations })
+        Ok(Self { disks, pools: pools(view)?, in_use: PoolUse::read(view)?, class, destinations })
     }
 }
 

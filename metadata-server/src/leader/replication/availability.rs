@@ -11,6 +11,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::tunables::tunables;
 
+use super::pool_use::PoolUse;
 use super::redundancy::Observation;
 use super::tally::{DiskView, cost_of};
 use crate::leader::context::{Context, read_state};
@@ -44,9 +45,9 @@ pub(crate) async fn report(
 }
 
 /// Computes the availability. The disks in `stopped` are treated as missing, and only the partitions on these disks are
-/// counted. If `stopped` is None, all partitions are counted. The function reads about `limit` entries of the repair
-/// queue.
-fn assess(
+/// counted. If `stopped` is None, the partitions on all disks are counted. A pool counts only if it is in use or is the
+/// fallback pool. The function reads about `limit` entries of the repair queue.
+pub(super) fn assess(
     view: &dyn ReadView,
     disk_view: DiskView,
     stopped: Option<&BTreeSet<DiskId>>,
@@ -56,8 +57,9 @@ fn assess(
     let disk_view = DiskView { present: present.copied().collect(), ..disk_view };
     let table = &disk_view.table;
     let owners: BTreeSet<ChunkNodeId> = table.disks.values().map(|location| location.node).collect();
+    let (in_use, fallback) = (PoolUse::read(view)?, table.fallback_pool());
     let mut found = Availability {
-        fewest_copies: disk_view.replicas,
+        fewest_copies: table.replicas_of(fallback),
         owners: owners.into_iter().collect(),
         ..Availability::default()
     };
@@ -66,15 +68,16 @@ fn assess(
         stopped.is_none_or(|stopped| rows(partition).any(|row| stopped.iter().any(|disk| row.owns(*disk))))
     };
     let partitions = table.rows.len() as u32;
-    let all = table.block_pools().flat_map(|pool| pool.partitions(partitions)).map(PartitionId);
+    let pools = table.block_pools().filter(|pool| *pool == fallback || in_use.contains(*pool));
+    let all = pools.flat_map(|pool| pool.partitions(partitions)).map(PartitionId);
     for partition in all.filter(|partition| counts(*partition)) {
         let copies = disk_view.copies(partition);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
         found.partitions += 1;
-        // If a directory's own pool cannot accept a write, the write goes to the default pool. Writes therefore fail
-        // only if the default pool is unavailable.
+        // If a directory's own pool cannot accept a write, the write goes to the fallback pool. Writes therefore fail
+        // only if that pool is unavailable.
         let is_present = |disk| disk_view.present.contains(&disk);
-        let waits = partition.pool() == table.pool && !table.row(partition).is_quorum(is_present);
+        let waits = partition.pool() == fallback && !table.row(partition).is_quorum(is_present);
         found.unwritable_partitions += u64::from(waits);
         found.moving_partitions += u64::from(rows(partition).any(|row| !row.next.is_empty()));
     }

@@ -23,14 +23,12 @@ use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::tunables::tunables;
 
-use super::chunk_server_registry::ChunkServerRegistry;
 use super::{rebalance, repair, repair_tasks};
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
-use crate::leader::options::ServiceTimings;
 use crate::namespace::command::Action;
 use crate::namespace::{cluster, missing, partition_blocks};
-use crate::placement::lacks_owner;
+use crate::placement::{PlacementDisk, lacks_owner};
 use crate::storage::{ReadView, StorageError};
 
 /// The number of blocks that one read of the back-references returns.
@@ -79,7 +77,7 @@ impl Backfill {
         if self.moves.is_empty() {
             return Ok(false);
         }
-        let owners = Owners::now(&leader.chunk_servers, &table, &context.options.timings, now);
+        let owners = Owners::of(rebalance::placement_disks(context, leader)?);
         let exhausted = leader.headroom(context).exhausted();
         for [urgent, others] in self.waiting(&table, &owners.eligible, &exhausted) {
             let open = self.enqueue(context, &table, &urgent.waiting, urgent.open).await?;
@@ -225,7 +223,7 @@ impl Backfill {
         // The view must include every command that was committed before this point, so that no entry of the repair
         // queue is missed.
         context.group.linearize().await?;
-        let owners = Owners::now(&leader.chunk_servers, table, &context.options.timings, context.clock.monotonic());
+        let owners = Owners::of(rebalance::placement_disks(context, leader)?);
         let (shared, table) = (context.clone(), table.clone());
         read_state(move || {
             let view = shared.group.view();
@@ -290,15 +288,8 @@ pub(crate) struct Owners {
 }
 
 impl Owners {
-    pub(crate) fn now(
-        chunk_servers: &ChunkServerRegistry,
-        table: &PartitionTable,
-        timings: &ServiceTimings,
-        now: Duration,
-    ) -> Self {
-        let is_in_table = |disk| table.disks.contains_key(&disk);
-        let disks =
-            chunk_servers.placement_disks(table.replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now);
+    /// Takes the disks on which partitions may be placed.
+    pub(crate) fn of(disks: Vec<PlacementDisk>) -> Self {
         let living = disks.iter().filter(|disk| disk.gains).map(|disk| disk.disk).collect();
         Self { eligible: disks.into_iter().map(|disk| disk.disk).collect(), living }
     }

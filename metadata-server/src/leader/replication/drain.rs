@@ -10,6 +10,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 
 use super::chunk_server_registry::Server;
+use super::pool_use::PoolUse;
 pub(crate) use super::rebalance::placement_disks;
 use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
@@ -53,7 +54,8 @@ pub(crate) async fn weight_actions(
     let disks: Vec<BTreeSet<DiskId>> = of.iter().map(|of| disks_of(&servers, of)).collect::<Result<_, _>>()?;
     let table = context.partition_table()?;
     if percent == 0 {
-        check_servers(&table, placement_disks(context, leader)?, &disks.iter().flatten().copied().collect())?;
+        let pools = PoolUse::read(&*context.group.view()).map_err(broken)?;
+        check_servers(&table, &pools, placement_disks(context, leader)?, &disks.iter().flatten().copied().collect())?;
     }
     let action = |(of, disks)| Action::SetWeight { of, percent, partitions: partitions_of(&table, &disks) };
     Ok(of.into_iter().zip(disks).map(action).collect())
@@ -67,7 +69,8 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
     }
     let (table, servers) = (context.partition_table()?, leader.chunk_servers.servers());
     let (placed, full) = (placement_disks(context, leader)?, leader.headroom(context).exhausted());
-    let obstacles = obstacles(&servers, &placed, &full);
+    let (obstacles, pools) =
+        (obstacles(&servers, &placed, &full), PoolUse::read(&*context.group.view()).map_err(broken)?);
     let status = known.into_iter().map(|(of, percent, partitions_before)| {
         let disks = disks_of(&servers, &of).unwrap_or_default();
         let partitions = partitions_of(&table, &disks);
@@ -77,8 +80,8 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
             Weighed::Disk(_) => servers.iter().find(has).map(|server| server.record.name.clone()),
         };
         let waits_for = match percent == 0 && partitions > 0 {
-            true => server_shortage(&table, &placed, &disks)
-                .or_else(|| missing_source(&table, &placed, &disks))
+            true => server_shortage(&table, &pools, &placed, &disks)
+                .or_else(|| missing_source(&table, &pools, &placed, &disks))
                 .or_else(|| waits_for(&table, &disks, &obstacles)),
             false => None,
         };
@@ -180,20 +183,26 @@ fn partitions_of(table: &PartitionTable, disks: &BTreeSet<DiskId>) -> u32 {
 /// Returns an error if too few servers could currently take over the data of the `drained` disks.
 fn check_servers(
     table: &PartitionTable,
+    pools: &PoolUse,
     mut disks: Vec<PlacementDisk>,
     drained: &BTreeSet<DiskId>,
 ) -> Result<(), ServiceError> {
     disks.iter_mut().filter(|disk| drained.contains(&disk.disk)).for_each(|disk| disk.weight = 0);
-    server_shortage(table, &disks, drained).map_or(Ok(()), |reason| Err(invalid(reason)))
+    server_shortage(table, pools, &disks, drained).map_or(Ok(()), |reason| Err(invalid(reason)))
 }
 
 /// Returns the cause and the remedy if placement needs the `drained` disks, which have weight zero.
-fn server_shortage(table: &PartitionTable, disks: &[PlacementDisk], drained: &BTreeSet<DiskId>) -> Option<String> {
+fn server_shortage(
+    table: &PartitionTable,
+    pools: &PoolUse,
+    disks: &[PlacementDisk],
+    drained: &BTreeSet<DiskId>,
+) -> Option<String> {
     // An unresponsive disk may never return, so it does not count as a destination for the data.
     let disks: Vec<PlacementDisk> = disks.iter().filter(|disk| disk.gains || disk.weight == 0).cloned().collect();
     let left = disks.iter().filter(|disk| disk.weight > 0).map(|disk| disk.node).collect::<BTreeSet<_>>().len();
-    let width = table.most_servers();
-    let classes = if width > table.replicas {
+    let width = pools.most_servers(table);
+    let classes = if width > pools.root.pool.copies(table.replicas).min(table.replicas) {
         ", or choose a smaller class with `cairnctl class set` or `cairnctl replicas` and delete the snapshots and \
          metadata backups that retain the larger one"
     } else {
@@ -214,9 +223,14 @@ fn server_shortage(table: &PartitionTable, disks: &[PlacementDisk], drained: &BT
 }
 
 /// Returns the cause and the remedy if a `drained` disk is down, and the working disks cannot supply its data.
-fn missing_source(table: &PartitionTable, disks: &[PlacementDisk], drained: &BTreeSet<DiskId>) -> Option<String> {
+fn missing_source(
+    table: &PartitionTable,
+    pools: &PoolUse,
+    disks: &[PlacementDisk],
+    drained: &BTreeSet<DiskId>,
+) -> Option<String> {
     let working: BTreeSet<DiskId> = disks.iter().filter(|disk| disk.gains).map(|disk| disk.disk).collect();
-    let is_stuck = table.block_pools().any(|pool| {
+    let is_stuck = pools.of_table(table).any(|pool| {
         let needed = pool.code().map_or(1, |code| usize::from(code.data()));
         pool.partitions(table.rows.len() as u32).any(|number| {
             let owners = PartitionId(number).parts().flat_map(|part| &table.row(part).current).copied();
@@ -319,8 +333,10 @@ mod tests {
         let mut table = table_of(1, vec![row(&[2], &[])]);
         table.folder_pools =
             PoolId::with_code(Code::ALL[0]).parts().zip((1..).map(|disk| vec![row(&[disk], &[])])).collect();
-        let check =
-            |last| check_servers(&table, (2..=last).map(|disk| disk_on(disk, disk)).collect(), &[DiskId(1)].into());
+        let pools = PoolUse::all_of(&table);
+        let check = |last| {
+            check_servers(&table, &pools, (2..=last).map(|disk| disk_on(disk, disk)).collect(), &[DiskId(1)].into())
+        };
         assert!(check(3).is_err() && check(4).is_ok());
     }
 
@@ -329,10 +345,13 @@ mod tests {
         let waits = |table: &PartitionTable, first_up: u32| {
             let disks =
                 Vec::from_iter((1..=4).map(|disk| PlacementDisk { gains: disk >= first_up, ..disk_on(disk, disk) }));
-            missing_source(table, &disks, &[DiskId(1)].into()).is_some()
+            missing_source(table, &PoolUse::all_of(table), &disks, &[DiskId(1)].into()).is_some()
         };
         let single = table_of(1, vec![row(&[1], &[4])]);
         assert!(!waits(&single, 1) && waits(&single, 2));
+        let mut unused = PoolUse::all_of(&single);
+        unused.of_classes.clear();
+        assert_eq!(missing_source(&single, &unused, &[disk_on(4, 4)], &[DiskId(1)].into()), None);
         let mut coded = table_of(1, vec![row(&[2], &[])]);
         assert!(!waits(&coded, 3), "the drained disk has nothing");
         coded.folder_pools =

@@ -13,8 +13,9 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::repair::{AbsentServer, RepairOutlook};
 
 use super::chunk_server_registry::Server;
+use super::pool_use::{PoolUse, servers_for_repair};
 use crate::errors::{invalid, unavailable};
-use crate::leader::context::Context;
+use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
 
@@ -22,11 +23,12 @@ use crate::leader::options::ServiceTimings;
 pub(crate) fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
     let (table, now) = (context.partition_table()?, context.clock.monotonic());
     let (servers, timings) = (leader.chunk_servers.servers(), &context.options.timings);
-    let mut outlook = outlook_of(&servers, &table, timings, now);
+    let pools = PoolUse::read(&*context.group.view()).map_err(broken)?;
+    let mut outlook = outlook_of(&servers, &table, &pools, timings, now);
     // Absent servers are replaced even if a code then lacks servers, because that repairs everything else. The shortage
     // therefore counts only when no replacement is scheduled.
     if outlook.absent.iter().all(|server| server.wait_s == 0) {
-        let widest = table.block_pools().filter_map(|pool| pool.code()).map(|code| code.width()).max().unwrap_or(0);
+        let widest = pools.of_table(&table).filter_map(|pool| pool.code()).map(|code| code.width()).max().unwrap_or(0);
         let for_shards = u32::from(widest).saturating_sub(working_disks(&servers, timings, now).len() as u32);
         outlook.missing_servers = outlook.missing_servers.max(for_shards);
     }
@@ -41,8 +43,8 @@ pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Res
     if leader.chunk_servers.is_learning(timings.chunk_timeout, |disk| table.disks.contains_key(&disk), now) {
         return Err(unavailable("not all chunk servers have reported to this leader yet; try again in a few seconds"));
     }
-    let servers = leader.chunk_servers.servers();
-    let mut chosen = choose(&servers, names, &table, timings, now).map_err(invalid)?;
+    let (servers, pools) = (leader.chunk_servers.servers(), PoolUse::read(&*context.group.view()).map_err(broken)?);
+    let mut chosen = choose(&servers, names, &table, &pools, timings, now).map_err(invalid)?;
     chosen.retain(|server| leader.chunk_servers.declare_lost(server.record.node, timings.chunk_timeout, now));
     leader.disks_changed.notify_one();
     chosen.sort_by(|a, b| a.record.name.cmp(&b.record.name));
@@ -62,6 +64,7 @@ fn working_disks(servers: &[Server], timings: &ServiceTimings, now: Duration) ->
 pub(super) fn outlook_of(
     servers: &[Server],
     table: &PartitionTable,
+    pools: &PoolUse,
     timings: &ServiceTimings,
     now: Duration,
 ) -> RepairOutlook {
@@ -71,11 +74,12 @@ pub(super) fn outlook_of(
     });
     let absent: Vec<AbsentServer> = absent.collect();
     let disks = working_disks(servers, timings, now);
-    let needed_servers = if absent.is_empty() { 0 } else { u32::from(table.replicas) };
+    let needed_servers = if absent.is_empty() { 0 } else { u32::from(servers_for_repair(pools.root, table)) };
+    let most_replicas = pools.of_table(table).map(|pool| table.replicas_of(pool)).max().unwrap_or(table.replicas);
     RepairOutlook {
         absent,
         missing_servers: needed_servers.saturating_sub(disks.len() as u32),
-        missing_disks: u32::from(table.most_replicas()).saturating_sub(disks.iter().sum()),
+        missing_disks: u32::from(most_replicas).saturating_sub(disks.iter().sum()),
     }
 }
 
@@ -84,6 +88,7 @@ pub(super) fn choose<'s>(
     servers: &'s [Server],
     names: &[String],
     table: &PartitionTable,
+    pools: &PoolUse,
     timings: &ServiceTimings,
     now: Duration,
 ) -> Result<Vec<&'s Server>, String> {
@@ -99,11 +104,11 @@ pub(super) fn choose<'s>(
     let is_named = |server: &Server| names.is_empty() || names.contains(&server.record.name);
     let chosen: Vec<&Server> =
         servers.iter().filter(|server| is_named(server) && is_absent(server, table, timings, now)).collect();
-    let missing = outlook_of(servers, table, timings, now).missing_servers;
+    let missing = outlook_of(servers, table, pools, timings, now).missing_servers;
     if missing > 0 && !chosen.is_empty() {
         return Err(format!(
             "too few chunk servers are up for {} replicas; start {missing} more, or add that many with `cairnctl join`",
-            table.replicas
+            servers_for_repair(pools.root, table)
         ));
     }
     Ok(chosen)

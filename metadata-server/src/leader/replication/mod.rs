@@ -14,6 +14,7 @@ pub(crate) mod headroom;
 pub(crate) mod obstacle;
 pub(crate) mod pace;
 pub(crate) mod placement;
+pub(crate) mod pool_use;
 pub(crate) mod rebalance;
 pub(crate) mod redundancy;
 pub(crate) mod repair;

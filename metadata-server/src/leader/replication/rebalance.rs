@@ -12,13 +12,14 @@ use cairn_proto::protocol::ServiceError;
 
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::pace::Pace;
+use super::pool_use::{PoolUse, root_class, servers_for_repair};
 use crate::errors::internal;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::folder_pools;
-use crate::placement::{PlacementDisk, Plan, fit, plan_pool};
+use crate::placement::{PlacementDisk, Plan, fit, may_drain, plan_pool};
 
 /// The maximum number of partition table rows in one proposal. The limit keeps a proposal well below `MAX_ENTRY_BYTES`.
 const ROWS_PER_PROPOSAL: usize = 8192;
@@ -49,7 +50,12 @@ impl Rebalance {
         if pools.iter().any(|pool| !table.contains(*pool)) {
             self.placed = None;
         }
-        let Some(disks) = self.disks_to_place(&leader.chunk_servers, &table, partitions, &context.options.timings, now)
+        let mut disks = placement_disks(context, leader)?;
+        if !may_drain(&disks, table.replicas) {
+            release_drained(&mut disks, &table, &PoolUse::read(&*context.group.view()).map_err(broken)?);
+        }
+        let Some(disks) =
+            self.disks_to_place(disks, &leader.chunk_servers, &table, partitions, &context.options.timings, now)
         else {
             return Ok(());
         };
@@ -72,9 +78,10 @@ impl Rebalance {
         Ok(())
     }
 
-    /// Returns the disks for which to compute the table, or None if no computation is due.
+    /// Returns those of the `disks` for which to compute the table, or None if no computation is due.
     pub(crate) fn disks_to_place(
         &mut self,
+        mut disks: Vec<PlacementDisk>,
         chunk_servers: &ChunkServerRegistry,
         table: &PartitionTable,
         partitions: u32,
@@ -85,9 +92,6 @@ impl Rebalance {
         if chunk_servers.is_learning(timings.chunk_timeout, is_in_table, now) {
             return None;
         }
-        let replicas = table.replicas;
-        let mut disks =
-            chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now);
         let left_out = leave_out_excess(&mut disks, table, table.most_disks(partitions));
         if std::mem::replace(&mut self.left_out, left_out) < left_out {
             tracing::warn!(
@@ -103,7 +107,7 @@ impl Rebalance {
             return None;
         }
         let waits_briefly = chunk_servers.settled_for(now) < timings.first_table_grace;
-        let is_due = !table.rows.is_empty() || suffice_for_first_table(&disks, replicas, waits_briefly);
+        let is_due = !table.rows.is_empty() || suffice_for_first_table(&disks, table.replicas, waits_briefly);
         is_due.then_some(disks)
     }
 
@@ -119,6 +123,15 @@ impl Rebalance {
     /// Records that the table has been computed for these disks.
     pub(crate) fn placed(&mut self, disks: Vec<PlacementDisk>) {
         (self.placed, self.adding_since) = (Some(disks), None);
+    }
+}
+
+/// Removes the drained disks that only an unused default pool holds on to. Its partitions then have fewer owners than
+/// its replication factor, so that a cluster whose factor was lowered can shrink.
+pub(super) fn release_drained(disks: &mut Vec<PlacementDisk>, table: &PartitionTable, pools: &PoolUse) {
+    if !pools.contains(PoolId::DEFAULT) && may_drain(disks, pools.most_servers(table)) {
+        let has_data = |disk| table.folder_pools.values().flatten().any(|row| row.owns(disk));
+        disks.retain(|disk| disk.weight > 0 || has_data(disk.disk));
     }
 }
 
@@ -158,8 +171,8 @@ pub(super) fn plan_pools(
 pub(crate) fn placement_disks(context: &Context, leader: &Leader) -> Result<Vec<PlacementDisk>, ServiceError> {
     let (table, timings) = (context.partition_table()?, &context.options.timings);
     let (is_in_table, now) = (|disk| table.disks.contains_key(&disk), context.clock.monotonic());
-    let replicas = leader.cluster.replicas;
-    Ok(leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now))
+    let servers = servers_for_repair(root_class(&*context.group.view(), table.replicas).map_err(broken)?, &table);
+    Ok(leader.chunk_servers.placement_disks(servers, timings.chunk_timeout, timings.chunk_lost, is_in_table, now))
 }
 
 /// Returns whether partitions still have to be removed from the disks in `gone`. A partition stays on these disks if

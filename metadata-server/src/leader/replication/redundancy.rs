@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::chunk_server_registry::ChunkServerRegistry;
+use super::pool_use::PoolUse;
 use super::tally::{DiskView, Tally};
 use crate::leader::context::{Context, read_state};
 use crate::namespace::{folder_pools, waiting_blocks};
@@ -89,16 +90,18 @@ impl ReplicaCounter {
         let Observation { is_complete: have_reported, disk_view } = self.observe(context, chunk_servers, since).await?;
         let (view, limit) = (context.group.view(), tunables().counted_per_request);
         let now = waiting_blocks::seconds(context.group.clock().now());
-        let (tally, is_converting) = read_state(move || {
+        let (tally, pools, is_converting) = read_state(move || {
             let mut tally = Tally::new(disk_view);
             tally.step(&*view, limit)?;
-            Ok((tally, folder_pools::is_converting(&*view)? || !waiting_blocks::due(&*view, None, now, 1)?.is_empty()))
+            let is_converting =
+                folder_pools::is_converting(&*view)? || !waiting_blocks::due(&*view, None, now, 1)?.is_empty();
+            Ok((tally, PoolUse::read(&*view)?, is_converting))
         })
         .await?;
         let mut background = self.background.lock();
         background.take_if(|earlier| have_reported && (tally.is_finished() || earlier.is_outdated_by(&tally)));
         let is_complete = have_reported && tally.is_finished();
-        let result = Redundancy { is_complete, is_converting, ..tally.result(background.as_ref()) };
+        let result = Redundancy { is_complete, is_converting, ..pools.describe(tally.result(background.as_ref())) };
         Ok(Count { have_reported, tally, result })
     }
 

@@ -191,10 +191,9 @@ impl Tally {
         }
         let found = blocks.iter().position(|blocks| *blocks > 0);
         let fewest = found.into_iter().chain(self.runs.front().map(|run| run.copies)).min();
-        let others: BTreeSet<u8> = table.block_pools().map(|pool| table.replicas_of(pool)).collect();
         Redundancy {
             replicas: table.replicas,
-            folder_replicas: others.into_iter().filter(|copies| *copies != table.replicas).collect(),
+            folder_replicas: Vec::new(),
             is_converting: false,
             fewest_copies: fewest.map_or(table.replicas, |copies| copies as u8),
             blocks_by_copies: blocks,

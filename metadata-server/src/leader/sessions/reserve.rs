@@ -2,6 +2,8 @@
 //! not stored yet. A ledger keeps account of this space. This module passes the reports of disks and clients to the
 //! ledger, and gives each client its space reservation.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare, ReserveStatus};
 use cairn_runtime::telemetry::metric_names as names;
@@ -13,12 +15,14 @@ use crate::write_reserve::{Ledger, Totals};
 #[derive(Default)]
 pub(crate) struct WriteReserve {
     ledger: Mutex<Ledger>,
+    /// Whether the log has warned of full disks. A new cluster has no budget at first, although nothing is full.
+    has_warned: AtomicBool,
 }
 
 impl WriteReserve {
     /// Wraps a new ledger, which does not know the reservations of existing sessions yet.
     pub(crate) fn new(ledger: Ledger) -> Self {
-        Self { ledger: Mutex::new(ledger) }
+        Self { ledger: Mutex::new(ledger), has_warned: AtomicBool::new(false) }
     }
 
     /// Records that a session was opened.
@@ -63,8 +67,11 @@ impl WriteReserve {
             before
         };
         match (before, bytes) {
-            (Some(0), 1..) => tracing::info!(budget_bytes = bytes, "the disks have free space again"),
+            (Some(0), 1..) if self.has_warned.load(Relaxed) => {
+                tracing::info!(budget_bytes = bytes, "the disks have free space again")
+            }
             (Some(1..), 0) => {
+                self.has_warned.store(true, Relaxed);
                 tracing::warn!("the disks are full, or too few report their free space; clients cannot buffer writes")
             }
             _ => {}

@@ -13,6 +13,7 @@ use super::pressure::{Disk, Pressure, excess_entries};
 use crate::leader::cluster::members::own_disk_space;
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::{Leader, Term};
+use crate::leader::replication::pool_use::root_class;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, Outcome, TrashChange};
 use crate::namespace::{cluster, condemned, trash};
@@ -89,7 +90,9 @@ impl TrashExpiry {
         leader.collection.is_urgent.store(is_yielding, Relaxed);
         let has_backlog = is_yielding && has_backlog(context).await?;
         self.pressure.settle(has_backlog, DELETION_TIME + pace.heartbeat_interval(), now);
-        self.wanted_bytes = self.pressure.wanted_bytes(held, leader.cluster.replicas);
+        let default = leader.cluster.replicas;
+        let root = root_class(&*context.group.view(), default).map_err(broken)?;
+        self.wanted_bytes = self.pressure.wanted_bytes(held, root.pool.copies(default));
         self.metadata_free = own_disk_space(context).await.map(|room| room.free_bytes);
         self.next_survey = now + Self::INTERVAL + pace.scan_pause();
         Ok(())

@@ -8,6 +8,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{ChunkNodeId, DiskId, InodeId, PartitionId, PoolId};
 use cairn_proto::protocol::classes::{StoredData, StoredPool};
 
+use crate::leader::replication::pool_use::PoolUse;
 use crate::leader::replication::tally::{DiskView, LOOKUP_COST, cost_of};
 use crate::namespace::waiting_blocks::{self, NEVER, URGENT};
 use crate::namespace::{condemned, folder_pools, missing, partition_blocks};
@@ -34,9 +35,10 @@ pub(crate) fn assess(
     mut limit: usize,
 ) -> Result<StoredData, StorageError> {
     let (table, default, mut data) = (&disk_view.table, disk_view.replicas, StoredData::default());
-    let (count, classes) = (table.rows.len() as u32, folder_pools::directories_with_classes(view)?);
-    let of_classes = classes.iter().flat_map(|(_, class)| [class.first_pool(default), class.last_pool(default)]);
-    let of_classes: BTreeSet<PoolId> = of_classes.chain([PoolId::DEFAULT]).collect();
+    let count = table.rows.len() as u32;
+    // The fallback pool stands in for a pool that has no disks yet.
+    let written = |pool| if table.contains(pool) { pool } else { table.fallback_pool() };
+    let of_classes = BTreeSet::from_iter(PoolUse::read(view)?.of_classes.into_iter().map(written));
     let accepting = || disks.iter().filter(|disk| disk.weight > 0);
     for pool in table.block_pools().filter(|pool| table.contains(*pool)) {
         let (width, labelled) = (pool.width(default), || accepting().filter(|disk| disk.label == pool.label()));

@@ -2,13 +2,15 @@
 
 use super::*;
 use crate::leader::replication::early_repair::{choose, outlook_of};
+use crate::leader::replication::pool_use::PoolUse;
 
 impl World {
     /// Does what `cairnctl repair` does, and returns the number of servers whose wait was ended.
     fn start_repair(&self, names: &[&str]) -> Result<usize, String> {
         let (registry, timings) = (&self.leader.chunk_servers, &self.timings);
         let (servers, names) = (registry.servers(), names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>());
-        let chosen = choose(&servers, &names, &self.table(), timings, self.now)?;
+        let chosen =
+            choose(&servers, &names, &self.table(), &PoolUse::read(&self.state.base).unwrap(), timings, self.now)?;
         Ok(chosen
             .iter()
             .filter(|server| registry.declare_lost(server.record.node, timings.chunk_timeout, self.now))
@@ -17,7 +19,8 @@ impl World {
 
     /// Returns the wait for each absent server in seconds, and how many more servers are needed.
     fn waits(&self) -> (Vec<u64>, u32) {
-        let outlook = outlook_of(&self.leader.chunk_servers.servers(), &self.table(), &self.timings, self.now);
+        let pools = PoolUse::read(&self.state.base).unwrap();
+        let outlook = outlook_of(&self.leader.chunk_servers.servers(), &self.table(), &pools, &self.timings, self.now);
         (outlook.absent.iter().map(|server| server.wait_s).collect(), outlook.missing_servers)
     }
 

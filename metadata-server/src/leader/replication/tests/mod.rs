@@ -32,6 +32,7 @@ mod drained;
 mod early_repair;
 mod full_table;
 mod large_count;
+mod present_factor;
 mod shards;
 
 const PARTITIONS: u32 = 16;
@@ -287,11 +288,24 @@ impl World {
         }
     }
 
+    fn placement_disks(&self) -> Vec<crate::placement::PlacementDisk> {
+        let (table, timings) = (self.table(), &self.timings);
+        let is_named = |disk| table.disks.contains_key(&disk);
+        self.leader.chunk_servers.placement_disks(
+            REPLICAS,
+            timings.chunk_timeout,
+            timings.chunk_lost,
+            is_named,
+            self.now,
+        )
+    }
+
     /// Simulates half a second of the leader's work.
     fn lead(&mut self) {
-        let table = self.table();
+        let (table, disks) = (self.table(), self.placement_disks());
         let Leader { chunk_servers, rebalance, .. } = &mut self.leader;
-        if let Some(disks) = rebalance.disks_to_place(chunk_servers, &table, PARTITIONS, &self.timings, self.now) {
+        if let Some(disks) = rebalance.disks_to_place(disks, chunk_servers, &table, PARTITIONS, &self.timings, self.now)
+        {
             let plan = rebalance::plan_pools(&disks, PARTITIONS, &table, &[]);
             rebalance.placed(disks);
             self.state.act(Action::InstallRows { base: table.epoch, rows: plan.changes });
@@ -323,7 +337,7 @@ impl World {
             self.leader.backfill.enqueued(partition, entries.len());
             self.state.act(Action::RecordDamage { damaged: entries });
         }
-        let owners = backfill::Owners::now(&self.leader.chunk_servers, &table, &self.timings, self.now);
+        let owners = backfill::Owners::of(self.placement_disks());
         let mut done = self.leader.backfill.candidates(self.timings.table_spread, self.now);
         done.retain(|partition| !owners.would_lose_replicas(&table.rows[partition.0 as usize]));
         done.retain(|partition| !owners.lacks_any_block(&self.state.base, &table, *partition).unwrap());
@@ -408,11 +422,7 @@ impl World {
         let gone = former.disks.iter().map(|disk| disk.id).collect();
         self.leader.chunk_servers.retire(former.node);
         loop {
-            let (table, timings) = (self.table(), &self.timings);
-            let is_named = |disk| table.disks.contains_key(&disk);
-            let (timeout, lost) = (timings.chunk_timeout, timings.chunk_lost);
-            let disks = self.leader.chunk_servers.placement_disks(REPLICAS, timeout, lost, is_named, self.now);
-            if !rebalance::leave(&table, &disks, &gone) {
+            if !rebalance::leave(&self.table(), &self.placement_disks(), &gone) {
                 break;
             }
             self.run(1);

@@ -12,8 +12,11 @@ use crate::admin::AdminClient;
 use crate::admin::connect::connect;
 use crate::dev;
 use crate::error::ControlError;
-use crate::files::locations::only_config;
+use crate::files::locations::{observer_config, only_config};
 use crate::system::units::CONFIG_DIRECTORY;
+
+/// How to select a cluster if this machine has no configuration, or several.
+const ALTERNATIVES: &str = "--config FILE, or the directory of a local cluster with --data DIR";
 
 /// The options that select a cluster.
 #[derive(Args)]
@@ -59,6 +62,15 @@ impl Target {
         }
     }
 
+    /// Returns a client for a command that only reads the cluster's status. A metadata server may do that too, so its
+    /// certificate is used on a machine that has no administrator's.
+    pub(crate) fn observer(&self) -> Result<AdminClient, ControlError> {
+        match (&self.config, &self.data) {
+            (None, None) => configured(&observer_config(Path::new(CONFIG_DIRECTORY), ALTERNATIVES)?),
+            _ => self.client(),
+        }
+    }
+
     /// Stops a removed server and ensures that it is not started again, if the target is a local cluster.
     pub(crate) fn forget_server(&self, name: &str) -> Result<(), ControlError> {
         self.data.as_deref().map_or(Ok(()), |data| dev::forget_server(data, name))
@@ -67,11 +79,7 @@ impl Target {
 
 /// Returns the path of the administrator's configuration file on this machine.
 pub(crate) fn own_administrator() -> Result<PathBuf, ControlError> {
-    only_config(
-        Path::new(CONFIG_DIRECTORY),
-        Role::Admin,
-        "--config FILE, or the directory of a local cluster with --data DIR",
-    )
+    only_config(Path::new(CONFIG_DIRECTORY), Role::Admin, ALTERNATIVES)
 }
 
 /// Returns an admin client that uses the given configuration file.

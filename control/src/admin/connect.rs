@@ -38,7 +38,10 @@ pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Resul
     }
     let transport = Arc::new(QuicTransport::with_tuning(&identity, patient())?);
     let metadata = KnownServers::kept_beside(&files.certificate, metadata);
-    let known = metadata.clone();
-    keep_renewed(&identity, transport.clone(), move || known.list(), files.certificate.clone(), Arc::new(SystemClock));
+    // A metadata server renews its certificate itself.
+    if role == Role::Admin {
+        let (known, file) = (metadata.clone(), files.certificate.clone());
+        keep_renewed(&identity, transport.clone(), move || known.list(), file, Arc::new(SystemClock));
+    }
     Ok(AdminClient::new(transport, metadata).with_certificate(&files.certificate, identity.peer().cluster))
 }

@@ -35,6 +35,18 @@ pub(crate) fn only_config(directory: &Path, role: Role, flag: &str) -> Result<Pa
     }
 }
 
+/// Works like [`only_config`] for the administrator. If the directory has no such file, returns that of its only
+/// metadata server.
+pub(crate) fn observer_config(directory: &Path, flag: &str) -> Result<PathBuf, ControlError> {
+    let ending = format!("{}.toml", name_ending(Role::Admin));
+    let is_administrator = |path: PathBuf| path.to_string_lossy().ends_with(&ending);
+    let has_none = directories::entries(directory).is_ok_and(|files| !files.into_iter().any(is_administrator));
+    match only_config(directory, Role::Metadata, flag) {
+        Ok(server) if has_none => Ok(server),
+        _ => only_config(directory, Role::Admin, flag),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -47,6 +59,19 @@ mod tests {
         assert!(error().contains("no file named"), "{}", error());
         std::os::unix::fs::symlink("loop", &path).unwrap();
         assert!(error().starts_with("cannot read") && error().contains("--config"), "{}", error());
+    }
+
+    #[test]
+    fn a_metadata_server_stands_in_only_for_a_missing_administrator() {
+        let directory = tempfile::tempdir().unwrap();
+        let found_with = |name: &str| {
+            std::fs::write(directory.path().join(name), "").unwrap();
+            observer_config(directory.path(), "--config").map_err(|error| error.to_string())
+        };
+        assert!(found_with("a-chunk.toml").unwrap_err().contains("no file named NAME-admin.toml"));
+        assert!(found_with("a-meta.toml").unwrap().ends_with("a-meta.toml"));
+        assert!(found_with("a-admin.toml").unwrap().ends_with("a-admin.toml"));
+        assert!(found_with("b-admin.toml").unwrap_err().contains("several"));
     }
 
     #[test]

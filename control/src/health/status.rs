@@ -31,7 +31,7 @@ pub(crate) struct StatusArguments {
 
 /// Prints the state of the cluster.
 pub(crate) async fn run(arguments: &StatusArguments) -> Result<ExitCode, ControlError> {
-    let (client, target) = (arguments.target.client()?, &arguments.target);
+    let (client, target) = (arguments.target.observer()?, &arguments.target);
     if arguments.check {
         let health = check(&client, target).await?;
         output::show(&health, arguments.json);

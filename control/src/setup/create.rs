@@ -105,6 +105,14 @@ async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), 
     if let Some(own) = pending.plan().metadata.iter().find(|own| own.ip().is_loopback()) {
         output::line(format!("{} is a loopback address, so other machines cannot join this cluster.", own.ip()));
     }
+    let disks = programs.iter().map(|program| program.config.disks.len()).max().unwrap_or(0);
+    let replicas = programs.iter().find(|program| program.role == Role::Metadata).map(|server| server.config.replicas);
+    replicas.and_then(|replicas| missing_storage(replicas, disks)).into_iter().for_each(output::line);
+    output::line(format!(
+        "Only this machine can administer the cluster. To add another one, join it with a token from `cairnctl token \
+         create --config {} --for admin`.",
+        ShellPath(&config)
+    ));
     output::line(format!("Status:                cairnctl status --config {}", ShellPath(&config)));
     if !installation::start(machine, pending.plan(), &programs)? {
         output::line(format!(
@@ -124,4 +132,28 @@ async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), 
     output::line(format!("On each client:        cairnctl join --mount /mnt/cairn {for_mounts}"));
     output::line("To keep a token out of the shell history, omit it from the command and paste it at the prompt.");
     Ok(())
+}
+
+/// Returns a note if the first machine, with this many `--disk` options, has too few disks for a write quorum.
+fn missing_storage(replicas: u8, disks: usize) -> Option<String> {
+    let missing = (usize::from(replicas) / 2 + 1).saturating_sub(disks.max(1));
+    (missing > 0).then(|| {
+        format!(
+            "Files of more than 4 KiB cannot be stored until {} joined, because blocks get {replicas} replicas. A \
+             cluster that starts on one machine needs `--replicas 1` (docs/deploy.md, \"From one machine to three\").",
+            output::quantity(missing as u64, "more server has", "more servers have")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_without_a_write_quorum_is_told_what_it_lacks() {
+        assert_eq!([missing_storage(1, 0), missing_storage(3, 2)], [None, None]);
+        assert!(missing_storage(2, 0).unwrap().contains("until 1 more server has joined"));
+        assert!(missing_storage(5, 1).unwrap().contains("until 2 more servers have joined"));
+    }
 }

@@ -1,6 +1,7 @@
 //! `cairnctl join`: adds this machine to a cluster, using only a token. Private keys are generated on this machine and
 //! never leave it. The token is used only after all local checks have passed.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -89,15 +90,23 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
     let secret = token.secret;
     let is_gateway = guest.request(&typed!(JoiningRequest::IsForGateways { secret })).await.map_err(explain)?;
     let machine = &machine.with_gateway(is_gateway);
-    let prepare = |roles: &[Role]| {
+    let is_for_mount = Cell::new(false);
+    let prepare = |machine: &Machine, roles: &[Role]| {
+        is_for_mount.set(roles == [Role::Mount] && !is_gateway);
         arguments.mount.check_roles(machine, roles)?;
         let programs = join_plan::programs(machine, token, roles, address)?;
         let mount = arguments.mount.plan(machine, &programs, address)?;
         machine.check_options(&programs, mount.is_some())?;
         preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
     };
-    let Certified { mut programs, mount, keys, joined } =
-        obtain_certificates(&guest, secret, prepare).await.map_err(explain)?;
+    let mut certified = obtain_certificates(&guest, secret, |roles| prepare(machine, roles)).await;
+    // The machine's own client may already have the default name. That rejection does not use up the token.
+    if matches!(certified, Err(ControlError::Refused { error: ServiceError::Invalid { .. }, .. }))
+        && let Some(own) = machine.of_ordinary_user().filter(|_| is_for_mount.get())
+    {
+        certified = obtain_certificates(&guest, secret, |roles| prepare(&own, roles)).await;
+    }
+    let Certified { mut programs, mount, keys, joined } = certified.map_err(explain)?;
     for option in machine.unused_options(&programs) {
         output::line(format!("Note: {option} applies only to servers, and this command adds no server."));
     }

@@ -172,6 +172,13 @@ pub(crate) fn print_advice(machine: &Machine, name: &str) {
     if machine.file(name, "env").exists() && units::are_used_for(machine.config_directory()) {
         return output::line(format!("Mount with:  systemctl restart cairn-mount@{name}"));
     }
+    if !rustix::process::geteuid().is_root() {
+        let config = machine.file(name, "toml");
+        return output::line(format!(
+            "Mount with:  mkdir -p ~/work && /sbin/mount.cairn {} ~/work",
+            ShellPath(&config)
+        ));
+    }
     let is_found_by_name = machine.config_directory() == Path::new(CONFIG_DIRECTORY);
     let source = if is_found_by_name { name.into() } else { machine.file(name, "toml") };
     output::line(format!(

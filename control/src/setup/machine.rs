@@ -85,6 +85,14 @@ impl Machine {
         Self { is_gateway, ..self.clone() }
     }
 
+    /// Returns the same machine under the name `HOST-USER`, if an ordinary user runs the command without `--name`.
+    pub(crate) fn of_ordinary_user(&self) -> Option<Self> {
+        let (uid, host) = (rustix::process::geteuid(), self.host().ok()?);
+        let users = std::env::var("USER").into_iter().chain([uid.as_raw().to_string()]);
+        let mut named = users.map(|user| Self { name: Some(format!("{host}-{user}")), ..self.clone() });
+        named.find(|own| own.name(Role::Mount).is_ok()).filter(|_| self.name.is_none() && !uid.is_root())
+    }
+
     /// Returns whether the program with this role is an S3 gateway.
     pub(crate) fn is_gateway(&self, role: Role) -> bool {
         self.is_gateway && role == Role::Mount

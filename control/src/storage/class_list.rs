@@ -122,10 +122,12 @@ impl ClassesView {
             .iter()
             .map(|(path, class)| view(Some(output::directory_text(path)), *class, class.first_pool(report.default)));
         let directories: Vec<ClassView> = directories.collect();
-        let default = view(None, StorageClass::with_replicas(report.default), PoolId::DEFAULT);
+        let root = report.directories.iter().find(|(path, _)| output::directory_text(path) == "/");
+        let root = root.map_or(StorageClass::with_replicas(report.default), |(_, class)| *class);
+        let default = view(None, root, root.first_pool(report.default));
         let former = stored_data.iter().flat_map(|data| &data.pools).filter(|stored| !stored.has_class);
-        let former_classes =
-            former.map(|stored| view(None, StorageClass { pool: stored.pool, after_s: 0 }, stored.pool)).collect();
+        let former = former.map(|stored| StorageClass { pool: stored.pool, after_s: 0 });
+        let former_classes = former.map(|class| view(None, class, class.last_pool(report.default))).collect();
         let rows =
             || directories.iter().chain([&default]).filter_map(|row| row.tolerated_servers.zip(row.tolerated_domains));
         let is_weaker = |(servers, domains): (u8, u8)| rows().any(|row| servers < row.0 || domains < row.1);
@@ -168,7 +170,9 @@ impl fmt::Display for ClassesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "CLASS  DISKS  AFTER  MAY FAIL               WAITING      DIRECTORY")?;
         let is_unknown = self.stored_data.iter().flat_map(|data| &data.pools).any(|pool| pool.tolerated.is_none());
-        let present = self.directories.iter().chain([&self.default]).map(|view| (view, "(all other files)"));
+        let has_root = self.directories.iter().any(|view| view.directory.as_deref() == Some("/"));
+        let present =
+            self.directories.iter().chain((!has_root).then_some(&self.default)).map(|view| (view, "(all other files)"));
         let former = self.former_classes.iter().map(|view| (view, "(snapshots, backups or unconverted files)"));
         for (view, users) in present.chain(former) {
             let after = if view.after_s == 0 { "-".to_owned() } else { interval::text(view.after_s.into()) };

@@ -95,7 +95,9 @@ impl fmt::Display for ReplicasView {
         for DirectoryView { folder, replicas } in &self.folders {
             writeln!(f, "{replicas}  {}", Printable(folder))?;
         }
-        writeln!(f, "{}  (all other files)", self.default)?;
+        if self.folders.iter().all(|view| view.folder != "/") {
+            writeln!(f, "{}  (all other files)", self.default)?;
+        }
         match self.pending {
             0 if self.snapshots > 0 => writeln!(f, "all live files have been converted to their replication factor")?,
             0 => writeln!(f, "all data has been converted to its replication factor")?,
@@ -212,7 +214,9 @@ mod tests {
         let view =
             ReplicasView { default: 3, folders: vec![], pending: 0, converted_bytes: 0, waits_for: None, snapshots: 0 };
         assert_eq!(view.to_string(), "3  (all other files)\nall data has been converted to its replication factor\n");
-        let text = ReplicasView { snapshots: 1, ..view }.to_string();
+        let folders = vec![DirectoryView { folder: "/".to_owned(), replicas: 3 }];
+        let text = ReplicasView { snapshots: 1, folders, ..view }.to_string();
+        assert!(text.starts_with("3  /\n") && !text.contains("other files"), "{text}");
         assert!(!text.contains("all data") && text.contains("snapshots keep the earlier replication factor"), "{text}");
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn expect_transfers(
         return Err(invalid("the time within which transfers are expected must be at least 1 s"));
     }
     let directory = resolve_directory(context, leader, &path).await?;
-    tracing::warn!(request = request.0, by = peer.name, %directory, ?within_s, "setting the expectation of transfers");
+    tracing::info!(request = request.0, by = peer.name, %directory, ?within_s, "setting the expectation of transfers");
     match context.group.propose(request, Action::ExpectTransfers { directory, within_s }).await? {
         Outcome::Done => health::report_on(context, leader, directory).await,
         _ => Err(invalid("the directory has been removed in the meantime")),

@@ -26,7 +26,7 @@ pub(super) async fn handle(
         QuotaRequest::Set { path, quota } => {
             context.require(Feature::Quotas)?;
             let (request, directory) = (incoming.request, resolve_directory(context, leader, &path).await?);
-            tracing::warn!(request = request.0, by = peer.name, %directory, ?quota, "setting a quota");
+            tracing::info!(request = request.0, by = peer.name, %directory, ?quota, "setting a quota");
             match context.group.propose(request, Action::SetQuota { directory, quota, manager: None }).await? {
                 Outcome::Done => Ok(QuotaReply::Done),
                 _ => Err(invalid("the directory has been removed in the meantime")),

@@ -61,7 +61,7 @@ pub(super) async fn handle(
             context.require(Feature::Snapshots)?;
             schedule.iter().try_for_each(|schedule| schedule.check()).map_err(invalid)?;
             let directory = resolve_directory(context, leader, &path).await?;
-            tracing::warn!(request = request.0, by = peer.name, %directory, ?schedule, "setting a snapshot schedule");
+            tracing::info!(request = request.0, by = peer.name, %directory, ?schedule, "setting a snapshot schedule");
             context.group.propose(request, Action::SetSnapshotSchedule { directory, schedule }).await?;
             Ok(SnapshotReply::Done)
         }

@@ -79,7 +79,7 @@ pub(super) async fn administer(
         }
     };
     context.require(Feature::Trash)?;
-    tracing::warn!(request = incoming.request.0, by = peer.name, ?change, "configuring the trash");
+    tracing::info!(request = incoming.request.0, by = peer.name, ?change, "configuring the trash");
     let outcome = context.group.propose(incoming.request, Action::ChangeTrash(change)).await;
     if outcome.as_ref().is_ok_and(|outcome| *outcome != Outcome::Done) {
         return Err(invalid("the directory has been removed in the meantime"));

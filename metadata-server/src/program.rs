@@ -183,6 +183,8 @@ async fn run(config: NodeConfig, background: &Handle) -> anyhow::Result<()> {
     // The handlers are installed first, so that a signal during startup also causes an orderly shutdown.
     let mut stop = StopSignal::install()?;
     telemetry::init("cairn-meta", &config.name);
+    // The log may be on the disk that hangs, and a leader must still be able to resign and to name its successor.
+    telemetry::start_log_thread().context("cannot start a thread")?;
     metric_names::begin_at_zero(&[metric_names::LEASE_EVICTIONS]);
     let directories = [Some(config.data()?), config.audit_log.as_deref().and_then(Path::parent)];
     let machine_is_ready = async {

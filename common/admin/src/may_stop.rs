@@ -4,14 +4,18 @@
 use std::fmt;
 
 use cairn_proto::ids::ChunkNodeId;
+use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, MetadataStatus, NodeState};
 use cairn_proto::protocol::availability::Availability;
+use cairn_proto::protocol::progress::{MemberProgress, STALLED_MS};
 use serde::Serialize;
 
 use crate::cluster_report::quantity;
 
 /// A metadata server that lags by more than this many log entries cannot immediately take over from another server.
 const MAX_LAG_ENTRIES: u64 = 10_000;
+/// Nor can one whose oldest entry has waited this many milliseconds. A refusal costs little, so it precedes a stall.
+const MAX_WAIT_MS: u64 = STALLED_MS / 2;
 
 /// The result of the check.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -42,9 +46,14 @@ impl Reason {
 
 impl Verdict {
     /// Checks the named servers. `without` is the availability of the data without their [`chunk_servers`], or `None`
-    /// if they include no running chunk server.
-    pub fn of(status: &ClusterStatus, names: &[String], without: Option<&Availability>) -> Self {
-        let mut reasons = metadata_reasons(status, names);
+    /// if they include no running chunk server. `progress` is empty if the leader is too old to report it.
+    pub fn of(
+        status: &ClusterStatus,
+        names: &[String],
+        without: Option<&Availability>,
+        progress: &[MemberProgress],
+    ) -> Self {
+        let mut reasons = metadata_reasons(status, names, progress);
         reasons.extend(without.into_iter().flat_map(|without| chunk_reasons(without, status.replicas)));
         let has_data = without.is_some_and(|without| without.partitions > 0);
         Self { may_stop: reasons.is_empty(), servers: names.to_vec(), has_data, reasons }
@@ -58,7 +67,7 @@ pub fn server_names(status: &ClusterStatus) -> Vec<&str> {
 }
 
 /// Returns the reasons against stopping the named metadata servers. An up-to-date majority must remain.
-fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
+fn metadata_reasons(status: &ClusterStatus, names: &[String], progress: &[MemberProgress]) -> Vec<Reason> {
     let is_named = |server: &&MetadataStatus| names.contains(&server.member.name);
     // A server that has just stopped is still listed as up. Its clock skew is already missing from the status, so the
     // code also requires `clock_skew_ms` to be present.
@@ -71,6 +80,11 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     }
     let majority = voters.len() / 2 + 1;
     let left: Vec<&MetadataStatus> = voters.iter().copied().filter(|s| !is_named(s) && is_up(s)).collect();
+    let stall = |server: &MetadataStatus| stall_reason(server, progress);
+    let stalls = Vec::from_iter(voters.iter().filter(|server| !is_named(server)).filter_map(|server| stall(server)));
+    if !stalls.is_empty() && left.iter().filter(|server| stall(server).is_none()).count() < majority {
+        return stalls;
+    }
     if left.is_empty() {
         let text = "no metadata server would remain: every operation on a mount would block until a server is running \
             again"
@@ -86,13 +100,30 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
         );
         return vec![Reason::new("metadata-quorum", text)];
     }
-    let is_near = |server: &&&MetadataStatus| server.lag_entries.is_some_and(|lag| lag <= MAX_LAG_ENTRIES);
+    let is_near = |server: &&&MetadataStatus| {
+        server.lag_entries.is_some_and(|lag| lag <= MAX_LAG_ENTRIES) && stall(server).is_none()
+    };
     if left.iter().filter(is_near).count() < majority {
         let text = "another metadata server is needed for a majority but is still catching up: wait until `cairnctl \
             status` shows that it is 0 entries behind";
         return vec![Reason::new("metadata-behind", text.to_owned())];
     }
     Vec::new()
+}
+
+/// Returns why a metadata server cannot be relied on, if its oldest entry has waited too long.
+fn stall_reason(server: &MetadataStatus, progress: &[MemberProgress]) -> Option<Reason> {
+    let member = progress.iter().find(|member| member.node == server.member.node)?;
+    let seconds = member.wait_ms().filter(|wait| *wait >= MAX_WAIT_MS)? / 1000;
+    let (id, cause) = match member.own.as_ref().filter(|own| own.wait_ms() >= MAX_WAIT_MS) {
+        Some(own) => ("metadata-stalled", format!("check the disk of {}", Printable(&own.directory))),
+        None => ("metadata-behind", "it is still catching up, or its disk or its network is too slow".to_owned()),
+    };
+    let name = &server.member.name;
+    Some(Reason::new(
+        id,
+        format!("{name} is needed for a majority, but a change has waited for it for {seconds} s: {cause}"),
+    ))
 }
 
 /// Returns the named chunk servers that may be running. A new leader lists a server as down until its first report.
@@ -171,6 +202,7 @@ mod tests {
 
     use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, TableEpoch};
     use cairn_proto::protocol::admin::MetadataMember;
+    use cairn_proto::protocol::progress::Progress;
 
     use super::*;
     use crate::cluster_report::json_text;
@@ -212,7 +244,7 @@ mod tests {
         use NodeState::{Down, Learner, Up};
         let ids = |states: &[(NodeState, u64)], names: &[&str]| -> Vec<&'static str> {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            metadata_reasons(&group(states), &names).into_iter().map(|reason| reason.id).collect()
+            metadata_reasons(&group(states), &names, &[]).into_iter().map(|reason| reason.id).collect()
         };
         let three = [(Up, 0), (Up, 0), (Up, 3)];
         assert!(ids(&three, &["meta1"]).is_empty() && ids(&three, &["chunk1"]).is_empty());
@@ -227,8 +259,32 @@ mod tests {
         assert_eq!(ids(&[(Up, 0), (Up, 90_000), (Up, 0)], &["meta1"]), ["metadata-behind"]);
         let mut unknown = group(&three);
         unknown.metadata[1].lag_entries = None;
-        assert_eq!(metadata_reasons(&unknown, &["meta1".into()])[0].id, "metadata-behind");
+        assert_eq!(metadata_reasons(&unknown, &["meta1".into()], &[])[0].id, "metadata-behind");
         assert_eq!(ids(&[(Up, 0), (Up, 0), (Learner, 0)], &["meta1"]), ["metadata-quorum"], "a learner has no vote");
+    }
+
+    #[test]
+    fn a_server_whose_oldest_entry_waits_is_not_relied_on() {
+        let reasons = |count: usize, node: u64, own: Option<(u64, u64)>, acknowledgment_wait_ms, name: &str| {
+            let own = own.map(|(sync_wait_ms, apply_wait_ms)| Progress {
+                directory: "/disk".into(),
+                sync_wait_ms,
+                apply_wait_ms,
+                recent_wait_ms: 0,
+            });
+            let progress = [MemberProgress { node: MetadataNodeId(node), own, acknowledgment_wait_ms }];
+            metadata_reasons(&group(&vec![(NodeState::Up, 0); count]), &[name.to_owned()], &progress)
+        };
+        let (short, long) = (MAX_WAIT_MS - 1, MAX_WAIT_MS);
+        assert!(reasons(3, 2, Some((short, short)), Some(short), "meta3").is_empty());
+        for (node, own) in [(2, (long, 0)), (2, (0, long)), (1, (long, 0))] {
+            let found = reasons(3, node, Some(own), None, "meta3");
+            assert_eq!(found[0].id, "metadata-stalled");
+            assert!(found[0].text.starts_with(&format!("meta{node} ")) && found[0].text.ends_with("/disk"));
+        }
+        assert_eq!(reasons(3, 2, None, Some(long), "meta3")[0].id, "metadata-behind", "an older release");
+        assert!(reasons(3, 2, Some((long, 0)), None, "meta2").is_empty(), "the stalled server itself may stop");
+        assert!(reasons(5, 2, Some((long, 0)), None, "meta3").is_empty(), "three others are left");
     }
 
     #[test]
@@ -249,7 +305,7 @@ mod tests {
     fn the_answer_does_not_assume_that_a_server_has_data() {
         let answer = |partitions: u64, fewest_copies: u8| {
             let without = Availability { is_complete: true, partitions, fewest_copies, ..Availability::default() };
-            Verdict::of(&group(&[(NodeState::Up, 0)]), &["chunk2".to_owned()], Some(&without)).to_string()
+            Verdict::of(&group(&[(NodeState::Up, 0)]), &["chunk2".to_owned()], Some(&without), &[]).to_string()
         };
         assert_eq!(answer(0, 3), "yes: applications can continue without chunk2");
         assert!(answer(1, 2).contains("will be re-replicated"));

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin::cluster_report::{Details, MissingDetail};
+use cairn_admin::cluster_report::{Details, MissingDetail, Report};
 use cairn_net::membership::{KnownServers, Round};
 use cairn_net::transport::{Transport, TransportError, request};
 use cairn_proto::ids::{ClusterId, MetadataNodeId, RequestId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, LocalStatus};
+use cairn_proto::protocol::progress::MemberProgress;
 use cairn_proto::protocol::{Service, ServiceError, Typed};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
@@ -97,6 +98,28 @@ impl AdminClient {
     pub(crate) async fn local_statuses(&self, timeout: Duration) -> Vec<(SocketAddr, Option<LocalStatus>)> {
         let ask = |address| async move { (address, self.local(address, timeout).await) };
         join_all(self.metadata.list().into_iter().map(ask)).await
+    }
+
+    /// Returns how long the oldest entries of the members have waited. The list is empty if the leader is too old.
+    pub(crate) async fn group_progress(&self, leader: SocketAddr) -> Result<Vec<MemberProgress>, ControlError> {
+        let what = "report the progress of the metadata servers";
+        compat::or_empty(self.request_at(leader, what, &typed!(AdminRequest::GroupProgress)).await)
+    }
+
+    /// Returns what the servers that respond report about themselves, for a cluster whose leader gives no status.
+    #[boxed]
+    pub(crate) async fn leaderless_report(&self, timeout: Duration) -> Report {
+        let ask = |address| async move {
+            self.query_at(address, "report its progress", &typed!(AdminRequest::Progress), timeout).await.ok()
+        };
+        let (locals, own) =
+            tokio::join!(self.local_statuses(timeout), join_all(self.metadata.list().into_iter().map(ask)));
+        let progress = Vec::from_iter(locals.iter().zip(own).filter_map(|((_, local), own)| {
+            Some(MemberProgress { node: local.as_ref()?.member.node, own, acknowledgment_wait_ms: None })
+        }));
+        let mut report = Report::without_leader(locals, String::new());
+        report.add_progress(&progress);
+        report
     }
 
     /// Fetches additional details about the cluster from the leader. Waits at most `timeout`.

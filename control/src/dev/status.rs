@@ -2,7 +2,6 @@
 //! actually running. Requests time out after about two seconds, so unresponsive servers do not block the command.
 
 use std::collections::HashSet;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ pub(crate) async fn status(data: &Path, json: bool) -> Result<(), ControlError> 
 
 /// Returns the state of a local cluster.
 pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Report, ControlError> {
-    let (mut report, responding) = request_report(layout, settings).await?;
+    let mut report = request_report(layout, settings).await?;
     let seen = std::mem::take(&mut report.nodes);
     let has_leader = report.leader.is_some();
     let mut used = HashSet::new();
@@ -47,8 +46,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
         entry.pid = running(layout, name)?;
         entry.state = match (entry.pid, role) {
             (None, _) => "down",
-            (Some(_), _) if has_leader && index.is_some() => entry.state,
-            (Some(_), "metadata") if responding.contains(&address) => "up",
+            (Some(_), _) if index.is_some() => entry.state,
             (Some(_), "chunk") if !has_leader => "unknown",
             (Some(_), _) => "starting",
         };
@@ -67,22 +65,21 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
     Ok(report)
 }
 
-/// Returns the leader's report, and the addresses of the metadata servers that responded.
-async fn request_report(layout: &Layout, settings: &Settings) -> Result<(Report, HashSet<SocketAddr>), ControlError> {
+/// Returns the leader's report, or else a report on the metadata servers that respond.
+async fn request_report(layout: &Layout, settings: &Settings) -> Result<Report, ControlError> {
     let empty =
         Report { cluster: Some(settings.cluster.to_string()), replicas: Some(settings.replicas), ..Report::default() };
     if settings.metadata.iter().all(|server| matches!(running(layout, &server.name), Ok(None))) {
         let problem = Some("no metadata server is running; start the cluster with cairnctl dev up".to_owned());
-        return Ok((Report { problem, ..empty }, HashSet::new()));
+        return Ok(Report { problem, ..empty });
     }
     let client = admin_client(layout, settings)?;
-    let (status, local_statuses) =
-        tokio::join!(client.status_with_details(REQUEST_TIMEOUT), client.local_statuses(REQUEST_TIMEOUT));
-    let responding =
-        local_statuses.into_iter().filter(|(_, local)| local.is_some()).map(|(address, _)| address).collect();
+    let (status, Report { mut nodes, followed, .. }) =
+        tokio::join!(client.status_with_details(REQUEST_TIMEOUT), client.leaderless_report(REQUEST_TIMEOUT));
+    nodes.retain(|node| node.state != "down");
     Ok(match status {
-        Ok((status, details)) => (Report::of(&status, &details), responding),
-        Err(error) => (Report { problem: Some(error.to_string()), ..empty }, responding),
+        Ok((status, details)) => Report::of(&status, &details),
+        Err(error) => Report { problem: Some(error.to_string()), nodes, followed, ..empty },
     })
 }
 
@@ -105,6 +102,8 @@ fn mount_report(layout: &Layout, settings: &Settings, mount: &MountEntry) -> Res
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use super::*;
     use crate::dev::settings::RequestedSettings;
 

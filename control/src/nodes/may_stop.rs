@@ -44,7 +44,7 @@ pub(crate) async fn run(arguments: &MayStopArguments) -> Result<ExitCode, Contro
         let response = client.query_at(leader, "report which data depends on a server", &request, CHANGE_TIMEOUT).await;
         without = Some(response.map_err(|error| compat::not_understood(leader, error))?);
     }
-    let verdict = Verdict::of(&status, &arguments.names, without.as_ref());
+    let verdict = Verdict::of(&status, &arguments.names, without.as_ref(), &client.group_progress(leader).await?);
     output::show(&verdict, arguments.json);
     Ok(if verdict.may_stop { ExitCode::SUCCESS } else { ExitCode::from(EXIT_UNSAFE) })
 }

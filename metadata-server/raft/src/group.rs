@@ -13,11 +13,11 @@ use cairn_proto::clock::{HybridClock, Timestamp};
 use cairn_proto::ids::{MetadataNodeId, RequestId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::progress::{MemberProgress, Progress};
 use cairn_runtime::boxed;
 use cairn_runtime::service_notify::{DiskWait, Probe};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::storage::RaftLogStorage;
-use openraft::{Config, Raft, ServerState, SnapshotPolicy};
+use openraft::{Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -31,16 +31,18 @@ use super::handover::Handover;
 use super::leadership_check::{LeadershipCheck, Need};
 use super::link::Network;
 use super::log::RaftLog;
+use super::log_writes::CountingLog;
 use super::network::Factory;
 use super::options::{GroupError, GroupOptions, GroupTimings};
+use super::progress::{reports, resignation, sampler};
 use super::proposer::Proposer;
 use super::retention::Retention;
 use super::runtime::GroupRuntime;
 use super::snapshot_inbox::SnapshotInbox;
+use super::standing::Standing;
 use super::state_machine::StateMachine;
 use super::state_store::{self, StateStore};
 use super::status::{self, GroupStatus};
-use super::types::TypeConfig;
 use super::watcher::Watched;
 use super::{handover, last_stamp, lineage, maintenance, membership, new_address, readiness, watcher};
 use crate::errors::unavailable;
@@ -95,7 +97,7 @@ impl MetadataGroup {
     pub async fn start_on(
         options: GroupOptions,
         store: Arc<StateStore>,
-        log: impl RaftLogStorage<TypeConfig>,
+        log: impl CountingLog,
     ) -> Result<Arc<Self>, GroupError> {
         Self::run(options, store, log, Vec::new()).await.map(Arc::new)
     }
@@ -126,7 +128,7 @@ impl MetadataGroup {
     async fn run(
         options: GroupOptions,
         store: Arc<StateStore>,
-        mut log: impl RaftLogStorage<TypeConfig>,
+        mut log: impl CountingLog,
         disks: Vec<DiskWait>,
     ) -> Result<Self, GroupError> {
         let GroupOptions { data, cluster, member, initial_members, servers, transport, clock, logic, timings } =
@@ -140,12 +142,14 @@ impl MetadataGroup {
             Acquaintances::open(&data).map_err(|e| io_error("cannot read the list of known metadata servers", e))?;
         let acquaintances = Arc::new(acquaintances);
         let (own, retention) = (member.clone(), Arc::new(Retention::new(&timings)));
+        let (standing, writes) = (Arc::new(Standing::new(&data, timings.stall_timeout)), log.writes());
         let network = Arc::new(Network {
             transport: transport.clone(),
             cluster,
             own,
             acquaintances: acquaintances.clone(),
             retention: retention.clone(),
+            standing: standing.clone(),
             late_permille: AtomicU32::new(0),
             published: OnceLock::new(),
             refused: Notify::new(),
@@ -156,7 +160,7 @@ impl MetadataGroup {
             .await
             .map_err(|e| fatal(e.to_string()))?;
         network.published.get_or_init(|| raft.metrics());
-        let handle = RaftHandle::new(raft, member, cluster);
+        let handle = RaftHandle::new(raft, member, cluster, standing);
         // This call comes first because it returns only after openraft has started. Until then, openraft publishes
         // empty metrics, which the following steps must not read.
         let has_past = handle.has_past().await.map_err(|e| fatal(e.to_string()))?;
@@ -171,6 +175,7 @@ impl MetadataGroup {
         let watched = watcher::watch(&handle, failure);
         maintenance::start(handle.clone(), store.clone(), acquaintances, retention, timings.clone());
         let leadership = || watched.leadership.clone();
+        sampler::start(handle.clone(), writes);
         let compared =
             clock_watch::start(handle.clone(), store.clone(), transport, machine_clock.clone(), clock.clone());
         let proposer =
@@ -178,6 +183,7 @@ impl MetadataGroup {
         let check = LeadershipCheck::start(handle.clone(), machine_clock, leadership(), &timings);
         let (raft, shared, lease) = (handle.clone(), network.clone(), check.lease());
         let callers = Arc::<Callers>::default();
+        resignation::start(handle.clone(), network.transport.clone(), check.lease(), callers.clone());
         Handover { raft, network: shared, lease, leadership: leadership(), callers: callers.clone() }.start();
         let inbox = Arc::new(SnapshotInbox::new(store.clone()));
         let runtime = Mutex::new(None);
@@ -233,6 +239,17 @@ impl MetadataGroup {
         status::of(&self.raft, self.store.engine().durable_index())
     }
 
+    /// Returns how long the oldest entries of this server have waited.
+    pub fn progress(&self) -> Progress {
+        self.raft.standing().own()
+    }
+
+    /// Asks all members how long their oldest entries have waited. This needs no leader.
+    #[boxed]
+    pub async fn members_progress(&self) -> Vec<MemberProgress> {
+        reports::collect(&self.raft, &*self.network.transport).await
+    }
+
     /// Returns the [lineage] of the entries that this server has applied. The lineage increases each time the cluster
     /// is restored or recovered.
     pub fn lineage(&self) -> u64 {
@@ -262,6 +279,9 @@ impl MetadataGroup {
     /// gives the reason.
     #[boxed]
     pub async fn readiness(&self) -> Result<(), String> {
+        if self.raft.standing().has_stalled() {
+            return Err(self.raft.standing().describe_stall());
+        }
         let group = self.status();
         match group.leads {
             true => readiness::of_leader(&group, self.watched.leadership.borrow().is_some()),
@@ -357,6 +377,10 @@ impl MetadataGroup {
         runtime.stop().await;
     }
 
+    pub(super) fn timings(&self) -> &GroupTimings {
+        &self.timings
+    }
+
     /// Returns the parts that [`super::RaftService`] needs.
     pub(super) fn serving(&self) -> (RaftHandle, Arc<SnapshotInbox>, Admission, Arc<Network>) {
         (self.raft.clone(), self.inbox.clone(), self.admission.clone(), self.network.clone())
@@ -369,7 +393,7 @@ impl MetadataGroup {
         if leadership.borrow().is_some() {
             return Ok(());
         }
-        let leads = || self.raft.raft().metrics().borrow_watched().state == ServerState::Leader;
+        let leads = || self.raft.led_term().is_some();
         if !leads() {
             return Err(self.raft.not_leader());
         }
@@ -408,6 +432,9 @@ fn config(cluster: String, timings: &GroupTimings) -> Result<Config, GroupError>
         snapshot_policy: SnapshotPolicy::Never,
         // openraft must not purge the log automatically either, because it ignores what other members need.
         max_in_snapshot_log_to_keep: u64::MAX,
+        // With a bounded queue, openraft would answer no heartbeats while the state machine lags. The queue holds only
+        // ranges of indexes, and `Intake` limits the entries.
+        enable_unbounded_state_machine_buffer: Some(true),
         backoff: Some("20ms 50ms 100ms 200ms ...500ms".into()),
         ..Config::default()
     };

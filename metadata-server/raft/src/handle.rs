@@ -9,8 +9,9 @@ use cairn_proto::protocol::admin::MetadataMember;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::metrics::RaftMetrics;
-use openraft::{Raft, RaftState};
+use openraft::{Raft, RaftState, ServerState};
 
+use super::standing::Standing;
 use super::state_machine::StateMachine;
 use super::types::{Member, TypeConfig};
 use crate::errors::unavailable;
@@ -21,11 +22,21 @@ pub(super) struct RaftHandle {
     raft: Raft<TypeConfig, StateMachine>,
     own: Arc<MetadataMember>,
     cluster: ClusterId,
+    standing: Arc<Standing>,
 }
 
 impl RaftHandle {
-    pub(super) fn new(raft: Raft<TypeConfig, StateMachine>, own: MetadataMember, cluster: ClusterId) -> Self {
-        Self { raft, own: Arc::new(own), cluster }
+    pub(super) fn new(
+        raft: Raft<TypeConfig, StateMachine>,
+        own: MetadataMember,
+        cluster: ClusterId,
+        standing: Arc<Standing>,
+    ) -> Self {
+        Self { raft, own: Arc::new(own), cluster, standing }
+    }
+
+    pub(super) fn standing(&self) -> &Standing {
+        &self.standing
     }
 
     pub(super) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
@@ -96,9 +107,22 @@ impl RaftHandle {
         self.raft.metrics().borrow_watched().running_state.is_err()
     }
 
+    /// Returns the term, if this server was elected in it and has not resigned.
+    pub(super) fn led_term(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let term = metrics.current_term;
+        (metrics.state == ServerState::Leader && !self.standing.has_resigned(term)).then_some(term)
+    }
+
     /// Returns the leader, if this server knows it.
     pub(super) fn leader(&self) -> Option<MetadataMember> {
-        let leader = self.raft.metrics().borrow_watched().current_leader?;
+        let (term, known) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.current_term, metrics.current_leader)
+        };
+        let leader = self.standing.leader_after(term).or(known.filter(|_| !self.standing.has_resigned(term)))?;
         self.known_member(MetadataNodeId(leader))
     }
 

@@ -3,7 +3,7 @@
 //! also starts a transfer if its location delays every change. This is the case if the leader is far from the clients,
 //! or if the other servers are close to each other but far from the leader.
 //!
-//! An administrator can also request a transfer.
+//! An administrator can also request a transfer, and so does a leader whose disk hangs ([`super::progress`]).
 //!
 //! Voters normally promise the leader not to vote for some time, and the leader relies on this promise to serve reads
 //! under its lease. During a transfer, voters may vote immediately. The leader therefore first releases its lease for
@@ -145,7 +145,7 @@ impl Handover {
         }
         let asked = others(&self.raft).map(|other| async move {
             let link = Link::new(self.network.clone(), other.clone());
-            // A server that runs an older version does not report how suitable it is as a leader, and is skipped.
+            // A server that runs an older version or has stalled recently gives no report, and is skipped.
             let fitness = link.send(typed!(RaftRequest::Fitness), Vec::new(), ANSWER_TIMEOUT).await.ok()?;
             Some((fitness, other))
         });
@@ -170,7 +170,8 @@ impl Handover {
     }
 }
 
-async fn transfer_leadership(
+/// Releases the lease for `term`, and asks `successor` to stand for election.
+pub(super) async fn transfer_leadership(
     raft: &RaftHandle,
     lease: &LeaderLease,
     callers: &Callers,
@@ -203,7 +204,7 @@ pub(super) async fn hand_over(
         let has_caught_up = member.lag_entries.is_some_and(|lag| lag <= MOST_LAG);
         member.role == MemberRole::Voter
             && member.member.node != group.member.node
-            && group.hears(member)
+            && group.works(member)
             && has_caught_up
     };
     let fit = group.members.iter().filter(is_fit).filter(|member| to.is_none_or(|to| to == member.member.node));

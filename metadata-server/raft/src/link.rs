@@ -20,6 +20,7 @@ use super::acquaintances::Acquaintances;
 use super::commit_notices::SentCommit;
 use super::records::Recorded;
 use super::retention::Retention;
+use super::standing::Standing;
 use super::types::{LogId, TypeConfig};
 use super::wire::{Envelope, MemberIncarnation, RaftReply, RaftRequest};
 
@@ -30,6 +31,7 @@ pub(super) struct Network {
     pub(super) own: MetadataMember,
     pub(super) acquaintances: Arc<Acquaintances>,
     pub(super) retention: Arc<Retention>,
+    pub(super) standing: Arc<Standing>,
     /// The total delay of this server's scheduled wake-ups during the last measurement window, in thousandths of the
     /// window.
     pub(super) late_permille: AtomicU32,

@@ -118,8 +118,8 @@ fn without(group: &GroupStatus, member: &MemberStatus) -> Result<(), ServiceErro
     if member.role == MemberRole::Learner {
         return Ok(());
     }
-    let answering = voters().filter(|member| group.hears(member)).count();
-    check_removal(voters().count(), answering, group.hears(member))
+    let answering = voters().filter(|member| group.works(member)).count();
+    check_removal(voters().count(), answering, group.works(member))
         .map_err(|reason| invalid(format!("{} cannot be removed: {reason}", member.member.name)))
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::clock::Timestamp;
+use futures::{Stream, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -17,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::log::PurgeLimit;
+use super::log_writes::{CountingLog, LogWrites};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Returns the duration of the next sync.
@@ -24,6 +26,19 @@ pub type SyncTime = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// The maximum number of entries in one replication message.
 const REPLICATION_ENTRIES: usize = 64;
+
+/// The interval at which an operation checks whether a hanging disk has returned.
+const HANG_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What waits while a disk hangs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Hang {
+    /// No sync of the log ends.
+    pub syncs: bool,
+    /// No entry is applied. A simulation has only one thread, which the state itself must not block. The entries are
+    /// therefore held up on their way from the log to the state machine.
+    pub applies: bool,
+}
 
 /// The simulated disk, with its synced and unsynced changes. It outlives the individual runs of a server.
 pub struct LogDisk {
@@ -50,6 +65,7 @@ struct State {
     syncing: bool,
     run: u64,
     fails: bool,
+    hang: Hang,
     /// Whether a sync has failed. After a failed sync, RocksDB accepts no more writes, and after a restart it reads
     /// nothing that follows the failed write.
     has_hole: bool,
@@ -83,6 +99,7 @@ pub struct MemoryLog {
     disk: Arc<LogDisk>,
     run: u64,
     purge_limit: PurgeLimit,
+    writes: Arc<LogWrites>,
 }
 
 impl LogDisk {
@@ -105,6 +122,21 @@ impl LogDisk {
     /// Returns whether a sync failure has been requested and has not happened yet.
     pub fn is_about_to_fail(&self) -> bool {
         self.state.lock().fails
+    }
+
+    /// Makes the disk hang, or work again.
+    pub fn set_hang(&self, hang: Hang) {
+        self.state.lock().hang = hang;
+    }
+
+    async fn wait_while(&self, hangs: fn(Hang) -> bool) {
+        while hangs(self.hang()) {
+            tokio::time::sleep(HANG_INTERVAL).await;
+        }
+    }
+
+    fn hang(&self) -> Hang {
+        self.state.lock().hang
     }
 
     /// Erases the disk. Call [`Self::detach`] first.
@@ -200,7 +232,7 @@ impl MemoryLog {
     /// Opens the log with the current contents of the disk. The log refuses to purge entries above `purge_limit`.
     pub fn open(disk: Arc<LogDisk>, purge_limit: PurgeLimit) -> Self {
         let run = disk.state.lock().run;
-        Self { disk, run, purge_limit }
+        Self { disk, run, purge_limit, writes: Arc::default() }
     }
 
     fn write(&self, change: Change, waiting: Option<Waiting>) -> io::Result<()> {
@@ -211,8 +243,9 @@ impl MemoryLog {
         state.now.take(change.clone());
         state.unsynced.push_back(change);
         state.waiting.extend(waiting);
+        self.writes.queue();
         if !std::mem::replace(&mut state.syncing, true) {
-            cairn_runtime::task::spawn(sync(self.disk.clone(), self.run));
+            cairn_runtime::task::spawn(sync(self.disk.clone(), self.run, self.writes.clone()));
         }
         Ok(())
     }
@@ -229,7 +262,7 @@ fn failed() -> io::Error {
 }
 
 /// Syncs until there is nothing left to sync.
-async fn sync(disk: Arc<LogDisk>, run: u64) {
+async fn sync(disk: Arc<LogDisk>, run: u64, writes: Arc<LogWrites>) {
     loop {
         let (count, waiting) = {
             let mut state = disk.state.lock();
@@ -243,6 +276,8 @@ async fn sync(disk: Arc<LogDisk>, run: u64) {
             (state.unsynced.len(), std::mem::take(&mut state.waiting))
         };
         tokio::time::sleep((disk.sync_time)()).await;
+        disk.wait_while(|hang| hang.syncs).await;
+        writes.end(count as u64);
         let fails = {
             let mut state = disk.state.lock();
             if state.run != run {
@@ -275,6 +310,15 @@ impl RaftLogReader<TypeConfig> for MemoryLog {
         Ok(self.disk.state.lock().now.entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let entries = Vec::from_iter(self.disk.state.lock().now.entries.range(range).map(|(_, it)| Ok(it.clone())));
+        self.disk.wait_while(|hang| hang.applies).await;
+        stream::iter(entries)
+    }
+
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let state = self.disk.state.lock();
         Ok(state.now.entries.range(start..end).take(REPLICATION_ENTRIES).map(|(_, entry)| entry.clone()).collect())
@@ -282,6 +326,12 @@ impl RaftLogReader<TypeConfig> for MemoryLog {
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         Ok(self.disk.state.lock().now.vote)
+    }
+}
+
+impl CountingLog for MemoryLog {
+    fn writes(&self) -> Arc<LogWrites> {
+        self.writes.clone()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_proto::protocol::progress::Progress;
 use cairn_runtime::telemetry::metric_names as names;
 use metrics::{counter, gauge, histogram};
 
@@ -53,6 +54,14 @@ pub(super) fn lease_read() {
 /// Records that a snapshot was `made`, `sent` or `installed`.
 pub(super) fn snapshot(what: &'static str) {
     counter!(names::RAFT_SNAPSHOTS, "what" => what).increment(1);
+}
+
+/// Records how long the oldest entries of this server have waited.
+pub(super) fn progress(own: &Progress) {
+    for (step, wait_ms) in [("sync", own.sync_wait_ms), ("apply", own.apply_wait_ms)] {
+        gauge!(names::RAFT_OLDEST_WAIT_SECONDS, "step" => step, "directory" => own.directory.clone())
+            .set(Duration::from_millis(wait_ms));
+    }
 }
 
 /// Records the term, role and log positions of this server.

@@ -9,7 +9,7 @@ use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::EntryPayload;
-use openraft::errors::{NetworkError, ReplicationClosed, StreamingError};
+use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
@@ -24,6 +24,7 @@ use super::snapshot_sender;
 use super::state_machine::SnapshotOf;
 use super::types::{Member, TypeConfig, Vote};
 use super::wire::{MemberIncarnation, RaftRequest, encode_entries};
+use crate::errors::unavailable;
 
 /// The timeout of a request that carries entries. It allows for a busy disk on the receiver.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -49,6 +50,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, Failure> {
+        if self.network.standing.has_resigned(rpc.vote.leader_id.term) {
+            return Err(Unreachable::new(&unavailable("this server has given up the leadership")).into());
+        }
         self.follow_target();
         // These entries are due to be purged, but openraft postpones the purge while it streams them to a member.
         // Returning an error ends the stream. Otherwise a member that never catches up would make the log grow until
@@ -105,6 +109,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
+        // Every election that this server starts begins here, so a stalled server neither wins nor disturbs one.
+        self.network.standing.check().map_err(|stall| Unreachable::new(&stall))?;
         restored(self.ask(typed!(RaftRequest::PreVote(Candidacy::of(&rpc))), Vec::new(), SMALL_TIMEOUT).await?)
     }
 

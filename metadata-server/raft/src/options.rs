@@ -9,6 +9,7 @@ use cairn_net::transport::Transport;
 use cairn_proto::clock::Clock;
 use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::progress::STALLED_MS;
 use cairn_runtime::config::NodeConfig;
 
 use super::logic::StateMachineLogic;
@@ -51,6 +52,11 @@ pub struct GroupTimings {
     pub election_max: Duration,
     /// The timeout for the outcome of a proposal and for the leadership confirmation of a read.
     pub propose_timeout: Duration,
+    /// A server has stalled if an entry has waited this long to be synced or applied. It then does not stand for
+    /// election, and gives up its leadership if the others can continue without it.
+    pub stall_timeout: Duration,
+    /// A follower takes no further entries while it has this many bytes that it has not applied.
+    pub unapplied_bytes: usize,
     /// The number of entries after which a snapshot is taken and the log is purged.
     pub snapshot_entries: u64,
     /// The number of bytes of entries after which a snapshot is taken, regardless of the number of entries.
@@ -76,6 +82,8 @@ impl Default for GroupTimings {
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(500),
             propose_timeout: Duration::from_secs(10),
+            stall_timeout: Duration::from_millis(STALLED_MS),
+            unapplied_bytes: 64 << 20,
             snapshot_entries: 20_000,
             snapshot_bytes: 256 << 20,
             keep_entries: 5_000,

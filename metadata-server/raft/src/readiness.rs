@@ -19,7 +19,7 @@ const CATCH_UP: Duration = Duration::from_secs(1);
 /// Checks the readiness of a leader. `is_serving` is true if it has applied an entry of its own term.
 pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), String> {
     let voters: Vec<_> = group.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
-    let heard = voters.iter().filter(|member| group.hears(member)).count();
+    let heard = voters.iter().filter(|member| group.works(member)).count();
     if heard <= voters.len() / 2 {
         return Err(format!(
             "this server is the leader but has no majority: only {heard} of {} voters respond",

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use super::admission::Admission;
 use super::handle::RaftHandle;
 use super::link::Network;
+use super::progress::intake::Intake;
 use super::records::{AppendAnswer, Candidacy, Recorded};
 use super::snapshot_inbox::SnapshotInbox;
 use super::state_machine::describe;
@@ -22,7 +23,7 @@ use super::types::Vote;
 use super::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequest, decode_entries};
 use super::{MetadataGroup, handover};
 use super::{lineage, metrics, new_address};
-use crate::errors::{forbidden, internal, invalid};
+use crate::errors::{forbidden, internal, invalid, unavailable};
 
 /// The minimum interval between log messages about rejected requests. Rejections can be frequent: a server that takes
 /// over the address of a lost server receives the lost server's heartbeats until the replacement is complete.
@@ -34,6 +35,7 @@ pub struct RaftService {
     inbox: Arc<SnapshotInbox>,
     admission: Admission,
     network: Arc<Network>,
+    intake: Intake,
     refusal_logged: Mutex<Option<Instant>>,
 }
 
@@ -41,7 +43,8 @@ impl RaftService {
     /// Creates the service for a group.
     pub fn new(group: Arc<MetadataGroup>) -> Self {
         let (raft, inbox, admission, network) = group.serving();
-        Self { raft, inbox, admission, network, refusal_logged: Mutex::default() }
+        let intake = Intake::new(group.timings().unapplied_bytes);
+        Self { raft, inbox, admission, network, intake, refusal_logged: Mutex::default() }
     }
 
     fn check(&self, peer: &PeerIdentity, envelope: &Envelope) -> Result<(), ServiceError> {
@@ -108,6 +111,7 @@ impl RaftService {
                 Ok(RaftReply::Vote(raft.pre_vote(vote_request(request)?).await.map_err(internal)?.record()))
             }
             RaftRequest::TransferLeader(request) => {
+                self.raft.standing().check()?;
                 let answer = raft.handle_transfer_leader(restored(request)?).await.map_err(internal)?;
                 Ok(RaftReply::TransferLeader(answer.record()))
             }
@@ -131,6 +135,9 @@ impl RaftService {
             RaftRequest::Moved(address) => {
                 new_address::accept(&self.raft, &self.network, from.node, address).await?;
                 Ok(RaftReply::Ready)
+            }
+            RaftRequest::Fitness if self.raft.standing().has_stalled_recently() => {
+                Err(unavailable("this server has stalled recently"))
             }
             RaftRequest::Fitness => Ok(RaftReply::Fitness(handover::fitness(&self.raft, &self.network))),
             RaftRequest::Introduce => Ok(RaftReply::Acquaintance(Box::new(self.acquaintance(from)))),
@@ -194,8 +201,28 @@ impl RequestHandler for RaftService {
             }
             return Err(error);
         }
-        self.admission.enter(envelope.from, &envelope.request).await?;
-        let reply = self.answer(envelope.from, envelope.request, &incoming).await?;
-        Answer::message(&reply)
+        // These steps come first, because the later ones wait for openraft, which may be waiting for the disk.
+        if let RaftRequest::Append { vote, previous, entries, .. } = &envelope.request {
+            self.raft.standing().hear(vote.term, envelope.from.node.0);
+            if *entries > 0 {
+                let first = previous.map_or(0, |previous| previous.index.saturating_add(1));
+                self.intake.admit(&self.raft, first, *entries, incoming.payload.len()).await?;
+            }
+        }
+        let Envelope { from, request, .. } = envelope;
+        let begins_snapshot = matches!(request, RaftRequest::SnapshotBegin { .. });
+        let answering = async {
+            self.admission.enter(from, &request).await?;
+            Answer::message(&self.answer(from, request, &incoming).await?)
+        };
+        if !self.raft.standing().has_log_stalled() {
+            return answering.await;
+        }
+        // Requests that wait for the disk would pile up until the connection or the threads are exhausted.
+        let stalled = || unavailable(self.raft.standing().describe_stall());
+        if begins_snapshot {
+            return Err(stalled());
+        }
+        tokio::time::timeout(incoming.timeout, answering).await.unwrap_or_else(|_| Err(stalled()))
     }
 }

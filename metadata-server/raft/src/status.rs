@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::progress::STALLED_MS;
 use openraft::Instant;
 use openraft::ServerState;
 use openraft::type_config::alias::SerdeInstantOf;
@@ -25,6 +26,8 @@ pub struct GroupStatus {
     pub last_log_index: u64,
     /// The index of the last entry that was purged from the log. A follower that lacks this entry receives a snapshot.
     pub purged_index: u64,
+    /// The index of the last entry that this server has and knows to be committed.
+    pub committed_index: u64,
     /// The index of the last applied entry.
     pub applied_index: u64,
     /// The index of the last entry whose effects on the state are on stable storage. A restart replays only later
@@ -47,6 +50,11 @@ impl GroupStatus {
         let is_itself = member.member.node == self.member.node;
         is_itself || member.silent_ms.is_some_and(|silent| silent <= MEMBER_TIMEOUT_MS)
     }
+
+    /// Returns whether a member responds and keeps up with the log. The result is meaningful only on the leader.
+    pub fn works(&self, member: &MemberStatus) -> bool {
+        self.hears(member) && member.wait_ms.is_none_or(|wait| wait < STALLED_MS)
+    }
 }
 
 /// A member of the group.
@@ -60,6 +68,9 @@ pub struct MemberStatus {
     pub lag_entries: Option<u64>,
     /// The milliseconds since the member last responded to the leader. Only the leader knows this.
     pub silent_ms: Option<u64>,
+    /// For how many milliseconds the oldest entry has waited: to be synced or applied if the member is this server, and
+    /// otherwise to be acknowledged, which only the leader knows.
+    pub wait_ms: Option<u64>,
 }
 
 /// The role of a member in the group.
@@ -77,13 +88,14 @@ pub(super) fn of(raft: &RaftHandle, durable_index: u64) -> GroupStatus {
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     let last_log_index = metrics.last_log_index.unwrap_or(0);
     let own = raft.member().node.0;
+    let leads = metrics.state == ServerState::Leader && !raft.standing().has_resigned(metrics.current_term);
     let millis = |at: &SerdeInstantOf<TypeConfig>| at.elapsed().as_millis() as u64;
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let member_status = |(node, Member(member)): (&u64, &Member)| {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(node).copied());
         let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(node)).and_then(|heard| heard.as_ref());
-        let leads_itself = metrics.state == ServerState::Leader && *node == own;
+        let leads_itself = leads && *node == own;
         MemberStatus {
             member: member.clone(),
             role: if voters.contains(node) { MemberRole::Voter } else { MemberRole::Learner },
@@ -92,15 +104,20 @@ pub(super) fn of(raft: &RaftHandle, durable_index: u64) -> GroupStatus {
                 false => matched.map(|matched| last_log_index.saturating_sub(index(matched))),
             },
             silent_ms: if leads_itself { Some(0) } else { heard.map(millis) },
+            wait_ms: match *node == own {
+                true => Some(raft.standing().wait_ms()),
+                false => raft.standing().acknowledgment_wait_ms(*node),
+            },
         }
     };
     GroupStatus {
         member: raft.member().clone(),
         leader: raft.leader(),
-        leads: metrics.state == ServerState::Leader,
+        leads,
         term: metrics.current_term,
         last_log_index,
         purged_index: index(metrics.purged),
+        committed_index: index(metrics.local_committed),
         applied_index: index(metrics.last_applied),
         durable_index,
         members: membership.nodes().map(member_status).collect(),

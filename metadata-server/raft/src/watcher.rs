@@ -30,7 +30,7 @@ pub(super) struct Watched {
 pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> Watched {
     let ((lead, leadership), failure) = (watch::channel(None), fail.subscribe());
     let (mut published, mut elections) = (raft.raft().metrics(), raft.raft().server_metrics());
-    let name = raft.member().name.clone();
+    let (name, raft) = (raft.member().name.clone(), raft.clone());
     cairn_runtime::task::spawn(async move {
         let (mut stated, mut ended) = ((None, ServerState::default()), false);
         loop {
@@ -40,7 +40,9 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
                 tracing::info!(%name, term = now.current_term, leader = ?now.current_leader, state = ?now.state, "raft");
                 stated = state;
             }
-            lead.send_if_modified(|current| std::mem::replace(current, serving_term(&now)) != serving_term(&now));
+            let leads = now.state == ServerState::Leader && !raft.standing().has_resigned(now.current_term);
+            let term = serving_term(&now).filter(|_| leads);
+            lead.send_if_modified(|current| std::mem::replace(current, term) != term);
             if let Err(fatal) = &now.running_state {
                 lead.send_replace(None);
                 if fail.borrow().is_none() {
@@ -54,8 +56,8 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
                     fail.send_replace(Some(fatal.to_string()));
                 }
             }
-            publish(&now);
-            let settles = now.state == ServerState::Leader && serving_term(&now).is_none();
+            publish(&now, leads);
+            let settles = leads && term.is_none();
             // If the Raft instance has ended, the loop exits only here, after the code above has read openraft's final
             // metrics. These metrics may contain the reason for the failure.
             if ended {
@@ -84,8 +86,7 @@ fn serving_term(now: &RaftMetrics<TypeConfig>) -> Option<u64> {
     (leads && applied).then_some(now.current_term)
 }
 
-fn publish(now: &RaftMetrics<TypeConfig>) {
-    let leads = now.state == ServerState::Leader;
+fn publish(now: &RaftMetrics<TypeConfig>, leads: bool) {
     let applied = now.last_applied.map_or(0, |id| id.index);
     let committed = now.local_committed.map_or(0, |id| id.index);
     metrics::position(now.current_term, leads, applied, committed, now.last_log_index.unwrap_or(0));

@@ -47,6 +47,8 @@ pub(super) async fn handle(
     let leader = match message {
         AdminRequest::Local => return Ok(AdminReply::Local(status::local(context))),
         AdminRequest::Abilities => return Ok(AdminReply::Abilities(feature_level::abilities(context))),
+        AdminRequest::Progress => return Ok(AdminReply::Progress(context.group.progress())),
+        AdminRequest::GroupProgress => return Ok(AdminReply::GroupProgress(context.group.members_progress().await)),
         AdminRequest::Describe => {
             let (program, room) = (members::own_program(), members::own_disk_space(context).await);
             return Ok(AdminReply::Described { program, room });
@@ -54,9 +56,11 @@ pub(super) async fn handle(
         _ => current.get()?,
     };
     match message {
-        AdminRequest::Local | AdminRequest::Abilities | AdminRequest::Describe => {
-            Err(invalid("this request should have been handled at an earlier stage"))
-        }
+        AdminRequest::Local
+        | AdminRequest::Abilities
+        | AdminRequest::Describe
+        | AdminRequest::Progress
+        | AdminRequest::GroupProgress => Err(invalid("this request should have been handled at an earlier stage")),
         AdminRequest::Status => {
             leader.second_group.check()?;
             Ok(AdminReply::Status(Box::new(status::cluster_status(context, &leader).await?)))
@@ -317,6 +321,8 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         AdminRequest::Local
         | AdminRequest::Abilities
         | AdminRequest::Describe
+        | AdminRequest::Progress
+        | AdminRequest::GroupProgress
         | AdminRequest::Status
         | AdminRequest::Redundancy
         | AdminRequest::Certificates

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use cairn_admin::cluster_report::{Assessed, Details, MissingDetail, Report, json_text};
 use cairn_admin::may_stop::{Verdict, chunk_servers, server_names};
+use cairn_net::compat::if_supported;
 use cairn_net::transport::{TransportError, ask, request};
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::admin::AdminRequest;
@@ -80,7 +81,10 @@ impl StatusPage {
         let members = group.members.iter().map(|member| member.member.address);
         let locals =
             members.map(|address| async move { (address, self.ask(address, typed!(AdminRequest::Local)).await.ok()) });
-        Report::without_leader(join_all(locals).await, problem)
+        let (locals, progress) = tokio::join!(join_all(locals), self.context.group.members_progress());
+        let mut report = Report::without_leader(locals, problem);
+        report.add_progress(&progress);
+        report
     }
 
     async fn ask<T>(&self, server: SocketAddr, message: Typed<AdminRequest, T>) -> Result<T, String> {
@@ -110,7 +114,10 @@ impl Pages for StatusPage {
             without if without.is_empty() => None,
             without => Some(self.ask(leader.address, typed!(AdminRequest::Availability { without })).await?),
         };
-        let verdict = Verdict::of(&status, names, without.as_ref());
+        let progress =
+            ask(&*self.context.transport, leader.address, REQUEST_TIMEOUT, &typed!(AdminRequest::GroupProgress)).await;
+        let progress = if_supported(progress).map_err(|error| error.to_string())?.unwrap_or_default();
+        let verdict = Verdict::of(&status, names, without.as_ref(), &progress);
         if verdict.may_stop { Ok(()) } else { Err(verdict.to_string().replace("\n  ", "; ")) }
     }
 }

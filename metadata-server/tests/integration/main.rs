@@ -7,6 +7,7 @@ mod raft_fairness;
 mod raft_group;
 mod raft_lineage;
 mod raft_past;
+mod raft_progress;
 mod raft_readiness;
 mod raft_support;
 mod raft_timing;

@@ -17,6 +17,7 @@ pub(crate) fn timings() -> GroupTimings {
         election_min: Duration::from_millis(1200),
         election_max: Duration::from_millis(1600),
         propose_timeout: LIMIT,
+        stall_timeout: LIMIT,
         cache_bytes: 8 << 20,
         ..GroupTimings::default()
     }

@@ -13,6 +13,7 @@ use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::classes::{Compression, StoredData};
 use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
 use cairn_proto::protocol::programs::Member;
+use cairn_proto::protocol::progress::MemberProgress;
 use cairn_proto::protocol::quotas::{QuotaRequest, QuotaSummary};
 use cairn_proto::protocol::redundancy::Redundancy;
 use cairn_proto::protocol::repair::RepairOutlook;
@@ -53,6 +54,8 @@ pub struct Details {
     pub availability: Option<Availability>,
     /// The software versions of servers and clients.
     pub members: Option<Vec<Member>>,
+    /// How long the oldest entries of the metadata servers have waited.
+    pub progress: Option<Vec<MemberProgress>>,
     /// The chunk servers and disks whose weight is reduced.
     pub weights: Option<Vec<WeightStatus>>,
     /// The revoked servers, and whether the cluster admits only keys that it has recorded.
@@ -97,6 +100,7 @@ impl Details {
             fetch(&asker, typed!(AdminRequest::SlowDisks), &mut all.slow_disks),
             fetch(&asker, typed!(AdminRequest::Availability { without: Vec::new() }), &mut all.availability),
             fetch(&asker, typed!(AdminRequest::Members), &mut all.members),
+            fetch(&asker, typed!(AdminRequest::GroupProgress), &mut all.progress),
             fetch(&asker, typed!(AdminRequest::Weights), &mut all.weights),
             fetch(&asker, typed!(AdminRequest::AccessStatus), &mut all.access),
             fetch(&asker, typed!(AdminRequest::RepairOutlook), &mut all.repair),

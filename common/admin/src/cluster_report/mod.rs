@@ -10,6 +10,7 @@ mod gateways;
 pub mod health;
 mod losses;
 mod programs;
+mod progress;
 mod quotas;
 mod repair;
 pub mod report;

@@ -10,6 +10,7 @@ use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus};
 use cairn_proto::protocol::availability::Availability;
+use cairn_proto::protocol::progress::MemberProgress;
 use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use cairn_proto::protocol::workers::FailingWorker;
@@ -23,6 +24,7 @@ use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::gateways::GatewaysView;
 use crate::cluster_report::losses::{self, LossView, MappingView};
 use crate::cluster_report::programs::{ProgramView, Programs};
+use crate::cluster_report::progress::ProgressView;
 use crate::cluster_report::quotas::QuotasView;
 use crate::cluster_report::repair::RepairView;
 use crate::cluster_report::slow_disks::SlowDiskView;
@@ -42,6 +44,9 @@ pub struct Report {
     pub cluster: Option<String>,
     /// Name of the leading metadata server.
     pub leader: Option<String>,
+    /// The server that most metadata servers follow, if it has given no status.
+    #[serde(skip)]
+    pub followed: Option<String>,
     /// Raft term.
     pub term: Option<u64>,
     /// Last Raft entry applied by the leader.
@@ -152,7 +157,7 @@ pub struct NodeReport {
     pub name: String,
     /// "metadata" or "chunk".
     pub role: &'static str,
-    /// "up", "down", "degraded", "learner" or "starting".
+    /// "up", "down", "degraded", "learner", "stalled" or "starting".
     pub state: &'static str,
     /// The server's ID in the cluster.
     pub node: Option<u64>,
@@ -165,6 +170,9 @@ pub struct NodeReport {
     pub is_former_member: bool,
     /// The number of Raft log entries by which a metadata server lags.
     pub lag_entries: Option<u64>,
+    /// How long the oldest entries of a metadata server have waited.
+    #[serde(flatten)]
+    pub progress: ProgressView,
     /// How far the server's clock is ahead of the leader's clock, in milliseconds.
     pub clock_skew_ms: Option<i64>,
     /// The server's software version, or null if it has not reported one.
@@ -284,9 +292,10 @@ impl Report {
         let pools = details.stored_data.as_ref().map_or(&[][..], |data| &data.pools);
         let for_shards = stored_data.as_ref().map_or(0, StoredDataView::missing_servers);
         let copying_waits = details.waiting_work.iter().flatten().any(|waiting| waiting.kind == WorkKind::Copying);
-        Self {
+        let mut report = Self {
             cluster: Some(status.cluster.to_string()),
             leader: leader.map(|server| server.member.name.clone()),
+            followed: None,
             term: Some(status.term),
             applied_index: Some(status.applied_index),
             feature_level: Some(status.feature_level),
@@ -324,6 +333,19 @@ impl Report {
             target: String::new(),
             unanswered: details.unanswered,
             problem: None,
+        };
+        report.add_progress(details.progress.as_deref().unwrap_or_default());
+        report
+    }
+
+    /// Adds the waits of the metadata servers. A stalled server may answer no heartbeats, but it is not down.
+    pub fn add_progress(&mut self, members: &[MemberProgress]) {
+        for node in self.nodes.iter_mut().filter(|node| node.role == "metadata") {
+            let Some(member) = members.iter().find(|member| node.node == Some(member.node.0)) else { continue };
+            node.progress = ProgressView::of(member);
+            if node.progress.stall().is_some() && node.state != NodeState::Learner.as_str() {
+                node.state = "stalled";
+            }
         }
     }
 
@@ -332,6 +354,14 @@ impl Report {
         servers: impl IntoIterator<Item = (SocketAddr, Option<LocalStatus>)>,
         problem: String,
     ) -> Self {
+        let servers = Vec::from_iter(servers);
+        let locals = || servers.iter().filter_map(|(_, local)| local.as_ref());
+        let followers = |leader| locals().filter(|local| local.leader == Some(leader)).count();
+        let followed = locals().filter_map(|local| local.leader).find(|leader| followers(*leader) * 2 > servers.len());
+        let followed = followed.map(|leader| match locals().find(|local| local.member.node == leader) {
+            Some(local) => local.member.name.clone(),
+            None => format!("server {leader}"),
+        });
         let nodes = servers.into_iter().map(|(address, local)| match local {
             Some(LocalStatus { member, .. }) => NodeReport {
                 state: NodeState::Up.as_str(),
@@ -339,7 +369,7 @@ impl Report {
             },
             None => NodeReport::unknown(address.to_string(), "metadata", None, address),
         });
-        Self { nodes: nodes.collect(), problem: Some(problem), ..Self::default() }
+        Self { nodes: nodes.collect(), followed, problem: Some(problem), ..Self::default() }
     }
 
     /// Returns a `cairnctl` command for this cluster, in backticks.
@@ -365,6 +395,9 @@ impl Report {
             }
             if let Some(lag) = node.lag_entries {
                 write!(f, "  {lag} entries behind")?;
+            }
+            if let Some(stall) = node.progress.stall() {
+                write!(f, "  {}", Printable(&stall))?;
             }
             if let Some(skew) = node.clock_skew_ms {
                 write!(f, "  clock {skew:+} ms")?;
@@ -515,6 +548,7 @@ impl NodeReport {
             pid: None,
             is_former_member: false,
             lag_entries: None,
+            progress: ProgressView::default(),
             clock_skew_ms: None,
             program: None,
             data_free_bytes: None,

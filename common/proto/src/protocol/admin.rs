@@ -34,6 +34,7 @@ pub use crate::protocol::locks::LockReport;
 use crate::protocol::losses::{RecordedLoss, SharedMapping};
 use crate::protocol::plan;
 use crate::protocol::programs::{DataRoom, Member, Program};
+use crate::protocol::progress::{MemberProgress, Progress};
 use crate::protocol::quotas::{DirectoryUsage, QuotaReply, QuotaRequest, QuotaSummary};
 use crate::protocol::redundancy::Redundancy;
 use crate::protocol::repair::RepairOutlook;
@@ -366,6 +367,10 @@ pub enum AdminRequest {
     // The following variants were added in cairn/6.
     /// Lists the mounts on which a loss stops users right now (leader only).
     Stops,
+    /// Asks how long the oldest entries of this server have waited. Every server responds.
+    Progress,
+    /// Asks the same about all members. Every server responds, but the leader knows most.
+    GroupProgress,
 }
 
 crate::requests! {
@@ -430,6 +435,8 @@ crate::requests! {
     V5 VerifyShards -> CheckedPage: { Checked(page) => *page }
     V5 Trash[0: TrashAdminRequest] -> TrashAdminReply: { Trash(reply) => reply }
     V6 Stops -> Vec<StoppedMount>: { Stops(mounts) => mounts }
+    V6 Progress -> Progress: { Progress(progress) => progress }
+    V6 GroupProgress -> Vec<MemberProgress>: { GroupProgress(members) => members }
 }
 
 crate::requests! {
@@ -759,4 +766,8 @@ pub enum AdminReply {
     // The following variants were added in cairn/6.
     /// The mounts with stopped users.
     Stops(Vec<StoppedMount>),
+    /// The waits of the responding server.
+    Progress(Progress),
+    /// The waits of all members.
+    GroupProgress(Vec<MemberProgress>),
 }

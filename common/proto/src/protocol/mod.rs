@@ -35,6 +35,7 @@ pub mod metadata;
 mod mutation;
 pub mod plan;
 pub mod programs;
+pub mod progress;
 pub mod publication;
 mod query;
 pub mod quotas;

@@ -20,7 +20,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::harmless_errors::HarmlessErrors;
-use super::{panics, prometheus, stderr};
+use super::{log_thread, panics, prometheus, stderr};
 use cairn_proto::printable::{Printable, PrintableJson};
 
 /// The default filter suppresses openraft's replication warnings. openraft logs two warnings for every entry that it
@@ -129,7 +129,10 @@ impl Write for EscapedEvent {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
         let line = if self.json { PrintableJson(&text).to_string() } else { Printable(&text).to_string() };
-        stderr::write_lines(self.level, &line)?;
+        match log_thread::running() {
+            Some(thread) => thread.write(stderr::lines(self.level, &line)),
+            None => stderr::write_lines(self.level, &line)?,
+        }
         Ok(event.len())
     }
 

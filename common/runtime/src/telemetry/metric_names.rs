@@ -44,6 +44,7 @@ metrics! {
     RAFT_APPLIED_INDEX = "cairn_raft_applied_index", Gauge, Count, "Index of the last applied log entry.";
     RAFT_COMMITTED_INDEX = "cairn_raft_committed_index", Gauge, Count, "Index of the last committed log entry.";
     RAFT_LAST_INDEX = "cairn_raft_last_index", Gauge, Count, "Index of the last entry in the log.";
+    RAFT_OLDEST_WAIT_SECONDS = "cairn_raft_oldest_wait_seconds", Gauge, Seconds, "How long the oldest entry has waited to be synced or applied.";
     RAFT_ENTRIES = "cairn_raft_entries_total", Counter, Count, "Log entries appended.";
     RAFT_COMMANDS_PER_ENTRY = "cairn_raft_commands_per_entry", Histogram, Count, "Commands batched into one log entry.";
     RAFT_LOG_FSYNC_SECONDS = "cairn_raft_log_fsync_seconds", Histogram, Seconds, "Duration of one fdatasync of the log.";

@@ -40,6 +40,11 @@ pub fn print_warning(text: impl Display) {
 
 /// Writes escaped text with a single call, so that the output of other threads cannot be mixed into the text.
 pub(super) fn write_lines(level: Level, text: &str) -> io::Result<()> {
+    io::stderr().write_all(lines(level, text).as_bytes())
+}
+
+/// Returns the lines of a text as they are written.
+pub(super) fn lines(level: Level, text: &str) -> String {
     let prefix = match level {
         _ if !*IS_JOURNAL => "",
         Level::ERROR => "<3>",
@@ -47,6 +52,5 @@ pub(super) fn write_lines(level: Level, text: &str) -> io::Result<()> {
         Level::INFO => "<6>",
         _ => "<7>",
     };
-    let lines: String = text.lines().flat_map(|line| [prefix, line, "\n"]).collect();
-    io::stderr().write_all(lines.as_bytes())
+    text.lines().flat_map(|line| [prefix, line, "\n"]).collect()
 }

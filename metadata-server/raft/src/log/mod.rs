@@ -34,6 +34,7 @@ use self::shared::Shared;
 use self::tail::Tail;
 pub(crate) use self::tail::entry_bytes;
 use self::writer::{Done, Operation, Writer};
+use super::log_writes::{CountingLog, LogWrites};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
 /// The size of the block cache, in bytes. The cache helps when the leader reads old entries for a follower that lags
@@ -69,6 +70,7 @@ impl RaftLog {
             tail: RwLock::new(Tail::new(next)),
             positions: Mutex::new(positions),
             disk: DiskWait::default(),
+            writes: Arc::default(),
         });
         let writer = Writer::start(shared.clone())?;
         Ok(Self { shared, writer, purge_limit: None })
@@ -93,6 +95,12 @@ impl RaftLog {
         let (done, finished) = oneshot::channel();
         self.writer.submit(operation(done))?;
         finished.await.map_err(|_| io::Error::other("the raft log's writer thread has exited"))?
+    }
+}
+
+impl CountingLog for RaftLog {
+    fn writes(&self) -> Arc<LogWrites> {
+        self.shared.writes.clone()
     }
 }
 

@@ -1,12 +1,14 @@
 //! The state shared by the log, its readers and the writer thread.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use cairn_runtime::service_notify::DiskWait;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::DB;
 
 use super::tail::Tail;
+use crate::log_writes::LogWrites;
 use crate::types::{LogId, Vote};
 
 /// The database and the in-memory state of the log.
@@ -16,6 +18,7 @@ pub(super) struct Shared {
     pub(super) tail: RwLock<Tail>,
     pub(super) positions: Mutex<Positions>,
     pub(super) disk: DiskWait,
+    pub(super) writes: Arc<LogWrites>,
 }
 
 #[derive(Default)]

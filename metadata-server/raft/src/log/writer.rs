@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use super::record::{self, COMMITTED, ENTRY_END, PURGED, VOTE, entry_key};
 use super::shared::Shared;
 use super::tail::entry_bytes;
+use crate::log_writes::LogWrites;
 use crate::metrics;
 use crate::stalls::{self, Activity};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
@@ -24,6 +25,9 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// How long the thread delays storing a new committed position, in order to combine it with the write of the next
 /// operation. If no operation arrives within this time, the position is written separately.
 const COMMITTED_WAIT: Duration = Duration::from_secs(1);
+/// An idle log stores its committed position again after this time. Otherwise a hanging disk would go unnoticed until
+/// the next change needs it.
+const IDLE_PROBE: Duration = Duration::from_secs(2);
 /// A batch takes no further operations once it has this many bytes.
 const BATCH_BYTES: usize = 8 << 20;
 
@@ -47,19 +51,22 @@ pub(super) enum Operation {
 pub(super) struct Writer {
     queue: Option<Sender<Operation>>,
     thread: Option<JoinHandle<()>>,
+    writes: Arc<LogWrites>,
 }
 
 impl Writer {
     pub(super) fn start(shared: Arc<Shared>) -> io::Result<Self> {
         let (queue, operations) = channel();
         let committed = shared.positions.lock().committed;
-        let run = move || Thread { shared, failed: None, committed }.run(&operations);
+        let writes = shared.writes.clone();
+        let run = move || Thread { shared, failed: None, committed, synced: Instant::now() }.run(&operations);
         let thread = std::thread::Builder::new().name("raft-log".into()).spawn(run)?;
-        Ok(Self { queue: Some(queue), thread: Some(thread) })
+        Ok(Self { queue: Some(queue), thread: Some(thread), writes })
     }
 
     pub(super) fn submit(&self, operation: Operation) -> io::Result<()> {
         let gone = || io::Error::other("the raft log's writer thread has exited");
+        self.writes.queue();
         self.queue.as_ref().ok_or_else(gone)?.send(operation).map_err(|_| gone())
     }
 }
@@ -78,6 +85,8 @@ struct Thread {
     failed: Option<String>,
     /// The committed position that was written last. An outdated position only makes a restart slower.
     committed: Option<LogId>,
+    /// When the last write ended.
+    synced: Instant,
 }
 
 /// A caller to notify once the batch is written.
@@ -120,13 +129,20 @@ impl Thread {
             result = result.and_then(|()| batch.add(operation));
             next = if batch.bytes < BATCH_BYTES && result.is_ok() { operations.try_recv().ok() } else { None };
         }
-        if batch.bytes < BATCH_BYTES && std::mem::replace(&mut self.committed, committed) != committed {
+        let is_due = self.committed != committed || (self.failed.is_none() && self.synced.elapsed() >= IDLE_PROBE);
+        if batch.bytes < BATCH_BYTES && is_due {
+            self.committed = committed;
             result = result
                 .and_then(|()| record::encode(COMMITTED, &committed))
                 .map(|value| batch.writes.put(COMMITTED, value));
         }
         let Batch { writes, appended, waiting, written, .. } = batch;
+        // A write of the position alone counts like an operation.
+        if waiting.is_empty() {
+            self.shared.writes.queue();
+        }
         let result = result.and_then(|()| self.commit(writes, appended));
+        self.shared.writes.end(waiting.len().max(1) as u64);
         if let Err(error) = &result {
             tracing::error!(%error, folder = %self.shared.directory.display(), "cannot write the raft log");
             self.failed.get_or_insert_with(|| error.to_string());
@@ -142,7 +158,7 @@ impl Thread {
         }
     }
 
-    fn commit(&self, writes: WriteBatch, appended: u64) -> io::Result<()> {
+    fn commit(&mut self, writes: WriteBatch, appended: u64) -> io::Result<()> {
         if writes.is_empty() {
             return Ok(());
         }
@@ -155,6 +171,7 @@ impl Thread {
         let _waiting = (self.shared.disk.begin(), stalls::begin(Activity::Log));
         self.shared.db.write_opt(writes, &options).map_err(io::Error::other)?;
         metrics::log_synced(start.elapsed(), appended);
+        self.synced = Instant::now();
         Ok(())
     }
 }

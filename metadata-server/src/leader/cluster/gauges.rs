@@ -117,8 +117,8 @@ fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
     metrics::gauge!(names::METADATA_SERVERS_DOWN).set(silent as f64);
     let voters: Vec<_> = group.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
     // A leader that is cut off from the majority still considers itself the leader, but cannot commit anything. The
-    // quorum gauge therefore depends on how many voters respond.
-    let has_majority = voters.iter().filter(|member| group.hears(member)).count() > voters.len() / 2;
+    // quorum gauge therefore depends on how many voters respond and keep up.
+    let has_majority = voters.iter().filter(|member| group.works(member)).count() > voters.len() / 2;
     metrics::gauge!(names::METADATA_QUORUM).set(f64::from(u8::from(has_majority)));
     let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
     metrics::gauge!(names::SLOW_DISKS).set(leader.chunk_servers.slow_disks(timeout, now).len() as f64);

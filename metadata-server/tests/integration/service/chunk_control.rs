@@ -594,7 +594,7 @@ async fn a_server_that_has_not_reported_to_a_new_leader_counts_as_down_only_afte
         let without = may_stop::chunk_servers(&status, &names);
         assert_eq!(without.len(), 2);
         let without = admin.report(typed!(AdminRequest::Availability { without })).await;
-        assert_eq!(Verdict::of(&status, &names, Some(&without)).may_stop, is_down);
+        assert_eq!(Verdict::of(&status, &names, Some(&without), &[]).may_stop, is_down);
         let own = servers[0].client.control(ChunkControlRequest::MayStop).await.unwrap();
         let ChunkControlReply::WithoutSender { availability: Some(own), .. } = own else { panic!("{own:?}") };
         assert_eq!(may_stop::chunk_objections(&own, 3).is_empty(), is_down);

@@ -7,6 +7,7 @@ mod finding;
 mod losses;
 mod members;
 mod pools;
+mod progress;
 mod quotas;
 mod servers;
 mod stopped_work;
@@ -33,6 +34,7 @@ pub struct Assessed<'r> {
 pub fn assess(report: &Report) -> Health {
     let mut findings = Vec::new();
     servers::add_leader(report, &mut findings);
+    progress::add(report, &mut findings);
     data::add_lost(report, &mut findings);
     data::add_writes(report, &mut findings);
     data::add_full(report, &mut findings);

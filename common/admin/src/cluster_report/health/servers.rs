@@ -2,8 +2,8 @@
 
 use cairn_proto::protocol::waiting_work::WorkKind;
 
-use super::advice;
 use super::finding::{Finding, Severity, they_are};
+use super::{advice, progress};
 use crate::cluster_report::report::{NodeReport, Report};
 use crate::cluster_report::text::some_of;
 
@@ -23,8 +23,22 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
     }
     let down = names(report, "metadata", |node| node.state == "down");
     let who = if down.is_empty() { String::new() } else { format!(" ({} down)", they_are("metadata server", &down)) };
-    let text = format!("no metadata server is the leader{who}: all file system operations block.");
+    let text = match &report.followed {
+        Some(leader) => format!("the metadata servers still follow {leader}, which does not serve requests{who}"),
+        None => format!("no metadata server is the leader{who}"),
+    };
+    let text = format!("{text}: all file system operations block.");
+    let has_stalled = report.nodes.iter().any(|node| node.progress.stall().is_some());
     let action = match down.len() * 2 < names(report, "metadata", |_| true).len() {
+        true if has_stalled => "a metadata server has stalled, and the others cannot continue without it: see below",
+        true if report.followed.is_some() && !down.is_empty() => {
+            "if that server runs, check its log and its disk, and whether this machine can reach it. If it has stopped, \
+             the others cannot reach each other to elect a new leader"
+        }
+        true if report.followed.is_some() => {
+            "its log names the cause; check its disk and its load. If the others work, stop it, and they elect \
+             another leader"
+        }
         true => {
             "most metadata servers are running, so check the network between them: UDP must pass in both directions, with \
              round trips of at most 150 ms. Their logs may name another cause"
@@ -67,18 +81,19 @@ pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
     }
     let down = names(report, "metadata", |node| node.is_down() && !node.is_former_member);
     if !down.is_empty() {
-        let voters = names(report, "metadata", |node| node.state != "learner" && !node.is_former_member).len();
-        let spare = (voters - down.len()).saturating_sub(voters / 2 + 1);
-        let rest = match spare {
-            0 => "if one more fails, the cluster stops".to_owned(),
-            spare => format!("the cluster tolerates the failure of {spare} more"),
+        let (voters, unable) = progress::unable_voters(report);
+        let rest = match (voters - unable.len()).checked_sub(voters / 2 + 1) {
+            None => "too few are left".to_owned(),
+            Some(0) => "if one more fails, the cluster stops".to_owned(),
+            Some(spare) => format!("the cluster tolerates the failure of {spare} more"),
         };
         let text = format!("{} down: {rest}.", they_are("metadata server", &down));
         let action = start(report, "metadata", &down);
         findings.push(Finding::new("metadata-server-down", Severity::Degraded, down, text, action));
     }
     let behind = names(report, "metadata", |node| {
-        node.state == "learner" || (node.state == "up" && node.lag_entries.is_some_and(|lag| lag > FAR_BEHIND))
+        let is_far = node.lag_entries.is_some_and(|lag| lag > FAR_BEHIND) || node.progress.late_seconds().is_some();
+        node.state == "learner" || (node.state == "up" && is_far)
     });
     if !behind.is_empty() {
         let text = format!("{} catching up with the others.", they_are("metadata server", &behind));

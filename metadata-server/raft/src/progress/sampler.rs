@@ -1,0 +1,50 @@
+//! Measures how long the oldest entries have waited: for this server's log, for its state machine and, on the leader,
+//! for each other member.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::age::Age;
+use crate::handle::RaftHandle;
+use crate::log_writes::LogWrites;
+use crate::{metrics, status};
+
+/// The interval between two samples.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The number of samples, about half a minute, over which the longest wait is remembered.
+const RECENT_SAMPLES: usize = 120;
+
+/// Starts the task; it ends with the Raft instance.
+pub(crate) fn start(raft: RaftHandle, log: Arc<LogWrites>) {
+    cairn_runtime::task::spawn(async move {
+        let (mut syncs, mut applies, mut recent) = (Age::default(), Age::default(), VecDeque::new());
+        let mut acknowledgments = BTreeMap::<(u64, u64), Age>::new();
+        let (mut own, mut now) = (raft.standing().own(), Duration::ZERO);
+        while !raft.has_ended() {
+            let group = status::of(&raft, 0);
+            own.sync_wait_ms = syncs.sample(now, log.counts());
+            own.apply_wait_ms = applies.sample(now, (group.committed_index, group.applied_index));
+            recent.truncate(RECENT_SAMPLES - 1);
+            recent.push_front(own.wait_ms());
+            own.recent_wait_ms = recent.iter().copied().max().unwrap_or(0);
+            // The time in which a member was down does not count, so that its return is no stall.
+            let (mut earlier, mut waits) = (std::mem::take(&mut acknowledgments), BTreeMap::new());
+            let others = group.members.iter().filter(|other| other.member.node != group.member.node);
+            for other in others.filter(|other| group.leads && group.hears(other)) {
+                let (node, last) = (other.member.node.0, group.last_log_index);
+                let mut age = earlier.remove(&(group.term, node)).unwrap_or_default();
+                waits.insert(node, age.sample(now, (last, last - other.lag_entries.unwrap_or(last))));
+                acknowledgments.insert((group.term, node), age);
+            }
+            metrics::progress(&own);
+            raft.standing().publish(own.clone(), waits);
+            let begun = Instant::now();
+            tokio::time::sleep(INTERVAL).await;
+            // The time in which the whole process was suspended says nothing about its disk.
+            now += begun.elapsed().min(2 * INTERVAL);
+        }
+    });
+}

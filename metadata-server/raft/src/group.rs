@@ -44,7 +44,7 @@ use super::state_machine::StateMachine;
 use super::state_store::{self, StateStore};
 use super::status::{self, GroupStatus};
 use super::watcher::Watched;
-use super::{handover, last_stamp, lineage, maintenance, membership, new_address, readiness, watcher};
+use super::{handover, last_stamp, lineage, maintenance, member_search, membership, new_address, readiness, watcher};
 use crate::errors::unavailable;
 use crate::rocksdb_engine::RocksEngine;
 use cairn_meta_namespace::command::{Action, Outcome};
@@ -153,6 +153,7 @@ impl MetadataGroup {
             late_permille: AtomicU32::new(0),
             published: OnceLock::new(),
             refused: Notify::new(),
+            whereabouts: Default::default(),
         });
         let config = Arc::new(config(cluster.to_string(), &timings)?);
         let fatal = |e: String| GroupError::Raft(e);
@@ -165,11 +166,14 @@ impl MetadataGroup {
         // empty metrics, which the following steps must not read.
         let has_past = handle.has_past().await.map_err(|e| fatal(e.to_string()))?;
         cairn_runtime::task::spawn(new_address::announce(handle.clone(), network.clone(), servers.clone()));
+        cairn_runtime::task::spawn(member_search::run(handle.clone(), network.clone(), servers.clone()));
         let ballot = Ballot::new(has_past, machine_clock.clone(), &timings);
         let (failure, _) = watch::channel(None);
         let past = if has_past { Past::Some } else { Past::Empty };
         let (raft, shared, first) = (handle.clone(), network.clone(), initial_members);
-        let gate = Introduction { raft, network: shared, first, servers, data, failure: failure.clone() }.start(past);
+        let has_moved = new_address::is_unrecorded(&handle, &servers);
+        let gate = Introduction { raft, network: shared, first, servers, has_moved, data, failure: failure.clone() }
+            .start(past);
         let agreement = Arc::new(Agreement::new(handle.clone(), failure.clone()));
         let admission = Admission { gate, ballot, acquaintances: acquaintances.clone(), agreement };
         let watched = watcher::watch(&handle, failure);
@@ -328,7 +332,7 @@ impl MetadataGroup {
 
     /// Returns the addresses of the members.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.raft.members().iter().map(|member| member.address).collect()
+        self.raft.members().iter().map(|member| self.network.whereabouts.address_of(member)).collect()
     }
 
     /// Adds a new server as a learner and makes it a voter once it has caught up. The call may be repeated after an

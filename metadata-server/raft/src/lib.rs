@@ -23,6 +23,7 @@ pub mod log;
 mod log_writes;
 pub mod logic;
 mod maintenance;
+mod member_search;
 mod membership;
 #[cfg(any(test, feature = "in-memory"))]
 pub mod memory_log;
@@ -55,6 +56,7 @@ pub mod status;
 mod suite_tests;
 pub mod types;
 mod watcher;
+mod whereabouts;
 pub mod wire;
 
 pub use group::MetadataGroup;

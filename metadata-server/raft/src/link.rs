@@ -22,6 +22,7 @@ use super::records::Recorded;
 use super::retention::Retention;
 use super::standing::Standing;
 use super::types::{LogId, TypeConfig};
+use super::whereabouts::Whereabouts;
 use super::wire::{Envelope, MemberIncarnation, RaftReply, RaftRequest};
 
 /// The state that all links of this server share.
@@ -39,6 +40,7 @@ pub(super) struct Network {
     pub(super) published: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>>,
     /// Signals that another server has rejected a message, which may mean that a newer group has replaced this server.
     pub(super) refused: Notify,
+    pub(super) whereabouts: Whereabouts,
 }
 
 impl Network {
@@ -75,7 +77,7 @@ impl Link {
         payload: Vec<Bytes>,
         timeout: Duration,
     ) -> Result<T, TransportError> {
-        let (to, address) = (MemberIncarnation::of(&self.target), self.target.address);
+        let (to, address) = (MemberIncarnation::of(&self.target), self.network.whereabouts.address_of(&self.target));
         let reply = self.network.send((to, address), typed.message, payload, timeout).await;
         if matches!(reply, Err(TransportError::Refused { error: ServiceError::Forbidden { .. }, .. })) {
             self.network.refused.notify_one();

@@ -18,38 +18,55 @@ use futures::future::join_all;
 
 use super::handle::RaftHandle;
 use super::link::{Link, Network};
+use super::member_search::responds_at;
 use super::membership;
 use super::wire::RaftRequest;
 use crate::errors::invalid;
 
-/// The time within which a running member responds.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// The timeout of the request to the leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Returns whether this server listens at a configured address that the group has not recorded for it.
+pub(super) fn is_unrecorded(raft: &RaftHandle, configured: &[SocketAddr]) -> bool {
+    let own = raft.member();
+    configured.contains(&own.address) && raft.known_member(own.node).is_some_and(|known| known.address != own.address)
+}
+
 /// Announces this server's address until the group has recorded it. A server may listen at an address other than the
 /// recorded address even though it has not moved. For example, the server may listen on all addresses, or may be behind
 /// address translation. The server therefore counts as moved only if `configured` contains the new address and does not
-/// contain the recorded address.
+/// contain the recorded address, unless that may now be the address of another member.
 pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured: Vec<SocketAddr>) {
     let MetadataMember { node, address, .. } = network.own;
-    let mut said = None;
+    let (mut said, mut has_warned) = (None, false);
     loop {
         // The first attempt is delayed as well, so that this server has time to read its Raft log and start responding
         // to requests.
         tokio::time::sleep(RETRY_INTERVAL).await;
         let known = raft.known_member(node).map_or(address, |member| member.address);
-        if known == address || address.ip().is_unspecified() || raft.has_ended() {
+        if address.ip().is_unspecified() || raft.has_ended() {
             return;
         }
-        if configured.contains(&known) || !configured.contains(&address) {
-            tracing::warn!(
-                "the group has the address {known} for this server; if the server has moved, replace that address \
-                 with {address} in its `metadata` setting"
-            );
-            return;
+        if known == address {
+            // Until the record is committed, another leader may discard it.
+            let metrics = raft.metrics();
+            if *metrics.membership_config.log_id() <= metrics.last_applied {
+                return;
+            }
+            continue;
+        }
+        let is_exchanged = |other: &MetadataMember| other.node != node && [known, address].contains(&other.address);
+        let others_have_moved = network.whereabouts.has_found_any() || raft.members().iter().any(is_exchanged);
+        if !configured.contains(&address) || (configured.contains(&known) && !others_have_moved) {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    "the group has the address {known} for this server; if the server has moved, replace that \
+                     address with {address} in its `metadata` setting"
+                );
+            }
+            continue;
         }
         // The request is also sent to this server itself, because this server may be the leader.
         let members = raft.members().into_iter().filter(|member| member.node != node).chain([network.own.clone()]);
@@ -65,36 +82,28 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
     }
 }
 
-/// Verifies and records the new address of a member. Runs on the leader.
+/// Verifies and records the new address of a member. Only the leader can do that, but any other server notes the address
+/// for its search. The address may be recorded for another member too, which has then moved or is down.
 pub(super) async fn accept(
     raft: &RaftHandle,
     network: &Arc<Network>,
     node: MetadataNodeId,
     address: SocketAddr,
 ) -> Result<(), ServiceError> {
+    let known = raft.known_member(node).inspect(|known| network.whereabouts.note_announced(known, address));
     membership::check_leads(raft)?;
-    let Some(known) = raft.known_member(node) else {
+    let Some(known) = known else {
         return Err(invalid(format!("metadata server {node} is not a member of the group")));
     };
-    match raft.members().iter().find(|member| member.address == address) {
-        Some(member) if member.node == node => return Ok(()),
-        Some(other) => {
-            return Err(invalid(format!("{address} is the address of {}; remove that server first", other.name)));
-        }
-        None => {}
+    if known.address == address {
+        return Ok(());
     }
-    let moved = MetadataMember { address, ..known.clone() };
-    match tokio::join!(answers(network, &known), answers(network, &moved)) {
+    match tokio::join!(responds_at(network, &known, known.address), responds_at(network, &known, address)) {
         (true, _) => Err(invalid(format!(
             "{} still runs at {}; stop the duplicate server at {address}",
             known.name, known.address
         ))),
         (_, false) => Err(invalid(format!("the leader cannot reach {address}; check that the firewall allows UDP"))),
-        (false, true) => membership::set_address(raft, moved).await,
+        (false, true) => membership::set_address(raft, MetadataMember { address, ..known }).await,
     }
-}
-
-async fn answers(network: &Arc<Network>, member: &MetadataMember) -> bool {
-    let link = Link::new(network.clone(), member.clone());
-    link.send(typed!(RaftRequest::Introduce), Vec::new(), ANSWERS_WITHIN).await.is_ok()
 }

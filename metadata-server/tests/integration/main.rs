@@ -6,6 +6,7 @@ mod raft_catch_up;
 mod raft_fairness;
 mod raft_group;
 mod raft_lineage;
+mod raft_moves;
 mod raft_past;
 mod raft_progress;
 mod raft_readiness;

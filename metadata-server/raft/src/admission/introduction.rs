@@ -50,6 +50,9 @@ pub(crate) struct Introduction {
     pub(crate) first: Vec<MetadataMember>,
     /// The configured addresses of the metadata servers.
     pub(crate) servers: Vec<SocketAddr>,
+    /// Whether this server has started at a new address. Only then does a member ask at the configured addresses, to
+    /// which the others may have moved. Otherwise a test restore at an outdated address could supersede it.
+    pub(crate) has_moved: bool,
     /// The data directory.
     pub(crate) data: PathBuf,
     /// Receives the reason why the server must stop.
@@ -232,9 +235,10 @@ impl Introduction {
     /// Returns the addresses at which peers may be reachable.
     fn contacts(&self, answers: &BTreeMap<u64, Acquaintance>) -> BTreeSet<SocketAddr> {
         let mut contacts: BTreeSet<SocketAddr> = self.first.iter().map(|member| member.address).collect();
-        contacts.extend(self.raft.members().iter().map(|member| member.address));
+        let members = self.raft.members();
+        contacts.extend(members.iter().map(|member| self.network.whereabouts.address_of(member)));
         contacts.extend(answers.values().flat_map(|said| said.members.members.nodes.values().map(|m| m.address)));
-        if contacts.is_empty() {
+        if contacts.is_empty() || self.has_moved {
             contacts.extend(&self.servers);
         }
         contacts.remove(&self.raft.member().address);

@@ -137,7 +137,7 @@ pub(super) async fn handle(
             Ok(AdminReply::Availability(availability::report(context, &leader, &without).await?))
         }
         AdminRequest::SetWeight { of, percent } => {
-            tracing::warn!(request = incoming.request.0, by = peer.name, ?of, percent, "changing a placement weight");
+            tracing::info!(request = incoming.request.0, by = peer.name, ?of, percent, "changing a placement weight");
             drain::set_weight(context, &leader, incoming.request, of, percent).await?;
             Ok(AdminReply::Done)
         }
@@ -172,7 +172,7 @@ pub(super) async fn handle(
         AdminRequest::Defrag { enable } => {
             if let Some(enabled) = enable {
                 context.require(Feature::Defragmentation)?;
-                tracing::warn!(request = incoming.request.0, by = peer.name, enabled, "switching defragmentation");
+                tracing::info!(request = incoming.request.0, by = peer.name, enabled, "switching defragmentation");
                 context.group.propose(incoming.request, Action::SetDefrag { enabled }).await?;
             }
             Ok(AdminReply::Defrag(defrag::status::report(context, &leader).await?))
@@ -271,7 +271,7 @@ pub(super) async fn handle(
         }
         AdminRequest::SetReplicas { folder, replicas } => {
             let folder = access_report::resolve_directory(context, &leader, &folder).await?;
-            tracing::warn!(
+            tracing::info!(
                 request = incoming.request.0, by = peer.name, %folder, ?replicas,
                 "setting the replication factor of a directory"
             );
@@ -280,7 +280,7 @@ pub(super) async fn handle(
         }
         AdminRequest::SetClass { path, class } => {
             let directory = access_report::resolve_directory(context, &leader, &path).await?;
-            tracing::warn!(request = incoming.request.0, by = peer.name, %directory, ?class, "setting a storage class");
+            tracing::info!(request = incoming.request.0, by = peer.name, %directory, ?class, "setting a storage class");
             folder_replicas::set(context, &leader, incoming.request, directory, class).await.map(|()| AdminReply::Done)
         }
         AdminRequest::Inspect(message) => {
@@ -292,7 +292,7 @@ pub(super) async fn handle(
         AdminRequest::WaitingWork => Ok(AdminReply::WaitingWork(waiting_work::list(context, &leader))),
         AdminRequest::Classes => Ok(AdminReply::Classes(classes::report(context, &leader).await?)),
         AdminRequest::LabelDisks { disks, label } => {
-            tracing::warn!(request = incoming.request.0, by = peer.name, ?disks, ?label, "labelling disks");
+            tracing::info!(request = incoming.request.0, by = peer.name, ?disks, ?label, "labelling disks");
             plan::label_disks(context, &leader, incoming.request, (disks, label)).await.map(|()| AdminReply::Done)
         }
         AdminRequest::Compression => Ok(AdminReply::Compression(classes::compression(context, &leader).await)),

@@ -19,6 +19,7 @@ mod file_handles;
 mod folder_replicas;
 mod former_servers;
 mod grants;
+mod growing;
 mod hadoop;
 mod handover;
 mod health;

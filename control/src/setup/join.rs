@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_admin::cluster_report::health::even_voters;
 use cairn_net::identity::MemberKey;
 use cairn_proto::ids::Incarnation;
 use cairn_proto::printable::ShellPath;
-use cairn_proto::protocol::admin::{AdminRequest, MetadataMember};
+use cairn_proto::protocol::admin::{AdminRequest, MetadataMember, NodeState};
 use cairn_proto::protocol::join_token::{AuthorityPin, JoinToken, TokenSecret};
 use cairn_proto::protocol::joining::{Joined, JoiningRequest};
 use cairn_proto::protocol::{Role, ServiceError};
@@ -256,6 +257,11 @@ async fn join_group(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataM
         .await?;
     progress.finish();
     output::line(joined);
+    // The server has joined, so a failure of this request does not fail the command.
+    let members = client.status(TIMEOUT).await.map(|(_, status)| status.metadata).unwrap_or_default();
+    if let Some((problem, remedy)) = even_voters(members.iter().filter(|it| it.state != NodeState::Learner).count()) {
+        output::line(format!("Warning: {problem} To change that, {remedy}."));
+    }
     Ok(())
 }
 

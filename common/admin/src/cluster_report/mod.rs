@@ -9,6 +9,7 @@ mod drains;
 mod gateways;
 pub mod health;
 mod losses;
+mod may_fail;
 mod programs;
 mod progress;
 mod quotas;

@@ -23,6 +23,7 @@ use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::gateways::GatewaysView;
 use crate::cluster_report::losses::{self, LossView, MappingView};
+use crate::cluster_report::may_fail;
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::progress::ProgressView;
 use crate::cluster_report::quotas::QuotasView;
@@ -57,8 +58,11 @@ pub struct Report {
     pub table_epoch: Option<u64>,
     /// The number of partitions that are moving to other owners.
     pub moving_partitions: Option<u64>,
-    /// The replication factor of the default pool.
+    /// The replication factor of `/`. An erasure code counts as the factor that tolerates as many failures.
     pub replicas: Option<u8>,
+    /// The replication factor of the pool for the writes that other pools do not accept.
+    #[serde(skip)]
+    pub fallback_replicas: Option<u8>,
     /// The number of blocks with a missing or damaged replica.
     pub under_replicated: Option<u64>,
     /// The replica counts of blocks, or null if the leader is too old to report them.
@@ -301,7 +305,8 @@ impl Report {
             feature_level: Some(status.feature_level),
             table_epoch: Some(status.table.0),
             moving_partitions: Some(status.moving_partitions),
-            replicas: Some(status.replicas),
+            replicas: Some(details.redundancy.as_ref().map_or(status.replicas, |count| count.replicas)),
+            fallback_replicas: Some(status.replicas),
             under_replicated: Some(status.under_replicated_blocks),
             copies: details.redundancy.as_ref().map(|redundancy| CopiesView::of(redundancy).with(pools)),
             stored_data,
@@ -461,9 +466,7 @@ impl fmt::Display for Report {
         if let Some(copies) = &self.copies {
             write!(f, "{copies}")?;
         }
-        if let Some(data) = &self.stored_data {
-            writeln!(f, "may fail  {data}")?;
-        }
+        may_fail::write(f, self)?;
         if let Some(space) = &self.space {
             write!(f, "{space}")?;
         }

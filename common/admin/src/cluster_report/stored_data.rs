@@ -50,6 +50,11 @@ impl StoredDataView {
             .map_or(0, u32::from)
     }
 
+    /// Returns whether blocks have one replica although no directory asks for that.
+    pub(super) fn retains_one_replica(&self) -> bool {
+        self.pools.iter().any(|stored| !stored.has_class && stored.pool.copies(self.default) == 1)
+    }
+
     /// Describes a pool that its label confines to few failure domains, as a clause.
     pub fn confinement(&self, stored: &StoredPool) -> Option<String> {
         let (tolerated, possible) = stored.confined_domains?;

@@ -107,7 +107,10 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
     let servers = report.nodes.iter().filter(|node| node.full_disks().next().is_some());
     let subjects: Vec<String> = servers.map(|node| node.name.clone()).collect();
     // A write succeeds only if fewer than half of the disks that should store the block are full.
-    let lacks_quorum = report.replicas.is_some_and(|replicas| subjects.len() * 2 >= usize::from(replicas));
+    let lacks_quorum = report
+        .fallback_replicas
+        .or(report.replicas)
+        .is_some_and(|replicas| subjects.len() * 2 >= usize::from(replicas));
     if !full.is_empty() && (is_reserve_full || lacks_quorum) {
         let text = format!("{}: writes are slow and may fail with ENOSPC.", are_full(&full));
         findings.push(Finding::new("disks-full", Severity::Affected, subjects, text, space_advice(report)));

@@ -4,6 +4,7 @@
 mod advice;
 mod data;
 mod finding;
+mod layout;
 mod losses;
 mod members;
 mod pools;
@@ -18,6 +19,8 @@ use std::fmt;
 use serde::Serialize;
 
 pub use self::finding::Health;
+pub use self::layout::even_voters;
+use crate::cluster_report::may_fail::MayFail;
 use crate::cluster_report::report::Report;
 
 /// A report together with its health assessment.
@@ -25,6 +28,8 @@ use crate::cluster_report::report::Report;
 pub struct Assessed<'r> {
     #[serde(flatten)]
     report: &'r Report,
+    /// The failures that the cluster tolerates, or null if the leader has not reported them.
+    may_fail: Option<MayFail>,
     /// The assessment. It is printed last, so that it stays visible on the screen.
     health: Health,
 }
@@ -58,6 +63,7 @@ pub fn assess(report: &Report) -> Health {
     losses::add(report, &mut findings);
     losses::add_mappings(report, &mut findings);
     quotas::add_full(report, &mut findings);
+    layout::add(report, &mut findings);
     data::add_notices(report, &mut findings);
     Health::of(findings)
 }
@@ -65,7 +71,7 @@ pub fn assess(report: &Report) -> Health {
 impl<'r> Assessed<'r> {
     /// Assesses the given report.
     pub fn of(report: &'r Report) -> Self {
-        Self { report, health: assess(report) }
+        Self { report, may_fail: MayFail::of(report), health: assess(report) }
     }
 }
 

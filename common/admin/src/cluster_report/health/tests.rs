@@ -22,6 +22,7 @@ use crate::cluster_report::stored_data::StoredDataView;
 use crate::cluster_report::text::json_text;
 use crate::cluster_report::waiting_work::WaitingView;
 
+mod layout;
 mod progress;
 mod stopped_work;
 mod wording;
@@ -189,6 +190,15 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
             r.stored_data = stored(|data| data.pools[0].confined_domains = Some((domains, 2)))
         });
     }
+    case("ok", "even-metadata-servers", &|r| drop(r.nodes.remove(2)));
+    case("ok", "metadata-in-one-domain", &|r| {
+        (r.nodes[3].failure_domain, r.nodes[4].failure_domain) = (Some("a".into()), Some("b".into()));
+        r.nodes[4].address = SocketAddr::from(([127, 0, 0, 2], 7000));
+    });
+    case("ok", "one-replica", &|r| r.replicas = Some(1));
+    case("ok", "one-replica-retained", &|r| {
+        r.stored_data = stored(|data| (data.pools[0].pool, data.pools[0].has_class) = (PoolId::with_replicas(1), false))
+    });
     case("ok", "moving", &|r| r.moving_partitions = Some(5));
     for (id, state, waits_for) in [
         ("draining", "draining", None),
@@ -256,7 +266,7 @@ fn a_server_down_says_how_many_more_may_go() {
 fn json_has_the_report_and_the_findings() {
     let mut report = well();
     report.nodes[4].state = "down";
-    let assessed = Assessed { health: assess(&report), report: &report };
+    let assessed = Assessed::of(&report);
     let json: serde_json::Value = serde_json::from_str(&json_text(&assessed)).unwrap();
     assert_eq!((&json["leader"], &json["health"]["state"]), (&"meta1".into(), &"degraded".into()));
     let finding = &json["health"]["findings"][0];

@@ -211,7 +211,7 @@ fn work_that_waits_is_never_said_to_progress() {
 #[test]
 fn what_may_fail_is_a_number_only_if_it_is_known() {
     let shown = |stored_data| Report { stored_data, ..well() }.to_string();
-    assert!(shown(stored(|_| ())).contains("may fail  1 chunk server, or 1 failure domain"));
+    assert!(shown(stored(|_| ())).contains("may fail  1 server, or 1 failure domain (metadata"));
     assert!(shown(stored(|data| data.have_reported = false)).contains("may fail  unknown until"));
     assert!(shown(stored(|data| data.pools[0].tolerated = None)).contains("may fail  unknown while"));
 }

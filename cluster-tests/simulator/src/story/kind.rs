@@ -65,6 +65,8 @@ pub(crate) enum Story {
     ContestedFiles,
     /// Programs remove and restore trees while the trash expires and leaders are killed.
     Trash,
+    /// The disks of metadata servers hang one after another, beginning with that of the leader.
+    HangingMetadata,
 }
 
 /// The stories that a seed can select without `--story`. The product must survive all of them.
@@ -92,6 +94,7 @@ const DRAWN: &[Story] = &[
     Story::Quotas,
     Story::StorageClasses,
     Story::Trash,
+    Story::HangingMetadata,
 ];
 
 impl Story {
@@ -113,6 +116,7 @@ impl Story {
         match self {
             Self::Calm | Self::SwappedFiles | Self::ServerOutage => true,
             Self::SlowServers
+            | Self::HangingMetadata
             | Self::ThinLinks
             | Self::StreamingWriters
             | Self::SilentClient
@@ -129,7 +133,7 @@ impl Story {
 
     /// Whether the story leaves the servers and their links alone.
     pub(crate) fn spares_servers(self) -> bool {
-        !matches!(self, Self::SlowServers | Self::ThinLinks | Self::ServerOutage)
+        !matches!(self, Self::SlowServers | Self::HangingMetadata | Self::ThinLinks | Self::ServerOutage)
     }
 
     /// Returns the machines that the story needs.

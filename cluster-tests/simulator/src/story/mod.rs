@@ -11,6 +11,7 @@ mod few_contents;
 mod file_locks;
 mod folder_replicas;
 mod handovers;
+mod hanging_metadata;
 pub(crate) mod kind;
 mod lost_server;
 mod missing_disk;
@@ -45,6 +46,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::ClonedServer => cloned_server::play(run),
         Story::WipedMetadata => wiped_metadata::play(run),
         Story::FailedWriteback => failed_writeback::play(run),
+        Story::HangingMetadata => hanging_metadata::play(run),
         Story::WrongClocks => wrong_clocks::play(run),
         Story::SlowServers => slow_servers::play(run),
         Story::ThinLinks => thin_links::play(run),

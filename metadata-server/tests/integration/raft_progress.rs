@@ -148,6 +148,9 @@ async fn a_stalled_leader_is_replaced_names_its_successor_and_rejoins() {
         propose(group.member(new.0), "meanwhile").await.unwrap();
         group.recovers().await;
         assert_eq!(group.leader(), new, "the stalled server has caused an election with {hang:?}");
+        group.servers[new.0].disk.set_hang(hang);
+        group.work(8).await;
+        assert_ne!(group.leader().0, new.0, "the recovered server counts again");
     }
 }
 

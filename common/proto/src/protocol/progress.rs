@@ -17,7 +17,7 @@ pub struct Progress {
     pub sync_wait_ms: u64,
     /// How long the oldest committed entry has waited to be applied.
     pub apply_wait_ms: u64,
-    /// The longest of these waits in the last half minute.
+    /// The longest of these waits in the last half minute, unless the server has recovered since.
     pub recent_wait_ms: u64,
 }
 

@@ -7,6 +7,7 @@
 
 mod age;
 pub(super) mod intake;
+mod recent;
 pub(super) mod reports;
 pub(super) mod resignation;
 pub(super) mod sampler;

@@ -1,35 +1,32 @@
 //! Measures how long the oldest entries have waited: for this server's log, for its state machine and, on the leader,
 //! for each other member.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::age::Age;
+use super::recent::Recent;
 use crate::handle::RaftHandle;
 use crate::log_writes::LogWrites;
 use crate::{metrics, status};
 
 /// The interval between two samples.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The number of samples, about half a minute, over which the longest wait is remembered.
-const RECENT_SAMPLES: usize = 120;
 
 /// Starts the task; it ends with the Raft instance.
 pub(crate) fn start(raft: RaftHandle, log: Arc<LogWrites>) {
     cairn_runtime::task::spawn(async move {
-        let (mut syncs, mut applies, mut recent) = (Age::default(), Age::default(), VecDeque::new());
+        let (mut syncs, mut applies, mut recent) = (Age::default(), Age::default(), Recent::default());
         let mut acknowledgments = BTreeMap::<(u64, u64), Age>::new();
         let (mut own, mut now) = (raft.standing().own(), Duration::ZERO);
         while !raft.has_ended() {
             let group = status::of(&raft, 0);
             own.sync_wait_ms = syncs.sample(now, log.counts());
             own.apply_wait_ms = applies.sample(now, (group.committed_index, group.applied_index));
-            recent.truncate(RECENT_SAMPLES - 1);
-            recent.push_front(own.wait_ms());
-            own.recent_wait_ms = recent.iter().copied().max().unwrap_or(0);
+            own.recent_wait_ms = recent.sample(own.wait_ms());
             // The time in which a member was down does not count, so that its return is no stall.
             let (mut earlier, mut waits) = (std::mem::take(&mut acknowledgments), BTreeMap::new());
             let others = group.members.iter().filter(|other| other.member.node != group.member.node);

@@ -24,6 +24,14 @@ groups:
           summary: "Number of metadata servers that do not respond to the leader: {{ $value }}."
           action: Start them. The cluster stops when a majority is down.
 
+      - alert: CairnMetadataServerStalled
+        expr: max by (cluster, name, directory) (cairn_raft_oldest_wait_seconds) >= 4
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: A change has waited {{ $value | humanizeDuration }} on {{ $labels.name }}, whose data is in {{ $labels.directory }}.
+          action: Check that disk. Do not stop another metadata server until this one has recovered.
+
       - alert: CairnMetadataDiskFull
         expr: cairn_metadata_disk_free_bytes / cairn_metadata_disk_capacity_bytes < 0.1
         for: 5m

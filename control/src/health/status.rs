@@ -13,6 +13,8 @@ use crate::target::Target;
 
 /// The interval between retries while the result of a check is still inconclusive.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
+/// How long a command that has already failed waits for the servers to report a stall.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `cairnctl status`
 #[derive(Args)]
@@ -37,7 +39,15 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<ExitCode, Control
         output::show(&health, arguments.json);
         return Ok(health.exit_code());
     }
-    output::show(&Assessed::of(&report(&client, target).await?.0), arguments.json);
+    let reported = report(&client, target).await;
+    if let Err(error @ ControlError::NoResponse { .. }) = &reported {
+        // The error says only that the leader is silent. The servers themselves may know why.
+        let report = Report { problem: Some(error.to_string()), ..client.leaderless_report(STALL_TIMEOUT).await };
+        if assess(&report).has("metadata-server-stalled") {
+            output::show(&Assessed::of(&report), arguments.json);
+        }
+    }
+    output::show(&Assessed::of(&reported?.0), arguments.json);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -66,9 +76,9 @@ async fn check(client: &AdminClient, target: &Target) -> Result<Health, ControlE
 /// Returns the report for a cluster without a leader, provided that at least one metadata server responds. If no server
 /// responds, the function returns `error`, because the cause may be this machine's own network connection.
 async fn leaderless(client: &AdminClient, error: ControlError) -> Result<Report, ControlError> {
-    let local_statuses = client.local_statuses(STATUS_TIMEOUT).await;
-    if local_statuses.iter().all(|(_, local)| local.is_none()) {
+    let report = client.leaderless_report(STATUS_TIMEOUT).await;
+    if report.nodes.iter().all(|node| node.state == "down") {
         return Err(error);
     }
-    Ok(Report::without_leader(local_statuses, error.to_string()))
+    Ok(Report { problem: Some(error.to_string()), ..report })
 }

@@ -101,6 +101,9 @@ pub struct RunArguments {
     /// or none]
     #[arg(long, value_name = "HOST:PORT", value_parser = address::one)]
     pub metrics: Option<SocketAddr>,
+    /// Size of the namespace database's cache [default: `cache_mib` in the configuration, or an eighth of the memory]
+    #[arg(long, value_name = "MIB", value_parser = Unit::Mib.parser::<u32>(8..=1 << 22))]
+    pub cache_mib: Option<u32>,
     /// Silence after which a client loses an exclusive lease that another client needs
     /// [default: `lease_timeout_s` in the configuration, or 10]
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]

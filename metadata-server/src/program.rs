@@ -84,6 +84,7 @@ fn start() -> anyhow::Result<()> {
             config.data = arguments.data.or(config.data);
             config.listen = arguments.listen.or(config.listen);
             config.metrics = arguments.metrics.or(config.metrics);
+            config.cache_mib = arguments.cache_mib.or(config.cache_mib);
             config.lease_timeout_s = arguments.lease_timeout_s.or(config.lease_timeout_s);
             config.recall_timeout_s = arguments.recall_timeout_s.or(config.recall_timeout_s);
             config.lock_timeout_s = arguments.lock_timeout_s.or(config.lock_timeout_s);

@@ -86,6 +86,8 @@ servers:
   tolerations: []
   # The kubelet never evicts a pod of this class when its node runs short of space or memory.
   priorityClassName: system-cluster-critical
+  # Gives the servers system-node-critical in place of that default, so that the kernel's OOM killer spares them too.
+  oomProtection: true
   # The pod in which administrators run cairnctl, and the installation job.
   admin:
     resources:
@@ -96,6 +98,7 @@ servers:
     # The number of those nodes. With 0, Helm counts them, which `helm template` cannot do.
     count: 0
     directory: /var/lib/cairn/meta
+    # The cache takes a quarter of the requested memory, and less if that would leave under 768 MiB.
     resources:
       requests: {cpu: 100m, memory: 1Gi}
   chunk:

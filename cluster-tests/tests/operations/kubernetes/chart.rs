@@ -218,6 +218,22 @@ fn a_server_may_be_evicted_only_if_a_quorum_remains() {
 }
 
 #[test]
+fn the_servers_are_protected_from_the_oom_killer_unless_the_values_say_otherwise() {
+    for (values, expected) in [
+        ("{}", "system-node-critical"),
+        ("servers: {oomProtection: false}", "system-cluster-critical"),
+        ("servers: {priorityClassName: own}", "own"),
+        ("servers: {priorityClassName: ''}", ""),
+    ] {
+        let (_, text) = with_values(values);
+        let servers = Vec::from_iter(text.split("\n---").filter(|object| object.contains("\nkind: StatefulSet\n")));
+        let count = |part: &str| servers.iter().filter(|object| object.contains(part)).count();
+        assert_eq!(count(&format!(" priorityClassName: \"{expected}\"\n")), 2, "{values}: {text}");
+        assert_eq!(count("{name: MEMORY_REQUEST_MIB, valueFrom: {resourceFieldRef:"), 1, "{text}");
+    }
+}
+
+#[test]
 fn every_pod_has_a_critical_priority_and_resource_requests() {
     let (_, text) = template(&format!("{} -a snapshot.storage.k8s.io/v1", servers(3, 3, 0)));
     let count = |part: &str| text.matches(part).count();

@@ -37,6 +37,19 @@ resources: {{ toJson (dig "resources" (dict "requests" (dict "cpu" "10m" "memory
 priorityClassName: {{ dig "priorityClassName" "system-cluster-critical" . | default "" | quote }}
 {{- end }}
 
+{{/*
+Only system-node-critical makes the kubelet protect a pod from the kernel's OOM killer. The administrator's pod and the
+installation job do not need that.
+*/}}
+{{- define "cairn.serverPriority" -}}
+{{- $isDefault := eq (dig "priorityClassName" "system-cluster-critical" . | toString) "system-cluster-critical" }}
+{{- if and $isDefault (ne (dig "oomProtection" true . | toString) "false") -}}
+priorityClassName: "system-node-critical"
+{{- else }}
+{{- include "cairn.priority" . }}
+{{- end }}
+{{- end }}
+
 {{- define "cairn.image" -}}
 image: {{ printf "%s:%s" .Values.image.repository (include "cairn.text" (.Values.image.tag | default .Chart.AppVersion)) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}

@@ -28,7 +28,7 @@ spec:
       hostNetwork: true
       terminationGracePeriodSeconds: 300
       imagePullSecrets: {{ toJson $.Values.imagePullSecrets }}
-      {{- include "cairn.priority" $.Values.servers | nindent 6 }}
+      {{- include "cairn.serverPriority" $.Values.servers | nindent 6 }}
       nodeSelector: {{ include "cairn.textMap" $values.nodeSelector }}
       tolerations: {{ include "cairn.serverTolerations" $ }}
       containers:
@@ -40,6 +40,8 @@ spec:
             {{- if eq $role "chunk" }}
             - {name: KEEP_FREE_PERCENT, value: {{ include "cairn.text" (dig "keepFreePercent" "auto" $values) | quote }}}
             - {name: CAPACITY_BYTES, value: {{ int64 $values.capacityBytes | quote }}}
+            {{- else }}
+            - {name: MEMORY_REQUEST_MIB, valueFrom: {resourceFieldRef: {resource: requests.memory, divisor: 1Mi}}}
             {{- end }}
           ports:
             - {name: cairn, containerPort: {{ first $ports }}, protocol: UDP}

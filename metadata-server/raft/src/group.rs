@@ -44,7 +44,9 @@ use super::state_machine::StateMachine;
 use super::state_store::{self, StateStore};
 use super::status::{self, GroupStatus};
 use super::watcher::Watched;
-use super::{handover, last_stamp, lineage, maintenance, member_search, membership, new_address, readiness, watcher};
+use super::{
+    disk_space, handover, last_stamp, lineage, maintenance, member_search, membership, new_address, readiness, watcher,
+};
 use crate::errors::unavailable;
 use crate::rocksdb_engine::RocksEngine;
 use cairn_meta_namespace::command::{Action, Outcome};
@@ -111,6 +113,7 @@ impl MetadataGroup {
             {
                 return Err(GroupError::Refused(reason));
             }
+            disk_space::spare::release_for_start(&data).map_err(|e| io_error("cannot release the spare file", e))?;
             state_store::refuse_lost(&data).map_err(|e| io_error("cannot use the data directory", e))?;
             let store = StateStore::open(&data, open).map_err(|e| io_error("cannot open the metadata state", e))?;
             let log = RaftLog::open(&data.join("log")).map_err(|e| io_error("cannot open the raft log", e))?;
@@ -121,6 +124,7 @@ impl MetadataGroup {
         .await
         .map_err(|panic| GroupError::Raft(panic.to_string()))??;
         let (durable, disks) = (store.clone(), vec![store.disk_wait().clone(), log.disk_wait().clone()]);
+        disk_space::start(&options.data, &store, &log.space());
         log.limit_purge(Arc::new(move || durable.engine().durable_index()));
         Self::run(options, store, log, disks).await
     }
@@ -252,6 +256,16 @@ impl MetadataGroup {
     #[boxed]
     pub async fn members_progress(&self) -> Vec<MemberProgress> {
         reports::collect(&self.raft, &*self.network.transport).await
+    }
+
+    /// Returns the total size of the entries that this process has applied.
+    pub fn applied_bytes(&self) -> u64 {
+        self.store.applied_bytes()
+    }
+
+    /// Returns the size of the state on disk at the last measurement.
+    pub fn state_bytes(&self) -> u64 {
+        self.store.room().map_or(0, |room| room.state)
     }
 
     /// Returns the [lineage] of the entries that this server has applied. The lineage increases each time the cluster

@@ -10,6 +10,7 @@ mod clock_watch;
 mod command_counts;
 mod commit_notices;
 mod compat;
+mod disk_space;
 pub mod errors;
 pub mod group;
 mod handle;

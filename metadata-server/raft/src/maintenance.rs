@@ -30,8 +30,13 @@ pub(super) fn start(
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut flushed, mut remembered) = (Instant::now(), Instant::now());
         let mut asked: Option<u64> = None;
+        let mut excess = store.log_excess();
         loop {
-            ticks.tick().await;
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {}
+                Ok(()) = excess.changed() => {}
+            }
             if remembered.elapsed() >= acquaintances::WRITE_INTERVAL {
                 remembered = Instant::now();
                 let known = acquaintances.clone();
@@ -39,19 +44,15 @@ pub(super) fn start(
                     tracing::warn!(%error, "cannot record the log positions of the other metadata servers");
                 }
             }
-            let Some(progress) = progress(&raft, &store) else { return };
-            let mut free_bytes = None;
-            if retention.has_surplus(&progress) {
-                let store = store.clone();
-                free_bytes = cairn_runtime::blocking::run(move || store.free_bytes()).await.ok().flatten();
-            }
-            if let Some(upto) = retention.advance(&progress, free_bytes)
+            let Some(progress) = progress(&raft, &store, *excess.borrow()) else { return };
+            if let Some(upto) = retention.advance(&progress, store.room().map(|room| room.free))
                 && raft.raft().trigger().purge_log(upto).await.is_err()
             {
                 return;
             }
             let Progress { applied, snapshot, .. } = progress;
             let grown = applied >= snapshot + timings.snapshot_entries
+                || progress.excess.min(applied) > snapshot
                 || store.bytes_since_snapshot() >= timings.snapshot_bytes;
             let snapshot_due =
                 grown && asked.is_none_or(|asked| applied >= asked + timings.snapshot_entries / 4 || snapshot >= asked);
@@ -87,13 +88,14 @@ pub(super) fn start(
 }
 
 /// Returns the state of the log, or `None` if the Raft instance has ended.
-fn progress(raft: &RaftHandle, store: &StateStore) -> Option<Progress> {
+fn progress(raft: &RaftHandle, store: &StateStore, excess: u64) -> Option<Progress> {
     let metrics = raft.raft().metrics();
     let metrics = metrics.borrow_watched();
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     metrics.running_state.is_ok().then(|| Progress {
         snapshot: index(metrics.snapshot),
         purged: index(metrics.purged),
+        excess,
         applied: index(metrics.last_applied),
         applied_bytes: store.applied_bytes(),
         matched: metrics.replication.iter().flatten().map(|(node, matched)| (*node, index(*matched))).collect(),

@@ -12,7 +12,7 @@ use super::options::GroupTimings;
 
 /// The retained entries may take at most `1 / FREE_SPACE_DIVISOR` of the disk's free space.
 const FREE_SPACE_DIVISOR: u64 = 3;
-/// The size of the log is sampled at most this many times while the log grows by `retained_bytes`.
+/// The size of the log is sampled at most this many times while the log grows by the size that it may retain.
 const SAMPLES: u64 = 1024;
 
 /// The state of the log at one moment.
@@ -21,6 +21,8 @@ pub(super) struct Progress {
     pub(super) snapshot: u64,
     /// The last purged entry.
     pub(super) purged: u64,
+    /// The newest entry for which the disk has no room, unless a member needs it.
+    pub(super) excess: u64,
     /// The last applied entry.
     pub(super) applied: u64,
     /// The total size of the entries that this process has applied.
@@ -62,11 +64,6 @@ impl Retention {
         released > 0 && index <= released
     }
 
-    /// Returns whether the log has entries that could be purged if no member were behind.
-    pub(super) fn has_surplus(&self, progress: &Progress) -> bool {
-        progress.snapshot.saturating_sub(self.keep_entries) > self.state.lock().released.max(progress.purged)
-    }
-
     /// Records the progress, and returns the entry up to which the log must be purged now, if there is one.
     /// `free_bytes` is the free space on the log's disk, if it is known.
     pub(super) fn advance(&self, progress: &Progress, free_bytes: Option<u64>) -> Option<u64> {
@@ -75,18 +72,18 @@ impl Retention {
         // before it started.
         let is_first = state.samples.is_empty();
         state.released = state.released.max(progress.purged);
-        state.sample(progress, self.retained_bytes / SAMPLES);
+        let limit = self.retained_bytes.min(free_bytes.map_or(u64::MAX, |free| free / FREE_SPACE_DIVISOR));
+        state.sample(progress, limit / SAMPLES);
         state.needs.retain(|member, _| progress.matched.contains_key(member));
         for (member, matched) in &progress.matched {
             let need = state.needs.entry(*member).or_insert(state.released);
             *need = (*need).max(*matched);
         }
-        let limit = self.retained_bytes.min(free_bytes.map_or(u64::MAX, |free| free / FREE_SPACE_DIVISOR));
         // If a member needs an entry that is purged or about to be purged, the member will receive a snapshot instead.
         // No entries are retained for that member.
         let servable = || state.needs.iter().filter(|(_, need)| **need >= state.released && !is_first);
         let fits = |need: &u64| progress.applied_bytes - state.bytes_at(*need) <= limit;
-        let unneeded = progress.snapshot.saturating_sub(self.keep_entries);
+        let unneeded = progress.snapshot.saturating_sub(self.keep_entries).max(progress.excess.min(progress.snapshot));
         let upto = servable().map(|(_, need)| *need).filter(fits).fold(unneeded, u64::min);
         for (node, _) in servable().filter(|(_, need)| **need < upto) {
             tracing::warn!(
@@ -135,7 +132,7 @@ mod tests {
     /// Returns the progress of a leader that takes a snapshot after every 100 entries.
     fn progress(applied: u64, other: u64) -> Progress {
         let matched = BTreeMap::from([(1, applied), (OTHER, other)]);
-        Progress { snapshot: applied / 100 * 100, purged: 0, applied, applied_bytes: applied * 100, matched }
+        Progress { snapshot: applied / 100 * 100, purged: 0, excess: 0, applied, applied_bytes: applied * 100, matched }
     }
 
     /// Applies the entries while the other member has at most the entry `other`. Returns the last purge.
@@ -181,6 +178,15 @@ mod tests {
         assert_eq!(run(&retention, 5050..=5050, 0, None), Some(4990));
         retention.sending_snapshot(OTHER, 5000);
         assert_eq!(run(&retention, 5051..=5900, 0, None), Some(5000));
+    }
+
+    #[test]
+    fn a_full_disk_keeps_fewer_entries_but_not_fewer_than_a_member_or_the_state_needs() {
+        let retention = retention();
+        assert_eq!(run(&retention, 0..=550, u64::MAX, None), Some(490));
+        let purge = |excess, other| retention.advance(&Progress { excess, ..progress(560, other) }, None);
+        assert_eq!([purge(490, 560), purge(495, 560), purge(540, 560)], [None, Some(495), Some(500)]);
+        assert_eq!(retention.advance(&Progress { excess: 600, ..progress(600, 595) }, None), Some(595));
     }
 
     #[test]

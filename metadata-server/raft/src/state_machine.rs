@@ -184,7 +184,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf>, io::Error> {
-        Ok(self.store.current_snapshot().map(describe))
+        let store = self.store.clone();
+        Ok(cairn_runtime::blocking::run(move || store.snapshot_to_send())
+            .await
+            .map_err(io::Error::other)??
+            .map(describe))
     }
 }
 

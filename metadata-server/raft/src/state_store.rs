@@ -9,15 +9,17 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::codec;
 use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::{durable_file, page_cache};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 use uuid::Uuid;
 
+use super::disk_space::Room;
 use super::records::Recorded;
 use super::snapshot_directory::{SnapshotDirectory, copy_database};
 use super::types::{LogId, SnapshotMeta, StoredMembership};
@@ -92,6 +94,11 @@ pub struct StateStore {
     open: OpenEngine,
     engine: RwLock<Arc<dyn StorageEngine>>,
     snapshot: Mutex<Option<Arc<SnapshotDirectory>>>,
+    /// Whether a snapshot has been dropped for lack of space.
+    has_dropped_snapshot: AtomicBool,
+    room: Mutex<Option<Room>>,
+    /// The newest entry for which the log has no room, or 0.
+    excess: watch::Sender<u64>,
     applied_bytes: AtomicU64,
     bytes_since_snapshot: AtomicU64,
     disk: DiskWait,
@@ -129,6 +136,9 @@ impl StateStore {
             open,
             engine: RwLock::new(engine),
             snapshot: Mutex::new(snapshot),
+            has_dropped_snapshot: AtomicBool::new(false),
+            room: Mutex::new(None),
+            excess: watch::Sender::new(0),
             applied_bytes: AtomicU64::new(0),
             bytes_since_snapshot: AtomicU64::new(0),
             disk: DiskWait::default(),
@@ -155,11 +165,40 @@ impl StateStore {
         self.snapshot.lock().clone()
     }
 
-    /// Returns the free space on the file system of the data directory, if the file system reports it. Blocks for the
-    /// duration of the I/O.
-    pub(super) fn free_bytes(&self) -> Option<u64> {
-        let space = rustix::fs::statvfs(&self.state).ok().filter(|space| space.f_blocks > 0)?;
-        Some(space.f_bavail.saturating_mul(space.f_frsize))
+    /// Returns the newest snapshot, or takes one if that has been dropped. See [`Self::take_snapshot`].
+    pub(super) fn snapshot_to_send(&self) -> io::Result<Option<Arc<SnapshotDirectory>>> {
+        match self.current_snapshot() {
+            None if self.has_dropped_snapshot.load(Ordering::Acquire) => self.take_snapshot().map(Some),
+            current => Ok(current),
+        }
+    }
+
+    /// Returns the last measurement of the disk.
+    pub(super) fn room(&self) -> Option<Room> {
+        *self.room.lock()
+    }
+
+    /// Records a measurement, and drops the snapshot if the disk cannot afford it. The state is durable without the
+    /// snapshot. Blocks for the duration of the I/O.
+    pub(super) fn set_room(&self, room: Room) {
+        *self.room.lock() = Some(room);
+        let dropped = self.snapshot.lock().take_if(|_| {
+            self.has_dropped_snapshot.fetch_or(!room.keeps_snapshot(), Ordering::Release);
+            !room.keeps_snapshot()
+        });
+        if let Some(snapshot) = dropped {
+            snapshot.retire();
+        }
+    }
+
+    /// Asks for the purge of the log up to an entry, for lack of space.
+    pub(super) fn shorten_log(&self, upto: u64) {
+        self.excess.send_replace(upto);
+    }
+
+    /// Returns a channel with the argument of the last call of [`Self::shorten_log`].
+    pub(super) fn log_excess(&self) -> watch::Receiver<u64> {
+        self.excess.subscribe()
     }
 
     /// Returns the total size of the entries that this process has applied.
@@ -358,6 +397,23 @@ mod tests {
         assert_eq!(entries(&from.join("snapshots")), 2, "the old one is still held here");
         drop(snapshot);
         assert_eq!(entries(&from.join("snapshots")), 1);
+    }
+
+    #[test]
+    fn a_full_disk_keeps_no_snapshot_and_takes_one_on_demand() {
+        let data = tempfile::tempdir().unwrap();
+        let store = open(data.path()).unwrap();
+        store.set_room(Room::with_free(0));
+        assert!(store.snapshot_to_send().unwrap().is_none(), "there has never been one");
+        fill(&store, 3);
+        drop(store.take_snapshot().unwrap());
+        fill(&store, 4);
+        let sent = || store.snapshot_to_send().unwrap().unwrap().meta().last_log_id.unwrap().index;
+        store.set_room(Room::with_free(1 << 30));
+        assert_eq!(sent(), 3);
+        store.set_room(Room::with_free(0));
+        assert_eq!(entries(&data.path().join("snapshots")), 0);
+        assert_eq!(sent(), 4);
     }
 
     #[test]

@@ -32,6 +32,7 @@ pub mod locks;
 pub mod losses;
 pub mod management;
 pub mod metadata;
+pub mod metadata_space;
 mod mutation;
 pub mod plan;
 pub mod programs;

@@ -51,6 +51,26 @@ pub trait StorageEngine: Send + Sync + 'static {
 
     /// Marks the engine's files as obsolete. They are removed when the last view is dropped.
     fn retire(&self);
+
+    /// Returns the space that the engine takes. An engine without files needs neither this method nor the next two.
+    fn footprint(&self) -> Footprint {
+        Footprint::default()
+    }
+
+    /// Adapts the sizes of buffers and files to the free space of the disk.
+    fn fit(&self, _free_bytes: u64) {}
+
+    /// Returns the space of deleted records to the disk if that is worth the work, or is urgent. Blocks meanwhile.
+    fn reclaim(&self, _free_bytes: u64, _is_urgent: bool) {}
+}
+
+/// The space that a database takes, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Footprint {
+    /// The size of its table files.
+    pub stored_bytes: u64,
+    /// The data that the next flush writes.
+    pub unflushed_bytes: u64,
 }
 
 /// Opens an engine in a directory, which is created if it does not exist.

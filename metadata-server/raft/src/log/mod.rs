@@ -10,6 +10,7 @@
 mod reader;
 pub(crate) mod record;
 mod shared;
+mod space;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -31,9 +32,11 @@ use tokio::sync::oneshot;
 
 pub use self::reader::LogReader;
 use self::shared::Shared;
+pub(crate) use self::space::LogSpace;
 use self::tail::Tail;
 pub(crate) use self::tail::entry_bytes;
 use self::writer::{Done, Operation, Writer};
+use super::disk_space::sizes::{Kind, Sizes};
 use super::log_writes::{CountingLog, LogWrites};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
@@ -61,11 +64,13 @@ impl RaftLog {
         // An earlier process may have left data that is only in the page cache. The log may trust only data that has
         // reached the disk.
         page_cache::settle_folder(directory).map_err(within)?;
-        let db = open_database(directory).map_err(within)?;
+        let sizes = Sizes::at(Kind::Log, directory);
+        let db = open_database(directory, &options(&sizes)?).map_err(within)?;
         let positions = reader::recover(&db).map_err(within)?;
         let next = positions.last.as_ref().map_or(0, |last| last.index + 1);
         let shared = Arc::new(Shared {
             db,
+            sizes,
             directory: directory.to_owned(),
             tail: RwLock::new(Tail::new(next)),
             positions: Mutex::new(positions),
@@ -84,6 +89,11 @@ impl RaftLog {
     /// Returns the indicator that shows whether the writer thread is waiting for the disk.
     pub fn disk_wait(&self) -> &DiskWait {
         &self.shared.disk
+    }
+
+    /// Returns access to the space that the log takes.
+    pub(crate) fn space(&self) -> LogSpace {
+        LogSpace(self.shared.clone())
     }
 
     /// Returns a reader for the log.
@@ -204,8 +214,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 }
 
-fn open_database(directory: &Path) -> io::Result<DB> {
-    let error = match DB::open(&options(), directory) {
+fn open_database(directory: &Path, options: &Options) -> io::Result<DB> {
+    let error = match DB::open(options, directory) {
         Err(error) if error.kind() == ErrorKind::Corruption => error,
         opened => return opened.map_err(io::Error::other),
     };
@@ -213,27 +223,23 @@ fn open_database(directory: &Path) -> io::Result<DB> {
     tracing::warn!(
         file = %cut.file.display(), length = cut.length, bytes = cut.bytes, %error,
         "discarding the last write to the raft log, which was torn by a power failure and was never acknowledged");
-    DB::open(&options(), directory).map_err(io::Error::other)
+    DB::open(options, directory).map_err(io::Error::other)
 }
 
-fn options() -> Options {
+fn options(sizes: &Sizes) -> io::Result<Options> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
     table.set_format_version(6);
-    let mut options = Options::default();
+    let mut options = sizes.options().map_err(io::Error::other)?;
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
     options.set_paranoid_checks(true);
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     // With this option, RocksDB also detects a write-ahead log file that is missing entirely.
     options.set_track_and_verify_wals_in_manifest(true);
-    options.set_write_buffer_size(64 << 20);
     options.set_max_write_buffer_number(3);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_background_jobs(2);
     options.set_keep_log_file_num(3);
-    options.set_max_log_file_size(4 << 20);
-    // The size of the manifest is limited, because the manifest grows with every flush and is read at every start.
-    options.set_max_manifest_file_size(16 << 20);
-    options
+    Ok(options)
 }

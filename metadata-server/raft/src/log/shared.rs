@@ -8,12 +8,14 @@ use parking_lot::{Mutex, RwLock};
 use rocksdb::DB;
 
 use super::tail::Tail;
+use crate::disk_space::sizes::Sizes;
 use crate::log_writes::LogWrites;
 use crate::types::{LogId, Vote};
 
 /// The database and the in-memory state of the log.
 pub(super) struct Shared {
     pub(super) db: DB,
+    pub(super) sizes: Sizes,
     pub(super) directory: PathBuf,
     pub(super) tail: RwLock<Tail>,
     pub(super) positions: Mutex<Positions>,

@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod model_tests;
 mod shared_empty_ranges;
+mod space;
 #[cfg(test)]
 mod tombstone_tests;
 
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use cairn_proto::limits::{DATABASE_LOG_FILE_BYTES, DATABASE_LOG_FILES, DATABASE_MANIFEST_BYTES};
+use cairn_proto::limits::DATABASE_LOG_FILES;
 use cairn_proto::tunables::tunables;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
@@ -26,22 +27,16 @@ use rocksdb::{
 };
 
 use self::shared_empty_ranges::SharedEmptyRanges;
+use crate::disk_space::sizes::{self, Kind, Sizes};
 use cairn_meta_namespace::storage::empty_ranges::Split;
-use cairn_meta_namespace::storage::engine::{Changes, MARK_KEY, Mark, OpenEngine, StorageEngine, reject_reserved};
+use cairn_meta_namespace::storage::engine::{
+    Changes, Footprint, MARK_KEY, Mark, OpenEngine, StorageEngine, reject_reserved,
+};
 use cairn_meta_namespace::storage::is_background;
 use cairn_meta_namespace::storage::scan_range::{ScanRange, successor};
 use cairn_meta_namespace::storage::skipping_scan::{self, Pass, Tombstoned};
 use cairn_meta_namespace::storage::{ReadView, StorageError, Visit};
 
-/// The size of a memtable, in bytes. This is roughly the most that a restart has to replay from the Raft log.
-const WRITE_BUFFER_BYTES: usize = 64 << 20;
-/// The size of the RocksDB level into which flushed files are merged, in bytes. The level is kept small because each
-/// flush contains keys of every kind, so every merge rewrites the whole level. RocksDB's default of 256 MiB is meant
-/// for large flushes. Cairn flushes every 10 s, so its flushes are much smaller.
-const BASE_LEVEL_BYTES: u64 = 32 << 20;
-/// The size of the table files in the base level, in bytes. The size doubles with each deeper level. A compaction
-/// rewrites only the files that overlap its key range.
-const TABLE_FILE_BYTES: u64 = 8 << 20;
 /// The size of a window of consecutive keys. If half of the keys in such a window are tombstones, the table file is
 /// compacted without delay. The cache of empty ranges is not enough to keep scans fast, because that cache is bounded
 /// and does not survive a restart.
@@ -59,6 +54,7 @@ pub struct RocksEngine {
     current: RwLock<Arc<RocksView>>,
     last: Mutex<Option<Mark>>,
     durable: AtomicU64,
+    sizes: Sizes,
 }
 
 /// The open database, which views keep alive. A retired database removes its directory when it is dropped.
@@ -77,7 +73,8 @@ impl RocksEngine {
     }
 
     fn open_with(directory: &Path, cache: &Cache, compaction_threads: usize) -> Result<Self, StorageError> {
-        let db = options(cache, compaction_threads).and_then(|options| DB::open(&options, directory));
+        let sizes = Sizes::at(Kind::State, directory);
+        let db = options(&sizes, cache, compaction_threads).and_then(|options| DB::open(&options, directory));
         let db = db.map_err(|e| context(directory, &e))?;
         let last = db.get(MARK_KEY).map_err(|e| context(directory, &e))?;
         let last = last.map(|bytes| Mark::decode(&bytes)).transpose()?;
@@ -88,7 +85,7 @@ impl RocksEngine {
             Database { db: Some(db), directory: directory.to_owned(), retired: AtomicBool::new(false), empty_ranges };
         let database = Arc::new(database);
         let current = RwLock::new(Arc::new(RocksView::new(database.clone())));
-        Ok(Self { database, current, last: Mutex::new(last), durable })
+        Ok(Self { database, current, last: Mutex::new(last), durable, sizes })
     }
 
     /// Returns a function that opens engines which share one cache.
@@ -172,6 +169,18 @@ impl StorageEngine for RocksEngine {
     fn retire(&self) {
         self.database.retired.store(true, Ordering::Release);
     }
+
+    fn footprint(&self) -> Footprint {
+        sizes::footprint(self.database.open())
+    }
+
+    fn fit(&self, free_bytes: u64) {
+        self.sizes.fit(self.database.open(), free_bytes, space::may_compact(self.database.open(), free_bytes));
+    }
+
+    fn reclaim(&self, free_bytes: u64, is_urgent: bool) {
+        space::reclaim(self.database.open(), free_bytes, is_urgent);
+    }
 }
 
 impl Database {
@@ -225,7 +234,7 @@ fn background_jobs(compactions: usize) -> usize {
     compactions + (compactions.saturating_sub(1) / 3).max(1)
 }
 
-fn options(cache: &Cache, compaction_threads: usize) -> Result<Options, rocksdb::Error> {
+fn options(sizes: &Sizes, cache: &Cache, compaction_threads: usize) -> Result<Options, rocksdb::Error> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_block_size(16 << 10);
@@ -240,18 +249,15 @@ fn options(cache: &Cache, compaction_threads: usize) -> Result<Options, rocksdb:
 
     // The blocks of a deleted table file are removed from the cache. Otherwise even a small state would fill a large
     // cache over time.
-    let mut options = Options::default().get_options_from_string("uncache_aggressiveness=10000")?;
+    let mut options = sizes.options()?.get_options_from_string("uncache_aggressiveness=10000")?;
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
     options.set_paranoid_checks(true);
     options.set_atomic_flush(true);
-    options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(4);
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_level_compaction_dynamic_level_bytes(true);
-    options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES);
-    options.set_target_file_size_base(TABLE_FILE_BYTES);
     options.set_target_file_size_multiplier(2);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_bottommost_compression_type(DBCompressionType::Zstd);
@@ -259,8 +265,6 @@ fn options(cache: &Cache, compaction_threads: usize) -> Result<Options, rocksdb:
     options.set_max_background_jobs(background_jobs(compaction_threads) as i32);
     options.set_bytes_per_sync(1 << 20);
     options.set_keep_log_file_num(DATABASE_LOG_FILES);
-    options.set_max_log_file_size(DATABASE_LOG_FILE_BYTES);
-    options.set_max_manifest_file_size(DATABASE_MANIFEST_BYTES);
     Ok(options)
 }
 

@@ -40,6 +40,15 @@ groups:
           summary: "The disk of {{ $labels.name }} has {{ $value | humanizePercentage }} free. The server stops when it is full."
           action: Free some space, or move the data directory to a larger disk.
 
+      - alert: CairnMetadataBelowFloor
+        # Changes are accepted again only a quarter above the floor.
+        expr: cairn_metadata_disk_free_bytes <= cairn_metadata_disk_floor_bytes * 1.25
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The disk of {{ $labels.name }} has reached its floor. Unless a majority has more, new data gets ENOSPC.
+          action: Delete files, free other space on that disk, or move the data directory to a larger disk.
+
       - alert: CairnMetadataDiskFilling
         expr: predict_linear(cairn_metadata_disk_free_bytes[6h], 3 * 86400) < 0
         for: 1h

@@ -299,7 +299,7 @@ impl Server {
         };
         service.report_certificates(identity.known());
         let folder = DataDirectory::new(data.to_path_buf());
-        folder.watch();
+        folder.watch(Arc::downgrade(&group));
         service.report_free_space(folder);
         if let Some(path) = &config.audit_log {
             let log = AuditLog::open(path);

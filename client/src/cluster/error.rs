@@ -87,12 +87,16 @@ impl From<UnexpectedReply> for ClientError {
 }
 
 impl ClientError {
-    /// Returns whether a flush that has failed with this error can succeed later, so that its data must be kept. A quota
-    /// can refuse only data that has outlasted its lease, because the write reserve was exhausted at the recall.
+    /// Returns whether a flush that has failed with this error can succeed later, so that its data must be kept. Quotas
+    /// and full metadata disks can refuse only data that has outlasted its lease, because the write reserve was exhausted
+    /// at the recall.
     pub(crate) fn is_temporary(&self) -> bool {
         matches!(
             self,
-            Self::TimedOut { .. } | Self::NoSpace { .. } | Self::Fs(FsError::QuotaExceeded) | Self::SessionEnded { .. }
+            Self::TimedOut { .. }
+                | Self::NoSpace { .. }
+                | Self::Fs(FsError::QuotaExceeded | FsError::NoSpace)
+                | Self::SessionEnded { .. }
         )
     }
 

@@ -18,7 +18,7 @@ pub(crate) const WHOLE_MOUNT: InodeId = InodeId(0);
 /// Returns whether a failure of a file has lost an acknowledged change. The other failures are refusals of the pages
 /// of a mapping, which the client has never acknowledged.
 pub(crate) fn is_loss(failure: &ClientError) -> bool {
-    !matches!(failure, ClientError::Fs(FsError::QuotaExceeded) | ClientError::MappingProtected)
+    !matches!(failure, ClientError::Fs(FsError::QuotaExceeded | FsError::NoSpace) | ClientError::MappingProtected)
 }
 
 /// The inodes with unreported losses.

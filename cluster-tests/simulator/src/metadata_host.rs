@@ -13,11 +13,12 @@ use cairn_meta::namespace::feature_level::Feature;
 use cairn_meta::raft::memory_log::{Bug, LogDisk};
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup, StateMachineLogic};
 use cairn_meta::service::in_memory::{Disks, Server, member};
-use cairn_meta::service::{ServiceOptions, ServiceTimings};
+use cairn_meta::service::{DataDirectory, ServiceOptions, ServiceTimings};
 use cairn_net::transport::{RequestHandler, Transport};
 use cairn_proto::ids::RequestId;
 use cairn_proto::limits::{EXCLUSIVE_LEASE, SESSION_TIMEOUT};
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::programs::DataRoom;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -56,6 +57,8 @@ struct Running {
     group: Mutex<Option<Arc<MetadataGroup>>>,
     /// The reason why the server has exited on its own.
     exit: Mutex<Option<String>>,
+    /// The space that the disk reports, which outlasts the process.
+    room: Arc<Mutex<Option<DataRoom>>>,
 }
 
 /// Returns the members of the group, which are the machines `0..count`.
@@ -106,6 +109,11 @@ impl MetadataHost {
     /// Returns the reason if the server has exited on its own since the last call.
     pub(crate) fn exit(&self) -> Option<String> {
         self.running.exit.lock().take()
+    }
+
+    /// Sets the space that the server finds on its disk.
+    pub(crate) fn set_room(&self, room: DataRoom) {
+        *self.running.room.lock() = Some(room);
     }
 
     pub(crate) fn member(&self) -> &MetadataMember {
@@ -177,6 +185,8 @@ impl MetadataHost {
         let serve = async move {
             let Server { group, service } = disks.start(group, service).await.map_err(|error| error.to_string())?;
             *running.group.lock() = Some(group.clone());
+            let room = running.room.clone();
+            service.report_free_space(DataDirectory::measured_by(move || *room.lock()));
             cairn_runtime::task::spawn(collect_blocks(group.clone()));
             let mut failure = group.failure();
             let service: Arc<dyn RequestHandler> = match planted {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
@@ -101,6 +101,8 @@ pub(crate) struct Workload {
     pub(crate) has_contenders: AtomicBool,
     /// The same for the programs that restore from the trash.
     pub(crate) has_restorers: AtomicBool,
+    /// Whether the disks of the metadata servers may be full.
+    pub(crate) fills_metadata: AtomicBool,
     pub(crate) contest: Contest,
     state: Mutex<State>,
 }
@@ -166,6 +168,7 @@ impl Workload {
             lock_holders: Holders::default(),
             has_contenders: AtomicBool::new(false),
             has_restorers: AtomicBool::new(false),
+            fills_metadata: AtomicBool::new(false),
             contest: Contest::default(),
             state: Mutex::new(state),
         })
@@ -393,6 +396,10 @@ impl Workload {
             _ if self.is_loss(life, error) => return call.file().map(|_| Reply::Unknown),
             ClientError::Fs(FsError::QuotaExceeded) if !call.reads() => {
                 self.reached("full quota");
+                return None;
+            }
+            ClientError::Fs(FsError::NoSpace) if !call.reads() && self.fills_metadata.load(Ordering::Relaxed) => {
+                self.reached("full metadata");
                 return None;
             }
             // The cluster may not have the newest feature level yet.

@@ -105,6 +105,11 @@ fn removed_trees_return_from_the_trash_until_they_expire() {
 }
 
 #[test]
+fn full_metadata_disks_discard_nothing() {
+    is_survived("full-metadata-disks", &["full metadata"]);
+}
+
+#[test]
 fn a_full_quota_discards_nothing() {
     is_survived("quotas", &["full quota", "publish"]);
 }

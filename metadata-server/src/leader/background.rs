@@ -13,6 +13,7 @@ use super::access::key_records::KeyRecords;
 use super::cluster::backup_expiry::BackupExpiry;
 use super::cluster::feature_level::InitialFeatureLevel;
 use super::cluster::gauges::{self, Gauges};
+use super::cluster::metadata_space::SpaceSurvey;
 use super::context::{Context, broken};
 use super::defrag::worker::Defragmenter;
 use super::gc::collector::{Condemner, Deleter};
@@ -114,7 +115,8 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(InitialFeatureLevel)
         .with(Enforcement::default())
         .with(NameIndex)
-        .with(KeyRecords);
+        .with(KeyRecords)
+        .with(SpaceSurvey::default());
     current.set(Some(term.leader.clone()));
     runner.run().await
 }

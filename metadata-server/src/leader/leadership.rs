@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use super::access::cache::Access;
 use super::access::key_changes::KeyChanges;
 use super::cluster::backups::Backups;
+use super::cluster::metadata_space::MetadataRoom;
 use super::cluster::second_group::SecondGroup;
 use super::context::{Context, broken};
 use super::defrag::progress::DefragProgress;
@@ -74,6 +75,8 @@ pub(crate) struct Leader {
     pub(crate) leases: Leases,
     /// The clients' space reservations, which limit how much uncommitted data a client may acknowledge to applications.
     pub(crate) reserve: WriteReserve,
+    /// The space that is left on the disks of the metadata servers.
+    pub(crate) metadata_space: MetadataRoom,
     /// The load of the clients, while `cairnctl top` runs.
     pub(crate) load: LoadWatch,
     /// The lock requests that are waiting.
@@ -141,6 +144,7 @@ impl Leader {
             table_answers: TableAnswers::default(),
             leases: Leases::new(leases),
             reserve: WriteReserve::new(reserve),
+            metadata_space: MetadataRoom::default(),
             load: LoadWatch::default(),
             locks: LockWaits::default(),
             release_checks: ReleaseChecks::default(),

@@ -149,6 +149,7 @@ pub(super) async fn handle(
             }
             Ok(AdminReply::RepairStarted(servers))
         }
+        AdminRequest::MetadataSpace => Ok(AdminReply::MetadataSpace(leader.metadata_space.status(context))),
         AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
         AdminRequest::Stops => super::loss_reports::stopped_mounts(context, &leader).map(AdminReply::Stops),
         AdminRequest::SharedMappings => {
@@ -336,6 +337,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Losses
         | AdminRequest::SharedMappings
         | AdminRequest::Stops
+        | AdminRequest::MetadataSpace
         | AdminRequest::StoredData
         | AdminRequest::WaitingWork
         | AdminRequest::SnapshotHealth

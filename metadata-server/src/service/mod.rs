@@ -17,6 +17,7 @@ mod compat;
 mod events;
 mod expected_transfers;
 mod folder_replicas;
+mod full_metadata;
 mod gateways;
 mod heartbeats;
 mod holds;

@@ -20,6 +20,7 @@ use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use super::audit::{self, Audited, Author};
+use super::full_metadata;
 use super::lease_releases;
 use super::lock_releases;
 use super::scope;
@@ -85,7 +86,8 @@ pub(super) async fn mutate(
     let turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
     let source = snapshot_reads::find_source(context, &sent.mutation).await?;
     let mut refused = BTreeSet::new();
-    let mut affected = affected(context, &sent, &refused)?;
+    let may_take = full_metadata::admit_leases(context, leader, &mut sent.mutation);
+    let mut affected = affected(context, &sent, &refused, may_take)?;
     let mut fence =
         MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent, turn))?;
     loop {
@@ -114,13 +116,19 @@ pub(super) async fn mutate(
             keep_open: removes_last_name.then_some(keep_open),
             taken_for: sent.expected_dentries.clone(),
         };
-        let action = snapshot_reads::with_source(action, source.as_ref());
-        let audited = audit::begin(context, &sent.author, sent.stamp, &sent.mutation);
+        let (action, audited) = match full_metadata::refusal(context, leader, sent.stamp, &sent.mutation)? {
+            Some(refusal) => (refusal, None),
+            None => (
+                snapshot_reads::with_source(action, source.as_ref()),
+                audit::begin(context, &sent.author, sent.stamp, &sent.mutation),
+            ),
+        };
         let outcome;
         let releases = (session, lease_releases::candidates(&sent.mutation));
         (fence, outcome) = propose(context, leader, request, fence, action, audited, releases).await?;
         match outcome {
             Outcome::Mutated { result, changed, remembered } => {
+                let result = full_metadata::result(&sent.mutation, result);
                 leader.locks.changed(context, session, &sent.mutation, &result);
                 leader.defrag.count_commits(&sent.mutation);
                 let stored = if sent.may_be_buffered() { changed.clone() } else { Vec::new() };
@@ -139,7 +147,7 @@ pub(super) async fn mutate(
                 }
                 refused.extend(inodes);
                 let turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
-                affected = self::affected(context, &sent, &refused)?;
+                affected = self::affected(context, &sent, &refused, may_take)?;
                 fence.extend(|table, id| enter(context, table, id, &mut affected, &sent, turn))?;
             }
             Outcome::NotApplicable => return Err(ServiceError::SessionEnded { session }),
@@ -153,14 +161,17 @@ pub(super) async fn mutate(
 }
 
 /// Returns the inodes that the mutation affects in the leader's current state, plus the inodes in `refused`. These are
-/// the inodes for which the state machine rejected an earlier attempt as `OutsideFence`.
+/// the inodes for which the state machine rejected an earlier attempt as `OutsideFence`. Without `may_take`, the mutation
+/// gets no exclusive lease on them.
 fn affected(
     context: &Context,
     sent: &MutationRequest,
     refused: &BTreeSet<InodeId>,
+    may_take: bool,
 ) -> Result<Vec<AffectedInode>, ServiceError> {
     let view = context.group.view();
     let mut affected = plan::plan(&*view, &sent.mutation).map_err(broken)?;
+    affected.iter_mut().for_each(|known| known.take &= may_take);
     // A change that conflicts with another client's is refused, so it must not disturb that client.
     if !sent.is_batch()
         && !affected.is_empty()

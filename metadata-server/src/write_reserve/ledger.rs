@@ -17,6 +17,8 @@ use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 pub struct Ledger {
     /// The budget in bytes, or None while it is unknown.
     budget: Option<u64>,
+    /// The most that is granted in total whatever the budget is, because the metadata servers have little space.
+    limit: Option<u64>,
     holders: BTreeMap<SessionId, Holder>,
     /// The sessions that were opened under an earlier leader and have not reported their reservations to this leader
     /// yet.
@@ -69,6 +71,25 @@ impl Ledger {
         }
     }
 
+    /// Sets or removes the limit. It takes effect with the next report of each session.
+    pub fn set_limit(&mut self, limit: Option<u64>) {
+        self.limit = limit;
+    }
+
+    /// Returns the number of sessions that are neither idle nor silent.
+    pub fn sessions(&self) -> usize {
+        self.holders.len() + self.unreported.len()
+    }
+
+    /// Returns whether a session may have buffered data.
+    pub fn may_hold_data(&self, session: SessionId) -> bool {
+        self.unreported.contains(&session) || self.holders.get(&session).is_some_and(|holder| holder.counts() > 0)
+    }
+
+    fn limited(&self, budget: u64) -> u64 {
+        self.limit.map_or(budget, |limit| limit.min(budget))
+    }
+
     /// Records a session that was opened under this leader.
     pub fn open(&mut self, session: SessionId) {
         self.holders.entry(session).or_default();
@@ -116,7 +137,7 @@ impl Ledger {
             self.divide();
         }
         let share = self.budget.map(|budget| {
-            let free = budget.saturating_sub(others);
+            let free = self.limited(budget).saturating_sub(others);
             let most = if self.unreported.is_empty() { free } else { free.min(held) };
             ReserveShare { granted: wanted.min(self.cap).min(most), full: budget == 0 }
         });
@@ -140,7 +161,7 @@ impl Ledger {
         self.reports = 0;
         let mut wanted: Vec<u64> = self.holders.values().map(|holder| holder.wanted).collect();
         wanted.sort_unstable();
-        let mut left = self.budget.unwrap_or(0);
+        let mut left = self.limited(self.budget.unwrap_or(0));
         let mut sharers = wanted.len() as u64;
         self.cap = left;
         for wanted in wanted {

@@ -12,6 +12,22 @@ use super::Ledger;
 const BUDGET: u64 = 1000;
 const LIMIT: u64 = 640;
 
+#[test]
+fn a_limit_lowers_the_grants_without_calling_the_disks_full() {
+    let (mut ledger, session) = (Ledger::default(), SessionId(1));
+    ledger.set_budget(BUDGET);
+    let mut number = 0;
+    let mut report = |(limit, held)| {
+        number += 1;
+        ledger.set_limit(limit);
+        let share = ledger.report(session, ReserveReport { number, held, wanted: LIMIT, full: false }).unwrap();
+        assert!(!share.full);
+        (share.granted, ledger.may_hold_data(session))
+    };
+    let reports = [(Some(100), 0), (Some(0), 7), (Some(0), 0), (None, 0)];
+    assert_eq!(reports.map(&mut report), [(100, true), (0, true), (0, false), (LIMIT, true)]);
+}
+
 /// A mount by the rules of `cairn_client::cluster::SpaceReservation`, with its one report under way.
 #[derive(Clone, Debug, Default)]
 struct Mount {

@@ -13,6 +13,7 @@ mod disk_cache;
 mod every_request;
 mod extent_costs;
 mod extent_limits;
+mod full_metadata;
 mod handover;
 mod handover_crash;
 mod handover_support;

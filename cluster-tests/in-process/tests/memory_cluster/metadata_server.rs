@@ -10,13 +10,14 @@ use cairn_meta::namespace;
 use cairn_meta::namespace::command::{Action, Command};
 use cairn_meta::raft::{GroupOptions, GroupTimings};
 use cairn_meta::service::in_memory::{Disks, Server, incoming, member};
-use cairn_meta::service::{ServiceOptions, ServiceTimings};
+use cairn_meta::service::{DataDirectory, ServiceOptions, ServiceTimings};
 use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine, Transaction};
 use cairn_net::transport::fake::FakeTransport;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::clock::Clock;
 use cairn_proto::codec;
 use cairn_proto::ids::ClusterId;
+use cairn_proto::protocol::programs::DataRoom;
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
@@ -43,6 +44,7 @@ pub(super) struct MetadataServer {
     clock: Arc<dyn Clock>,
     /// The feature level does not rise above this.
     highest_level: u32,
+    room: Arc<Mutex<Option<DataRoom>>>,
     running: Mutex<Option<Running>>,
 }
 
@@ -67,6 +69,7 @@ impl MetadataServer {
             state,
             clock: time::clock(),
             highest_level,
+            room: Arc::default(),
             running: Mutex::new(None),
         };
         server.run().await;
@@ -183,6 +186,14 @@ impl MetadataServer {
     ) -> Result<R, ServiceError> {
         let answer = self.handle(certificate, incoming(service, BOUND, message)).await.expect("the server runs")?;
         Ok(codec::decode(&answer.header).expect("a response"))
+    }
+
+    /// Sets the space that the server finds on its disk until it restarts.
+    pub(super) fn set_room(&self, room: DataRoom) {
+        *self.room.lock() = Some(room);
+        let room = self.room.clone();
+        let directory = DataDirectory::measured_by(move || *room.lock());
+        self.running.lock().as_ref().expect("it runs").server.service.report_free_space(directory);
     }
 
     pub(super) fn last_log_index(&self) -> u64 {

@@ -27,6 +27,7 @@ use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{InodeId, SessionId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Query, QueryResult};
+use cairn_proto::protocol::programs::DataRoom;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest};
 use cairn_proto::protocol::{FsError, Service, ServiceError};
 use cairn_runtime::boxed;
@@ -167,6 +168,11 @@ impl MemoryCluster {
     /// Restarts the metadata server, and returns when it serves requests. The new leader knows no shared leases.
     pub async fn change_leader(&self) {
         self.server.restart().await;
+    }
+
+    /// Sets the space that the metadata server finds on its disk.
+    pub fn set_metadata_room(&self, room: DataRoom) {
+        self.server.set_room(room);
     }
 
     /// The session's messages are lost from here on, or arrive again.

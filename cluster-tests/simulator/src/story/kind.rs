@@ -56,6 +56,8 @@ pub(crate) enum Story {
     ServerOutage,
     /// A quota is repeatedly set, lowered and removed.
     Quotas,
+    /// The disks of the metadata servers are filled and freed again. No seed selects this story.
+    FullMetadataDisks,
     /// Every client repeatedly hands its session over to a successor. No seed selects this story.
     Handovers,
     /// Programs lock a file to which others write, while clients or leaders fail. No seed selects this story.

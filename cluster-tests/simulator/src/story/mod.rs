@@ -10,6 +10,7 @@ mod failed_writeback;
 mod few_contents;
 mod file_locks;
 mod folder_replicas;
+mod full_metadata_disks;
 mod handovers;
 mod hanging_metadata;
 pub(crate) mod kind;
@@ -60,6 +61,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::CrashedClient => failed_clients::kill(run),
         Story::ServerOutage => server_outage::play(run),
         Story::Trash => trash::play(run),
+        Story::FullMetadataDisks => full_metadata_disks::play(run),
         Story::Quotas => quotas::play(run),
         Story::WatchedNames => watched_names::play(run),
     }

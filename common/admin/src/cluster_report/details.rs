@@ -12,6 +12,7 @@ use cairn_proto::protocol::catalog::{CatalogRequest, CatalogSummary};
 use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::classes::{Compression, StoredData};
 use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
+use cairn_proto::protocol::metadata_space::MetadataSpace;
 use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::progress::MemberProgress;
 use cairn_proto::protocol::quotas::{QuotaRequest, QuotaSummary};
@@ -46,6 +47,8 @@ pub struct Details {
     pub certificates: Option<Vec<CertificateStatus>>,
     /// The disk space that blocks use.
     pub space: Option<SpaceReport>,
+    /// The space of the metadata.
+    pub metadata_space: Option<MetadataSpace>,
     /// What compression saves.
     pub compression: Option<Compression>,
     /// The disks that slow down writes.
@@ -96,6 +99,7 @@ impl Details {
             fetch(&asker, typed!(AdminRequest::Redundancy), &mut all.redundancy),
             fetch(&asker, typed!(AdminRequest::Certificates), &mut all.certificates),
             fetch(&asker, typed!(AdminRequest::Space), &mut all.space),
+            fetch(&asker, typed!(AdminRequest::MetadataSpace), &mut all.metadata_space),
             fetch(&asker, typed!(AdminRequest::Compression), &mut all.compression),
             fetch(&asker, typed!(AdminRequest::SlowDisks), &mut all.slow_disks),
             fetch(&asker, typed!(AdminRequest::Availability { without: Vec::new() }), &mut all.availability),

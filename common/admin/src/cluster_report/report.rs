@@ -10,6 +10,7 @@ use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus};
 use cairn_proto::protocol::availability::Availability;
+use cairn_proto::protocol::metadata_space::MetadataSpace;
 use cairn_proto::protocol::progress::MemberProgress;
 use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
@@ -85,6 +86,9 @@ pub struct Report {
     pub write_reserve: Option<ReserveView>,
     /// The disk space that blocks use, or null if the leader is too old to report it.
     pub space: Option<SpaceView>,
+    /// The space of the metadata, unless the leader is too old to keep a floor.
+    #[serde(skip)]
+    pub metadata_space: Option<MetadataSpace>,
     /// The snapshots of directories, or null if the leader is too old to report them.
     pub snapshots: Option<SnapshotsView>,
     /// The overdue schedules and the received snapshots, or null if the leader is too old to report them.
@@ -320,6 +324,7 @@ impl Report {
             access: details.access.as_ref().map(AccessView::of),
             write_reserve: Some(ReserveView::of(status.write_reserve)),
             space: details.space.map(|space| SpaceView::of(space).with(details.compression)),
+            metadata_space: details.metadata_space,
             snapshots: details.snapshots.map(SnapshotsView::of),
             snapshot_health: details.snapshot_health.as_ref().map(SnapshotHealthView::of),
             failing_workers: details.failing_workers.clone(),
@@ -406,6 +411,9 @@ impl Report {
             }
             if let Some(skew) = node.clock_skew_ms {
                 write!(f, "  clock {skew:+} ms")?;
+            }
+            if let Some((free, capacity)) = node.data_free_bytes.zip(node.data_capacity_bytes) {
+                write!(f, "  {} of {} free", bytes(free), bytes(capacity))?;
             }
             let working = || node.disks.iter().filter(|disk| disk.failure.is_none());
             if working().next().is_some() {

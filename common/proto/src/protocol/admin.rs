@@ -32,6 +32,7 @@ use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
 pub use crate::protocol::locks::LockReport;
 use crate::protocol::losses::{RecordedLoss, SharedMapping};
+use crate::protocol::metadata_space::MetadataSpace;
 use crate::protocol::plan;
 use crate::protocol::programs::{DataRoom, Member, Program};
 use crate::protocol::progress::{MemberProgress, Progress};
@@ -367,6 +368,8 @@ pub enum AdminRequest {
     // The following variants were added in cairn/6.
     /// Lists the mounts on which a loss stops users right now (leader only).
     Stops,
+    /// Asks how much the metadata may still grow (leader only).
+    MetadataSpace,
     /// Asks how long the oldest entries of this server have waited. Every server responds.
     Progress,
     /// Asks the same about all members. Every server responds, but the leader knows most.
@@ -434,6 +437,7 @@ crate::requests! {
     V5 WaitingWork -> Vec<WaitingWork>: { WaitingWork(work) => work }
     V5 VerifyShards -> CheckedPage: { Checked(page) => *page }
     V5 Trash[0: TrashAdminRequest] -> TrashAdminReply: { Trash(reply) => reply }
+    V6 MetadataSpace -> MetadataSpace: { MetadataSpace(space) => space }
     V6 Stops -> Vec<StoppedMount>: { Stops(mounts) => mounts }
     V6 Progress -> Progress: { Progress(progress) => progress }
     V6 GroupProgress -> Vec<MemberProgress>: { GroupProgress(members) => members }
@@ -766,6 +770,8 @@ pub enum AdminReply {
     // The following variants were added in cairn/6.
     /// The mounts with stopped users.
     Stops(Vec<StoppedMount>),
+    /// The space of the metadata.
+    MetadataSpace(MetadataSpace),
     /// The waits of the responding server.
     Progress(Progress),
     /// The waits of all members.

@@ -105,6 +105,7 @@ metrics! {
     DRAINING_PARTITIONS = "cairn_draining_partitions", Gauge, Count, "Partitions that still have to move off drained chunk servers and disks.";
     BLOCKS_BY_COPIES = "cairn_blocks_by_copies", Gauge, Count, "Under-replicated blocks, by the number of replicas that they have (copies).";
     METADATA_DISK_CAPACITY_BYTES = "cairn_metadata_disk_capacity_bytes", Gauge, Bytes, "Size of the file system that holds the metadata server's data directory.";
+    METADATA_DISK_FLOOR_BYTES = "cairn_metadata_disk_floor_bytes", Gauge, Bytes, "Free space that the metadata server needs. Changes that add data fail unless a majority has more.";
     METADATA_DISK_FREE_BYTES = "cairn_metadata_disk_free_bytes", Gauge, Bytes, "Free space for the metadata server's data directory. The server stops if it runs out.";
     CLOCK_SKEW_SECONDS = "cairn_clock_skew_seconds", Gauge, Seconds, "How far a peer's wall clock is ahead of this server's, by peer.";
 

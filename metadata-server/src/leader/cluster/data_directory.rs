@@ -2,33 +2,48 @@
 //! log cannot accept entries, and the server stops.
 
 use std::path::PathBuf;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairn_proto::protocol::metadata_space::floor;
 use cairn_proto::protocol::programs::DataRoom;
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::task::JoinHandle;
+
+use crate::raft::MetadataGroup;
 
 /// The interval at which the gauges are updated.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// A metadata server's data directory.
-#[derive(Clone, Debug)]
-pub struct DataDirectory(PathBuf);
+#[derive(Clone)]
+pub struct DataDirectory(Arc<dyn Fn() -> Option<DataRoom> + Send + Sync>);
 
 impl DataDirectory {
     /// Creates a handle for the data directory at this path.
     pub fn new(path: PathBuf) -> Self {
-        Self(path)
+        Self::measured_by(move || {
+            let space = rustix::fs::statvfs(&path).ok().filter(|space| space.f_blocks > 0)?;
+            let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
+            Some(DataRoom { capacity_bytes: bytes(space.f_blocks), free_bytes: bytes(space.f_bavail) })
+        })
+    }
+
+    /// Creates a handle whose space is measured by a function, which may block.
+    pub fn measured_by(measure: impl Fn() -> Option<DataRoom> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(measure))
     }
 
     /// Updates the gauges until the runtime shuts down, whether or not this server is the leader.
-    pub fn watch(&self) -> JoinHandle<()> {
+    pub fn watch(&self, group: Weak<MetadataGroup>) -> JoinHandle<()> {
         let directory = self.clone();
         cairn_runtime::task::spawn(async move {
             loop {
                 if let Some(DataRoom { capacity_bytes, free_bytes }) = directory.disk_space().await {
                     metrics::gauge!(names::METADATA_DISK_CAPACITY_BYTES).set(capacity_bytes as f64);
                     metrics::gauge!(names::METADATA_DISK_FREE_BYTES).set(free_bytes as f64);
+                    let state_bytes = group.upgrade().map_or(0, |group| group.state_bytes());
+                    metrics::gauge!(names::METADATA_DISK_FLOOR_BYTES).set(floor(capacity_bytes, state_bytes) as f64);
                 }
                 tokio::time::sleep(INTERVAL).await;
             }
@@ -37,10 +52,8 @@ impl DataDirectory {
 
     /// Returns the capacity and the free space, or None if the file system does not report them.
     pub(crate) async fn disk_space(&self) -> Option<DataRoom> {
-        let path = self.0.clone();
+        let measure = self.0.clone();
         // The call runs on a separate thread, so that a hanging disk does not block other tasks.
-        let space = cairn_runtime::blocking::run(move || rustix::fs::statvfs(&path)).await.ok()?.ok()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-        Some(DataRoom { capacity_bytes: bytes(space.f_blocks), free_bytes: bytes(space.f_bavail) })
+        cairn_runtime::blocking::run(move || measure()).await.ok()?
     }
 }

@@ -78,6 +78,21 @@ impl WriteReserve {
         }
     }
 
+    /// Limits the reservations to what the metadata servers can store.
+    pub(crate) fn set_limit(&self, bytes: Option<u64>) {
+        self.ledger.lock().set_limit(bytes);
+    }
+
+    /// Returns the number of sessions that are neither idle nor silent.
+    pub(crate) fn sessions(&self) -> usize {
+        self.ledger.lock().sessions()
+    }
+
+    /// Returns whether a session may have buffered data.
+    pub(crate) fn may_hold_data(&self, session: SessionId) -> bool {
+        self.ledger.lock().may_hold_data(session)
+    }
+
     /// Sets the gauges of the write reserve, whose values only the leader knows.
     pub(crate) fn set_gauges(&self) {
         let Totals { budget, granted, full } = self.ledger.lock().totals();

@@ -9,8 +9,7 @@ use cairn_proto::protocol::trash::TrashPressure;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 
-use super::pressure::{Disk, Pressure, excess_entries};
-use crate::leader::cluster::members::own_disk_space;
+use super::pressure::{Disk, EntryLimit, Pressure};
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::pool_use::root_class;
@@ -31,8 +30,7 @@ pub(crate) struct TrashExpiry {
     next_survey: Duration,
     /// The bytes that must still expire according to the last examination.
     wanted_bytes: u64,
-    /// The free bytes of this server's own disk at that time.
-    metadata_free: Option<u64>,
+    entry_limit: EntryLimit,
 }
 
 impl Worker for TrashExpiry {
@@ -52,7 +50,8 @@ impl Worker for TrashExpiry {
             self.survey(context, leader, summary.bytes).await?;
         }
         let is_due = || trash::is_due(&*context.group.view(), now).map_err(broken);
-        let (batch, excess) = (tunables().garbage_batch, excess_entries(summary.entries, self.metadata_free));
+        let (batch, available) = (tunables().garbage_batch, leader.metadata_space.status(context).available_bytes);
+        let excess = self.entry_limit.excess(summary.entries, available, context.clock.monotonic());
         let (limit, early) = if self.wanted_bytes > 0 && summary.bytes > 0 {
             (batch, Some((TrashPressure::Space, self.wanted_bytes)))
         } else if excess > 0 {
@@ -93,7 +92,6 @@ impl TrashExpiry {
         let default = leader.cluster.replicas;
         let root = root_class(&*context.group.view(), default).map_err(broken)?;
         self.wanted_bytes = self.pressure.wanted_bytes(held, root.pool.copies(default));
-        self.metadata_free = own_disk_space(context).await.map(|room| room.free_bytes);
         self.next_survey = now + Self::INTERVAL + pace.scan_pause();
         Ok(())
     }

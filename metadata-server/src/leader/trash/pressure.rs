@@ -12,6 +12,8 @@ use cairn_proto::ids::DiskId;
 const MAX_ENTRIES: u64 = 10_000_000;
 /// The free space on the metadata disk that each entry requires, because a small file keeps its data there.
 const ENTRY_BYTES: u64 = 4096;
+/// The time in which a nearly full metadata disk returns the space of expired entries.
+const ENTRY_ROUND: Duration = Duration::from_secs(2);
 /// The share of each disk that the trash leaves free.
 const FREE_PERCENT: u64 = 15;
 /// A round frees this much more, so that rounds are rare.
@@ -23,10 +25,26 @@ const LEAD_TIME: Duration = Duration::from_secs(8);
 /// The longest wait for a backlog of garbage collection, which other work may never let end.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
-/// Returns the number of entries above the limit, given the free bytes of the metadata disk if they are known.
-pub(super) fn excess_entries(entries: u64, free: Option<u64>) -> u32 {
-    let limit = free.map_or(MAX_ENTRIES, |free| MAX_ENTRIES.min(free / ENTRY_BYTES));
-    u32::try_from(entries.saturating_sub(limit)).unwrap_or(u32::MAX)
+/// The number of entries for which the metadata has room. The space of expired entries returns only after a compaction,
+/// so each round lowers the limit by at most a quarter of the entries.
+#[derive(Default)]
+pub(super) struct EntryLimit {
+    limit: Option<u64>,
+    next_round: Duration,
+}
+
+impl EntryLimit {
+    /// Returns the number of entries above the limit, given the bytes that the metadata has above its floor.
+    pub(super) fn excess(&mut self, entries: u64, available: Option<u64>, now: Duration) -> u32 {
+        let fitting = available.map_or(u64::MAX, |bytes| bytes / ENTRY_BYTES);
+        if entries <= fitting {
+            self.limit = None;
+        } else if now >= self.next_round {
+            (self.limit, self.next_round) = (Some(entries - entries.div_ceil(4)), now + ENTRY_ROUND);
+        }
+        let limit = self.limit.map_or(MAX_ENTRIES, |limit| limit.max(fitting).min(MAX_ENTRIES));
+        u32::try_from(entries.saturating_sub(limit)).unwrap_or(u32::MAX)
+    }
 }
 
 /// The last report of a disk, in bytes.
@@ -144,8 +162,18 @@ mod tests {
     #[test]
     fn ten_million_entries_fit_unless_the_metadata_disk_is_small() {
         for (free, limit) in [(None, 10_000_000), (Some(100 * GB), 10_000_000), (Some(1 << 30), 1 << 18)] {
-            assert_eq!([limit, limit + 1, u64::MAX].map(|entries| excess_entries(entries, free)), [0, 1, u32::MAX]);
+            let excess = |entries| EntryLimit::default().excess(entries, free, Duration::ZERO);
+            assert_eq!([limit, limit + 1, u64::MAX].map(excess), [0, 1, u32::MAX]);
         }
+    }
+
+    #[test]
+    fn full_metadata_disks_take_a_quarter_of_the_trash_in_each_round() {
+        let mut limit = EntryLimit::default();
+        let mut excess =
+            |(entries, available, second)| limit.excess(entries, Some(available), Duration::from_secs(second));
+        let calls = [(400, 0, 0), (300, 0, 1), (310, 0, 1), (300, 0, 2), (250, 1 << 20, 3), (1, 0, 4)];
+        assert_eq!(calls.map(&mut excess), [100, 0, 10, 75, 0, 1]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod finding;
 mod layout;
 mod losses;
 mod members;
+mod metadata_disks;
 mod pools;
 mod progress;
 mod quotas;
@@ -45,7 +46,7 @@ pub fn assess(report: &Report) -> Health {
     data::add_full(report, &mut findings);
     servers::add_revoked(report, &mut findings);
     servers::add_metadata(report, &mut findings);
-    servers::add_data_directories(report, &mut findings);
+    metadata_disks::add(report, &mut findings);
     servers::add_chunk(report, &mut findings);
     servers::add_disks(report, &mut findings);
     data::add_few(report, &mut findings);

@@ -11,10 +11,6 @@ use crate::cluster_report::text::some_of;
 const FAR_BEHIND: u64 = 10_000;
 /// The largest acceptable clock skew, in milliseconds.
 const MOST_SKEW_MS: u64 = 1000;
-/// The disk of a metadata server's data directory is nearly full if less than this percentage is free.
-const LEAST_FREE_PERCENT: u64 = 10;
-/// If less than this percentage of a metadata server's disk is free, the server is expected to stop soon.
-const LAST_FREE_PERCENT: u64 = 3;
 
 /// Reports that the cluster has no leader.
 pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
@@ -215,27 +211,6 @@ pub(super) fn add_clocks(report: &Report, findings: &mut Vec<Finding>) {
     let action = "synchronize the clocks with NTP; until then, the cluster uses the time of the majority of the \
                   metadata servers";
     findings.push(Finding::new("clocks-apart", Severity::Degraded, wrong, text, action));
-}
-
-/// Reports metadata servers whose disk is nearly full. A metadata server stops when its disk is full.
-pub(super) fn add_data_directories(report: &Report, findings: &mut Vec<Finding>) {
-    let share = |node: &NodeReport| {
-        let (free, capacity) = (node.data_free_bytes?, node.data_capacity_bytes?);
-        Some(free.saturating_mul(100) / capacity.max(1))
-    };
-    let low = names(report, "metadata", |node| share(node).is_some_and(|percent| percent < LEAST_FREE_PERCENT));
-    if low.is_empty() {
-        return;
-    }
-    let is_close = report.nodes.iter().any(|node| share(node).is_some_and(|percent| percent < LAST_FREE_PERCENT));
-    let severity = if is_close { Severity::Affected } else { Severity::Degraded };
-    let text = format!(
-        "less than {LEAST_FREE_PERCENT}% is free on the disk with the data directory of {}: a metadata server stops \
-         when its disk is full.",
-        some_of(&low)
-    );
-    let action = "free up space on that disk, or move the data directory to a larger disk while the server is stopped";
-    findings.push(Finding::new("metadata-disk-full", severity, low, text, action));
 }
 
 /// Describes what to do about servers that are down.

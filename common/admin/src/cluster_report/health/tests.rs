@@ -8,6 +8,7 @@ use cairn_proto::ids::PoolId;
 use cairn_proto::pools::{Code, DiskLabel};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::classes::{StoredData, StoredPool};
+use cairn_proto::protocol::metadata_space::MetadataSpace;
 use cairn_proto::protocol::programs::{Member, Program};
 use cairn_proto::protocol::waiting_work::{WaitingWork, WorkKind};
 
@@ -223,7 +224,27 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
             (r.nodes[1].data_free_bytes, r.nodes[1].data_capacity_bytes) = (Some(percent * GIB), Some(100 * GIB));
         });
     }
+    // The floor of this disk is 20 MiB.
+    for (expected, id, free_mib, is_full) in [
+        ("degraded", "metadata-disk-full", 39, false),
+        ("degraded", "metadata-disk-full", 1, false),
+        ("affected", "metadata-full", 20, true),
+    ] {
+        case(expected, id, &|r| {
+            r.metadata_space = Some(MetadataSpace { is_full, ..MetadataSpace::default() });
+            (r.nodes[1].data_free_bytes, r.nodes[1].data_capacity_bytes) = (Some(free_mib << 20), Some(160 << 20));
+        });
+    }
     cases
+}
+
+#[test]
+fn a_metadata_disk_with_twice_its_floor_is_no_finding() {
+    let found = found(|r| {
+        r.metadata_space = Some(MetadataSpace::default());
+        (r.nodes[1].data_free_bytes, r.nodes[1].data_capacity_bytes) = (Some(40 << 20), Some(160 << 20));
+    });
+    assert_eq!(found, ("ok", vec![]));
 }
 
 #[test]

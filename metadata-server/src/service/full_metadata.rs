@@ -1,0 +1,110 @@
+//! Refuses the mutations that add data while the metadata is full, and withholds exclusive leases shortly before.
+//!
+//! A refusal must use up the mutation's stamp, because an earlier attempt may have been applied or may still be. The
+//! leader therefore proposes an empty batch with that stamp, as a client does to withdraw a mutation. The request slot
+//! then remembers one result for all attempts, and servers of earlier releases can apply the entry.
+
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::SessionId;
+use cairn_proto::inode_flags::FLAGS_XATTR;
+use cairn_proto::protocol::metadata::{AllocateMode, Mutation, MutationResult, Query, Stamp};
+use cairn_proto::protocol::{FsError, ServiceError};
+
+use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Leader;
+use crate::namespace::command::Action;
+use crate::namespace::feature_level::Feature;
+use crate::namespace::{self, claims, cluster};
+use crate::storage::{ReadView, StorageError};
+use crate::write_reserve::Level;
+
+/// Returns whether a mutation may take exclusive leases. If not, it no longer asks for the lease on an inode that it
+/// creates. A client has already acknowledged the operations of a batch, so their leases are recalled afterwards.
+pub(super) fn admit_leases(context: &Context, leader: &Leader, mutation: &mut Mutation) -> bool {
+    if matches!(mutation, Mutation::Batch { .. }) || leader.metadata_space.level(context) == Level::Ample {
+        return true;
+    }
+    if let Mutation::Create { exclusive_lease, .. } | Mutation::CreateUnnamed { exclusive_lease, .. } = mutation {
+        *exclusive_lease = false;
+    }
+    false
+}
+
+/// Returns the action to propose in place of a mutation that is refused.
+pub(super) fn refusal(
+    context: &Context,
+    leader: &Leader,
+    stamp: Stamp,
+    mutation: &Mutation,
+) -> Result<Option<Action>, ServiceError> {
+    let is_refused = leader.metadata_space.level(context) == Level::Full
+        && context.features()?.has(Feature::OperationLog)
+        && adds_data(&*context.group.view(), leader, stamp.session, mutation).map_err(broken)?;
+    Ok(is_refused.then(|| Action::Mutate {
+        stamp,
+        mutation: Mutation::Batch { operations: Vec::new() },
+        pinned: Vec::new(),
+        keep_open: None,
+        taken_for: Vec::new(),
+    }))
+}
+
+/// Returns the result for the client. It is `NoSpace` if this attempt or an earlier one was refused.
+pub(super) fn result(mutation: &Mutation, result: Result<MutationResult, FsError>) -> Result<MutationResult, FsError> {
+    match result {
+        Ok(MutationResult::Batch { .. }) if !matches!(mutation, Mutation::Batch { .. }) => Err(FsError::NoSpace),
+        other => other,
+    }
+}
+
+/// Returns whether a mutation adds data that its client cannot have acknowledged yet.
+fn adds_data(
+    view: &dyn ReadView,
+    leader: &Leader,
+    session: SessionId,
+    mutation: &Mutation,
+) -> Result<bool, StorageError> {
+    Ok(match mutation {
+        // If the name exists, the mutation opens that file or fails for another reason.
+        Mutation::Create { parent, name, .. } | Mutation::Link { parent, name, .. } => {
+            namespace::answer(view, &Query::Lookup { parent: *parent, name: name.clone() })?.is_err()
+        }
+        Mutation::Commit { inode, extents, .. }
+        | Mutation::CommitStored { inode, extents, .. }
+        | Mutation::CommitMerged { inode, extents, .. } => {
+            // Buffered data outlasts its lease if its blocks could not be stored at the time of the recall.
+            let has_blocks = extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)));
+            !(cluster::exclusive_holder(view, *inode)? == Some(session)
+                || claims::is_held(view, session, *inode)?
+                || (has_blocks && leader.reserve.may_hold_data(session)))
+        }
+        // A file with a flag can be removed only after the flag.
+        Mutation::SetXattr { name, .. } => name != FLAGS_XATTR,
+        Mutation::SetAcl { acl, .. } => acl.is_some(),
+        Mutation::Allocate { mode, .. } => *mode != AllocateMode::Punch,
+        Mutation::CreateUnnamed { .. }
+        | Mutation::Publish(_)
+        | Mutation::CopyRange { .. }
+        | Mutation::CopyFromSnapshot { .. }
+        | Mutation::CopyFromTrash { .. } => true,
+        Mutation::Batch { .. }
+        | Mutation::Unlink { .. }
+        | Mutation::RemoveDirectory { .. }
+        | Mutation::RemoveIf { .. }
+        | Mutation::RemoveXattr { .. }
+        | Mutation::Rename { .. }
+        | Mutation::SetAttributes { .. }
+        | Mutation::Accessed { .. }
+        | Mutation::AccessedStrictly { .. }
+        | Mutation::Open { .. }
+        | Mutation::Release { .. }
+        | Mutation::AcquireExclusive { .. }
+        | Mutation::LeaseInAdvance { .. }
+        | Mutation::GiveUpExclusive { .. }
+        | Mutation::ReserveInodes { .. }
+        | Mutation::SetLock { .. }
+        | Mutation::Unlock { .. }
+        | Mutation::RetainLocks { .. }
+        | Mutation::RetainFile { .. } => false,
+    })
+}

@@ -77,6 +77,13 @@ impl LoopDisk {
         (space.f_blocks - space.f_bfree) * space.f_frsize
     }
 
+    /// Makes all writers sleep until the result is dropped. Not even SIGKILL wakes them.
+    #[must_use]
+    pub fn freeze(&self) -> FrozenDisk<'_> {
+        run(Command::new("fsfreeze").arg("--freeze").arg(&self.point));
+        FrozenDisk(self)
+    }
+
     fn attach(&self, options: &str) {
         // mount(8) creates a loop device that is removed with the mount.
         run(Command::new("mount").args(["-o", "loop", "-o", options]).arg(self.image.path()).arg(&self.point));
@@ -88,5 +95,14 @@ impl Drop for LoopDisk {
         if let Err(error) = unmount(&self.point, UnmountFlags::DETACH) {
             eprintln!("cannot unmount {}: {error}", self.point.display());
         }
+    }
+}
+
+/// A frozen file system. It works again when this value is dropped.
+pub struct FrozenDisk<'d>(&'d LoopDisk);
+
+impl Drop for FrozenDisk<'_> {
+    fn drop(&mut self) {
+        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.0.point).status();
     }
 }

@@ -52,7 +52,7 @@ pub use flip::Flipper;
 pub use gateway::{OwnGateway, S3Access, TlsFiles};
 pub use guest::pass_in_guest;
 pub use locker::Locker;
-pub use loop_disk::{FileSystem, LoopDisk};
+pub use loop_disk::{FileSystem, FrozenDisk, LoopDisk};
 pub use mapping::SharedMapping;
 pub use metrics::http;
 pub use own_files::OwnFiles;

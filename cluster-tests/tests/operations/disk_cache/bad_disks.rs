@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use cairn_cluster_tests::harness::{
@@ -126,24 +126,12 @@ fn a_disk_that_answers_nothing_blocks_no_read_handover_unmount_or_mount() {
     outlasts_a_hang(&machine, &outside.join("disk"), || Stopped::new(host.pid()));
 }
 
-/// A file system whose writers sleep until this value is dropped. Not even SIGKILL wakes them.
-struct Frozen(PathBuf);
-
-impl Drop for Frozen {
-    fn drop(&mut self) {
-        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.0).status();
-    }
-}
-
 #[test]
 fn a_frozen_disk_blocks_no_read_handover_unmount_or_mount() {
     let machine = machine();
     let point = machine.cluster.outside().join("disk");
-    let _disk = LoopDisk::mount(FileSystem::Ext4, 128, &point);
-    outlasts_a_hang(&machine, &point, || {
-        run(Command::new("fsfreeze").arg("--freeze").arg(&point));
-        Frozen(point.clone())
-    });
+    let disk = LoopDisk::mount(FileSystem::Ext4, 128, &point);
+    outlasts_a_hang(&machine, &point, || disk.freeze());
 }
 
 #[test]

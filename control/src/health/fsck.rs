@@ -273,6 +273,26 @@ pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlEr
     Ok(if findings.sound { ExitCode::SUCCESS } else { ExitCode::from(EXIT_PROBLEM_FOUND) })
 }
 
+/// Works like `cairnctl fsck --repair`, but compares only the disks of these servers. Returns whether all were checked.
+pub(crate) async fn repair_servers(client: &AdminClient, names: &[String]) -> Result<bool, ControlError> {
+    let (leader, status) = client.status(BUSY_TIMEOUT).await?;
+    let mut disks = disks(&status, &client.request_at(leader, "list the disks", &typed!(AdminRequest::Disks)).await?);
+    disks.retain(|disk| names.contains(&disk.server));
+    let mut progress = Progress::new();
+    progress.step(format!("checking {}", counted(disks.len() as u64, "disk")));
+    check_disks(client, &mut progress, &mut disks, &mut Affected::default(), true, Pass::Inventory).await;
+    progress.finish();
+    for DiskFindings { disk, server, missing, problem, .. } in &disks {
+        let result = match (problem, missing) {
+            (Some(problem), _) => format!("NOT CHECKED: {}", Printable(problem)),
+            (None, 0) => "no block is missing".to_owned(),
+            (None, _) => format!("{} missing; `cairnctl status` shows the repair", counted(*missing, "block")),
+        };
+        output::line(format!("disk {disk} of {}: {result}", Printable(server)));
+    }
+    Ok(disks.iter().all(|disk| disk.problem.is_none()))
+}
+
 async fn check(client: &AdminClient, repair: bool, parity: bool) -> Result<Findings, ControlError> {
     let (leader, status) = client.status(BUSY_TIMEOUT).await?;
     let listed = compat::if_supported(client.request_at(leader, "list the disks", &typed!(AdminRequest::Disks)).await)?;

@@ -7,6 +7,7 @@ pub(crate) mod drain;
 mod local_disks;
 mod may_stop;
 mod metadata_group;
+mod moved;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,6 +24,7 @@ use clap::{Args, Subcommand};
 use self::drain::{DrainArguments, UndrainArguments, WeightArguments};
 use self::may_stop::MayStopArguments;
 use self::metadata_group::{AddArguments, LeadArguments, print_start_commands};
+use self::moved::MovedArguments;
 use crate::admin::membership::{self, member_of, until_done};
 use crate::admin::{BUSY_TIMEOUT, STATUS_TIMEOUT};
 use crate::error::ControlError;
@@ -74,6 +76,12 @@ pub(crate) enum NodeCommand {
     /// Transfer the leadership to another metadata server.
     #[command(after_help = examples(&[("Make node2-meta the leader", "cairnctl node lead node2-meta")]))]
     Lead(LeadArguments),
+    /// Confirm that chunk servers have moved to other addresses with their disks.
+    ///
+    /// Start the servers at their new addresses first. They keep their data, and their disks are then checked for
+    /// missing blocks.
+    #[command(after_help = examples(&[("Confirm all moves that `status` shows", "cairnctl node moved")]))]
+    Moved(MovedArguments),
     /// Replace a lost metadata server with a new one.
     ///
     /// First run this command without --node-id. The command then allocates a node ID, and prints the commands that
@@ -134,6 +142,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError>
         NodeCommand::Remove(arguments) => remove(arguments).await?,
         NodeCommand::Add(arguments) => metadata_group::add(arguments).await?,
         NodeCommand::Lead(arguments) => metadata_group::lead(arguments).await?,
+        NodeCommand::Moved(arguments) => moved::run(arguments).await?,
         NodeCommand::Replace(arguments) => replace(arguments).await?,
     }
     Ok(ExitCode::SUCCESS)

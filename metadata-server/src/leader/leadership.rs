@@ -21,6 +21,7 @@ use super::defrag::progress::DefragProgress;
 use super::gc::collection::Collection;
 use super::large_batches::LargeBatches;
 use super::recent_reports::RecentReports;
+use super::refused_servers::RefusedServers;
 use super::replication::chunk_server_registry::ChunkServerRegistry;
 use super::replication::conversion_progress::ConversionProgress;
 use super::replication::headroom::{Headroom, Loans};
@@ -94,6 +95,8 @@ pub(crate) struct Leader {
     pub(crate) last_served: LastServed,
     /// The chunk servers and their latest reports.
     pub(crate) chunk_servers: ChunkServerRegistry,
+    /// The chunk servers that may not register.
+    pub(crate) refused: RefusedServers,
     /// The repair tasks for the chunk servers.
     pub(crate) repair: RepairTasks,
     /// Blocks that are being deleted.
@@ -154,6 +157,7 @@ impl Leader {
             transitions: Mutex::default(),
             last_served: LastServed::default(),
             chunk_servers: ChunkServerRegistry::default(),
+            refused: RefusedServers::default(),
             repair: RepairTasks::default(),
             collection: Collection::default(),
             trash_bytes: AtomicU64::new(0),

@@ -17,6 +17,7 @@ pub(crate) mod planner;
 pub(crate) mod quotas;
 pub(crate) mod read_queue;
 pub(crate) mod recent_reports;
+pub(crate) mod refused_servers;
 pub(crate) mod replication;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;

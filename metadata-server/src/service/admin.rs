@@ -150,6 +150,12 @@ pub(super) async fn handle(
             Ok(AdminReply::RepairStarted(servers))
         }
         AdminRequest::MetadataSpace => Ok(AdminReply::MetadataSpace(leader.metadata_space.status(context))),
+        AdminRequest::RefusedServers => Ok(AdminReply::RefusedServers(leader.refused.list(context.clock.monotonic()))),
+        AdminRequest::ConfirmMove { name, address } => {
+            tracing::info!(request = incoming.request.0, by = peer.name, %name, %address, "confirming a move");
+            super::chunk_control::confirm_move(context, &leader, incoming.request, &name, address).await?;
+            Ok(AdminReply::Done)
+        }
         AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
         AdminRequest::Stops => super::loss_reports::stopped_mounts(context, &leader).map(AdminReply::Stops),
         AdminRequest::SharedMappings => {
@@ -334,6 +340,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Members
         | AdminRequest::AccessStatus
         | AdminRequest::RepairOutlook
+        | AdminRequest::RefusedServers
         | AdminRequest::Losses
         | AdminRequest::SharedMappings
         | AdminRequest::Stops

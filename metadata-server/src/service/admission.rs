@@ -6,6 +6,7 @@
 //! address. The leader therefore accepts the new address only after the server at the old address has been unresponsive
 //! for a long time. That time must be long enough for any leader to consider the server lost. The server's disks then
 //! start without partitions, like empty disks, because a clone may lack blocks that the original machine has stored.
+//! An administrator can confirm the move instead. The wait then ends, and the disks keep their partitions.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::protocol::chunk_control::Registration;
 use cairn_proto::typed;
 
-use crate::errors::{forbidden, unavailable};
+use crate::errors::{forbidden, invalid, unavailable};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::rebalance;
@@ -43,8 +44,66 @@ enum Responder {
     Nobody,
 }
 
-/// Rejects a registration that would harm the cluster. The error message says what to change.
+/// What a registration means for the known servers.
+enum Standing {
+    /// The server is known at this address.
+    Known,
+    /// No known server stands in its way.
+    Free,
+    /// The server is known at this other address, where it no longer responds.
+    Moved { from: SocketAddr, silence: Duration },
+}
+
+/// Rejects a registration that would harm the cluster, and lists it for `cairnctl status`. The error message says what
+/// to change.
 pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
+    let lost = context.options.timings.chunk_lost;
+    let (result, moved_from) = match examine(context, leader, new).await {
+        Ok(Standing::Known) => (Ok(()), None),
+        Ok(Standing::Moved { from, silence }) if silence <= lost => (Err(unconfirmed(new, from, lost)), Some(from)),
+        Ok(Standing::Free | Standing::Moved { .. }) => (reset_partitions(context, leader, new).await, None),
+        Err(error) => (Err(error), None),
+    };
+    match &result {
+        Ok(()) => leader.refused.forget(&new.name, new.address),
+        Err(ServiceError::Forbidden { reason }) => {
+            leader.refused.record(new, moved_from, reason.clone(), context.clock.monotonic());
+        }
+        Err(_) => {}
+    }
+    result
+}
+
+/// Returns the refused registration of a server whose move an administrator confirms, or `None` if the address is
+/// recorded already. Only the long wait is waived: the server must still be silent at its recorded address.
+pub(super) async fn check_move(
+    context: &Context,
+    leader: &Leader,
+    name: &str,
+    address: SocketAddr,
+) -> Result<Option<Registration>, ServiceError> {
+    let pending = leader.refused.pending(name, context.clock.monotonic());
+    if pending.len() > 1 {
+        return Err(invalid(format!("{name} is running at several new addresses; stop all copies but one")));
+    }
+    let Some(new) = pending.into_iter().find(|new| new.address == address) else {
+        let servers = leader.chunk_servers.servers();
+        return match servers.iter().any(|known| known.record.name == name && known.record.address == address) {
+            true => Ok(None),
+            false => Err(invalid(format!(
+                "{name} is not waiting at {address} for the confirmation of a move; check `cairnctl status`"
+            ))),
+        };
+    };
+    match examine(context, leader, &new).await? {
+        Standing::Moved { from, silence } if silence <= context.options.timings.chunk_timeout => {
+            Err(unavailable(format!("this leader is new, and {name} may still report from {from}")))
+        }
+        _ => Ok(Some(new)),
+    }
+}
+
+async fn examine(context: &Context, leader: &Leader, new: &Registration) -> Result<Standing, ServiceError> {
     check_size(new)?;
     let members = context.group.status().members;
     let group_is_local = members.iter().all(|member| member.member.address.ip().is_loopback());
@@ -72,20 +131,21 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
                 timings.chunk_timeout.as_secs()
             )));
         }
-        return Ok(());
+        return Ok(Standing::Known);
     }
+    let mut standing = Standing::Free;
     for known in servers.iter().filter(|known| known.record.address != new.address) {
-        let record = &known.record;
-        let timeout = match record.incarnation == new.incarnation {
-            true => timings.chunk_lost,
-            // The new server has the name of a known server, but different disks. The shorter timeout (`chunk_timeout`)
-            // is enough here, because the cluster will not assume that the new server has the old server's blocks.
-            false if record.name == new.name => timings.chunk_timeout,
-            false => continue,
-        };
-        let is_unresponsive = known.silence(context.clock.monotonic()) > timeout;
-        if !is_unresponsive || identify(context, record.address).await == Responder::Server(record.incarnation) {
-            return Err(duplicate_server(new, record.address, record.incarnation, timeout));
+        let (record, silence) = (&known.record, known.silence(context.clock.monotonic()));
+        let is_same = record.incarnation == new.incarnation;
+        // A server with other disks needs no confirmation, so a new leader first waits for the known one's heartbeat.
+        let may_report = !is_same || known.seen.or(known.registered).is_some();
+        if (may_report && silence <= timings.chunk_timeout)
+            || identify(context, record.address).await == Responder::Server(record.incarnation)
+        {
+            return Err(duplicate_server(new, record.address, record.incarnation));
+        }
+        if is_same {
+            standing = Standing::Moved { from: record.address, silence };
         }
     }
     match identify(context, new.address).await {
@@ -99,7 +159,7 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
              its configuration",
             new.name, new.address
         ))),
-        Responder::Server(_) | Responder::Unidentified => reset_partitions(context, leader, new).await,
+        Responder::Server(_) | Responder::Unidentified => Ok(standing),
     }
 }
 
@@ -146,21 +206,24 @@ fn check_address(address: SocketAddr, group_is_local: bool) -> Result<(), Servic
     Ok(())
 }
 
-fn duplicate_server(
-    new: &Registration,
-    other: SocketAddr,
-    incarnation: Incarnation,
-    timeout: Duration,
-) -> ServiceError {
+fn unconfirmed(new: &Registration, former: SocketAddr, timeout: Duration) -> ServiceError {
+    forbidden(format!(
+        "{} is registering at {}, but a server with the same data directory is recorded at {former}, where it does \
+         not respond. If it has moved, run `cairnctl node moved`. If this is a copy, stop it. Otherwise it will be \
+         accepted once {former} has been unresponsive for {} s",
+        new.name,
+        new.address,
+        timeout.as_secs()
+    ))
+}
+
+fn duplicate_server(new: &Registration, other: SocketAddr, incarnation: Incarnation) -> ServiceError {
     let reason = match incarnation == new.incarnation {
         true => format!(
             "{} is running at {other} with the same data directory as this server at {}, so one is a copy of the \
              other. Stop one of them. To turn the copy into a separate server, give it its own certificate and name, \
-             and empty data and disk directories. If you keep this server, it will be accepted once {other} has been \
-             unresponsive for {} s",
-            new.name,
-            new.address,
-            timeout.as_secs()
+             and empty data and disk directories. If you keep this server, then run `cairnctl node moved`",
+            new.name, new.address
         ),
         false => format!(
             "another server with the name {} is running at {other}; issue a certificate with a different name for \

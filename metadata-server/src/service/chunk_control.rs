@@ -1,11 +1,12 @@
 //! `Service::ChunkControl` receives the reports of chunk servers and returns their tasks. Only the leader handles these
 //! requests.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use cairn_admin::may_stop;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
-use cairn_proto::ids::{RequestId, TableEpoch};
+use cairn_proto::ids::{ChunkNodeId, DiskId, RequestId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration};
@@ -106,16 +107,41 @@ async fn register(
     admission::check(context, leader, &registration).await.inspect_err(|error| {
         tracing::warn!(request = request.0, server = peer.name, %error, "rejected a chunk server");
     })?;
-    let (name, incarnation) = (registration.name.clone(), registration.incarnation);
+    let (node, disks) = record(context, leader, request, registration).await?;
+    tracing::info!(request = request.0, name = %peer.name, %node, disks = disks.len(), "a chunk server has registered");
+    leader.chunk_servers.registered(node, context.clock.monotonic());
+    leader.disks_changed.notify_one();
+    access_lists::refresh(context, true).await?;
+    Ok(ChunkControlReply::Registered { node, disks })
+}
+
+/// Records the new address of a refused server, so that any leader accepts its next attempt to register.
+pub(super) async fn confirm_move(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    name: &str,
+    address: SocketAddr,
+) -> Result<(), ServiceError> {
+    if let Some(registration) = admission::check_move(context, leader, name, address).await? {
+        record(context, leader, request, registration).await?;
+        leader.refused.forget(name, address);
+    }
+    Ok(())
+}
+
+async fn record(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    registration: Registration,
+) -> Result<(ChunkNodeId, Vec<DiskId>), ServiceError> {
+    let incarnation = registration.incarnation;
     match context.group.propose(request, Action::RegisterChunkServer(registration)).await? {
         Outcome::Registered { node, disks } => {
-            tracing::info!(request = request.0, %name, %node, disks = disks.len(), "a chunk server has registered");
             leader.chunk_servers.readmit(node);
             leader.reload_chunk_server(context, incarnation)?;
-            leader.chunk_servers.registered(node, context.clock.monotonic());
-            leader.disks_changed.notify_one();
-            access_lists::refresh(context, true).await?;
-            Ok(ChunkControlReply::Registered { node, disks })
+            Ok((node, disks))
         }
         other => Err(unexpected(&other)),
     }

@@ -17,6 +17,7 @@ use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::progress::MemberProgress;
 use cairn_proto::protocol::quotas::{QuotaRequest, QuotaSummary};
 use cairn_proto::protocol::redundancy::Redundancy;
+use cairn_proto::protocol::refused_servers::RefusedServer;
 use cairn_proto::protocol::repair::RepairOutlook;
 use cairn_proto::protocol::slow_disks::SlowDisk;
 use cairn_proto::protocol::snapshot_health::SnapshotHealth;
@@ -65,6 +66,8 @@ pub struct Details {
     pub access: Option<AccessStatus>,
     /// What the repair of missing replicas is waiting for.
     pub repair: Option<RepairOutlook>,
+    /// The running chunk servers that may not register.
+    pub refused: Option<Vec<RefusedServer>>,
     /// The snapshots of directories, and what they retain.
     pub snapshots: Option<SnapshotSummary>,
     /// What the trash holds.
@@ -108,6 +111,7 @@ impl Details {
             fetch(&asker, typed!(AdminRequest::Weights), &mut all.weights),
             fetch(&asker, typed!(AdminRequest::AccessStatus), &mut all.access),
             fetch(&asker, typed!(AdminRequest::RepairOutlook), &mut all.repair),
+            fetch(&asker, typed!(AdminRequest::RefusedServers), &mut all.refused),
             fetch(&asker, typed!(SnapshotRequest::Summary), &mut all.snapshots),
             fetch(&asker, typed!(QuotaRequest::Summary), &mut all.quotas),
             fetch(&asker, typed!(TrashAdminRequest::Summary), &mut all.trash),

@@ -13,6 +13,7 @@ mod may_fail;
 mod programs;
 mod progress;
 mod quotas;
+mod refused_servers;
 mod repair;
 pub mod report;
 mod slow_disks;

@@ -28,6 +28,7 @@ use crate::cluster_report::may_fail;
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::progress::ProgressView;
 use crate::cluster_report::quotas::QuotasView;
+use crate::cluster_report::refused_servers::RefusedView;
 use crate::cluster_report::repair::RepairView;
 use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::snapshot_health::SnapshotHealthView;
@@ -72,6 +73,8 @@ pub struct Report {
     pub stored_data: Option<StoredDataView>,
     /// The background work that cannot continue, or null if the leader is too old to report it.
     pub waiting_work: Option<Vec<WaitingView>>,
+    /// The running chunk servers that may not register, or null if the leader is too old to report them.
+    pub refused: Option<Vec<RefusedView>>,
     /// The state of repair, or null if the leader is too old to report it.
     pub repair: Option<RepairView>,
     /// Whether files can be written, or null if the leader is too old to report it.
@@ -315,6 +318,7 @@ impl Report {
             copies: details.redundancy.as_ref().map(|redundancy| CopiesView::of(redundancy).with(pools)),
             stored_data,
             waiting_work: details.waiting_work.as_ref().map(|all| all.iter().map(WaitingView::of).collect()),
+            refused: details.refused.as_ref().map(|all| all.iter().map(RefusedView::of).collect()),
             repair: details
                 .repair
                 .as_ref()

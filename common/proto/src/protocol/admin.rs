@@ -38,6 +38,7 @@ use crate::protocol::programs::{DataRoom, Member, Program};
 use crate::protocol::progress::{MemberProgress, Progress};
 use crate::protocol::quotas::{DirectoryUsage, QuotaReply, QuotaRequest, QuotaSummary};
 use crate::protocol::redundancy::Redundancy;
+use crate::protocol::refused_servers::RefusedServer;
 use crate::protocol::repair::RepairOutlook;
 use crate::protocol::revocation::Revocation;
 use crate::protocol::slow_disks::SlowDisk;
@@ -374,6 +375,15 @@ pub enum AdminRequest {
     Progress,
     /// Asks the same about all members. Every server responds, but the leader knows most.
     GroupProgress,
+    /// Lists the running chunk servers that may not register (leader only).
+    RefusedServers,
+    /// Records the new address of a chunk server that is refused because it has moved (leader only).
+    ConfirmMove {
+        /// The server's name.
+        name: String,
+        /// Its new address.
+        address: SocketAddr,
+    },
 }
 
 crate::requests! {
@@ -441,6 +451,8 @@ crate::requests! {
     V6 Stops -> Vec<StoppedMount>: { Stops(mounts) => mounts }
     V6 Progress -> Progress: { Progress(progress) => progress }
     V6 GroupProgress -> Vec<MemberProgress>: { GroupProgress(members) => members }
+    V6 RefusedServers -> Vec<RefusedServer>: { RefusedServers(servers) => servers }
+    V6 ConfirmMove -> (): { Done => () }
 }
 
 crate::requests! {
@@ -776,4 +788,6 @@ pub enum AdminReply {
     Progress(Progress),
     /// The waits of all members.
     GroupProgress(Vec<MemberProgress>),
+    /// The chunk servers that may not register.
+    RefusedServers(Vec<RefusedServer>),
 }

@@ -41,6 +41,7 @@ pub mod publication;
 mod query;
 pub mod quotas;
 pub mod redundancy;
+pub mod refused_servers;
 pub mod repair;
 pub mod restores;
 pub mod resumption;

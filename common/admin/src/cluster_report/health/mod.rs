@@ -11,6 +11,7 @@ mod metadata_disks;
 mod pools;
 mod progress;
 mod quotas;
+mod refusals;
 mod servers;
 mod stopped_work;
 mod stops;
@@ -64,6 +65,7 @@ pub fn assess(report: &Report) -> Health {
     losses::add(report, &mut findings);
     losses::add_mappings(report, &mut findings);
     quotas::add_full(report, &mut findings);
+    refusals::add(report, &mut findings);
     layout::add(report, &mut findings);
     data::add_notices(report, &mut findings);
     Health::of(findings)

@@ -3,6 +3,7 @@
 use cairn_proto::protocol::waiting_work::WorkKind;
 
 use super::finding::{Finding, Severity, they_are};
+use super::refusals::is_refused;
 use super::{advice, progress};
 use crate::cluster_report::report::{NodeReport, Report};
 use crate::cluster_report::text::some_of;
@@ -37,7 +38,8 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
         }
         true => {
             "most metadata servers are running, so check the network between them: UDP must pass in both directions, with \
-             round trips of at most 150 ms. Their logs may name another cause"
+             round trips of at most 150 ms. After a move, `metadata` in each server's configuration must have \
+             the new addresses. Their logs may name another cause"
         }
         false => {
             "start the metadata servers: a majority must be running and able to reach each other. Their logs \
@@ -113,7 +115,7 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
     if report.leader.is_none() {
         return;
     }
-    let down = names(report, "chunk", |node| node.is_down() && owns(node));
+    let down = names(report, "chunk", |node| node.is_down() && owns(node) && !is_refused(report, &node.name));
     if !down.is_empty() {
         let text = format!(
             "{} down, so the replicas stored there are unavailable; {}.",
@@ -123,7 +125,7 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
         let action = start(report, "chunk", &down);
         findings.push(Finding::new("chunk-server-down", Severity::Degraded, down, text, action));
     }
-    let empty = names(report, "chunk", |node| node.is_down() && !owns(node));
+    let empty = names(report, "chunk", |node| node.is_down() && !owns(node) && !is_refused(report, &node.name));
     if !empty.is_empty() {
         let servers = they_are("chunk server", &empty);
         let text = format!(

@@ -25,6 +25,7 @@ use crate::cluster_report::waiting_work::WaitingView;
 
 mod layout;
 mod progress;
+mod refusals;
 mod stopped_work;
 mod wording;
 
@@ -196,6 +197,8 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
         (r.nodes[3].failure_domain, r.nodes[4].failure_domain) = (Some("a".into()), Some("b".into()));
         r.nodes[4].address = SocketAddr::from(([127, 0, 0, 2], 7000));
     });
+    case("degraded", "chunk-server-moved", &|r| refusals::refuse(r, "chunk2", true));
+    case("ok", "chunk-server-refused", &|r| refusals::refuse(r, "chunk9", false));
     case("ok", "one-replica", &|r| r.replicas = Some(1));
     case("ok", "one-replica-retained", &|r| {
         r.stored_data = stored(|data| (data.pools[0].pool, data.pools[0].has_class) = (PoolId::with_replicas(1), false))

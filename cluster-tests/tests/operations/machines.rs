@@ -176,11 +176,39 @@ impl Machines {
         self.running.retain(|child| !is_it(child));
     }
 
+    /// Stops all programs, and writes the addresses of another network into the configurations of `count` machines.
+    pub(crate) fn move_to_another_network(&mut self, count: u8) {
+        self.stop_all();
+        let prefix = |network: [u8; 2]| format!("127.{}.{}.", network[0], network[1]);
+        let old = prefix(self.network);
+        self.network[1] ^= 1;
+        let directories = (1..=count).map(|machine| self.path(&format!("m{machine}/etc")));
+        let files = directories.flat_map(|directory| fs::read_dir(directory).expect("list"));
+        for path in files.map(|entry| entry.expect("entry").path()) {
+            if path.extension().is_some_and(|extension| extension == "toml") {
+                let text = fs::read_to_string(&path).expect("read");
+                fs::write(&path, text.replace(&old, &prefix(self.network))).expect("write");
+            }
+        }
+    }
+
+    fn stop_all(&mut self) {
+        for mount in self.mounts.drain(..) {
+            let _ = unmount(&mount, UnmountFlags::DETACH);
+        }
+        self.running.clear();
+    }
+
     /// Joins as a client, and mounts.
     pub(crate) fn mount(&mut self, machine: u8, token: &str) -> PathBuf {
         run(&mut self.command(machine, &["join", token]));
+        fs::create_dir(self.path(&format!("m{machine}/mount"))).expect("mkdir");
+        self.mount_again(machine)
+    }
+
+    /// Mounts on a machine that has joined as a client.
+    pub(crate) fn mount_again(&mut self, machine: u8) -> PathBuf {
         let point = self.path(&format!("m{machine}/mount"));
-        fs::create_dir(&point).expect("mkdir");
         let config = self.config(machine, "mount");
         let log = File::create(config.with_extension("log")).expect("log");
         let mut command = Command::new(self.program("cairn-mount"));
@@ -193,10 +221,7 @@ impl Machines {
 
 impl Drop for Machines {
     fn drop(&mut self) {
-        for mount in &self.mounts {
-            let _ = unmount(mount, UnmountFlags::DETACH);
-        }
-        self.running.clear();
+        self.stop_all();
     }
 }
 

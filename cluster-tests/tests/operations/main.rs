@@ -42,6 +42,7 @@ mod monitoring;
 mod mount_command;
 mod mount_ends;
 mod mount_options;
+mod moving;
 mod next_authority;
 mod nfs_and_smb;
 #[cfg(target_arch = "x86_64")]

@@ -155,6 +155,29 @@ pub(crate) async fn with_three_servers(timings: ServiceTimings) -> (Cluster, Mou
     (cluster, mount, servers)
 }
 
+/// Answers at an address like a chunk server that has not registered.
+async fn listen(
+    cluster: &Cluster,
+    name: &str,
+    address: SocketAddr,
+    incarnation: Incarnation,
+) -> (Arc<Replicas>, QuicServerHandle) {
+    let identity = cluster.identity(Role::Chunk, name);
+    let replicas = Arc::new(Replicas {
+        incarnation,
+        run: RequestId::random().0,
+        disk: OnceLock::new(),
+        failure: Mutex::default(),
+        free_bytes: AtomicU64::new(CAPACITY / 2),
+        blocks: Mutex::default(),
+    });
+    // The address may be in use for a moment after its last server has ended.
+    let endpoint =
+        until("the address", || async { QuicServer::serve_with(address, &identity, replicas.clone(), tuning()).ok() })
+            .await;
+    (replicas, endpoint)
+}
+
 impl ChunkServer {
     pub(crate) async fn start(cluster: &Cluster, name: &str) -> Self {
         Self::try_start(cluster, name, own_address(), Incarnation::random()).await.unwrap()
@@ -177,20 +200,7 @@ impl ChunkServer {
         incarnation: Incarnation,
         uuid: DiskUuid,
     ) -> Result<Self, ServiceError> {
-        let identity = cluster.identity(Role::Chunk, name);
-        let replicas = Arc::new(Replicas {
-            incarnation,
-            run: RequestId::random().0,
-            disk: OnceLock::new(),
-            failure: Mutex::default(),
-            free_bytes: AtomicU64::new(CAPACITY / 2),
-            blocks: Mutex::default(),
-        });
-        // The address may be in use for a moment after its last server has ended.
-        let endpoint = until("the address", || async {
-            QuicServer::serve_with(address, &identity, replicas.clone(), tuning()).ok()
-        })
-        .await;
+        let (replicas, endpoint) = listen(cluster, name, address, incarnation).await;
         let registration = Registration {
             incarnation,
             name: name.into(),
@@ -570,6 +580,42 @@ async fn a_server_that_moved_is_asked_for_every_block() {
         .await;
     assert!(matches!(answer, Ok(ChunkControlReply::HeardFrom { register: true, .. })), "{answer:?}");
     assert_eq!(moved.tasks().await[0].block, block(0), "nothing of that counts");
+    cluster.stop().await;
+}
+
+/// A confirmation ends the long wait, but only for a server that waits at that address while the old one is silent.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_can_be_confirmed_only_while_the_old_address_is_silent() {
+    let (chunk_timeout, chunk_lost) = (Duration::from_secs(1), Duration::from_secs(3600));
+    let mut cluster = Cluster::start(1, ServiceTimings { chunk_timeout, chunk_lost, ..patient() }).await;
+    let first = ChunkServer::start(&cluster, "c1").await;
+    let (admin, address, incarnation) =
+        (cluster.client(Role::Admin, "root"), own_address(), first.registration.incarnation);
+    let confirm = |address| admin.admin(AdminRequest::ConfirmMove { name: "c1".into(), address });
+    let listed = || async {
+        match admin.admin(AdminRequest::RefusedServers).await.unwrap() {
+            AdminReply::RefusedServers(all) => Vec::from_iter(all.iter().map(|one| (one.address, one.moved_from))),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert!(ChunkServer::try_start(&cluster, "c1", address, incarnation).await.is_err());
+    assert_eq!(listed().await, [(address, None)]);
+    assert!(confirm(address).await.is_err(), "the original is running");
+
+    let (client, was, node, _) = first.stop().await;
+    let _moved = listen(&cluster, "c1", address, incarnation).await;
+    let register = || client.control(ChunkControlRequest::Register(Registration { address, ..was.clone() }));
+    until("the advice to confirm the move", || async {
+        register().await.expect_err("not confirmed").to_string().contains("does not respond").then_some(())
+    })
+    .await;
+    assert_eq!(listed().await, [(address, Some(was.address))]);
+    assert!(confirm(own_address()).await.is_err(), "nobody waits there");
+    for _ in 0..2 {
+        confirm(address).await.unwrap();
+    }
+    assert!(listed().await.is_empty());
+    assert!(matches!(register().await, Ok(ChunkControlReply::Registered { node: same, .. }) if same == node));
     cluster.stop().await;
 }
 

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use cairn_net::short_circuit::{BlockLocator, Record};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, DiskUuid};
+use cairn_proto::protocol::plan::DiskPlace;
+use cairn_runtime::mount_table;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -26,6 +28,8 @@ pub struct DiskSlot {
     pub uuid: DiskUuid,
     /// The capacity at the start of the server.
     pub(crate) capacity_bytes: u64,
+    /// The directory and the device, as in [`DiskPlace`].
+    place: (String, Option<String>),
     state: RwLock<SlotState>,
     /// Whether the server will reopen the disk promptly if the disk fails. Such a failure is not reported to the
     /// leader.
@@ -94,6 +98,7 @@ impl DiskSet {
         let slot = |store: Arc<DiskStore>| DiskSlot {
             uuid: store.uuid(),
             capacity_bytes: store.report().capacity_bytes,
+            place: Default::default(),
             state: SlotState::Open { store, directory: None }.into(),
             returns: AtomicBool::new(false),
         };
@@ -135,6 +140,12 @@ impl DiskSet {
         numbers.into_iter().map(|(id, slot)| (id, &self.slots[slot])).collect()
     }
 
+    /// Returns where the disks are. The list is empty before the first registration.
+    pub fn places(&self) -> Vec<DiskPlace> {
+        let places = self.numbered().into_iter().map(|(disk, slot)| (disk, slot.place.clone()));
+        places.map(|(disk, (directory, device))| DiskPlace { disk, directory, device }).collect()
+    }
+
     /// Flushes the indexes, so that the next start has little to scan. All puts must have finished.
     pub fn close(&self) {
         for store in self.slots.iter().filter_map(DiskSlot::store).filter(|store| store.failure().is_none()) {
@@ -162,7 +173,11 @@ impl BlockLocator for DiskSet {
 
 impl DiskSlot {
     fn unopened(disk: KnownDisk, options: StoreOptions) -> (Self, DiskState) {
-        let KnownDisk { uuid, mut capacity_bytes, state } = disk;
+        let KnownDisk { uuid, mut capacity_bytes, path, state } = disk;
+        // The directory of a missing disk lies on another device.
+        let mount =
+            matches!(state, DiskState::Present(_)).then(|| mount_table::containing(&path).ok()).flatten().flatten();
+        let place = (path.display().to_string(), mount.map(|mount| mount.source.to_string_lossy().into_owned()));
         if let DiskState::Present(directory) = &state
             && let Ok(space) = FileDisk::new(&directory.segments()).space()
         {
@@ -171,7 +186,7 @@ impl DiskSlot {
             capacity_bytes = options.capacity(space.total_bytes);
         }
         let opening = SlotState::Opening(Instant::now()).into();
-        (Self { uuid, capacity_bytes, state: opening, returns: AtomicBool::new(false) }, state)
+        (Self { uuid, capacity_bytes, place, state: opening, returns: AtomicBool::new(false) }, state)
     }
 
     fn open(&self, found: DiskState, options: StoreOptions, progress: &Progress) {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::cluster::ConditionReports;
 use crate::cluster::{
     Answer, Changed, ChunkClient, ClientError, LeaseClock, MetadataClient, Placed, PutTerms, SenderMemory,
     SpaceAllowance, SpaceReservation, TableSource, VerifiedRange,
@@ -14,6 +15,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{Generation, InodeId, PoolId, RequestId, SessionId, SnapshotId};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
+use cairn_runtime::rate_options::Rates;
 use futures::future::BoxFuture;
 
 /// The client's view of a cluster. Every call has a timeout, except for the future that [`Backend::submit`] returns.
@@ -147,12 +149,19 @@ pub trait Backend: Send + Sync + 'static {
 pub struct Cluster {
     metadata: MetadataClient,
     chunks: ChunkClient,
+    _reports: Option<ConditionReports>,
 }
 
 impl Cluster {
     /// Creates a backend that reaches the cluster through these clients.
     pub fn new(metadata: MetadataClient, chunks: ChunkClient) -> Self {
-        Self { metadata, chunks }
+        Self { metadata, chunks, _reports: None }
+    }
+
+    /// Reports these limits and the unreachable chunk servers to the leader, for as long as the backend exists.
+    pub(crate) fn reporting(self, limits: Rates, has_predecessor: bool) -> Self {
+        let reports = ConditionReports::start(self.metadata.clone(), self.chunks.clone(), limits, has_predecessor);
+        Self { _reports: Some(reports), ..self }
     }
 }
 

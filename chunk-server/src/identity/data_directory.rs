@@ -28,6 +28,8 @@ pub struct KnownDisk {
     pub uuid: DiskUuid,
     /// The size of the disk when it was formatted, in bytes.
     pub capacity_bytes: u64,
+    /// The directory in the configuration.
+    pub path: PathBuf,
     /// Whether the disk is present.
     pub state: DiskState,
 }
@@ -82,6 +84,7 @@ impl DataDirectory {
                 (Err(error @ (DirectoryError::Io { .. } | DirectoryError::File(_))), Some(line)) => KnownDisk {
                     uuid: line.uuid,
                     capacity_bytes: line.capacity_bytes,
+                    path: path.clone(),
                     state: DiskState::Failed(error.to_string()),
                 },
                 (disk, _) => disk?,
@@ -148,7 +151,12 @@ impl DataDirectory {
         if let Some(found) = found {
             if let Some(line) = identity.disks.iter().find(|line| line.uuid == found.uuid) {
                 let state = DiskState::Present(DiskDirectory::open(path)?);
-                return Ok(KnownDisk { uuid: line.uuid, capacity_bytes: line.capacity_bytes, state });
+                return Ok(KnownDisk {
+                    uuid: line.uuid,
+                    capacity_bytes: line.capacity_bytes,
+                    path: path.to_owned(),
+                    state,
+                });
             }
             if found.incarnation != identity.incarnation || holds_segments(path)? {
                 return Err(DirectoryError::Foreign {
@@ -168,6 +176,7 @@ impl DataDirectory {
             return Ok(KnownDisk {
                 uuid: line.uuid,
                 capacity_bytes: line.capacity_bytes,
+                path: path.to_owned(),
                 state: DiskState::Failed(reason),
             });
         } else if holds_segments(path)? {
@@ -187,7 +196,7 @@ impl DataDirectory {
         })?;
         let capacity_bytes = stat.f_blocks * stat.f_frsize;
         identity.disks.push(DiskLine { uuid, path: path.to_path_buf(), capacity_bytes });
-        Ok(KnownDisk { uuid, capacity_bytes, state: DiskState::Present(directory) })
+        Ok(KnownDisk { uuid, capacity_bytes, path: path.to_owned(), state: DiskState::Present(directory) })
     }
 }
 

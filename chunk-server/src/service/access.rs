@@ -54,6 +54,7 @@ impl Need {
             | ChunkRequest::CheckParity { .. }
             | ChunkRequest::VerifyShard { .. }
             | ChunkRequest::Compression
+            | ChunkRequest::DiskPlaces
             | ChunkRequest::Describe => (None, None, Some(Self::Nothing)),
         };
         match role {

@@ -206,6 +206,7 @@ impl ChunkService {
                 let attach = |attachment| self.local_connections.attach(&connection, attachment);
                 Answer::message(&ChunkReply::Attached(attachment.is_some_and(attach)))
             }
+            ChunkRequest::DiskPlaces => Answer::message(&ChunkReply::DiskPlaces(self.disks.places())),
             ChunkRequest::Describe => Answer::message(&ChunkReply::Described(Program::own(None))),
             ChunkRequest::Identify => match self.incarnation {
                 Some(incarnation) => Answer::message(&ChunkReply::Identified { incarnation }),

@@ -73,6 +73,7 @@ fn requests(server: &Running, data: &Bytes) -> Vec<(&'static str, ChunkRequest)>
         ("verify-shard", ChunkRequest::VerifyShard { shard: block, disk }),
         ("encode-if-smaller", ChunkRequest::EncodeIfSmaller { table, block, at_least, from: PoolId::DEFAULT }),
         ("lend-space", ChunkRequest::LendSpace { block, disk }),
+        ("disk-places", ChunkRequest::DiskPlaces),
     ];
     // The first byte is the number of the variant. All zeros decode as any variant's fields.
     let numbers: Vec<u8> = all.iter().map(|(_, request)| codec::encode(request).unwrap()[0]).collect();
@@ -103,7 +104,7 @@ async fn each_role_and_grant_may_send_only_its_own_requests() {
             Role::Metadata,
             "meta2",
             "identify describe held collect inventory convert fetch compose encode check-parity compression \
-             verify-shard encode-if-smaller lend-space",
+             verify-shard encode-if-smaller lend-space disk-places",
         ),
         (Role::Admin, "admin", ""),
     ];

@@ -7,6 +7,7 @@ pub mod block_write;
 mod channel;
 pub mod chunk_client;
 mod compat;
+mod condition_reports;
 mod distances;
 mod duplicates;
 pub mod error;
@@ -41,6 +42,8 @@ mod wakes;
 
 pub use block_write::{Placed, PutTerms, SpaceAllowance};
 pub use chunk_client::{ChunkClient, ChunkClientSettings, TableSource, VerifiedRange};
+pub(crate) use condition_reports::ConditionReports;
+pub use condition_reports::is_reachable;
 pub use error::ClientError;
 pub(crate) use idleness::IdleCaches;
 pub use lease_clock::{LeaseClock, LeaseTime};

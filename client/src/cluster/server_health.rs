@@ -1,12 +1,13 @@
 //! Tracks which chunk servers failed recently, which are lagging, and which are busy. As a result, a dead server delays
 //! only one request per second instead of every request. A server that keeps lagging is avoided for longer each time.
-//! This module also remembers which servers run on this machine.
+//! This module also remembers which servers run on this machine, and which ones may be unreachable.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// How long a failure is remembered.
@@ -19,6 +20,8 @@ const LAG_MEMORY: (Duration, Duration) = (Duration::from_secs(1), Duration::from
 #[derive(Debug, Default)]
 pub struct ServerHealth {
     servers: Mutex<HashMap<SocketAddr, Record>>,
+    /// Signals that a server may have become unreachable.
+    pub(super) doubt_raised: Notify,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,6 +31,8 @@ struct Record {
     reads: u32,
     /// Whether the server runs on this machine, once that has been determined.
     is_here: Option<bool>,
+    /// The number of failed probes, if the server has failed or lagged since its last response.
+    doubt: Option<u8>,
 }
 
 /// The period for which a server is avoided.
@@ -70,18 +75,48 @@ impl Record {
 impl ServerHealth {
     /// Records that a request to the server failed.
     pub fn failed(&self, address: SocketAddr) {
-        self.servers.lock().entry(address).or_default().failed_at = Some(Instant::now());
+        self.doubt(address, |record| record.failed_at = Some(Instant::now()));
     }
 
     /// Records that the server was so slow that other servers completed the request instead.
     pub fn lags(&self, address: SocketAddr) {
-        self.servers.lock().entry(address).or_default().lags(Instant::now());
+        self.doubt(address, |record| record.lags(Instant::now()));
+    }
+
+    fn doubt(&self, address: SocketAddr, change: impl FnOnce(&mut Record)) {
+        let mut servers = self.servers.lock();
+        let record = servers.entry(address).or_default();
+        change(record);
+        if record.doubt.is_none() {
+            record.doubt = Some(0);
+            self.doubt_raised.notify_one();
+        }
+    }
+
+    /// Returns the servers that have failed or lagged since their last response, sorted by address.
+    pub(super) fn doubted(&self) -> Vec<SocketAddr> {
+        let mut found = Vec::from_iter(self.servers.lock().iter().filter_map(|(at, record)| record.doubt.map(|_| *at)));
+        found.sort_unstable();
+        found
+    }
+
+    /// Counts failed probes of a server, and returns their total. It is 0 if the server is no longer in doubt.
+    pub(super) fn add_failed_probes(&self, address: SocketAddr, count: u8) -> u8 {
+        let mut servers = self.servers.lock();
+        let Some(failed) = servers.get_mut(&address).and_then(|record| record.doubt.as_mut()) else { return 0 };
+        *failed = failed.saturating_add(count);
+        *failed
+    }
+
+    /// Ends the doubt about a server.
+    pub(super) fn dismiss(&self, address: SocketAddr) {
+        self.servers.lock().entry(address).or_default().doubt = None;
     }
 
     /// Records that the server responded, which clears its last failure.
     pub fn answered(&self, address: SocketAddr) {
         if let Some(record) = self.servers.lock().get_mut(&address) {
-            record.failed_at = None;
+            (record.failed_at, record.doubt) = (None, None);
         }
     }
 

@@ -228,7 +228,7 @@ impl Connector {
         };
         metadata.choose_root(*self.root.lock().get_or_insert(root));
         let settings = self.settings_of_session(metadata.grant().await?, root);
-        let filesystem = Filesystem::start(self.backend(metadata), settings, received);
+        let filesystem = Filesystem::start(self.backend(metadata, false), settings, received);
         cairn_runtime::task::spawn(publish_metrics(Arc::downgrade(&filesystem)));
         Ok(filesystem)
     }
@@ -246,7 +246,7 @@ impl Connector {
         StartError::Session { servers, error }
     }
 
-    fn backend(&self, metadata: MetadataClient) -> Arc<dyn Backend> {
+    fn backend(&self, metadata: MetadataClient, is_handed_over: bool) -> Arc<dyn Backend> {
         let (transport, settings) = (self.transport.clone(), &self.settings);
         let chunk_settings = ChunkClientSettings {
             call_timeout: settings.call_timeout,
@@ -261,7 +261,8 @@ impl Connector {
             false => transport,
         };
         let chunks = ChunkClient::new(transport, tables, chunk_settings);
-        Arc::new(Cluster::new(metadata, chunks))
+        let has_predecessor = is_handed_over || metadata.is_resumed();
+        Arc::new(Cluster::new(metadata, chunks).reporting(settings.rates, has_predecessor))
     }
 
     /// Starts the journal of a new mount. Must be called before requests are served. Later sessions continue the
@@ -298,7 +299,7 @@ impl Connector {
         let (events, received) = mpsc::unbounded_channel();
         let (transport, clock) = (self.transport.clone(), Arc::new(SystemClock));
         let resumed = MetadataClient::resume(transport, self.metadata.clone(), clock, events, &record).await;
-        let backend = self.backend(resumed.map_err(|error| self.no_session(error))?);
+        let backend = self.backend(resumed.map_err(|error| self.no_session(error))?, true);
         let settings = self.settings_of_session(record.grant, record.session.key.root);
         let (filesystem, leftovers) = Filesystem::resume(backend, settings, received, record, snapshots).await;
         filesystem.set_kernel(kernel);

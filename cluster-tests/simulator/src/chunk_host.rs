@@ -100,8 +100,12 @@ impl ChunkHost {
     fn open_disks(&self) -> impl FnOnce() -> DiskSet + Send + 'static {
         let (disk, index, uuid) = (self.disk.open(), self.index.open(), self.uuid);
         let (missing, is_unplugged) = (self.missing.clone(), self.is_unplugged);
-        let failed =
-            |uuid, reason: String| KnownDisk { uuid, capacity_bytes: DISK_BYTES, state: DiskState::Failed(reason) };
+        let failed = |uuid, reason: String| KnownDisk {
+            uuid,
+            capacity_bytes: DISK_BYTES,
+            path: Default::default(),
+            state: DiskState::Failed(reason),
+        };
         move || {
             let options =
                 StoreOptions { segment_bytes: SEGMENT_BYTES, threads: Threads::Callers, ..StoreOptions::default() };

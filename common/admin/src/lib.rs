@@ -3,4 +3,5 @@
 
 pub mod backup_file;
 pub mod cluster_report;
+pub mod machines;
 pub mod may_stop;

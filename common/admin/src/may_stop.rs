@@ -11,11 +11,16 @@ use cairn_proto::protocol::progress::{MemberProgress, STALLED_MS};
 use serde::Serialize;
 
 use crate::cluster_report::quantity;
+use crate::machines::Machines;
 
 /// A metadata server that lags by more than this many log entries cannot immediately take over from another server.
 const MAX_LAG_ENTRIES: u64 = 10_000;
 /// Nor can one whose oldest entry has waited this many milliseconds. A refusal costs little, so it precedes a stall.
 const MAX_WAIT_MS: u64 = STALLED_MS / 2;
+
+const REPAIRED_LATER: &str = "Restart it within 10 minutes, or its data will be re-replicated to other servers";
+const REPAIRED_AFTER_MAINTENANCE: &str = "Restart it before its maintenance ends, or its data will be re-replicated";
+const NOT_REPAIRED: &str = "No other server can take over its data, which has fewer replicas until it is back";
 
 /// The result of the check.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -23,9 +28,11 @@ pub struct Verdict {
     /// Whether the servers may be stopped.
     pub may_stop: bool,
     servers: Vec<String>,
-    /// Whether the servers that are to be stopped include a running chunk server that owns partitions.
+    /// The other running servers on the same machines, which were not checked.
+    neighbors: Vec<String>,
+    /// What happens to the data, if the servers include a running chunk server that owns partitions.
     #[serde(skip)]
-    has_data: bool,
+    advice: Option<&'static str>,
     /// The reasons against stopping the servers. The list is empty if they may be stopped.
     reasons: Vec<Reason>,
 }
@@ -56,8 +63,41 @@ impl Verdict {
         let mut reasons = metadata_reasons(status, names, progress);
         reasons.extend(without.into_iter().flat_map(|without| chunk_reasons(without, status.replicas)));
         let has_data = without.is_some_and(|without| without.partitions > 0);
-        Self { may_stop: reasons.is_empty(), servers: names.to_vec(), has_data, reasons }
+        let remains = |server: &&ChunkStatus| server.state != NodeState::Down && !names.contains(&server.name);
+        let can_repair = status.chunk.iter().filter(remains).count() >= usize::from(status.replicas);
+        let advice = has_data.then_some(if can_repair { REPAIRED_LATER } else { NOT_REPAIRED });
+        Self { may_stop: reasons.is_empty(), servers: names.to_vec(), neighbors: Vec::new(), advice, reasons }
     }
+
+    /// Turns the verdict on the result of [`with_maintenance`] into one on the servers that were asked about.
+    pub fn about(mut self, status: &ClusterStatus, names: &[String], in_maintenance: &[String]) -> Self {
+        self.servers.retain(|server| !names.contains(server));
+        if !self.may_stop && !self.servers.is_empty() {
+            let text = format!("servers in maintenance count as stopped: {}", self.servers.join(", "));
+            self.reasons.push(Reason::new("maintenance", text));
+        }
+        let mut chunk = status.chunk.iter().filter(|server| names.contains(&server.name));
+        if self.advice == Some(REPAIRED_LATER) && chunk.all(|server| in_maintenance.contains(&server.name)) {
+            self.advice = Some(REPAIRED_AFTER_MAINTENANCE);
+        }
+        Self { servers: names.to_vec(), neighbors: Machines::of(status).neighbors(names), ..self }
+    }
+
+    /// Returns the reasons against stopping the servers, as sentences.
+    pub fn objections(self) -> Vec<String> {
+        self.reasons.into_iter().map(|reason| reason.text).collect()
+    }
+}
+
+/// Adds the servers in maintenance to `names`, because they may be stopped at any moment. They matter only if `names`
+/// includes a running server of the same kind.
+pub fn with_maintenance(status: &ClusterStatus, names: &[String], in_maintenance: &[String]) -> Vec<String> {
+    let stops_metadata = status.metadata.iter().any(|it| it.state == NodeState::Up && names.contains(&it.member.name));
+    let stops_chunk = !chunk_servers(status, names).is_empty();
+    let metadata = status.metadata.iter().filter(|_| stops_metadata).map(|server| &server.member.name);
+    let chunk = status.chunk.iter().filter(|_| stops_chunk).map(|server| &server.name);
+    let others = metadata.chain(chunk).filter(|name| in_maintenance.contains(name) && !names.contains(name));
+    names.iter().chain(others).cloned().collect()
 }
 
 /// Returns the names of all servers of a cluster.
@@ -186,9 +226,10 @@ impl fmt::Display for Verdict {
         let names = self.servers.join(", ");
         if self.may_stop {
             write!(f, "yes: applications can continue without {names}")?;
-            return match self.has_data {
-                true => write!(f, ". Restart it within 10 minutes, or its data will be re-replicated to other servers"),
-                false => Ok(()),
+            self.advice.iter().try_for_each(|advice| write!(f, ". {advice}"))?;
+            return match self.neighbors.is_empty() {
+                true => Ok(()),
+                false => write!(f, "\nNot checked, although on the same machine: {}", self.neighbors.join(", ")),
             };
         }
         write!(f, "no: {names} must keep running")?;
@@ -308,8 +349,43 @@ mod tests {
             Verdict::of(&group(&[(NodeState::Up, 0)]), &["chunk2".to_owned()], Some(&without), &[]).to_string()
         };
         assert_eq!(answer(0, 3), "yes: applications can continue without chunk2");
-        assert!(answer(1, 2).contains("will be re-replicated"));
+        assert!(answer(1, 2).ends_with(NOT_REPAIRED));
         assert!(answer(1, 0).starts_with("no: ") && answer(1, 0).contains("any files in them"));
+    }
+
+    /// Checks servers of three metadata servers and of `count` chunk servers, of which each has its own machine.
+    fn answer_with(count: u32, name: &str, in_maintenance: &[&str]) -> String {
+        let mut status = group(&[(NodeState::Up, 0); 3]);
+        status.metadata[2].member.name = "h3-meta".to_owned();
+        status.chunk.extend((1..=count).map(|number| ChunkStatus {
+            node: ChunkNodeId(number),
+            name: format!("h{number}-chunk"),
+            address: SocketAddr::from(([127, 0, 0, 1], 2)),
+            failure_domain: String::new(),
+            state: NodeState::Up,
+            silent_ms: Some(0),
+            disks: Vec::new(),
+        }));
+        let (names, planned) = ([name.to_owned()], Vec::from_iter(in_maintenance.iter().map(|it| (*it).to_owned())));
+        let stopped = with_maintenance(&status, &names, &planned);
+        let well = Availability { is_complete: true, partitions: 64, fewest_copies: 2, ..Availability::default() };
+        let without = Some(&well).filter(|_| !chunk_servers(&status, &stopped).is_empty());
+        Verdict::of(&status, &stopped, without, &[]).about(&status, &names, &planned).to_string()
+    }
+
+    #[test]
+    fn a_repair_is_announced_only_if_other_servers_can_take_over() {
+        assert!(answer_with(3, "h1-chunk", &[]).ends_with(NOT_REPAIRED));
+        assert!(answer_with(4, "h1-chunk", &[]).ends_with(REPAIRED_LATER));
+        assert!(answer_with(4, "h1-chunk", &["h1-chunk"]).ends_with(REPAIRED_AFTER_MAINTENANCE));
+    }
+
+    #[test]
+    fn servers_in_maintenance_count_as_stopped_and_neighbors_are_named() {
+        let refusal = answer_with(3, "meta1", &["meta2", "h2-chunk"]);
+        assert!(refusal.starts_with("no: meta1 must") && refusal.ends_with("count as stopped: meta2"), "{refusal}");
+        assert!(answer_with(3, "h1-chunk", &["meta1", "meta2"]).starts_with("yes: "), "they are of another kind");
+        assert!(answer_with(3, "h3-meta", &[]).ends_with("on the same machine: h3-chunk"));
     }
 
     #[test]
@@ -317,7 +393,8 @@ mod tests {
         let verdict = |reasons: Vec<Reason>| Verdict {
             may_stop: reasons.is_empty(),
             servers: vec!["chunk2".into()],
-            has_data: true,
+            neighbors: Vec::new(),
+            advice: Some(REPAIRED_LATER),
             reasons,
         };
         assert!(verdict(Vec::new()).to_string().starts_with("yes: applications can continue without chunk2. Restart"));

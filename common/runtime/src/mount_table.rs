@@ -101,6 +101,12 @@ pub fn at(path: &Path) -> io::Result<Option<Mount>> {
     Ok(topmost(all()?, path))
 }
 
+/// Returns the mount that contains a path.
+pub fn containing(path: &Path) -> io::Result<Option<Mount>> {
+    let (path, mounts) = (real_path(path)?, all()?);
+    Ok(path.ancestors().find_map(|above| mounts.iter().rfind(|mount| mount.path == above)).cloned())
+}
+
 fn topmost(mounts: Vec<Mount>, path: &Path) -> Option<Mount> {
     mounts.into_iter().rfind(|mount| mount.path == path)
 }

@@ -1,20 +1,11 @@
 //! The values of a mount's rate limits. Flags, mount options and the CSI driver all use these parsers.
 
+pub use cairn_proto::protocol::client_condition::Rates;
+
 use crate::quantity::{self, is_zero};
 
 /// The lowest limit on bytes. A smaller number most likely lacks its unit.
 const MIN_BYTES: u64 = 64_000;
-
-/// The rate limits of a mount, each for one second. 0 means that there is no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rates {
-    /// The bytes that applications may read.
-    pub read_bytes: u64,
-    /// The bytes that applications may write.
-    pub write_bytes: u64,
-    /// The changes other than writes that applications may make.
-    pub operations: u64,
-}
 
 /// Parses a number of bytes per second. `M`, `Mi` and `MiB` are powers of 1024, and `MB` is a power of 1000.
 pub fn bytes(text: &str) -> Result<u64, String> {

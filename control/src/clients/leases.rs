@@ -1,15 +1,17 @@
 //! `cairnctl leases` and `cairnctl session …`: shows which clients hold which leases, and evicts clients. The JSON
 //! field names are a stable interface: fields may be added, but are never renamed.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
 
-use cairn_admin::cluster_report::counted;
+use cairn_admin::cluster_report::{bytes, counted};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::printable::{Printable, escape_invalid};
 use cairn_proto::protocol::access::{GrantStatus, SessionOrigin};
 use cairn_proto::protocol::admin::{AdminRequest, InodeLeaseStatus, LeaseReport, LeasesOf, SessionLeaseStatus};
+use cairn_proto::protocol::client_condition::Rates;
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
@@ -17,9 +19,9 @@ use serde::Serialize;
 
 use crate::admin::{AdminClient, BUSY_TIMEOUT, path_bytes};
 use crate::error::ControlError;
-use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
+use crate::{compat, output};
 
 /// `cairnctl leases`
 #[derive(Args)]
@@ -93,6 +95,8 @@ struct SessionLeases {
     opened_s: Option<i64>,
     /// The directory that the client sees as its root.
     folder: Option<String>,
+    /// The rate limits of the mount for one second, in which 0 means no limit, or null if it has reported none.
+    rate_limits: Option<Rates>,
 }
 
 impl Leases {
@@ -110,7 +114,7 @@ impl Leases {
 
 impl SessionLeases {
     fn of(status: SessionLeaseStatus) -> Self {
-        Self { status, certificate: None, address: None, opened_s: None, folder: None }
+        Self { status, certificate: None, address: None, opened_s: None, folder: None, rate_limits: None }
     }
 
     /// Adds the session's certificate, address, start time and root directory. A certificate without a grant has access
@@ -178,6 +182,16 @@ impl fmt::Display for SessionLeases {
         if let Some(folder) = self.folder.as_ref().filter(|folder| *folder != "/") {
             write!(line, "  folder {}", Printable(folder))?;
         }
+        if let Some(Rates { read_bytes, write_bytes, operations }) = self.rate_limits {
+            let limits = [
+                (read_bytes, "read", bytes(read_bytes)),
+                (write_bytes, "write", bytes(write_bytes)),
+                (operations, "op", operations.to_string()),
+            ];
+            for (_, kind, rate) in limits.into_iter().filter(|(limit, ..)| *limit > 0) {
+                write!(line, "  {kind} limit {rate}/s")?;
+            }
+        }
         if let Some(address) = self.address {
             write!(line, "  from {address}")?;
         }
@@ -224,10 +238,12 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
         SessionCommand::List(Listing { target, json }) => {
             let client = target.client()?;
             let (origins, grants) = (typed!(AdminRequest::Sessions), typed!(AdminRequest::Grants));
-            let (report, origins, grants) = tokio::join!(
+            let conditions = typed!(AdminRequest::ClientConditions);
+            let (report, origins, grants, conditions) = tokio::join!(
                 fetch(&client, LeasesOf::Cluster),
                 client.request("sessions", &origins),
-                client.request("grants", &grants)
+                client.request("grants", &grants),
+                client.request("list the rate limits", &conditions)
             );
             let mut sessions = Leases::of(report?, false).sessions;
             // An older leader reports neither origins nor grants. The sessions are then shown without these details.
@@ -238,6 +254,10 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
                     }
                 }
             }
+            let limits =
+                compat::or_empty(conditions)?.into_iter().map(|(session, condition)| (session, condition.limits));
+            let limits = BTreeMap::from_iter(limits.filter(|(_, limits)| *limits != Rates::default()));
+            sessions.iter_mut().for_each(|session| session.rate_limits = limits.get(&session.status.session).copied());
             output::write_list(&sessions, *json, ToString::to_string);
             Ok(())
         }

@@ -8,6 +8,7 @@ use clap::Args;
 
 use crate::admin::{AdminClient, BUSY_TIMEOUT, STATUS_TIMEOUT};
 use crate::error::ControlError;
+use crate::nodes::names;
 use crate::output;
 use crate::target::Target;
 
@@ -16,7 +17,7 @@ use crate::target::Target;
 pub(crate) struct RepairArguments {
     #[command(flatten)]
     target: Target,
-    /// The chunk servers to stop waiting for, as shown by `cairnctl status` [default: all chunk servers that are down]
+    /// The chunk servers to stop waiting for, as shown by `cairnctl status`, or their machines [default: all chunk servers that are down]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
 }
@@ -30,6 +31,7 @@ pub(crate) async fn run(arguments: &RepairArguments) -> Result<(), ControlError>
 async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, ControlError> {
     let what = "start repair early";
     let (leader, status) = client.status(BUSY_TIMEOUT).await?;
+    let servers = names::chunk_servers(&status, &servers);
     let servers = client.request_at(leader, what, &typed!(AdminRequest::StartRepair { servers })).await?;
     if servers.is_empty() {
         return Ok("There is nothing to start. `cairnctl status` shows whether any replicas are missing.".to_owned());

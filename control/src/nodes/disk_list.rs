@@ -3,16 +3,18 @@
 use cairn_admin::cluster_report::bytes;
 use cairn_proto::pools::DiskLabel;
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::admin::AdminRequest;
-use cairn_proto::protocol::plan::{DiskCondition, ListedDisk};
+use cairn_proto::protocol::admin::{AdminRequest, ClusterStatus};
+use cairn_proto::protocol::plan::{DiskCondition, DiskPlace, ListedDisk};
 use cairn_proto::typed;
 use serde::Serialize;
 
+use crate::admin::BUSY_TIMEOUT;
 use crate::error::ControlError;
 use crate::target::Listing;
 use crate::{compat, output};
 
-const HEADINGS: [&str; 9] = ["DISK", "SERVER", "LABEL", "STATE", "WEIGHT", "CAPACITY", "USED", "FREE", "UUID"];
+const HEADINGS: [&str; 12] =
+    ["DISK", "SERVER", "LABEL", "STATE", "WEIGHT", "CAPACITY", "USED", "FREE", "UUID", "DOMAIN", "DEVICE", "DIRECTORY"];
 
 /// A disk. The sizes are null unless the disk works and its server is up.
 #[derive(Serialize)]
@@ -28,10 +30,20 @@ struct DiskView {
     free_bytes: Option<u64>,
     uuid: String,
     failure: Option<String>,
+    failure_domain: Option<String>,
+    /// Like the directory, this is null unless the server is up and can report it.
+    device: Option<String>,
+    directory: Option<String>,
 }
 
 impl DiskView {
-    fn of(ListedDisk { disk, uuid, server, label, percent, partitions, condition }: ListedDisk) -> Self {
+    fn of(
+        ListedDisk { disk, uuid, server, label, percent, partitions, condition }: ListedDisk,
+        status: &ClusterStatus,
+        places: &[DiskPlace],
+    ) -> Self {
+        let failure_domain = status.chunk.iter().find(|it| it.name == server).map(|it| it.failure_domain.clone());
+        let place = places.iter().find(|place| place.disk == disk);
         let working = match (percent, partitions) {
             (0, 0) => "drained",
             (0, _) => "draining",
@@ -56,11 +68,15 @@ impl DiskView {
             free_bytes: space.map(|(_, free)| free),
             uuid: uuid.to_string(),
             failure,
+            failure_domain,
+            device: place.and_then(|place| place.device.clone()),
+            directory: place.map(|place| place.directory.clone()),
         }
     }
 
-    fn cells(&self) -> [String; 9] {
+    fn cells(&self) -> [String; 12] {
         let unknown = || "unknown".to_owned();
+        let text = |text: &Option<String>| text.as_ref().map_or_else(unknown, |text| Printable(text).to_string());
         let share = |(used, capacity): (u64, u64)| format!("{:.0}%", used as f64 * 100.0 / capacity.max(1) as f64);
         [
             self.disk.to_string(),
@@ -72,24 +88,31 @@ impl DiskView {
             self.used_bytes.zip(self.capacity_bytes).map_or_else(unknown, share),
             self.free_bytes.map_or_else(unknown, bytes),
             self.uuid.clone(),
+            text(&self.failure_domain),
+            text(&self.device),
+            text(&self.directory),
         ]
     }
 }
 
 /// Prints the disks of all chunk servers.
 pub(super) async fn run(Listing { target, json }: &Listing) -> Result<(), ControlError> {
-    let disks = target.client()?.request("list the disks", &typed!(AdminRequest::Disks)).await;
+    let (client, what) = (target.client()?, "list the disks");
+    let (leader, status) = client.status(BUSY_TIMEOUT).await?;
+    let disks = client.request_at(leader, what, &typed!(AdminRequest::Disks)).await;
     let remedy = "the leader runs an older release; upgrade it, or find the disks in `cairnctl status --json`";
     let disks = compat::if_supported(disks)?.ok_or_else(|| ControlError::failed("cannot list the disks", remedy))?;
-    let views: Vec<DiskView> = disks.into_iter().map(DiskView::of).collect();
+    let places = compat::or_empty(client.request_at(leader, what, &typed!(AdminRequest::DiskPlaces)).await)?;
+    let views = Vec::from_iter(disks.into_iter().map(|disk| DiskView::of(disk, &status, &places)));
     output::show_as(&views, *json, text(&views));
     Ok(())
 }
 
 fn text(views: &[DiskView]) -> String {
     let rows = Vec::from_iter([HEADINGS.map(str::to_owned)].into_iter().chain(views.iter().map(DiskView::cells)));
-    let widths: [usize; 9] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).fold(0, usize::max));
-    let line = |row: &[String; 9]| {
+    let widths: [usize; 12] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).fold(0, usize::max));
+    let line = |row: &[String; 12]| {
         let cells = Vec::from_iter(row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")));
         cells.join("  ").trim_end().to_owned()
     };

@@ -11,9 +11,9 @@ use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
-use super::disk_list;
 use super::local_disks::{AddArguments, RemoveArguments, run_add, run_remove};
-use crate::admin::{AdminClient, POLL_INTERVAL};
+use super::{disk_list, names};
+use crate::admin::{AdminClient, BUSY_TIMEOUT, POLL_INTERVAL};
 use crate::error::ControlError;
 use crate::output;
 use crate::output::progress::Progress;
@@ -26,7 +26,7 @@ use crate::target::{Listing, Target};
 pub(crate) struct DrainArguments {
     #[command(flatten)]
     target: Target,
-    /// The names of the chunk servers, as shown by `cairnctl status`.
+    /// The chunk servers, as shown by `cairnctl status`, or their machines.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     /// Wait until all data has moved to other servers. If you press Ctrl-C, the command exits but the drain continues.
@@ -42,7 +42,7 @@ pub(crate) struct DrainArguments {
 pub(crate) struct UndrainArguments {
     #[command(flatten)]
     target: Target,
-    /// The names of the chunk servers.
+    /// The chunk servers or their machines.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub(crate) struct UndrainArguments {
 pub(crate) struct WeightArguments {
     #[command(flatten)]
     target: Target,
-    /// The name of the chunk server.
+    /// The chunk server or its machine.
     #[arg(value_name = "NAME")]
     name: String,
     /// The percentage of the server's capacity that counts when the cluster distributes data.
@@ -67,7 +67,7 @@ pub(crate) struct WeightArguments {
 /// `cairnctl disk …`
 #[derive(Subcommand)]
 pub(crate) enum DiskCommand {
-    /// List the disks of all chunk servers, with their numbers, labels, states and usage.
+    /// List the disks of all chunk servers, with their numbers, labels, states, usage and locations.
     #[command(after_help = examples(&[("List the disks as JSON", "cairnctl disk list --json")]))]
     List(Listing),
     /// Add disks to this machine's chunk server.
@@ -116,7 +116,7 @@ pub(crate) enum DiskCommand {
 /// Starts moving the data of chunk servers to other servers.
 pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
-    if start_drain(&client, &arguments.preview, servers(&arguments.names), arguments.wait).await? {
+    if start_drain(&client, &arguments.preview, servers(&client, &arguments.names).await?, arguments.wait).await? {
         output::line("you can now remove each drained server with `cairnctl node remove NAME`");
     }
     Ok(())
@@ -124,13 +124,14 @@ pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError
 
 /// Allows drained chunk servers to store data again.
 pub(crate) async fn undrain(arguments: &UndrainArguments) -> Result<(), ControlError> {
-    cancel_drain(&arguments.target.client()?, &arguments.preview, servers(&arguments.names)).await
+    let client = arguments.target.client()?;
+    cancel_drain(&client, &arguments.preview, servers(&client, &arguments.names).await?).await
 }
 
 /// Sets the percentage of a chunk server's capacity that counts for data placement.
 pub(crate) async fn set_weight(arguments: &WeightArguments) -> Result<(), ControlError> {
     let (client, percent) = (arguments.target.client()?, arguments.percent);
-    let of = vec![Weighed::Server(arguments.name.clone())];
+    let of = servers(&client, std::slice::from_ref(&arguments.name)).await?;
     if change_weight(&client, &arguments.preview, "change the weight", of, percent).await? {
         output::line(format!("{} now receives data as if it had {percent}% of its capacity", arguments.name));
     }
@@ -171,8 +172,9 @@ async fn change_weight(
     client.request(what, &typed!(AdminRequest::SetWeight { of, percent })).await.map(|()| true)
 }
 
-fn servers(names: &[String]) -> Vec<Weighed> {
-    names.iter().cloned().map(Weighed::Server).collect()
+async fn servers(client: &AdminClient, names: &[String]) -> Result<Vec<Weighed>, ControlError> {
+    let (_, status) = client.status(BUSY_TIMEOUT).await?;
+    Ok(names::chunk_servers(&status, names).into_iter().map(Weighed::Server).collect())
 }
 
 fn named(of: &[Weighed]) -> String {

@@ -2,26 +2,26 @@
 
 use std::process::ExitCode;
 
-use cairn_admin::may_stop::{Verdict, chunk_servers, server_names};
+use cairn_admin::may_stop::{Verdict, chunk_servers, with_maintenance};
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
 use clap::Args;
 
+use super::names;
 use crate::admin::{BUSY_TIMEOUT, CHANGE_TIMEOUT};
 use crate::error::ControlError;
 use crate::target::Target;
 use crate::{compat, output};
 
 /// The exit code if the servers may not be stopped. Any other nonzero code means that the command itself failed.
-const EXIT_UNSAFE: u8 = 3;
+pub(super) const EXIT_UNSAFE: u8 = 3;
 
 /// `cairnctl node may-stop`
 #[derive(Args)]
 pub(crate) struct MayStopArguments {
     #[command(flatten)]
     target: Target,
-    /// The names of the servers, as shown by `cairnctl status`. Name every server that would be down at the same time,
-    /// for example during a reboot of their machine.
+    /// The machines, or single servers as shown by `cairnctl status`. Name all that would be down at the same time.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     /// Print the output as JSON.
@@ -33,18 +33,20 @@ pub(crate) struct MayStopArguments {
 pub(crate) async fn run(arguments: &MayStopArguments) -> Result<ExitCode, ControlError> {
     let client = arguments.target.client()?;
     let (leader, status) = client.status(BUSY_TIMEOUT).await?;
-    let known = server_names(&status);
-    if let Some(name) = arguments.names.iter().find(|name| !known.contains(&name.as_str())) {
-        return Err(ControlError::NoServer { name: name.clone(), known: known.join(", ") });
-    }
-    let chunk = chunk_servers(&status, &arguments.names);
+    let names = names::servers(&status, &arguments.names)?;
+    let planned =
+        client.request_at(leader, "list the servers in maintenance", &typed!(AdminRequest::Maintenance)).await;
+    let planned = Vec::from_iter(compat::or_empty(planned)?.into_iter().map(|maintenance| maintenance.server));
+    let stopped = with_maintenance(&status, &names, &planned);
+    let chunk = chunk_servers(&status, &stopped);
     let mut without = None;
     if !chunk.is_empty() {
         let request = typed!(AdminRequest::Availability { without: chunk });
         let response = client.query_at(leader, "report which data depends on a server", &request, CHANGE_TIMEOUT).await;
         without = Some(response.map_err(|error| compat::not_understood(leader, error))?);
     }
-    let verdict = Verdict::of(&status, &arguments.names, without.as_ref(), &client.group_progress(leader).await?);
+    let verdict = Verdict::of(&status, &stopped, without.as_ref(), &client.group_progress(leader).await?);
+    let verdict = verdict.about(&status, &names, &planned);
     output::show(&verdict, arguments.json);
     Ok(if verdict.may_stop { ExitCode::SUCCESS } else { ExitCode::from(EXIT_UNSAFE) })
 }

@@ -7,6 +7,7 @@ use cairn_proto::protocol::admin::{AdminRequest, MetadataMember};
 use cairn_proto::typed;
 use clap::Args;
 
+use super::names;
 use crate::admin::membership::{member_of, until_done};
 use crate::admin::{BUSY_TIMEOUT, RETRY_DELAY, STATUS_TIMEOUT};
 use crate::error::ControlError;
@@ -39,7 +40,7 @@ pub(crate) struct AddArguments {
 pub(crate) struct LeadArguments {
     #[command(flatten)]
     target: Target,
-    /// The name of the metadata server that should become the leader, as shown by `cairnctl status`.
+    /// The metadata server that should become the leader, as shown by `cairnctl status`, or its machine.
     #[arg(value_name = "NAME")]
     name: String,
 }
@@ -102,8 +103,9 @@ pub(crate) fn print_start_commands(new: &MetadataMember, cluster: ClusterId) {
 
 /// Transfers the leadership to another metadata server.
 pub(crate) async fn lead(arguments: &LeadArguments) -> Result<(), ControlError> {
-    let (client, name) = (arguments.target.client()?, &arguments.name);
+    let client = arguments.target.client()?;
     let (_, status) = client.status(BUSY_TIMEOUT).await?;
+    let name = &names::metadata_server(&status, &arguments.name);
     let node = member_of(&status, name)?;
     if status.leader != node {
         until_done(&client, "transfer the leadership", &typed!(AdminRequest::LeadMetadata { node })).await?;

@@ -5,9 +5,11 @@ mod disk_list;
 mod disk_removal;
 pub(crate) mod drain;
 mod local_disks;
+mod maintenance;
 mod may_stop;
 mod metadata_group;
 mod moved;
+pub(crate) mod names;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,17 +18,18 @@ use std::process::ExitCode;
 use cairn_admin::cluster_report::Report;
 use cairn_proto::ids::{Incarnation, MetadataNodeId};
 use cairn_proto::printable::ShellPath;
-use cairn_proto::protocol::admin::{AdminRequest, MetadataMember};
+use cairn_proto::protocol::admin::{AdminRequest, ClusterStatus, MetadataMember};
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
 use self::drain::{DrainArguments, UndrainArguments, WeightArguments};
+use self::maintenance::MaintenanceArguments;
 use self::may_stop::MayStopArguments;
 use self::metadata_group::{AddArguments, LeadArguments, print_start_commands};
 use self::moved::MovedArguments;
 use crate::admin::membership::{self, member_of, until_done};
-use crate::admin::{BUSY_TIMEOUT, STATUS_TIMEOUT};
+use crate::admin::{AdminClient, BUSY_TIMEOUT, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::system::server_address::parse_server;
@@ -43,9 +46,19 @@ pub(crate) enum NodeCommand {
     /// The exit code is 0 if the servers can be stopped safely. Otherwise the command prints the reasons and exits with
     /// code 3.
     #[command(after_help = examples(&[
-        ("Check whether the machine node2 can be rebooted", "cairnctl node may-stop node2-meta node2-chunk"),
+        ("Check whether the machine node2 can be rebooted", "cairnctl node may-stop node2"),
     ]))]
     MayStop(MayStopArguments),
+    /// Prepare machines or servers for planned work, such as a repair of the hardware.
+    ///
+    /// The command checks that the servers can be stopped safely, and moves the leadership away from them. Their data is
+    /// not re-replicated during the given time, unless another failure endangers it. If the check fails, the command
+    /// changes nothing, prints the reasons and exits with code 3.
+    #[command(after_help = examples(&[
+        ("Prepare the machine node2 for two hours of work", "cairnctl node maintenance node2 --for 2h"),
+        ("End the maintenance early", "cairnctl node maintenance node2 --end"),
+    ]))]
+    Maintenance(MaintenanceArguments),
     /// Move all data off the given chunk servers, so that these servers can be removed.
     ///
     /// The servers keep serving data while they are being drained.
@@ -100,7 +113,7 @@ pub(crate) enum NodeCommand {
 pub(crate) struct RemoveArguments {
     #[command(flatten)]
     target: Target,
-    /// The name of the server, as shown by `cairnctl status`.
+    /// The server, as shown by `cairnctl status`, or a machine for its servers NAME-chunk and NAME-meta.
     #[arg(value_name = "NAME")]
     name: String,
 }
@@ -112,7 +125,7 @@ pub(crate) struct ReplaceArguments {
     /// only NAME-admin.toml in /etc/cairn]
     #[arg(long, value_name = "FILE", help_heading = "Cluster selection")]
     config: Option<PathBuf>,
-    /// The name of the lost server.
+    /// The lost server or its machine.
     #[arg(long, value_name = "NAME")]
     lost: String,
     /// The name and address of the new server.
@@ -136,6 +149,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError>
             output::show_as(&report.nodes, arguments.json, report.node_list().trim_end());
         }
         NodeCommand::MayStop(arguments) => return may_stop::run(arguments).await,
+        NodeCommand::Maintenance(arguments) => return maintenance::run(arguments).await,
         NodeCommand::Drain(arguments) => drain::drain(arguments).await?,
         NodeCommand::Undrain(arguments) => drain::undrain(arguments).await?,
         NodeCommand::Weight(arguments) => drain::set_weight(arguments).await?,
@@ -149,21 +163,33 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError>
 }
 
 async fn remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
-    let (client, name) = (arguments.target.client()?, &arguments.name);
+    let client = arguments.target.client()?;
     let (_, status) = client.status(BUSY_TIMEOUT).await?;
-    let is_chunk_server = status.chunk.iter().any(|server| server.name == *name);
-    match status.metadata.iter().find(|server| server.member.name == *name) {
-        Some(_) if is_chunk_server => return Err(ControlError::Ambiguous { name: name.clone() }),
+    for name in names::to_remove(&status, &arguments.name) {
+        remove_server(&arguments.target, &client, &status, &name).await?;
+    }
+    Ok(())
+}
+
+async fn remove_server(
+    target: &Target,
+    client: &AdminClient,
+    status: &ClusterStatus,
+    name: &str,
+) -> Result<(), ControlError> {
+    let is_chunk_server = status.chunk.iter().any(|server| server.name == name);
+    match status.metadata.iter().find(|server| server.member.name == name) {
+        Some(_) if is_chunk_server => return Err(ControlError::Ambiguous { name: name.to_owned() }),
         Some(server) => {
             let request = typed!(AdminRequest::RemoveMetadata { node: server.member.node });
-            until_done(&client, "remove the metadata server", &request).await?;
+            until_done(client, "remove the metadata server", &request).await?;
         }
         None => {
-            let request = typed!(AdminRequest::RemoveChunkServer { name: name.clone() });
+            let request = typed!(AdminRequest::RemoveChunkServer { name: name.to_owned() });
             client.request("remove the chunk server", &request).await?;
         }
     }
-    arguments.target.forget_server(name)?;
+    target.forget_server(name)?;
     output::line(format!(
         "{name} was removed from the cluster: stop the server if it is running, and do not start it again"
     ));
@@ -174,7 +200,7 @@ async fn replace(arguments: &ReplaceArguments) -> Result<(), ControlError> {
     let config = arguments.config.clone().map_or_else(own_administrator, Ok)?;
     let client = configured(&config)?;
     let (leader, status) = client.status(BUSY_TIMEOUT).await?;
-    let lost = member_of(&status, &arguments.lost)?;
+    let lost = member_of(&status, &names::metadata_server(&status, &arguments.lost))?;
     let (name, address) = arguments.new.clone();
     let member = |node, incarnation| MetadataMember { node, incarnation, name: name.clone(), address };
     if let (Some(node), Some(incarnation)) = (arguments.node_id, arguments.incarnation) {

@@ -23,7 +23,7 @@ use super::installation::{self, PlannedProgram, Setup};
 use super::join_mount::{self, BootMount, MountOptions};
 use super::machine::{Machine, OwnProgram};
 use super::token_source::TokenSource;
-use super::{join_plan, preflight};
+use super::{chunk_probe, join_plan, preflight};
 use crate::admin::connect::connect;
 use crate::admin::guest::Guest;
 use crate::admin::{RETRY_DELAY, repeat};
@@ -221,6 +221,9 @@ async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), 
             Role::Mount => join_mount::print_advice(machine, &program.instance),
             _ => output::line(format!("Status:  cairnctl status --config {}", ShellPath(&config))),
         }
+    }
+    if let Some(client) = programs.iter().find(|program| program.role == Role::Mount) {
+        chunk_probe::warn_of_unreachable(&client.config, &setup.metadata).await;
     }
     if installation::start(machine, setup, &programs)? {
         let started = programs.iter().filter(|program| setup.starts(program.role));

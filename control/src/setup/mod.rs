@@ -1,5 +1,6 @@
 //! The commands that create a cluster and add this machine to one.
 
+mod chunk_probe;
 pub(crate) mod cluster;
 mod create;
 mod installation;

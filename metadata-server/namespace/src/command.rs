@@ -466,6 +466,16 @@ pub enum Action {
         /// The session.
         session: SessionId,
     },
+    /// Begins, changes or ends the maintenance of servers. Outcome: `Done`, or `NotApplicable` if the check that the
+    /// servers may stop has missed another maintenance.
+    SetMaintenance {
+        /// The names of the servers.
+        servers: Vec<String>,
+        /// The duration from the command's time, in seconds. 0 ends the maintenance.
+        for_s: u64,
+        /// The servers in maintenance that the check has counted as stopped.
+        counted: Vec<String>,
+    },
 }
 
 /// A use of an inode that can conflict with the changes that another session has buffered for it.

@@ -112,6 +112,8 @@ pub enum Feature {
     ExactLocks,
     /// The locks and the leases of a session may expire before the session does.
     LockExpiry,
+    /// The state records which servers are in maintenance.
+    Maintenance,
 }
 
 impl Feature {
@@ -148,7 +150,12 @@ impl Feature {
             | Self::EmptyPools
             | Self::CheckedContents
             | Self::Trash => 8,
-            Self::FormerNames | Self::MergedCommits | Self::RetainedFiles | Self::ExactLocks | Self::LockExpiry => 9,
+            Self::FormerNames
+            | Self::MergedCommits
+            | Self::RetainedFiles
+            | Self::ExactLocks
+            | Self::LockExpiry
+            | Self::Maintenance => 9,
         }
     }
 }

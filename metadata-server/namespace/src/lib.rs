@@ -32,6 +32,7 @@ pub mod inventory_position;
 mod kept_blocks;
 mod keys;
 pub mod locks;
+pub mod maintenance;
 pub mod missing;
 mod ops;
 mod outcome;
@@ -167,6 +168,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::ChangeRestore(change) => ops::change_restore(state, change),
         Action::ChangeTrash(change) => ops::change_trash(state, change),
         Action::ChangeCatalog(change) => ops::change_catalog(state, change),
+        Action::SetMaintenance { servers, for_s, counted } => maintenance::set(state, servers, *for_s, counted),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
         Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),
         Action::CollectGarbage { limit } => removal::collect(state, *limit as usize).map(|()| Outcome::Done),

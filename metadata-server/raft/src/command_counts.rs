@@ -90,6 +90,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::KeepReplicas { .. } => "keep_replicas",
         Action::WalkFolders => "walk_folders",
         Action::ConvertFiles { .. } => "convert_files",
+        Action::SetMaintenance { .. } => "set_maintenance",
         Action::SetDefrag { .. } => "set_defrag",
         Action::DeferDefrag { .. } => "defer_defrag",
         Action::ResumeDefrag { .. } => "resume_defrag",

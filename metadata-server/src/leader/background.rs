@@ -13,6 +13,7 @@ use super::access::key_records::KeyRecords;
 use super::cluster::backup_expiry::BackupExpiry;
 use super::cluster::feature_level::InitialFeatureLevel;
 use super::cluster::gauges::{self, Gauges};
+use super::cluster::maintenance::MaintenanceWatch;
 use super::cluster::metadata_space::SpaceSurvey;
 use super::context::{Context, broken};
 use super::defrag::worker::Defragmenter;
@@ -93,6 +94,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(SessionExpiry::new(context))
         .with(LeaseRevocation::default())
         .with(OutageWatch::default())
+        .with(MaintenanceWatch)
         .with(Placement::default())
         .with(ReserveBudget::default())
         .with(RepairScan)

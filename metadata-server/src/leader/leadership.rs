@@ -29,6 +29,7 @@ use super::replication::redundancy::ReplicaCounter;
 use super::replication::repair_tasks::RepairTasks;
 use super::replication::table_answers::TableAnswers;
 use super::sessions::activity::SessionActivity;
+use super::sessions::client_conditions::ClientConditions;
 use super::sessions::client_names::ClientNames;
 use super::sessions::client_releases::ClientReleases;
 use super::sessions::idle_records::IdleRecords;
@@ -64,6 +65,8 @@ pub(crate) struct Leader {
     pub(crate) keys: KeyChanges,
     /// The software version that each client runs.
     pub(crate) client_releases: ClientReleases,
+    /// The chunk servers that clients cannot reach, and the clients' rate limits.
+    pub(crate) client_conditions: ClientConditions,
     /// The time of each session's last request.
     pub(crate) sessions: SessionActivity,
     /// The name of each session's client.
@@ -141,6 +144,7 @@ impl Leader {
             access: Access::default(),
             keys: KeyChanges::default(),
             client_releases: ClientReleases::default(),
+            client_conditions: ClientConditions::default(),
             sessions: SessionActivity::default(),
             client_names: ClientNames::default(),
             idle_records: IdleRecords::default(),

@@ -16,8 +16,9 @@ use cairn_proto::protocol::{Role, ServiceError};
 use super::expected_transfers::expect_transfers;
 use super::inspection::{self, Viewer};
 use super::{
-    access_report, block_report, classes, folder_replicas, gateways, identities, lease_report, lock_report, management,
-    parity_check, plan, quota_admin, snapshot_admin, status, tokens, trash, waiting_work,
+    access_report, block_report, classes, disk_places, folder_replicas, gateways, identities, lease_report,
+    lock_report, maintenance, management, parity_check, plan, quota_admin, snapshot_admin, status, tokens, trash,
+    waiting_work,
 };
 use crate::errors::{forbidden, invalid};
 use crate::leader::cluster::{backups, feature_level, members};
@@ -158,6 +159,22 @@ pub(super) async fn handle(
         }
         AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
         AdminRequest::Stops => super::loss_reports::stopped_mounts(context, &leader).map(AdminReply::Stops),
+        AdminRequest::Maintenance => {
+            crate::leader::cluster::maintenance::list(context, &leader).await.map(AdminReply::Maintenance)
+        }
+        AdminRequest::BeginMaintenance { servers, for_s } => {
+            let objections = maintenance::begin(context, &leader, (incoming.request, peer), servers, for_s).await?;
+            Ok(AdminReply::Objections(objections))
+        }
+        AdminRequest::EndMaintenance { servers } => {
+            maintenance::end(context, (incoming.request, peer), servers).await.map(|()| AdminReply::Done)
+        }
+        AdminRequest::ClientConditions => {
+            let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
+            let running = leader.chunk_servers.running(timeout, now);
+            Ok(AdminReply::ClientConditions(leader.client_conditions.list(&running, now)))
+        }
+        AdminRequest::DiskPlaces => Ok(AdminReply::DiskPlaces(disk_places::list(context, &leader).await)),
         AdminRequest::SharedMappings => {
             Ok(AdminReply::SharedMappings(leader.shared_mappings.list(context.clock.monotonic())))
         }
@@ -224,6 +241,7 @@ pub(super) async fn handle(
             Ok(AdminReply::Done)
         }
         AdminRequest::LeadMetadata { node } => {
+            maintenance::check_may_lead(context, node)?;
             tracing::warn!(
                 request = incoming.request.0, by = peer.name, %node,
                 "transferring the leadership on request"
@@ -344,6 +362,8 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Losses
         | AdminRequest::SharedMappings
         | AdminRequest::Stops
+        | AdminRequest::Maintenance
+        | AdminRequest::ClientConditions
         | AdminRequest::MetadataSpace
         | AdminRequest::StoredData
         | AdminRequest::WaitingWork

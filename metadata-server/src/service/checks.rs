@@ -4,6 +4,7 @@
 
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::MAX_DELETES;
+use cairn_proto::protocol::client_condition::MAX_UNREACHABLE;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_proto::protocol::load::{MAX_ENTRIES, MAX_PROCESS_NAME};
 use cairn_proto::protocol::locks::LockRequest;
@@ -50,6 +51,9 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
             at_most("entries", entries.len(), MAX_ENTRIES)?;
             let mut processes = entries.iter().filter_map(|(source, _)| source.process.as_ref());
             processes.try_for_each(|it| at_most("bytes in the name of a process", it.name.len(), MAX_PROCESS_NAME))
+        }
+        MetadataRequest::ReportCondition { condition, .. } => {
+            at_most("servers", condition.unreachable.len(), MAX_UNREACHABLE)
         }
         MetadataRequest::Discard { blocks, .. } => at_most("discarded blocks", blocks.len(), MAX_DELETES),
         _ => Ok(()),

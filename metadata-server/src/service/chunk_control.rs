@@ -16,6 +16,7 @@ use super::tables::Form;
 use super::{admission, compat, heartbeats, status, tables};
 use crate::errors::forbidden;
 use crate::leader::access::access_lists;
+use crate::leader::cluster::maintenance;
 use crate::leader::context::{Context, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::{availability, drain};
@@ -72,7 +73,8 @@ pub(super) async fn handle(
 /// Reports what would happen if the chunk server with this name were stopped.
 async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Result<ChunkControlReply, ServiceError> {
     let status = status::cluster_status(context, leader).await?;
-    let own = may_stop::chunk_servers(&status, &[name.to_owned()]);
+    let planned = Vec::from_iter(maintenance::current(context)?.into_keys());
+    let own = may_stop::chunk_servers(&status, &may_stop::with_maintenance(&status, &[name.to_owned()], &planned));
     let availability = if status.chunk.iter().all(|server| server.name == name) {
         None
     } else if own.is_empty() {

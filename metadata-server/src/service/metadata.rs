@@ -354,6 +354,14 @@ async fn answer(
         MetadataRequest::ReportStops { session, count, stops } => {
             loss_reports::record_stops(context, leader, session, count, stops)
         }
+        MetadataRequest::ReportCondition { session, condition } => {
+            require_session(&*context.group.view(), session)?;
+            let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
+            leader.client_conditions.set(session, &condition, now);
+            let mut down = condition.unreachable;
+            down.retain(|node| leader.chunk_servers.is_down(*node, timeout, now));
+            Ok(MetadataReply::ServersDown(down))
+        }
         MetadataRequest::ReportSharedMapping { session, inode, top } => {
             loss_reports::record_mapping(context, leader, (peer, grant), session, (top, inode)).await
         }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cairn_admin::cluster_report::{Assessed, Details, MissingDetail, Report, json_text};
-use cairn_admin::may_stop::{Verdict, chunk_servers, server_names};
+use cairn_admin::machines::Machines;
+use cairn_admin::may_stop::{Verdict, chunk_servers, with_maintenance};
 use cairn_net::compat::if_supported;
 use cairn_net::transport::{TransportError, ask, request};
 use cairn_proto::ids::RequestId;
@@ -106,18 +107,21 @@ impl Pages for StatusPage {
         let _checking = self.checking.lock().await;
         let leader = self.context.group.status().leader.ok_or("no metadata server is the leader")?;
         let status = self.ask(leader.address, typed!(AdminRequest::Status)).await?;
-        let known = server_names(&status);
-        if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
-            return Err(format!("there is no server {name:?}: use a name that `cairnctl status` shows"));
-        }
-        let without = match chunk_servers(&status, names) {
+        let unknown = |name: &String| format!("there is no server {name:?}: use a name that `cairnctl status` shows");
+        let names = Machines::of(&status).resolve(names).map_err(unknown)?;
+        let planned =
+            ask(&*self.context.transport, leader.address, REQUEST_TIMEOUT, &typed!(AdminRequest::Maintenance)).await;
+        let planned = if_supported(planned).map_err(|error| error.to_string())?.unwrap_or_default();
+        let planned = Vec::from_iter(planned.into_iter().map(|maintenance| maintenance.server));
+        let stopped = with_maintenance(&status, &names, &planned);
+        let without = match chunk_servers(&status, &stopped) {
             without if without.is_empty() => None,
             without => Some(self.ask(leader.address, typed!(AdminRequest::Availability { without })).await?),
         };
         let progress =
             ask(&*self.context.transport, leader.address, REQUEST_TIMEOUT, &typed!(AdminRequest::GroupProgress)).await;
         let progress = if_supported(progress).map_err(|error| error.to_string())?.unwrap_or_default();
-        let verdict = Verdict::of(&status, names, without.as_ref(), &progress);
+        let verdict = Verdict::of(&status, &stopped, without.as_ref(), &progress).about(&status, &names, &planned);
         if verdict.may_stop { Ok(()) } else { Err(verdict.to_string().replace("\n  ", "; ")) }
     }
 }

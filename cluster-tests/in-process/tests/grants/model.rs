@@ -185,6 +185,7 @@ impl Model {
             | MetadataRequest::ReportSharedMapping { .. }
             | MetadataRequest::FileFates { .. }
             | MetadataRequest::ReportStops { .. }
+            | MetadataRequest::ReportCondition { .. }
             | MetadataRequest::Reclaim { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }

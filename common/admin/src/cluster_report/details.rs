@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::access_list::AccessStatus;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
@@ -11,7 +12,9 @@ use cairn_proto::protocol::block_report::SpaceReport;
 use cairn_proto::protocol::catalog::{CatalogRequest, CatalogSummary};
 use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::classes::{Compression, StoredData};
+use cairn_proto::protocol::client_condition::ClientCondition;
 use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
+use cairn_proto::protocol::maintenance::Maintenance;
 use cairn_proto::protocol::metadata_space::MetadataSpace;
 use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::progress::MemberProgress;
@@ -82,6 +85,10 @@ pub struct Details {
     pub shared_mappings: Option<Vec<SharedMapping>>,
     /// The mounts on which a loss stops users.
     pub stopped: Option<Vec<StoppedMount>>,
+    /// The servers in maintenance.
+    pub maintenance: Option<Vec<Maintenance>>,
+    /// The chunk servers that clients cannot reach, and the clients' rate limits.
+    pub conditions: Option<Vec<(SessionId, ClientCondition)>>,
     /// The overdue schedules, and the directories that receive snapshots.
     pub snapshot_health: Option<SnapshotHealth>,
     /// The leader's workers that keep failing.
@@ -119,6 +126,8 @@ impl Details {
             fetch(&asker, typed!(AdminRequest::Losses), &mut all.losses),
             fetch(&asker, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),
             fetch(&asker, typed!(AdminRequest::Stops), &mut all.stopped),
+            fetch(&asker, typed!(AdminRequest::Maintenance), &mut all.maintenance),
+            fetch(&asker, typed!(AdminRequest::ClientConditions), &mut all.conditions),
             fetch(&asker, typed!(AdminRequest::SnapshotHealth), &mut all.snapshot_health),
             fetch(&asker, typed!(AdminRequest::StoredData), &mut all.stored_data),
             fetch(&asker, typed!(AdminRequest::WaitingWork), &mut all.waiting_work),

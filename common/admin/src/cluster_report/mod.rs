@@ -4,6 +4,7 @@
 
 mod certificates;
 mod copies;
+mod cut_off;
 pub mod details;
 mod drains;
 mod gateways;

@@ -10,6 +10,7 @@ use cairn_proto::limits::MAX_BLOCK_BYTES;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus};
 use cairn_proto::protocol::availability::Availability;
+use cairn_proto::protocol::maintenance::Maintenance;
 use cairn_proto::protocol::metadata_space::MetadataSpace;
 use cairn_proto::protocol::progress::MemberProgress;
 use cairn_proto::protocol::waiting_work::WorkKind;
@@ -20,6 +21,7 @@ use serde::Serialize;
 
 use crate::cluster_report::certificates::{AccessView, CertificateView};
 use crate::cluster_report::copies::CopiesView;
+use crate::cluster_report::cut_off::CutOffView;
 use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::gateways::GatewaysView;
@@ -112,6 +114,10 @@ pub struct Report {
     pub shared_mappings: Option<Vec<MappingView>>,
     /// The mounts on which a loss stops users right now, or null if that is unknown.
     pub stopped: Option<Vec<StoppedView>>,
+    /// The servers in maintenance, or null if that is unknown.
+    pub maintenance: Option<Vec<Maintenance>>,
+    /// The clients that cannot reach running chunk servers, or null if that is unknown.
+    pub cut_off: Option<Vec<CutOffView>>,
     /// All servers.
     pub nodes: Vec<NodeReport>,
     /// Mounts of a local cluster.
@@ -339,6 +345,8 @@ impl Report {
             losses: details.losses.as_ref().map(|losses| losses.iter().map(LossView::of).collect()),
             shared_mappings: details.shared_mappings.as_ref().map(|all| all.iter().map(MappingView::of).collect()),
             stopped: details.stopped.as_ref().map(|all| all.iter().map(StoppedView::of).collect()),
+            maintenance: details.maintenance.clone(),
+            cut_off: details.conditions.as_ref().map(|conditions| CutOffView::all(status, conditions)),
             nodes,
             mounts: None,
             gateway: None,

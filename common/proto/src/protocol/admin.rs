@@ -26,12 +26,14 @@ use crate::protocol::catalog::{
 use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::chunk_control::DiskReport;
 use crate::protocol::classes::{ClassReport, Compression, StoredData};
+use crate::protocol::client_condition::ClientCondition;
 use crate::protocol::defrag::DefragStatus;
 use crate::protocol::inspection::{InspectReply, InspectRequest};
 use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
 pub use crate::protocol::locks::LockReport;
 use crate::protocol::losses::{RecordedLoss, SharedMapping};
+use crate::protocol::maintenance::Maintenance;
 use crate::protocol::metadata_space::MetadataSpace;
 use crate::protocol::plan;
 use crate::protocol::programs::{DataRoom, Member, Program};
@@ -384,6 +386,24 @@ pub enum AdminRequest {
         /// Its new address.
         address: SocketAddr,
     },
+    /// Lists the servers that are in maintenance (leader only).
+    Maintenance,
+    /// Begins or extends the maintenance of servers, if they may be stopped (leader only).
+    BeginMaintenance {
+        /// The names of the servers.
+        servers: Vec<String>,
+        /// The duration from now, in seconds.
+        for_s: u64,
+    },
+    /// Ends the maintenance of servers (leader only).
+    EndMaintenance {
+        /// The names of the servers.
+        servers: Vec<String>,
+    },
+    /// Lists the clients that cannot reach a running chunk server, or that have rate limits (leader only).
+    ClientConditions,
+    /// Asks the running chunk servers where their disks are (leader only).
+    DiskPlaces,
 }
 
 crate::requests! {
@@ -453,6 +473,11 @@ crate::requests! {
     V6 GroupProgress -> Vec<MemberProgress>: { GroupProgress(members) => members }
     V6 RefusedServers -> Vec<RefusedServer>: { RefusedServers(servers) => servers }
     V6 ConfirmMove -> (): { Done => () }
+    V6 Maintenance -> Vec<Maintenance>: { Maintenance(servers) => servers }
+    V6 BeginMaintenance -> Vec<String>: { Objections(reasons) => reasons }
+    V6 EndMaintenance -> (): { Done => () }
+    V6 ClientConditions -> Vec<(SessionId, ClientCondition)>: { ClientConditions(clients) => clients }
+    V6 DiskPlaces -> Vec<plan::DiskPlace>: { DiskPlaces(places) => places }
 }
 
 crate::requests! {
@@ -788,6 +813,14 @@ pub enum AdminReply {
     Progress(Progress),
     /// The waits of all members.
     GroupProgress(Vec<MemberProgress>),
+    /// The servers in maintenance.
+    Maintenance(Vec<Maintenance>),
+    /// The reasons against a maintenance. It has begun if there are none.
+    Objections(Vec<String>),
+    /// The conditions that clients have reported.
+    ClientConditions(Vec<(SessionId, ClientCondition)>),
+    /// Where the disks are.
+    DiskPlaces(Vec<plan::DiskPlace>),
     /// The chunk servers that may not register.
     RefusedServers(Vec<RefusedServer>),
 }

@@ -12,6 +12,7 @@ use crate::extent::Extent;
 use crate::ids::{DiskId, Generation, Incarnation, PartitionId, PoolId, TableEpoch};
 use crate::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock};
 use crate::protocol::classes::Compression;
+use crate::protocol::plan::DiskPlace;
 use crate::protocol::programs::Program;
 use crate::protocol::{Service, Versioned, WireVersion};
 
@@ -243,6 +244,9 @@ pub enum ChunkRequest {
         /// The disk that will store it.
         disk: DiskId,
     },
+    // The following variants were added in cairn/6.
+    /// Asks where the server's disks are. Only the metadata leader sends this.
+    DiskPlaces,
 }
 
 crate::requests! {
@@ -270,6 +274,7 @@ crate::requests! {
     V5 EncodeIfSmaller -> bool: { Encoded => true, NotSmaller => false }
     V5 LendSpace -> (): { Lent => () }
     V5 VerifyShard -> ShardState: { ShardVerified(state) => state }
+    V6 DiskPlaces -> Vec<DiskPlace>: { DiskPlaces(places) => places }
 }
 
 /// Identifies a connection to a local socket. The client and the server each compute this value, and their results must
@@ -504,6 +509,9 @@ pub enum ChunkReply {
     NotSmaller,
     /// The server has noted the loan.
     Lent,
+    // The following variants were added in cairn/6.
+    /// Where the disks are.
+    DiskPlaces(Vec<DiskPlace>),
 }
 
 /// What reading a shard has shown.

@@ -20,12 +20,14 @@ pub use super::xattr_presence::XattrPresence;
 use crate::block::BlockId;
 use crate::clock::Timestamp;
 use crate::ids::{
-    CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, SessionEpoch, SessionId, SlotId, SnapshotId, TableEpoch,
+    ChunkNodeId, CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, SessionEpoch, SessionId, SlotId, SnapshotId,
+    TableEpoch,
 };
 use crate::name::Name;
 use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
 use crate::protocol::catalog::{GatewayReply, GatewayRequest};
+use crate::protocol::client_condition::ClientCondition;
 use crate::protocol::holds::{HoldReply, HoldRequest};
 use crate::protocol::idleness::Woken;
 use crate::protocol::inspection::{InspectReply, InspectRequest};
@@ -451,6 +453,13 @@ pub enum MetadataRequest {
         /// The first of them, at most `MAX_REPORTED_STOPS`.
         stops: Vec<Stop>,
     },
+    /// Replaces the client's list of unreachable chunk servers, and its rate limits.
+    ReportCondition {
+        /// The session.
+        session: SessionId,
+        /// The new condition.
+        condition: ClientCondition,
+    },
 }
 
 crate::requests! {
@@ -517,6 +526,7 @@ crate::requests! {
     V5 ReportSharedMapping -> LossReceipt: { Losses(receipt) => receipt }
     V6 FileFates -> Vec<FileFate>: { FileFates(fates) => fates }
     V6 ReportStops -> (): { Done => () }
+    V6 ReportCondition -> Vec<ChunkNodeId>: { ServersDown(servers) => servers }
 }
 
 /// The outcome of one attempt to send a mutation. The variants are explained in [`MetadataReply`].
@@ -683,6 +693,8 @@ pub enum MetadataReply {
     // The following variants were added in cairn/6.
     /// What has become of the files.
     FileFates(Vec<FileFate>),
+    /// The reported chunk servers that are down for the leader too.
+    ServersDown(Vec<ChunkNodeId>),
 }
 
 impl MetadataRequest {
@@ -745,6 +757,7 @@ impl MetadataRequest {
             | Self::ReportSharedMapping { session, .. }
             | Self::FileFates { session, .. }
             | Self::ReportStops { session, .. }
+            | Self::ReportCondition { session, .. }
             | Self::Wake { session, .. }
             | Self::StillSending { session } => Some(*session),
             Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {

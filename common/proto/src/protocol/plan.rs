@@ -76,6 +76,18 @@ pub struct ListedDisk {
     pub condition: DiskCondition,
 }
 
+/// Where a disk is on its machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskPlace {
+    /// The disk.
+    pub disk: DiskId,
+    /// The directory in the server's configuration.
+    pub directory: String,
+    /// The source of the mount that contained the directory when the server started, such as `/dev/sdb1`. It is unknown
+    /// if the disk was missing then.
+    pub device: Option<String>,
+}
+
 /// What the leader knows of a disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskCondition {

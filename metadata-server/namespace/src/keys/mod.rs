@@ -423,6 +423,10 @@ pub(crate) fn disk_label(disk: DiskId) -> Vec<u8> {
     key(Table::DiskLabel, CLUSTER_WIDE, &[&disk.0.to_be_bytes()])
 }
 
+pub(crate) fn maintenance(server: &str) -> Vec<u8> {
+    key(Table::Maintenance, CLUSTER_WIDE, &[server.as_bytes()])
+}
+
 /// Returns whether a key belongs to a table.
 pub(crate) fn is_in(table: Table, key: &[u8]) -> bool {
     key.first() == Some(&(table as u8))

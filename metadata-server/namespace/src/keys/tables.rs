@@ -110,6 +110,8 @@ pub(crate) enum Table {
     RemovedChunkNode = 0x46,
     /// Cluster-wide: `{disk u32}` → the label of the disk.
     DiskLabel = 0x47,
+    /// Cluster-wide: `{name}` → when the maintenance of the server ends.
+    Maintenance = 0x48,
     /// Cluster-wide: `{role u8}{name}` → the revoked certificates.
     Revoked = 0x50,
     /// Cluster-wide: `{name}` → what a client's certificate authorizes.
@@ -166,7 +168,7 @@ pub(crate) enum Table {
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 75] = [
+    pub(crate) const ALL: [Self; 76] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -216,6 +218,7 @@ impl Table {
         Self::Weight,
         Self::RemovedChunkNode,
         Self::DiskLabel,
+        Self::Maintenance,
         Self::Revoked,
         Self::Granted,
         Self::Token,

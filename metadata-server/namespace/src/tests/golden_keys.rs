@@ -45,6 +45,7 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::counter(Counter::FolderPools), "02 00000000 11");
     assert_golden(&keys::counter(Counter::AdmitsFirstUse), "02 00000000 12");
     assert_golden(&keys::counter(Counter::InventoryPosition), "02 00000000 13");
+    assert_golden(&keys::maintenance("ab"), "48 00000000 6162");
     assert_golden(&keys::folder_replicas(inode), "1f 00000001 0102030405060708");
     assert_golden(&keys::conversion(true, inode), "27 00000001 01 0102030405060708");
     assert_golden(&keys::defrag_range(inode, 4096), "2d 00000001 01 0102030405060708 0000000000001000");

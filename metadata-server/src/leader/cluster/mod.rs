@@ -6,6 +6,7 @@ mod compat;
 pub(crate) mod data_directory;
 pub(crate) mod feature_level;
 pub(crate) mod gauges;
+pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod metadata_space;
 pub(crate) mod second_group;

@@ -26,6 +26,9 @@ use crate::namespace::cluster::ChunkServerRecord;
 use crate::placement::PlacementDisk;
 use crate::write_reserve::DiskReserve;
 
+/// A server has had a break if it has not reported for this many heartbeat intervals.
+const BREAK_HEARTBEATS: u32 = 4;
+
 /// All chunk servers except the retired ones.
 #[derive(Default)]
 pub(crate) struct ChunkServerRegistry {
@@ -73,6 +76,10 @@ pub(crate) struct Server {
     /// An administrator has told the leader to stop waiting for the server to return. The server's next message clears
     /// this flag.
     is_declared_lost: bool,
+    /// The end of the server's maintenance, until which the leader waits for it.
+    excused_until: Option<Duration>,
+    /// The time since which the server has reported without a break.
+    steady_since: Duration,
     /// The latest report for each of the server's disks.
     pub(crate) reports: Vec<DiskReport>,
     /// The capacity and free bytes that each disk reported last. They remain while the disk hangs or is being opened.
@@ -84,7 +91,18 @@ pub(crate) struct Server {
 impl Server {
     fn new(record: ChunkServerRecord, since: Duration) -> Self {
         let (reports, last_space, sync_micros) = Default::default();
-        Self { record, seen: None, registered: None, since, is_declared_lost: false, reports, last_space, sync_micros }
+        Self {
+            record,
+            seen: None,
+            registered: None,
+            since,
+            is_declared_lost: false,
+            excused_until: None,
+            steady_since: since,
+            reports,
+            last_space,
+            sync_micros,
+        }
     }
 
     /// Returns the time of the server's last message to this leader.
@@ -100,7 +118,8 @@ impl Server {
     /// Returns the time that remains until an unresponsive server loses its partitions. Returns None if that time has
     /// passed.
     pub(crate) fn wait_left(&self, lost: Duration, now: Duration) -> Option<Duration> {
-        lost.checked_sub(self.silence(now)).filter(|_| !self.is_declared_lost)
+        let excused = self.excused_until.and_then(|until| until.checked_sub(now));
+        lost.checked_sub(self.silence(now)).max(excused).filter(|_| !self.is_declared_lost)
     }
 
     /// Returns whether the server has reported within `timeout` that the disk works.
@@ -239,6 +258,24 @@ impl ChunkServerRegistry {
         true
     }
 
+    /// Sets until when the leader waits for each server because of its maintenance. `until` gets the server's name.
+    pub(crate) fn excuse(&self, until: impl Fn(&str) -> Option<Duration>) {
+        self.state.lock().servers.values_mut().for_each(|server| server.excused_until = until(&server.record.name));
+    }
+
+    /// Returns the servers that have reported within `timeout`, each with the times of the first and the last of its
+    /// reports without a break.
+    pub(crate) fn running(&self, timeout: Duration, now: Duration) -> BTreeMap<ChunkNodeId, (Duration, Duration)> {
+        let state = self.state.lock();
+        let up = state.servers.values().filter(|server| server.silence(now) <= timeout);
+        up.filter_map(|server| Some((server.record.node, (server.steady_since, server.seen?)))).collect()
+    }
+
+    /// Returns whether a server is unknown, or has been unresponsive for longer than `timeout`.
+    pub(crate) fn is_down(&self, node: ChunkNodeId, timeout: Duration, now: Duration) -> bool {
+        self.state.lock().servers.get(&node).is_none_or(|server| server.silence(now) > timeout)
+    }
+
     /// Allows the next update to add a registering server, even if it was retired.
     pub(crate) fn readmit(&self, node: ChunkNodeId) {
         self.state.lock().retired.remove(&node);
@@ -266,10 +303,14 @@ impl ChunkServerRegistry {
         now: Duration,
     ) -> bool {
         let mut state = self.state.lock();
+        let longest_gap = Pace::of(state.servers.len()).heartbeat_interval() * BREAK_HEARTBEATS;
         let Some(server) = state.servers.get_mut(&node).filter(|server| server.record.incarnation == incarnation)
         else {
             return false;
         };
+        if server.seen.is_none() || server.silence(now) > longest_gap {
+            server.steady_since = now;
+        }
         let is_first = server.seen.replace(now).is_none();
         server.is_declared_lost = false;
         server.reports = reports;
@@ -595,6 +636,30 @@ mod tests {
         assert_eq!([1, 5].map(space), [(3000, 3000); 2], "no disk has reported");
         assert!(hear(&registry, 1, 2) && registry.report(ChunkNodeId(2), Incarnation(2), Vec::new(), SECOND * 2));
         assert_eq!([4, 5].map(space), [(3000, 2000), (3000, 1500)]);
+    }
+
+    #[test]
+    fn a_maintenance_lengthens_the_wait_but_never_shortens_it() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a"), record(2, "b")], SECOND);
+        let is_kept = |until: u32, second: u32| {
+            registry.excuse(|name| (name == "a").then_some(SECOND * until));
+            assert!(hear(&registry, 2, second));
+            placed(&registry, 1, &[10, 20], second).len() == 2
+        };
+        assert_eq!([is_kept(5, 61), is_kept(5, 62), is_kept(100, 100), is_kept(100, 101)], [true, false, true, false]);
+        assert!(registry.declare_lost(ChunkNodeId(1), SECOND, SECOND * 101) && !is_kept(200, 102));
+    }
+
+    #[test]
+    fn missed_heartbeats_are_a_break() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a")], SECOND);
+        let since = [2, 4, 7].map(|second| {
+            assert!(hear(&registry, 1, second));
+            registry.running(SECOND, SECOND * second)[&ChunkNodeId(1)].0.as_secs()
+        });
+        assert_eq!((since, registry.running(SECOND, SECOND * 9).len()), ([2, 2, 7], 0));
     }
 
     #[test]

@@ -35,6 +35,13 @@ pub(crate) fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutloo
     Ok(outlook)
 }
 
+/// Works like [`outlook`], but ignores the servers that only a code lacks.
+pub(crate) fn outlook_of_replicas(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
+    let (table, pools) = (context.partition_table()?, PoolUse::read(&*context.group.view()).map_err(broken)?);
+    let (servers, now) = (leader.chunk_servers.servers(), context.clock.monotonic());
+    Ok(outlook_of(&servers, &table, &pools, &context.options.timings, now))
+}
+
 /// Ends the wait before re-replication for the servers in `names`, or for all servers that are down if `names` is
 /// empty. Returns the names of the affected servers that own partitions. A rejected request changes nothing.
 pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Result<Vec<String>, ServiceError> {

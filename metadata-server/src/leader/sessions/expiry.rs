@@ -99,6 +99,7 @@ async fn sync_sessions(context: &Context, leader: &Leader) -> Result<(), Service
     leader.client_names.retain(|session| known.contains(&session));
     leader.access.retain(|session| known.contains(&session));
     leader.client_releases.retain(|session| known.contains(&session));
+    leader.client_conditions.retain(|session| known.contains(&session));
     leader.leases.retain(|session| known.contains(&session));
     leader.reserve.retain(|session| known.contains(&session));
     Ok(())

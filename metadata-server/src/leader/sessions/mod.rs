@@ -1,6 +1,7 @@
 //! The leader's state for client sessions: their activity and expiry, leases, lock waits and space reservations.
 
 pub(crate) mod activity;
+pub(crate) mod client_conditions;
 pub(crate) mod client_names;
 pub(crate) mod client_releases;
 pub(crate) mod expiry;

@@ -112,6 +112,7 @@ impl Check<'_> {
             | MetadataRequest::ReportSharedMapping { .. }
             | MetadataRequest::FileFates { .. }
             | MetadataRequest::ReportStops { .. }
+            | MetadataRequest::ReportCondition { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }
             | MetadataRequest::RecallDone { .. }

@@ -37,13 +37,13 @@ struct Listings {
     most_in_flight: usize,
 }
 
-struct Server {
+pub(super) struct Server {
     incarnation: Incarnation,
     /// The number of pages in the inventory of each disk. A page has one block.
     pages: u8,
     listings: Arc<Mutex<Listings>>,
     /// While this is set, the server neither responds nor sends heartbeats.
-    is_down: AtomicBool,
+    pub(super) is_down: AtomicBool,
     /// The blocks that the server was asked to copy. It copies none of them.
     tasks: Mutex<BTreeSet<BlockId>>,
 }
@@ -81,7 +81,7 @@ impl RequestHandler for Server {
 }
 
 /// Starts the servers `c0`, `c1` and so on, and waits for the first table.
-async fn start(cluster: &Cluster, servers: u16, disks: usize, pages: u8) -> Vec<(Arc<Server>, Background)> {
+pub(super) async fn start(cluster: &Cluster, servers: u16, disks: usize, pages: u8) -> Vec<(Arc<Server>, Background)> {
     cluster.raise_to(NEWEST_FEATURE_LEVEL).await;
     let (listings, mut started) = (Arc::<Mutex<Listings>>::default(), Vec::new());
     for number in 0..servers {

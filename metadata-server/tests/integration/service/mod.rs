@@ -12,6 +12,7 @@ mod leases;
 mod listings;
 mod loss_reports;
 mod maintenance;
+mod planned_work;
 mod resumption;
 mod retained_locks;
 mod revocation;

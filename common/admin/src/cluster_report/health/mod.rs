@@ -2,10 +2,12 @@
 //! report that `cairnctl status` shows. The alerts in `deploy/monitoring` watch the same conditions continuously.
 
 mod advice;
+mod cut_off;
 mod data;
 mod finding;
 mod layout;
 mod losses;
+mod maintenance;
 mod members;
 mod metadata_disks;
 mod pools;
@@ -50,6 +52,7 @@ pub fn assess(report: &Report) -> Health {
     metadata_disks::add(report, &mut findings);
     servers::add_chunk(report, &mut findings);
     servers::add_disks(report, &mut findings);
+    cut_off::add(report, &mut findings);
     data::add_few(report, &mut findings);
     stopped_work::add_waiting(report, &mut findings);
     pools::add(report, &mut findings);
@@ -67,6 +70,7 @@ pub fn assess(report: &Report) -> Health {
     quotas::add_full(report, &mut findings);
     refusals::add(report, &mut findings);
     layout::add(report, &mut findings);
+    maintenance::add(report, &mut findings);
     data::add_notices(report, &mut findings);
     Health::of(findings)
 }

@@ -40,7 +40,7 @@ use crate::access::{certificates, grants, tokens};
 use crate::clients::{leases, locks};
 use crate::command_line::CommandLine;
 use crate::error::ControlError;
-use crate::health::{fsck, repair, status, workers};
+use crate::health::{df, fsck, repair, status, workers};
 use crate::inspection::{info, top};
 use crate::nodes::drain;
 use crate::setup::{cluster, join, token_source};
@@ -139,6 +139,13 @@ enum Command {
     /// Manage the access keys and the buckets of the S3 gateways.
     #[command(subcommand)]
     S3(s3::S3Command),
+    /// Show how much can be written, and what files, snapshots, backups, the trash and the metadata take.
+    ///
+    /// The capacity and the available space assume incompressible data with the storage class of /.
+    #[command(after_help = examples(&[
+        ("Find out what fills the cluster", "cairnctl df"),
+    ]))]
+    Df(target::Listing),
     /// Show the bytes and the inodes below a directory.
     ///
     /// The cluster keeps these totals, so the command takes the same time for any number of files. The totals do not
@@ -289,6 +296,7 @@ async fn execute(command: &Command) -> Result<ExitCode, ControlError> {
         Command::Snapshot(command) => snapshots::run(command).boxed_local(),
         Command::Quota(command) => quotas::run(command).boxed_local(),
         Command::S3(command) => s3::run(command).boxed_local(),
+        Command::Df(arguments) => df::run(arguments).boxed_local(),
         Command::Du(arguments) => quotas::du(arguments).boxed_local(),
         Command::Defrag(arguments) => defrag::run(arguments).boxed_local(),
         Command::Dev(command) => dev::run(command).boxed_local(),

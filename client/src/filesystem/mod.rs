@@ -36,6 +36,7 @@ mod router;
 pub mod session_recovery;
 mod shared;
 pub mod shutdown;
+mod space_wait;
 pub mod stops;
 mod turns;
 pub mod unstored;

@@ -24,6 +24,7 @@ use super::reads::Basis;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
+use super::space_wait;
 use super::turns::begin_call;
 use super::updates::Updates;
 use super::writeback::Writeback;
@@ -402,7 +403,13 @@ impl Writer {
     }
 
     async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &Pieces) -> Result<()> {
-        try_join_all(pieces.uploads.iter().map(|upload| self.writeback.store(request, file, upload))).await.map(|_| ())
+        let attempt = || async move {
+            try_join_all(pieces.uploads.iter().map(|upload| self.writeback.store(request, file, upload)))
+                .await
+                .map(drop)
+        };
+        let is_returning = || space_wait::is_returning(&*self.shared.backend, request);
+        space_wait::repeat(self.shared.settings.call_timeout, attempt, is_returning).await
     }
 
     /// Commits an unbuffered write. An append is placed where the file ends when the metadata group applies the commit.

@@ -62,6 +62,7 @@ mod service_manager;
 mod snapshot_copies;
 mod snapshots;
 mod soak;
+mod space_account;
 mod space_returns;
 mod stalls;
 mod status_page;

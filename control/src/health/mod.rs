@@ -1,5 +1,6 @@
 //! The commands that check a cluster and start its repair.
 
+pub(crate) mod df;
 pub(crate) mod fsck;
 pub(crate) mod repair;
 pub(crate) mod status;

@@ -126,7 +126,7 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
             if !json && kept > 0 {
                 let blocks =
                     output::quantity(kept, "block that no file references is", "blocks that no file references are");
-                output::line(format!("{blocks} retained for backups"));
+                output::line(format!("{blocks} retained for backups; `cairnctl df` shows the size"));
             }
             Ok(())
         }

@@ -11,6 +11,7 @@ pub mod ancestry;
 pub mod backups;
 pub mod batch_paths;
 pub mod block_gc;
+pub mod block_holders;
 pub mod block_sample;
 pub mod catalog;
 pub mod claims;

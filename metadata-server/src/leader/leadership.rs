@@ -106,6 +106,8 @@ pub(crate) struct Leader {
     pub(crate) collection: Collection,
     /// The bytes of the files in the trash, as its worker last read them.
     pub(crate) trash_bytes: AtomicU64,
+    /// The recent results of the account of the space.
+    pub(crate) account: super::space::Account,
     /// Backups of the metadata that are being read.
     pub(crate) backups: Backups,
     /// The progress of conversion, which moves each file's blocks to the pool that the file's directory requires.
@@ -165,6 +167,7 @@ impl Leader {
             repair: RepairTasks::default(),
             collection: Collection::default(),
             trash_bytes: AtomicU64::new(0),
+            account: Default::default(),
             backups: Backups::default(),
             conversion: ConversionProgress::default(),
             loans: Loans::default(),

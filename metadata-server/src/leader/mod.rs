@@ -21,6 +21,7 @@ pub(crate) mod refused_servers;
 pub(crate) mod replication;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;
+pub(crate) mod space;
 pub(crate) mod stopped_mounts;
 pub(crate) mod test_timeouts;
 pub(crate) mod trash;

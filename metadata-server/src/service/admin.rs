@@ -102,6 +102,9 @@ pub(super) async fn handle(
             leader.second_group.check()?;
             Ok(AdminReply::SlowDisks(leader.chunk_servers.slow_disks(timeout, now)))
         }
+        AdminRequest::Account => {
+            Ok(AdminReply::Account(Box::new(crate::leader::space::report(context, &leader).await?)))
+        }
         AdminRequest::Space => Ok(AdminReply::Space(block_report::space(context, &leader)?)),
         AdminRequest::Check { disk, after, repair } => {
             Ok(AdminReply::Checked(Box::new(block_report::check(context, &leader, (disk, after), repair).await?)))
@@ -350,6 +353,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::GroupProgress
         | AdminRequest::Status
         | AdminRequest::Redundancy
+        | AdminRequest::Account
         | AdminRequest::Certificates
         | AdminRequest::Space
         | AdminRequest::Compression

@@ -25,7 +25,7 @@ const ENTRIES_PER_PAGE: usize = 200_000;
 
 /// Returns the space that blocks use on all disks.
 pub(super) fn space(context: &Context, leader: &Leader) -> Result<SpaceReport, ServiceError> {
-    let disks = leader.collection.space_of_working_disks(&leader.chunk_servers.servers());
+    let disks = crate::leader::space::of_blocks(context, leader)?;
     Ok(SpaceReport {
         is_collecting: context.features()?.has(Feature::BlockGc),
         live_bytes: disks.iter().map(|disk| disk.live_bytes).sum(),

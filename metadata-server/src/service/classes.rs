@@ -78,8 +78,8 @@ fn labels(leader: &Leader, disks: &[PlacementDisk]) -> Vec<LabelReport> {
             label,
             disks: ids.iter().copied().collect(),
             servers: own().map(|disk| disk.node).collect::<BTreeSet<_>>().len() as u32,
-            capacity_bytes: spaces().map(|(_, (capacity, _))| capacity).sum(),
-            free_bytes: spaces().map(|(_, (_, free))| free).sum(),
+            capacity_bytes: spaces().map(|(_, last)| last.capacity_bytes).sum(),
+            free_bytes: spaces().map(|(_, last)| last.free_bytes).sum(),
         }
     };
     DiskLabel::CHOICES

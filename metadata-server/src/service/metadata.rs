@@ -115,6 +115,7 @@ async fn serve(
     moved_directories::flush_holders(context, leader, wait_limit, &message).await?;
     let mut reply = answer(context, leader, (peer, grant), incoming, wait_limit, user, message).await?;
     if let MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } = &mut reply {
+        (statfs.total_bytes, statfs.free_bytes) = crate::leader::space::for_clients(context, leader).await?;
         *statfs = reports::tightest(&*context.group.view(), grant.folder).map_err(broken)?.apply_to(*statfs);
     }
     if incoming.version < WireVersion::V3 {
@@ -347,6 +348,9 @@ async fn answer(
         MetadataRequest::Holdings { session, after } => resumption::holdings(context, session, after).await,
         MetadataRequest::ReportLosses { session, report } => {
             loss_reports::record(context, leader, (peer, grant), session, report).await
+        }
+        MetadataRequest::SpaceReturns { .. } => {
+            crate::leader::space::is_returning(context, leader).await.map(MetadataReply::SpaceReturns)
         }
         MetadataRequest::FileFates { session, top, inodes } => {
             loss_reports::fates(context, (session, grant), top, inodes).await

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 use cairn_proto::protocol::metadata::{LeaseGrant, MetadataReply, NodeKind, Query, QueryResult};
@@ -74,7 +73,7 @@ pub(super) async fn answer(
                     .map_err(broken)?;
                 let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
                 let grant = grants.finish(leader, sent.query, &answer);
-                return Ok(MetadataReply::Answered { answer: complete(context, leader, answer), sequence, grant });
+                return Ok(MetadataReply::Answered { answer, sequence, grant });
             }
             Read::Exclusive { inode, holder } => {
                 recall_exclusive(context, leader, wait_limit, sent.session, inode, holder).await?;
@@ -347,22 +346,5 @@ impl LeaseGrants {
         let refused: Vec<InodeId> = returned.difference(&self.granted).copied().collect();
         metrics::counter!(names::LEASE_GRANTS).increment((returned.len() - refused.len()) as u64);
         Some(LeaseGrant { generation: self.epoch?, refused })
-    }
-}
-
-/// Adds the total and free space to a `statfs` result. These values are only in the leader's memory.
-fn complete(context: &Context, leader: &Leader, answer: Answer) -> Answer {
-    match answer {
-        Ok(QueryResult::Statfs(mut statfs)) => {
-            let replicas = u64::from(leader.cluster.replicas.max(1));
-            let (total, free) =
-                leader.chunk_servers.recent_space(context.options.timings.chunk_timeout, context.clock.monotonic());
-            statfs.total_bytes = total / replicas;
-            // The trash yields only to writes, so a program that first checks the free space would never get any.
-            let trash = leader.trash_bytes.load(Relaxed);
-            statfs.free_bytes = (free / replicas).saturating_add(trash).min(statfs.total_bytes);
-            Ok(QueryResult::Statfs(statfs))
-        }
-        other => other,
     }
 }

@@ -48,7 +48,7 @@ pub(super) async fn check(directory: &Directory, incoming: &mut Incoming<'_>, by
     }
     let reason = format!(
         "the transfer needs at least {needed} bytes, but the destination's cluster has room for only {}, so nothing \
-         was changed; add disks, or delete files and snapshots",
+         was changed; add disks, or delete what `cairnctl df` shows to take the space",
         space.free_bytes
     );
     Err(Error::NoRoom { reason })

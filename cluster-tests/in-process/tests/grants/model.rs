@@ -183,6 +183,7 @@ impl Model {
             | MetadataRequest::ReportLoad { .. }
             | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::ReportSharedMapping { .. }
+            | MetadataRequest::SpaceReturns { .. }
             | MetadataRequest::FileFates { .. }
             | MetadataRequest::ReportStops { .. }
             | MetadataRequest::ReportCondition { .. }

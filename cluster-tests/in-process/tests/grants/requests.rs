@@ -274,6 +274,7 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::ReportSharedMapping { session, inode: file, top: directory },
         MetadataRequest::FileFates { session, top: directory, inodes: vec![file] },
         MetadataRequest::ReportStops { session, count: 0, stops: Vec::new() },
+        MetadataRequest::SpaceReturns { session },
         MetadataRequest::ReportCondition { session, condition: Default::default() },
         MetadataRequest::ResumeSession { session, epoch },
         MetadataRequest::CloseSession { session, epoch: SessionEpoch(epoch.0 + 1) },

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::access_list::AccessStatus;
+use cairn_proto::protocol::account::SpaceAccount;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::block_report::SpaceReport;
@@ -47,6 +48,8 @@ pub enum MissingDetail {
 pub struct Details {
     /// The replica counts of blocks.
     pub redundancy: Option<Redundancy>,
+    /// How much can be written, and what takes the rest.
+    pub account: Option<SpaceAccount>,
     /// The expiry dates of certificates.
     pub certificates: Option<Vec<CertificateStatus>>,
     /// The disk space that blocks use.
@@ -107,6 +110,7 @@ impl Details {
         let (mut all, asker) = (Self::default(), Asker { ask, unanswered: AtomicU64::new(0) });
         tokio::join!(
             fetch(&asker, typed!(AdminRequest::Redundancy), &mut all.redundancy),
+            fetch(&asker, typed!(AdminRequest::Account), &mut all.account),
             fetch(&asker, typed!(AdminRequest::Certificates), &mut all.certificates),
             fetch(&asker, typed!(AdminRequest::Space), &mut all.space),
             fetch(&asker, typed!(AdminRequest::MetadataSpace), &mut all.metadata_space),

@@ -2,6 +2,7 @@
 //! ([`details`]) are combined into one structure that can be printed as text or JSON ([`report`]), along with the
 //! detected problems and the actions to take ([`health`]).
 
+mod account;
 mod certificates;
 mod copies;
 mod cut_off;
@@ -27,6 +28,7 @@ pub mod text;
 mod trash;
 mod waiting_work;
 
+pub use account::AccountView;
 pub use details::{Details, MissingDetail};
 pub use health::{Assessed, Health, assess};
 pub use quotas::{QuotasView, UsageView};

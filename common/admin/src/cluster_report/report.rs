@@ -19,6 +19,7 @@ use cairn_proto::protocol::workers::FailingWorker;
 use cairn_proto::protocol::write_reserve::ReserveStatus;
 use serde::Serialize;
 
+use crate::cluster_report::account::AccountView;
 use crate::cluster_report::certificates::{AccessView, CertificateView};
 use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::cut_off::CutOffView;
@@ -89,6 +90,8 @@ pub struct Report {
     /// The space that is reserved for buffered writes. Clients have acknowledged these writes to applications, but have
     /// not committed them yet.
     pub write_reserve: Option<ReserveView>,
+    /// How much can be written and what takes the rest, or null if the leader is too old to report it.
+    pub account: Option<AccountView>,
     /// The disk space that blocks use, or null if the leader is too old to report it.
     pub space: Option<SpaceView>,
     /// The space of the metadata, unless the leader is too old to keep a floor.
@@ -333,6 +336,7 @@ impl Report {
             certificates: details.certificates.as_ref().map(|known| known.iter().map(CertificateView::of).collect()),
             access: details.access.as_ref().map(AccessView::of),
             write_reserve: Some(ReserveView::of(status.write_reserve)),
+            account: details.account.as_ref().map(AccountView::of),
             space: details.space.map(|space| SpaceView::of(space).with(details.compression)),
             metadata_space: details.metadata_space,
             snapshots: details.snapshots.map(SnapshotsView::of),
@@ -487,6 +491,9 @@ impl fmt::Display for Report {
             write!(f, "{copies}")?;
         }
         may_fail::write(f, self)?;
+        if let Some(account) = &self.account {
+            writeln!(f, "{}", account.line())?;
+        }
         if let Some(space) = &self.space {
             write!(f, "{space}")?;
         }

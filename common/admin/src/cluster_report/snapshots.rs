@@ -33,6 +33,11 @@ impl SnapshotsView {
         Self { count: snapshots, directories, schedules, retained_records, retained_bytes, releasing: is_releasing }
     }
 
+    /// Returns whether any directory has a snapshot.
+    pub(crate) fn exist(&self) -> bool {
+        self.count > 0
+    }
+
     /// Returns whether snapshots retain data that the live files no longer have.
     pub(crate) fn has_history(&self) -> bool {
         self.retained_bytes > 0

@@ -17,6 +17,7 @@ use crate::name::Name;
 use crate::pools::DiskLabel;
 use crate::protocol::access::{GrantStatus, SessionOrigin};
 use crate::protocol::access_list::{AccessStatus, Identities, NamedKey};
+use crate::protocol::account::SpaceAccount;
 use crate::protocol::availability::Availability;
 use crate::protocol::backups::{BackupHead, BackupPage, BackupStatus};
 use crate::protocol::block_report::{CheckedPage, SpaceReport};
@@ -377,6 +378,8 @@ pub enum AdminRequest {
     Progress,
     /// Asks the same about all members. Every server responds, but the leader knows most.
     GroupProgress,
+    /// Asks how much can be written, and what takes the rest of the space (leader only).
+    Account,
     /// Lists the running chunk servers that may not register (leader only).
     RefusedServers,
     /// Records the new address of a chunk server that is refused because it has moved (leader only).
@@ -468,6 +471,7 @@ crate::requests! {
     V5 VerifyShards -> CheckedPage: { Checked(page) => *page }
     V5 Trash[0: TrashAdminRequest] -> TrashAdminReply: { Trash(reply) => reply }
     V6 MetadataSpace -> MetadataSpace: { MetadataSpace(space) => space }
+    V6 Account -> SpaceAccount: { Account(account) => *account }
     V6 Stops -> Vec<StoppedMount>: { Stops(mounts) => mounts }
     V6 Progress -> Progress: { Progress(progress) => progress }
     V6 GroupProgress -> Vec<MemberProgress>: { GroupProgress(members) => members }
@@ -813,6 +817,8 @@ pub enum AdminReply {
     Progress(Progress),
     /// The waits of all members.
     GroupProgress(Vec<MemberProgress>),
+    /// The account of the space.
+    Account(Box<SpaceAccount>),
     /// The servers in maintenance.
     Maintenance(Vec<Maintenance>),
     /// The reasons against a maintenance. It has begun if there are none.

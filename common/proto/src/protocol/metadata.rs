@@ -453,6 +453,11 @@ pub enum MetadataRequest {
         /// The first of them, at most `MAX_REPORTED_STOPS`.
         stops: Vec<Stop>,
     },
+    /// Asks whether full disks are about to have space again, because the trash yields it.
+    SpaceReturns {
+        /// The session.
+        session: SessionId,
+    },
     /// Replaces the client's list of unreachable chunk servers, and its rate limits.
     ReportCondition {
         /// The session.
@@ -525,6 +530,7 @@ crate::requests! {
     V5 Trash[request: TrashRequest] -> Result<TrashReply, FsError>: { Trash(reply) => reply }
     V5 ReportSharedMapping -> LossReceipt: { Losses(receipt) => receipt }
     V6 FileFates -> Vec<FileFate>: { FileFates(fates) => fates }
+    V6 SpaceReturns -> bool: { SpaceReturns(returns) => returns }
     V6 ReportStops -> (): { Done => () }
     V6 ReportCondition -> Vec<ChunkNodeId>: { ServersDown(servers) => servers }
 }
@@ -693,6 +699,8 @@ pub enum MetadataReply {
     // The following variants were added in cairn/6.
     /// What has become of the files.
     FileFates(Vec<FileFate>),
+    /// Whether space is about to return.
+    SpaceReturns(bool),
     /// The reported chunk servers that are down for the leader too.
     ServersDown(Vec<ChunkNodeId>),
 }
@@ -757,6 +765,7 @@ impl MetadataRequest {
             | Self::ReportSharedMapping { session, .. }
             | Self::FileFates { session, .. }
             | Self::ReportStops { session, .. }
+            | Self::SpaceReturns { session }
             | Self::ReportCondition { session, .. }
             | Self::Wake { session, .. }
             | Self::StillSending { session } => Some(*session),

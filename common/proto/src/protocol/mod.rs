@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod access_list;
+pub mod account;
 pub mod admin;
 mod attributes;
 pub mod availability;

@@ -7,6 +7,7 @@ mod activity;
 mod ancestry;
 mod backups;
 mod block_gc;
+mod block_holders;
 mod catalog;
 mod claim_uses;
 mod claims;

@@ -5,7 +5,7 @@
 
 mod forecast;
 mod proposal;
-mod sizes;
+pub(super) mod sizes;
 #[cfg(test)]
 mod tests;
 

@@ -32,7 +32,16 @@ fn record_bytes(stored_bytes: u64) -> u64 {
 /// stands for all its data shards.
 pub(super) async fn measure(context: &Context, table: &PartitionTable, proposal: &Proposal) -> BTreeMap<BlockId, u64> {
     let working = proposal.unchanged.disks.iter().filter(|disk| disk.gains).map(|disk| disk.disk).collect();
-    let requests = sources(table, &proposal.blocks, &working).into_iter().map(|(pool, disk)| async move {
+    stored_on(context, table, sources(table, &proposal.blocks, &working)).await
+}
+
+/// Returns the compressed sizes of the first blocks that each of these disks has in a pool.
+pub(crate) async fn stored_on(
+    context: &Context,
+    table: &PartitionTable,
+    sources: Vec<(PoolId, DiskId)>,
+) -> BTreeMap<BlockId, u64> {
+    let requests = sources.into_iter().map(|(pool, disk)| async move {
         let after = Some(BlockId { pool, hash: BlockHash([0; 32]) });
         let message = typed!(ChunkRequest::Inventory { disk, after, limit: MAX_INVENTORY_PAGE });
         let address = table.disks.get(&disk)?.address;
@@ -45,7 +54,7 @@ pub(super) async fn measure(context: &Context, table: &PartitionTable, proposal:
 }
 
 /// Returns the disks to ask about these blocks, each with the pool to list.
-pub(super) fn sources(
+pub(crate) fn sources(
     table: &PartitionTable,
     blocks: &[(BlockId, Option<f64>)],
     working: &BTreeSet<DiskId>,

@@ -34,7 +34,6 @@ const BREAK_HEARTBEATS: u32 = 4;
 pub(crate) struct ChunkServerRegistry {
     state: Mutex<State>,
     recent_live_disks: Recent<Arc<BTreeSet<DiskId>>>,
-    recent_space: Recent<(u64, u64)>,
 }
 
 /// A summary of all disks, with the time at which it was computed.
@@ -82,8 +81,8 @@ pub(crate) struct Server {
     steady_since: Duration,
     /// The latest report for each of the server's disks.
     pub(crate) reports: Vec<DiskReport>,
-    /// The capacity and free bytes that each disk reported last. They remain while the disk hangs or is being opened.
-    pub(crate) last_space: BTreeMap<DiskId, (u64, u64)>,
+    /// The last report of each disk in which it worked. This remains while the disk hangs or is being opened.
+    pub(crate) last_space: BTreeMap<DiskId, DiskReport>,
     /// The sync latency of each of the server's disks, in microseconds.
     sync_micros: Vec<(DiskId, u32)>,
 }
@@ -227,11 +226,6 @@ impl ChunkServerRegistry {
         self.recent_live_disks.get(self.pace(), now, || Arc::new(self.live_disks(timeout, now)))
     }
 
-    /// Works like [`Self::space`] for a request. In a large cluster, the result can be slightly outdated.
-    pub(crate) fn recent_space(&self, timeout: Duration, now: Duration) -> (u64, u64) {
-        self.recent_space.get(self.pace(), now, || self.space(timeout, now))
-    }
-
     /// Returns the servers that have this name or this incarnation, among those that [`Self::servers`] returns.
     pub(crate) fn similar(&self, name: &str, incarnation: Incarnation) -> Vec<Server> {
         let is_similar = |server: &&Server| server.record.name == name || server.record.incarnation == incarnation;
@@ -316,7 +310,7 @@ impl ChunkServerRegistry {
         server.reports = reports;
         server.reports.retain(|report| server.record.disks.iter().any(|(disk, _, _)| *disk == report.disk));
         let working = server.reports.iter().filter(|report| report.failure.is_none());
-        server.last_space.extend(working.map(|report| (report.disk, (report.capacity_bytes, report.free_bytes))));
+        server.last_space.extend(working.map(|report| (report.disk, report.clone())));
         if is_first {
             state.retire_others(node);
         }
@@ -410,26 +404,6 @@ impl ChunkServerRegistry {
     /// Returns all servers, one for each name.
     pub(crate) fn servers(&self) -> Vec<Server> {
         self.state.lock().present().cloned().collect()
-    }
-
-    /// Returns the total capacity and free bytes of all working disks that are not drained. A disk that has never
-    /// reported to this leader counts as being as full as the others. It counts as empty only if there are no others,
-    /// or while its server's first report is due, so that no `fallocate` fails because a full disk reported first.
-    pub(crate) fn space(&self, timeout: Duration, now: Duration) -> (u64, u64) {
-        let state = self.state.lock();
-        let [mut known, mut free, mut awaited, mut unknown] = [0_u128; 4];
-        for server in state.present() {
-            for (disk, capacity) in server.working().filter(|(disk, _)| server.record.weight(*disk, 1) > 0) {
-                match server.last_space.get(&disk) {
-                    Some(last) => (known, free) = (known + u128::from(last.0), free + u128::from(last.1)),
-                    None if server.seen.is_none() && server.silence(now) <= timeout => awaited += u128::from(capacity),
-                    None => unknown += u128::from(capacity),
-                }
-            }
-        }
-        let estimated = unknown.saturating_mul(free).checked_div(known).unwrap_or(unknown).min(unknown);
-        let bytes = |sum: u128| u64::try_from(sum).unwrap_or(u64::MAX);
-        (bytes(known + awaited + unknown), bytes(free + awaited + estimated))
     }
 
     /// Returns, for each working disk, the space that is set aside for acknowledged writes. Only servers that reported
@@ -616,29 +590,6 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_keeps_its_space_while_it_hangs_or_is_opened_again() {
-        let (registry, node) = (ChunkServerRegistry::default(), ChunkNodeId(1));
-        registry.update(vec![record(1, "a")], SECOND);
-        assert!(hear(&registry, 1, 1) && registry.report(node, Incarnation(1), Vec::new(), SECOND));
-        assert_eq!(registry.space(SECOND, SECOND), (1000, 500));
-        registry.update(vec![record(1, "a")], SECOND);
-        registry.registered(node, SECOND);
-        assert_eq!(registry.space(SECOND, SECOND), (1000, 500));
-        assert!(registry.report(node, Incarnation(1), vec![report(10, Some("it hangs"))], SECOND));
-        assert_eq!(registry.space(SECOND, SECOND), (0, 0));
-    }
-
-    #[test]
-    fn a_new_leader_takes_an_unavailable_disk_to_be_as_full_as_the_others() {
-        let registry = ChunkServerRegistry::default();
-        registry.update(vec![record(1, "working"), record(2, "hanging"), record(3, "down")], SECOND);
-        let space = |second: u32| registry.space(SECOND * 3, SECOND * second);
-        assert_eq!([1, 5].map(space), [(3000, 3000); 2], "no disk has reported");
-        assert!(hear(&registry, 1, 2) && registry.report(ChunkNodeId(2), Incarnation(2), Vec::new(), SECOND * 2));
-        assert_eq!([4, 5].map(space), [(3000, 2000), (3000, 1500)]);
-    }
-
-    #[test]
     fn a_maintenance_lengthens_the_wait_but_never_shortens_it() {
         let registry = ChunkServerRegistry::default();
         registry.update(vec![record(1, "a"), record(2, "b")], SECOND);
@@ -699,17 +650,13 @@ mod tests {
         let weight = |registry: &ChunkServerRegistry| {
             registry.placement_disks(1, SECOND, SECOND, |_| true, SECOND).first().map(|disk| disk.weight)
         };
-        assert_eq!((weight(&registry), registry.space(SECOND, SECOND)), (Some(1000), (1000, 500)));
+        assert_eq!(weight(&registry), Some(1000));
         let weighed =
             |percent| ChunkServerRecord { weights: BTreeMap::from([(DiskId(10), percent)]), ..record(1, "a") };
         assert!(registry.update(vec![weighed(30)], SECOND));
-        assert_eq!((weight(&registry), registry.space(SECOND, SECOND)), (Some(300), (1000, 500)));
+        assert_eq!(weight(&registry), Some(300));
         assert!(registry.update(vec![weighed(0)], SECOND));
-        assert_eq!(
-            (weight(&registry), registry.space(SECOND, SECOND)),
-            (Some(0), (0, 0)),
-            "nothing can be written there"
-        );
+        assert_eq!(weight(&registry), Some(0));
         assert!(!registry.update(vec![weighed(0)], SECOND));
     }
 
@@ -722,7 +669,6 @@ mod tests {
         assert_eq!(placed(&registry, 3, &[10, 20], 1), [(20, true)]);
         assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(20)]));
         assert_eq!(registry.live_disks(SECOND, SECOND), BTreeSet::from([DiskId(20)]));
-        assert_eq!(registry.space(SECOND, SECOND), (1000, 500));
         let reserves = registry.reserves(SECOND, |_| true, SECOND).unwrap();
         assert_eq!(reserves.into_keys().collect::<Vec<_>>(), [DiskId(20)], "its reserve does not count");
     }

@@ -110,6 +110,7 @@ impl Check<'_> {
             | MetadataRequest::ReportLoad { .. }
             | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::ReportSharedMapping { .. }
+            | MetadataRequest::SpaceReturns { .. }
             | MetadataRequest::FileFates { .. }
             | MetadataRequest::ReportStops { .. }
             | MetadataRequest::ReportCondition { .. }

@@ -156,8 +156,9 @@ fn space_advice(report: &Report) -> String {
         _ => String::new(),
     };
     format!(
-        "delete files, or add disks or chunk servers{weight}; the space of deleted files is reclaimed after a few \
-         seconds (docs/operations/disks.md, \"Full disks\")"
+        "{}, or add disks or chunk servers{weight}; freed space returns after a few seconds \
+         (docs/operations/disks.md, \"Full disks\")",
+        super::freeing::remedies(report)
     )
 }
 

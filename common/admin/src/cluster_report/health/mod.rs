@@ -5,6 +5,7 @@ mod advice;
 mod cut_off;
 mod data;
 mod finding;
+mod freeing;
 mod layout;
 mod losses;
 mod maintenance;

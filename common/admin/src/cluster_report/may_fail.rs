@@ -11,7 +11,7 @@ use crate::cluster_report::text::counted;
 
 /// The further failures that leave a majority of the metadata servers working, and all data readable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct MayFail {
+pub(super) struct MayFail {
     /// How many servers of either kind may fail, or null if that is not known at the moment.
     pub servers: Option<u8>,
     /// The same for failure domains.

@@ -168,7 +168,6 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     });
     let status = cluster.administer(&["status"]);
     assert!(status.contains(" of chunk") && status.contains(" full: writes are slow"), "no disk is named: {status}");
-    // The leader says so when two of the disks have reported that they are full, but `df` counts the third one too.
     wait_until("df to show less than 2 MiB on full disks", BOUND, || available(&mounts[0]) < 2 << 20);
     let source = cluster.outside().join("source");
     fs::write(&source, vec![7; 700_000]).expect("source");

@@ -39,7 +39,7 @@ use cairn_runtime::boxed;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
-const CAPACITY: u64 = 1 << 30;
+pub(crate) const CAPACITY: u64 = 1 << 30;
 
 /// What a chunk server says. It answers at its address and reports all the time.
 pub(crate) struct ChunkServer {
@@ -376,7 +376,9 @@ async fn servers_register_get_a_table_and_repair_what_is_missing() {
     assert!(healed.chunk.iter().all(|server| server.state == NodeState::Up));
 
     match mount.query(Query::Statfs).await.unwrap() {
-        QueryResult::Statfs(space) => assert_eq!((space.total_bytes, space.free_bytes), (CAPACITY, CAPACITY / 2)),
+        QueryResult::Statfs(space) => {
+            assert_eq!((space.total_bytes, space.free_bytes), (CAPACITY - CAPACITY / 100, CAPACITY / 2))
+        }
         other => panic!("{other:?}"),
     }
     cluster.stop().await;

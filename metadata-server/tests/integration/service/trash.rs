@@ -139,7 +139,7 @@ async fn the_trash_counts_as_free_and_is_repaired_until_a_disk_nears_its_floor()
     let mount = cluster.mount("m2").await;
     until("the trash to count as free space", || async {
         let Ok(QueryResult::Statfs(space)) = mount.query(Query::Statfs).await else { panic!("statfs") };
-        (space.free_bytes == space.total_bytes / 2 + 4096).then_some(())
+        (space.free_bytes == super::chunk_control::CAPACITY / 2 + 4096).then_some(())
     })
     .await;
     let (tasks, _) = servers[0].report(vec![block(0)], vec![], 1).await;

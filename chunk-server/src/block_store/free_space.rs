@@ -2,6 +2,7 @@
 //! work leaves to applications, and the write reserve.
 
 use cairn_proto::background_space::floor;
+use cairn_proto::protocol::metadata_space::SharedFloor;
 
 use super::disk::Space;
 use super::options::StoreOptions;
@@ -30,8 +31,9 @@ pub(super) struct FreeSpace {
     pub(super) total_bytes: u64,
     /// The free space, including the write reserve.
     pub(super) free_bytes: u64,
-    /// The further free space that [`StoreOptions::keep_free_percent`] withholds. A put that may use the write reserve
-    /// may use this too, so that a disk that is already too full still stores buffered data and reclaims space.
+    /// The further free space that [`StoreOptions::keep_free_percent`] or a metadata server withholds. A put that may
+    /// use the write reserve may use this too, so that a disk that is already too full still stores buffered data and
+    /// reclaims space.
     pub(super) withheld_bytes: u64,
     /// The size of the write reserve.
     pub(super) reserve_bytes: u64,
@@ -51,6 +53,15 @@ impl FreeSpace {
         let (free_bytes, reserve_bytes) = (allowed.min(usable), options.reserve(total_bytes));
         let withheld_bytes = allowed - free_bytes;
         Self { total_bytes, free_bytes, withheld_bytes, reserve_bytes, file_system: space.file_system }
+    }
+
+    /// Withholds the floor of a metadata server on the same file system. Clients are promised only half of the write
+    /// reserve, so the other half counts toward that floor.
+    pub(super) fn beside_metadata(self, space: Space, floors: &[SharedFloor]) -> Self {
+        let here = floors.iter().filter(|floor| floor.capacity_bytes == space.total_bytes);
+        let kept = here.map(|floor| floor.floor_bytes).max().unwrap_or(0).saturating_sub(self.reserve_bytes / 2);
+        let free_bytes = self.free_bytes.min(space.free_bytes.saturating_sub(kept));
+        Self { free_bytes, withheld_bytes: self.withheld_bytes + (self.free_bytes - free_bytes), ..self }
     }
 
     /// Returns the number of bytes that are available to a put, depending on whether the put may use the write reserve.

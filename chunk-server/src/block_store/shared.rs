@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::DiskUuid;
+use cairn_proto::protocol::metadata_space::SharedFloor;
 use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::telemetry::metric_names;
+use parking_lot::Mutex;
 
 use super::admission::Admission;
 use super::client_read_state::ClientReadState;
@@ -45,6 +47,7 @@ pub(super) struct Shared {
     /// The size in bytes of the dead records whose reclamation is deferred. These bytes are reported as free, because
     /// they are reclaimed as soon as space runs low or the disk is idle.
     pub(super) deferred_bytes: AtomicU64,
+    pub(super) metadata_floors: Mutex<Vec<SharedFloor>>,
     index_flushes: IndexFlushes,
     dirty: AtomicBool,
 }
@@ -72,6 +75,7 @@ impl Shared {
             client_reads: ClientReadState::default(),
             served_bytes: AtomicU64::new(0),
             deferred_bytes: AtomicU64::new(0),
+            metadata_floors: Mutex::default(),
             index_flushes: IndexFlushes::default(),
             dirty: AtomicBool::new(false),
         }
@@ -81,7 +85,7 @@ impl Shared {
     pub(super) fn free_space(&self) -> FreeSpace {
         let used = self.occupancy.total();
         match self.segments.disk().space() {
-            Ok(space) => FreeSpace::of(space, used, &self.options),
+            Ok(space) => FreeSpace::of(space, used, &self.options).beside_metadata(space, &self.metadata_floors.lock()),
             Err(error) => {
                 self.health.fail(format!("cannot determine the free space in the disk's directory: {error}"));
                 FreeSpace { total_bytes: self.options.capacity_bytes, ..FreeSpace::default() }

@@ -14,6 +14,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskUuid, Generation, PartitionId};
 use cairn_proto::limits::VERIFY_GROUP_BYTES;
 use cairn_proto::protocol::chunk::PutOutcome;
+use cairn_proto::protocol::metadata_space::SharedFloor;
 use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::telemetry::metric_names;
 use parking_lot::Mutex;
@@ -425,6 +426,11 @@ impl DiskStore {
     /// Returns the reason why the disk failed, or `None` if it is healthy.
     pub fn failure(&self) -> Option<&str> {
         self.shared.health.failure()
+    }
+
+    /// Leaves the floor of a metadata server free if it is on this disk's file system.
+    pub fn set_metadata_floors(&self, floors: &[SharedFloor]) {
+        *self.shared.metadata_floors.lock() = floors.to_vec();
     }
 
     /// Returns the state of the disk.

@@ -10,7 +10,8 @@ use std::time::Duration;
 use cairn_net::membership::leader::LeaderError;
 use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
 use cairn_proto::limits::CHUNK_HEARTBEAT_INTERVAL;
-use cairn_proto::protocol::chunk_control::{ChunkControlRequest, Heartbeat, Registration};
+use cairn_proto::protocol::chunk_control::{ChunkControlRequest, DiskReport, Heartbeat, Registration};
+use cairn_proto::protocol::metadata_space::MAX_FLOOR_BYTES;
 use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names;
 use futures::future::join_all;
@@ -34,6 +35,9 @@ const REPORT_BOUND: Duration = Duration::from_secs(5);
 /// The delay before a rejected registration is retried. If the cause was a conflict with another server, that server
 /// may have stopped by then.
 const REJECTED_DELAY: Duration = Duration::from_secs(2);
+
+/// The interval at which a server with a nearly full disk asks for the floors of the metadata servers.
+const FLOORS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The details with which the server registers.
 #[derive(Clone, Debug)]
@@ -121,6 +125,7 @@ impl Reporter {
     /// Sends heartbeats until the server has to register again.
     async fn report_as(&self, node: ChunkNodeId) {
         let (mut due, mut omitted) = (Instant::now(), BTreeSet::new());
+        let mut floors_due = due;
         loop {
             tokio::time::sleep_until(due).await;
             due = Instant::now() + self.leader.heartbeat_interval();
@@ -129,6 +134,7 @@ impl Reporter {
             if heartbeat.disks.is_empty() && omitted.len() == self.disks.slots().len() {
                 continue;
             }
+            let needs_floors = due >= floors_due && heartbeat.disks.iter().any(may_reach_a_floor);
             let (address, sync_micros) = (self.introduction.address, self.sync_micros());
             let report = typed!(ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat });
             match self.leader.call(report, REPORT_BOUND).await.inspect_err(|_| self.set_registered(false)) {
@@ -148,12 +154,28 @@ impl Reporter {
                         return;
                     }
                     self.replicator.submit(tasks);
+                    if needs_floors {
+                        floors_due = due + FLOORS_INTERVAL;
+                        self.learn_floors().await;
+                    }
                 }
                 Err(error) => {
                     metrics::counter!(metric_names::CHUNK_HEARTBEAT_FAILURES).increment(1);
                     tracing::warn!(%error, "heartbeat was not answered");
                 }
             }
+        }
+    }
+
+    /// Tells the disks what the metadata servers need. The last answer stays in force while a leader does not know that.
+    async fn learn_floors(&self) {
+        let floors = self.leader.call(typed!(ChunkControlRequest::MetadataFloors), CHUNK_HEARTBEAT_INTERVAL).await;
+        if let Some(floors) = floors.ok().filter(|floors| !floors.is_empty()) {
+            self.disks
+                .slots()
+                .iter()
+                .filter_map(|slot| slot.store())
+                .for_each(|store| store.set_metadata_floors(&floors));
         }
     }
 
@@ -222,4 +244,9 @@ impl Reporter {
             }
         }
     }
+}
+
+/// Returns whether a disk is on a known file system, and could soon take space that a metadata server needs there.
+fn may_reach_a_floor(disk: &DiskReport) -> bool {
+    disk.file_system != 0 && disk.room_bytes < disk.reserve_bytes + 2 * MAX_FLOOR_BYTES
 }

@@ -6,6 +6,7 @@ use cairn_chunk::block_store::file_disk::FileDisk;
 use cairn_chunk::block_store::{DiskStore, StoreOptions};
 use cairn_proto::background_space::floor;
 use cairn_proto::protocol::chunk::PutOutcome::{Durable, NoSpace};
+use cairn_proto::protocol::metadata_space::SharedFloor;
 
 use crate::support::{UUID, bytes, empty_disk, for_background, name_of, open, put, quiet};
 
@@ -32,6 +33,19 @@ async fn only_applications_and_loans_go_below_the_floor() {
     }
     disk.set_free_bytes(RESERVE + 21_000);
     assert_eq!(put(&store, &third).await, Durable);
+}
+
+#[tokio::test]
+async fn applications_leave_the_floor_of_a_metadata_server_on_the_same_file_system() {
+    let (disk, index, _directory) = empty_disk();
+    let store = open(disk.open(), &index, StoreOptions { reserve_bytes: Some(RESERVE), ..quiet() });
+    let (own, floor_bytes) = (store.report().capacity_bytes, 10 * RESERVE);
+    let cases = [(own, 20_000, NoSpace), (own, 21_000, Durable), (own + 4096, 0, Durable)];
+    for (seed, (capacity_bytes, free, outcome)) in (1..).zip(cases) {
+        store.set_metadata_floors(&[SharedFloor { capacity_bytes, floor_bytes }]);
+        disk.set_free_bytes(floor_bytes + RESERVE / 2 + free);
+        assert_eq!(put(&store, &bytes(20_000, seed)).await, outcome);
+    }
 }
 
 #[tokio::test]

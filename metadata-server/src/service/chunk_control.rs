@@ -48,6 +48,7 @@ pub(super) async fn handle(
             drain::check_disk_removal(context, &leader, &peer.name, uuid).await?;
             Ok(ChunkControlReply::Removable)
         }
+        ChunkControlRequest::MetadataFloors => Ok(ChunkControlReply::MetadataFloors(leader.metadata_space.floors())),
         ChunkControlRequest::MayStop => check_stop(context, &leader, &peer.name).await,
         ChunkControlRequest::WholeTable { known } => Ok(match table(context, &leader, known)? {
             Some(table) => {

@@ -117,6 +117,7 @@ impl RequestHandler for Leader {
                 ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register: false }
             }
             ChunkControlRequest::MayRemoveDisk(_) | ChunkControlRequest::MayStop => panic!("only cairnctl asks this"),
+            ChunkControlRequest::MetadataFloors => ChunkControlReply::MetadataFloors(Vec::new()),
             ChunkControlRequest::Revocations => ChunkControlReply::Revocations { count: 0, revoked: Vec::new() },
             ChunkControlRequest::PartitionTable { known }
             | ChunkControlRequest::WholeTable { known }

@@ -9,6 +9,7 @@ use crate::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, TableEpoch};
 use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::Service;
 use crate::protocol::availability::Availability;
+use crate::protocol::metadata_space::SharedFloor;
 use crate::protocol::revocation::Revocation;
 use crate::table_changes::{TableChanges, TableUpdate};
 
@@ -55,6 +56,9 @@ pub enum ChunkControlRequest {
         /// The epoch that the server has.
         known: TableEpoch,
     },
+    // The following variant was added in cairn/6.
+    /// Asks how much space the metadata servers need on their file systems.
+    MetadataFloors,
 }
 
 crate::requests! {
@@ -81,6 +85,7 @@ crate::requests! {
         TableWithCompression(table) => TableUpdate::Whole(table.with_compression()),
         Table(None) => TableUpdate::Unchanged,
     }
+    V6 MetadataFloors -> Vec<SharedFloor>: { MetadataFloors(floors) => floors }
 }
 
 /// The information with which a chunk server registers.
@@ -224,4 +229,7 @@ pub enum ChunkControlReply {
     TableWithCompression(Box<WholeTable>),
     /// The differences between the server's partition table and the newest one.
     TableChanges(Box<TableChanges>),
+    // The following variant was added in cairn/6.
+    /// The floors of the voters whose disks the leader has measured.
+    MetadataFloors(Vec<SharedFloor>),
 }

@@ -1,5 +1,4 @@
-//! The free space that the metadata servers keep, so that they can always run and delete. The types are part of the
-//! `Admin` service.
+//! The free space that the metadata servers keep, so that they can always run and delete.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,14 +6,24 @@ use serde::{Deserialize, Serialize};
 const BASE_BYTES: u64 = 32 << 20;
 /// The most that the size of the state adds to the floor. Compactions do not grow beyond a certain size.
 const MAX_COMPACTION_BYTES: u64 = 4 << 30;
+/// The largest floor.
+pub const MAX_FLOOR_BYTES: u64 = BASE_BYTES + MAX_COMPACTION_BYTES;
 
 /// Returns the free bytes that a metadata server needs on a file system of this capacity.
 ///
-/// The floor does not grow with the capacity, because a large disk that is nearly full of other data works well. Its
-/// first part is at most half of the write reserve of a chunk disk on the same file system, which clients are never
-/// promised. Its second part is at most what [background work](crate::background_space::floor) leaves free there.
+/// The floor does not grow with the capacity, because a large disk that is nearly full of other data works well.
 pub fn floor(capacity_bytes: u64, state_bytes: u64) -> u64 {
     (capacity_bytes / 8).min(BASE_BYTES) + (state_bytes / 20).min(MAX_COMPACTION_BYTES)
+}
+
+/// The floor of a metadata server, which a chunk disk on the same file system leaves free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedFloor {
+    /// The size of the file system, by which a chunk server recognizes it. Mistaking another one for it only keeps the
+    /// floor free there too.
+    pub capacity_bytes: u64,
+    /// The floor.
+    pub floor_bytes: u64,
 }
 
 /// The space of the metadata, as the leader knows it.

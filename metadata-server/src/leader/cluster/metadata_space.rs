@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_proto::ids::MetadataNodeId;
-use cairn_proto::protocol::metadata_space::{MetadataSpace, floor};
+use cairn_proto::protocol::metadata_space::{MetadataSpace, SharedFloor, floor};
 use cairn_proto::protocol::programs::DataRoom;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -27,16 +27,24 @@ const FIRST_CONTACT: Duration = Duration::from_secs(2);
 
 /// The space that is left for the metadata.
 #[derive(Default)]
-pub(crate) struct MetadataRoom(Mutex<Headroom>);
+pub(crate) struct MetadataRoom {
+    headroom: Mutex<Headroom>,
+    floors: Mutex<Vec<SharedFloor>>,
+}
 
 impl MetadataRoom {
     /// Returns what the leader admits now.
     pub(crate) fn level(&self, context: &Context) -> Level {
-        self.0.lock().level(context.group.applied_bytes())
+        self.headroom.lock().level(context.group.applied_bytes())
+    }
+
+    /// Returns the space that chunk servers must leave to the voters.
+    pub(crate) fn floors(&self) -> Vec<SharedFloor> {
+        self.floors.lock().clone()
     }
 
     pub(crate) fn status(&self, context: &Context) -> MetadataSpace {
-        let available_bytes = self.0.lock().available();
+        let available_bytes = self.headroom.lock().available();
         MetadataSpace { state_bytes: context.group.state_bytes(), available_bytes, is_full: available_bytes == Some(0) }
     }
 }
@@ -69,9 +77,14 @@ impl Worker for SpaceSurvey {
             |room: &DataRoom| VoterDisk { free: room.free_bytes, floor: floor(room.capacity_bytes, state_bytes) };
         let working = voters.iter().filter(|voter| group.works(voter) || (is_new && voter.silent_ms.is_none()));
         let disks = working.map(|voter| self.rooms.get(&voter.member.node).map_or(VoterDisk::UNKNOWN, disk)).collect();
+        let shared = |&DataRoom { capacity_bytes, .. }: &DataRoom| SharedFloor {
+            capacity_bytes,
+            floor_bytes: floor(capacity_bytes, state_bytes),
+        };
+        *leader.metadata_space.floors.lock() = self.rooms.values().map(shared).collect();
         let sessions = leader.reserve.sessions();
         let (available, limit) = {
-            let mut headroom = leader.metadata_space.0.lock();
+            let mut headroom = leader.metadata_space.headroom.lock();
             headroom.measured(disks, voters.len(), sessions, applied);
             (headroom.available(), headroom.buffer_limit())
         };

@@ -6,6 +6,7 @@ mod deadlocks;
 mod forwarding;
 mod fsync_survives_kill;
 mod full_disk;
+mod full_metadata;
 mod hanging_metadata;
 mod kill_during_copy;
 mod leader_kills;

@@ -105,10 +105,12 @@ fn a_full_disk_ends_the_server_with_an_error() {
     let lone = Lone::new();
     let _disk = SmallDisks::mount(lone.folder.path(), &["data".to_owned()], 24);
     lone.format();
+    // The rest is too little for a spare file, and for the space that the log allocates in advance.
+    let mut filler = File::create(lone.path("data/filler")).expect("create");
+    filler.write_all(&vec![7; 23 << 20]).expect("write");
     let mut server = lone.start(Command::new(program("cairn-meta")));
     let status = || lone.cairnctl(&["status", "--config", "pki/admin.toml"]).status.success().then_some(());
     wait_for("a leader", BOUND, status);
-    let mut filler = File::create(lone.path("data/filler")).expect("create");
     while filler.write_all(&[7; 4096]).is_ok() {}
     // Each asks for a number, which is an entry of the log.
     let new = format!("meta9={}", lone.address());

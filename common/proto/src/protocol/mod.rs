@@ -18,6 +18,7 @@ pub mod chunk;
 pub mod chunk_control;
 pub mod classes;
 pub mod client_condition;
+mod cluster_status;
 mod compat;
 pub mod defrag;
 pub mod errors;

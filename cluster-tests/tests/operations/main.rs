@@ -10,6 +10,7 @@ mod budgets;
 mod build_scripts;
 mod containers;
 mod csi;
+mod cut_off_client;
 mod defrag;
 mod disk_cache;
 mod drained_server;
@@ -48,6 +49,7 @@ mod nfs_and_smb;
 #[cfg(target_arch = "x86_64")]
 mod old_processor;
 mod paths;
+mod planned_work;
 mod plans;
 mod program_version;
 mod quiet_logs;

@@ -371,7 +371,8 @@ impl MetadataGroup {
     /// Transfers the leadership to the server `to`. If `to` is `None`, the most up-to-date voter is chosen. Returns
     /// once the chosen server is the leader.
     pub async fn hand_over(&self, to: Option<MetadataNodeId>) -> Result<(), ServiceError> {
-        handover::hand_over(&self.raft, &self.check.lease(), &self.callers, to).await
+        let progress = self.members_progress().await;
+        handover::hand_over(&self.raft, &progress, &self.check.lease(), &self.callers, to).await
     }
 
     /// Shuts down cleanly by flushing the state and stopping every task. All later requests fail.

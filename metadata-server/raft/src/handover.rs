@@ -16,6 +16,7 @@ use std::time::Duration;
 use cairn_proto::ids::MetadataNodeId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::progress::{MemberProgress, STALLED_MS};
 use cairn_proto::typed;
 use futures::future::join_all;
 use tokio::sync::watch;
@@ -189,6 +190,7 @@ pub(super) async fn transfer_leadership(
 /// See [`super::MetadataGroup::hand_over`].
 pub(super) async fn hand_over(
     raft: &RaftHandle,
+    progress: &[MemberProgress],
     lease: &LeaderLease,
     callers: &Callers,
     to: Option<MetadataNodeId>,
@@ -202,7 +204,10 @@ pub(super) async fn hand_over(
     }
     let is_fit = |member: &&MemberStatus| {
         let has_caught_up = member.lag_entries.is_some_and(|lag| lag <= MOST_LAG);
+        // A member whose state has stalled still acknowledges entries, but would refuse the transfer.
+        let own = progress.iter().find(|other| other.node == member.member.node).and_then(|other| other.own.as_ref());
         member.role == MemberRole::Voter
+            && own.is_none_or(|own| own.wait_ms() < STALLED_MS)
             && member.member.node != group.member.node
             && group.works(member)
             && has_caught_up

@@ -1,6 +1,7 @@
 //! `cairnctl trash …`: configures the trash, and lists, restores and destroys removed files. The JSON field names are a
 //! stable interface: fields may be added, but are never renamed.
 
+mod left_out;
 mod list;
 mod purge;
 mod restore;
@@ -36,8 +37,9 @@ pub(crate) enum TrashCommand {
     List(list::ListArguments),
     /// Bring back the latest removal at or below a path, without copying file data.
     ///
-    /// The command replaces nothing, and can be repeated. The exit code is 4 if a name was taken, a file may be
-    /// incomplete, or a part of the removal has expired.
+    /// The command replaces nothing, and can be repeated. It leaves out what programs remove by themselves, such as
+    /// locks, and prints the commands that bring it back. The exit code is 4 if a name was taken, a file may be
+    /// incomplete, or a part of the removal has expired or was left out.
     #[command(after_help = examples(&[
         ("Undo the removal of a tree", "cairnctl trash restore /home/ann/thesis"),
         ("Restore a line of the list elsewhere", "cairnctl trash restore --id 4711 --to /recovered"),

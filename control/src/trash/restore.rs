@@ -11,6 +11,7 @@ use cairn_transfer::trash::{self, Options, Restored, Selection};
 use clap::Args;
 use serde::Serialize;
 
+use super::left_out::{self, LeftOutView};
 use super::text::{amount, text_of};
 use crate::error::ControlError;
 use crate::output;
@@ -66,6 +67,8 @@ struct RestoredView {
     since_s: i64,
     /// The number of names that were removed at other times, and were not selected.
     unselected: u64,
+    /// The files and trees that have stayed in the trash, newest first.
+    left_out: Vec<LeftOutView>,
     /// The warnings, which also go to standard error.
     warnings: Vec<String>,
 }
@@ -86,6 +89,7 @@ impl RestoredView {
             expired: restored.expired,
             since_s: restored.since.seconds,
             unselected: restored.older,
+            left_out: Vec::from_iter(restored.left_out.iter().map(LeftOutView::of)),
             warnings,
         }
     }
@@ -104,18 +108,15 @@ impl RestoredView {
         if self.present > 0 {
             lines.push(format!("{} already there", quantity(self.present, "entry was", "entries were")));
         }
-        if self.unselected > 0 {
-            let names = quantity(self.unselected, "other name was", "other names were");
-            lines.push(format!("{names} removed at another time; see `cairnctl trash list`, and use --since or --id"));
-        }
         for (heading, paths) in [
-            ("NOT RESTORED, because other files have these names; use --to DIR, if needed with --id:", &self.taken),
+            ("NOT RESTORED, because other files have these names; use --to DIR:", &self.taken),
             ("NOT RESTORED, because they were destroyed, or lie outside the client's grant:", &self.unavailable),
             ("POSSIBLY INCOMPLETE, because they were removed during or just after a write:", &self.possibly_incomplete),
         ] {
             lines.extend((!paths.is_empty()).then(|| heading.to_owned()));
             lines.extend(paths.iter().map(|path| format!("  {}", Printable(path))));
         }
+        lines.extend(left_out::lines(&self.left_out));
         if self.expired {
             lines.push("FILES MAY BE MISSING, because removals of that time have expired".to_owned());
         }

@@ -2,7 +2,7 @@
 //! still exists.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
+use super::leftovers::LOG_SUFFIXES;
 use crate::error::{Error, Result};
 use crate::tree::no_directory;
 use crate::window::for_all;
@@ -75,6 +76,27 @@ impl Contents {
         entries.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
         let (period, is_excluded) = client.trash(typed!(TrashRequest::Period(nearest))).await.map_err(explain)?;
         Ok(Self { path, entries, above, period, is_excluded })
+    }
+
+    /// If the path names removed files, adds the entries beside them that would be their logs if they were databases.
+    #[boxed]
+    pub(super) async fn add_logs(&mut self, client: &Client) -> Result<()> {
+        let files = self.entries.iter().filter(|found| found.path == self.path && found.entry.kind == NodeKind::File);
+        let places = BTreeSet::from_iter(files.map(|found| (found.entry.key.parent, found.entry.key.name.clone())));
+        let mut logs = Vec::new();
+        for (parent, name) in places {
+            for suffix in LOG_SUFFIXES {
+                let log = Name::new([name.as_bytes(), suffix.as_bytes()].concat()).ok();
+                logs.extend(log.map(|log| (parent, log)));
+            }
+        }
+        let listed = for_all(logs, |(parent, name)| versions(client.clone(), parent, name)).await?;
+        for entry in listed.into_iter().flatten() {
+            let path = self.path.with_file_name(OsStr::from_bytes(entry.key.name.as_bytes()));
+            self.entries.push(Found { path, entry });
+        }
+        self.entries.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
+        Ok(())
     }
 
     /// Returns these entries and those of the removed directories that contained them, newest first.

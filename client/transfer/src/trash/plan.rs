@@ -13,6 +13,8 @@ use cairn_proto::protocol::trash::{TrashEntry, TrashRequest};
 use cairn_proto::typed;
 
 use super::contents::{Found, explain, join, look_up};
+use super::left_out::{LeftOut, Reason};
+use super::leftovers::{database_of, fits, has_temporary_name};
 use crate::change::Place;
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
@@ -43,12 +45,15 @@ pub struct Restored {
     pub since: Timestamp,
     /// The number of other names below the path, which were removed at other times.
     pub older: u64,
+    /// What has stayed in the trash, newest first.
+    pub left_out: Vec<LeftOut>,
 }
 
 impl Restored {
     /// Returns whether all that was asked for is known to be back.
     pub fn is_complete(&self) -> bool {
-        self.taken.is_empty() && self.unavailable.is_empty() && self.possibly_incomplete.is_empty() && !self.expired
+        let has_gap = self.expired || self.left_out.iter().any(|left| left.is_missing);
+        self.taken.is_empty() && self.unavailable.is_empty() && self.possibly_incomplete.is_empty() && !has_gap
     }
 }
 
@@ -75,6 +80,8 @@ pub(super) struct Plan {
     pub(super) copies: HashMap<InodeId, InodeId>,
     /// The live directories whose modes allow more than those of their removed predecessors.
     pub(super) wider: Vec<PathBuf>,
+    /// The selected entries that must not return to this destination, by their IDs.
+    pub(super) refused: HashMap<u64, Reason>,
     pub(super) report: Restored,
 }
 
@@ -190,11 +197,16 @@ impl Plan {
             let mut found = for_all(lookups, |(place, entry)| examine(client.clone(), place, entry)).await?.into_iter();
             for (source, path, place, gap) in steps {
                 let occupant = if gap.is_none() { found.next().flatten() } else { None };
+                let is_named = top.starts_with(source);
+                if occupant.is_none() && !is_named && plan.refuses(source, &wanted, gap.is_none()) {
+                    continue;
+                }
                 let parent = match occupant {
                     None => plan.add(path, place, gap, original(client, source, wanted[source]).await?),
                     Some((live, true)) => plan.keep(path, &live, wanted[source]),
                     Some((_, false)) => {
                         plan.report.taken.push(path);
+                        plan.refused.extend(wanted[source].map(|entry| (entry.key.id, Reason::Taken)));
                         None
                     }
                 };
@@ -204,6 +216,21 @@ impl Plan {
             }
         }
         Ok(plan)
+    }
+
+    /// Returns whether an entry could harm what is there, and records that. A database is planned before its log.
+    fn refuses(&mut self, source: &Path, wanted: &Wanted<'_>, has_live_parent: bool) -> bool {
+        let Some(entry) = wanted[source] else { return false };
+        let reason = match database_of(source, entry) {
+            Some(path) => {
+                let database = wanted.get(path.as_path()).copied().flatten();
+                let returns = database.is_some_and(|it| fits(entry, it) && !self.refused.contains_key(&it.key.id));
+                (!returns).then_some(Reason::Log)
+            }
+            None => (has_live_parent && has_temporary_name(entry)).then_some(Reason::Temporary),
+        };
+        self.refused.extend(reason.map(|reason| (entry.key.id, reason)));
+        reason.is_some()
     }
 
     fn add(&mut self, path: PathBuf, place: Place, gap: Option<usize>, original: Original) -> Option<Parent> {

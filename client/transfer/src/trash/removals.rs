@@ -1,8 +1,7 @@
 //! Decides which entries were removed together, and which of them a restore takes. The cluster sees only single calls,
 //! so a removal is traced backwards from its last call until there is a pause.
 //!
-//! The rules are stricter for short-lived entries. Programs remove their lock files and journals all the time, and
-//! would be misled by their return.
+//! What programs seem to have removed by themselves is no part of a removal, and returns only if it is named.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -14,6 +13,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::contents::{Contents, Found};
+use super::leftovers::{SHORT_LIFE, between, database_of, fits, has_temporary_name, life};
 
 /// The longest pause within a removal. It outlasts a change of the leader, or a prompt of `rm`.
 pub(super) const PAUSE: Duration = Duration::from_secs(60);
@@ -39,6 +39,8 @@ pub(super) struct Group<'a> {
     span: Span,
     /// The longest pause after which the removal of the top may have continued with other entries, if it may have.
     allowed: Option<Duration>,
+    /// Whether all its entries are young.
+    is_young: bool,
 }
 
 /// The part of a removal that has been traced.
@@ -56,38 +58,38 @@ impl Span {
     }
 }
 
-fn between(earlier: Timestamp, later: Timestamp) -> Duration {
-    later.to_system().duration_since(earlier.to_system()).unwrap_or_default()
-}
-
-/// Returns whether an entry looks like the journal that SQLite removes in order to commit. Its return would undo the
-/// transaction. The journal of a crash is needed, but has usually not been written for a while.
-pub(super) fn is_spent_journal(Found { entry, .. }: &Found) -> bool {
-    entry.kind == NodeKind::File
-        && entry.key.name.as_bytes().ends_with(b"-journal")
-        && entry.attributes.is_some_and(|known| between(known.mtime, entry.removed) < PAUSE)
-}
-
 /// Divides the entries into groups, newest first. The entry with the ID `top` starts its own group.
 pub(super) fn groups(contents: &Contents, top: Option<u64>) -> Vec<Group<'_>> {
     let (mut all, mut group_of) = (Vec::<Group<'_>>::new(), HashMap::<InodeId, usize>::new());
     let (mut names, mut last_additions) = (HashSet::<(InodeId, &Name)>::new(), HashMap::new());
+    // A document that is saved by a rename is older than its inode.
+    let replaced = contents.entries.iter().filter(|found| found.entry.replaced);
+    let saved: HashSet<_> = replaced.map(|found| (found.entry.key.parent, &found.entry.key.name)).collect();
     for found in &contents.entries {
         let (entry, parent, mut allowed) = (&found.entry, found.entry.key.parent, None);
-        if !entry.replaced && names.insert((parent, &entry.key.name)) && !is_spent_journal(found) {
+        let age = if saved.contains(&(parent, &entry.key.name)) { SHORT_LIFE } else { life(entry) };
+        if !entry.replaced && names.insert((parent, &entry.key.name)) {
             let precedes_addition = *last_additions.entry(parent).or_insert(entry.additions) != entry.additions;
-            let life = entry.attributes.map_or(PAUSE, |known| between(known.btime, entry.removed));
-            allowed = (life >= PAUSE || !precedes_addition).then_some(life.clamp(SHORT_PAUSE, PAUSE));
+            allowed = match has_temporary_name(entry) {
+                true => (life(entry) >= SHORT_LIFE && !precedes_addition).then_some(SHORT_PAUSE),
+                false => (age >= SHORT_LIFE || !precedes_addition).then_some(age.clamp(SHORT_PAUSE, PAUSE)),
+            };
         }
         let around = group_of.get(&parent).copied();
         let candidate = around.filter(|_| top != Some(entry.key.id));
         let joined = candidate.and_then(|index| Some((index, all[index].span.back_to(entry.removed, allowed)?)));
         let (index, span) = joined.unwrap_or((all.len(), Span { start: entry.removed, longest_pause: Duration::ZERO }));
         if joined.is_none() {
-            all.push(Group { members: Vec::new(), span, allowed: allowed.filter(|_| around.is_none()) });
+            all.push(Group {
+                members: Vec::new(),
+                span,
+                allowed: allowed.filter(|_| around.is_none()),
+                is_young: true,
+            });
         }
         all[index].members.push(found);
         all[index].span = span;
+        all[index].is_young &= age < SHORT_LIFE;
         if entry.kind == NodeKind::Directory {
             group_of.insert(entry.inode, index);
         }
@@ -95,38 +97,79 @@ pub(super) fn groups(contents: &Contents, top: Option<u64>) -> Vec<Group<'_>> {
     all
 }
 
-/// Returns the selected entries, newest first.
+/// Returns the selected entries, newest first, followed by the logs of the databases among them.
 pub(super) fn select(contents: &Contents, selection: Selection) -> Vec<&Found> {
-    match selection {
+    let mut selected = match selection {
         Selection::Latest => latest(contents),
         Selection::Since(age) => {
-            let recent = contents.entries.iter().filter(|found| found.entry.removed.plus(age) >= contents.period.now);
-            recent.filter(|found| found.path == contents.path || !is_spent_journal(found)).collect()
+            let is_recent = |found: &Found| found.entry.removed.plus(age) >= contents.period.now;
+            let mut recent = candidates(contents);
+            recent.retain(|group| is_recent(group.members[0]));
+            prefer_old(contents, &mut recent);
+            recent.into_iter().flat_map(|group| group.members).filter(|found| is_recent(found)).collect()
         }
         Selection::Id(id) => {
             let group = groups(contents, Some(id)).into_iter().find(|group| group.members[0].entry.key.id == id);
             group.map(|group| group.members).unwrap_or_default()
         }
+    };
+    selected.sort_unstable_by_key(|found| std::cmp::Reverse(found.entry.key.id));
+    let is_named = |found: &Found| found.path == contents.path || selection == Selection::Id(found.entry.key.id);
+    let members: HashSet<u64> = selected.iter().map(|found| found.entry.key.id).collect();
+    selected.retain(|found| is_named(found) || database_of(&found.path, &found.entry).is_none());
+    let newest: HashMap<&Path, &Found> = selected.iter().rev().map(|&found| (found.path.as_path(), found)).collect();
+    for log in &contents.entries {
+        let database = database_of(&log.path, &log.entry).and_then(|path| newest.get(path.as_path()).copied());
+        let Some(Found { entry: database, .. }) = database else { continue };
+        let distance = between(log.entry.removed, database.removed).max(between(database.removed, log.entry.removed));
+        if fits(&log.entry, database) && (distance <= PAUSE || members.contains(&log.entry.key.id)) {
+            selected.push(log);
+        }
+    }
+    selected
+}
+
+/// Returns the groups that may return with a directory, and those of the path itself, newest first.
+fn candidates(contents: &Contents) -> Vec<Group<'_>> {
+    let removed = contents.entries.iter().rev().filter(|found| !found.entry.replaced);
+    let last: HashMap<&Path, u64> = removed.map(|found| (found.path.as_path(), found.entry.key.id)).collect();
+    let mut all = groups(contents, None);
+    all.retain(|group| {
+        let Found { path, entry } = group.members[0];
+        let is_superseded =
+            entry.kind != NodeKind::Directory && last.get(path.as_path()).is_some_and(|id| *id > entry.key.id);
+        *path == contents.path || !(is_superseded || has_temporary_name(entry) || database_of(path, entry).is_some())
+    });
+    all
+}
+
+/// Drops the young groups, which may be the working files of any program, unless nothing older was removed.
+fn prefer_old(contents: &Contents, groups: &mut Vec<Group<'_>>) {
+    if groups.iter().any(|group| !group.is_young && !group.members[0].entry.replaced) {
+        groups.retain(|group| !group.is_young || group.members[0].path == contents.path);
     }
 }
 
 /// Returns the last removal. It has many groups if the directory still exists, as after `rm -r *` or an interruption.
 fn latest(contents: &Contents) -> Vec<&Found> {
+    let is_whole = |group: &Group<'_>| group.members[0].path == contents.path;
+    let mut all = candidates(contents);
+    all.retain(|group| is_whole(group) || !group.members[0].entry.replaced);
+    if let Some(index) = all.iter().position(is_whole) {
+        all.truncate(index + 1);
+    }
+    prefer_old(contents, &mut all);
     let (mut selected, mut span, mut paths) = (Vec::<&Found>::new(), None::<Span>, HashSet::<&Path>::new());
-    for group in groups(contents, None) {
+    for group in all {
         let top = group.members[0];
-        let is_whole = top.path == contents.path;
         let joined = span.map_or(Some(group.span), |span| span.back_to(top.entry.removed, group.allowed));
-        let Some(joined) = joined else { continue };
-        if (is_whole || !(top.entry.replaced || is_spent_journal(top))) && paths.insert(&top.path) {
+        if let Some(joined) = joined
+            && paths.insert(&top.path)
+        {
             span = Some(Span { start: joined.start.min(group.span.start), ..joined });
             selected.extend(group.members);
-            if is_whole {
-                break;
-            }
         }
     }
-    selected.sort_unstable_by_key(|found| std::cmp::Reverse(found.entry.key.id));
     selected
 }
 

@@ -1,7 +1,8 @@
 //! The course of a restore: select, plan, check, build, and report what may be missing.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
@@ -15,8 +16,9 @@ use cairn_runtime::boxed;
 
 use super::builder::fill;
 use super::contents::{Contents, Found};
+use super::left_out::Choice;
 use super::plan::{Item, Plan, Restored};
-use super::removals::{PAUSE, SHORT_PAUSE, Selection, count_others, is_spent_journal, select};
+use super::removals::{PAUSE, SHORT_PAUSE, Selection, count_others, select};
 use super::staging::{STAGING, Staging};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
@@ -41,22 +43,19 @@ pub struct Options {
 #[boxed]
 pub async fn restore(client: &Client, path: &Path, options: &Options, progress: &Progress) -> Result<Restored> {
     let client = pinned_root(client)?;
-    let contents = Contents::read(&client, path).await?;
+    let mut contents = Contents::read(&client, path).await?;
+    contents.add_logs(&client).await?;
     let selected = select(&contents, options.selection);
-    let since = selected.iter().map(|found| found.entry.removed).min().ok_or_else(|| nothing_found(&contents))?;
+    let Some(since) = selected.iter().map(|found| found.entry.removed).min() else {
+        return without_selection(&contents, options);
+    };
     let top = if matches!(options.selection, Selection::Id(_)) { &selected[0].path } else { &contents.path };
-    let mut plan = Plan::make(&client, &contents.with_ancestors(&selected), top, options.to.as_deref())
-        .await
-        .map_err(explain_change)?;
+    let (wanted, to) = (contents.with_ancestors(&selected), options.to.as_deref());
+    let mut plan = Plan::make(&client, &wanted, top, to).await.map_err(explain_change)?;
+    let period = period_of(&contents, options.selection, since);
+    plan.report.left_out = Choice { top, to, selected: &wanted, refused: &plan.refused, period }.left_out(&contents);
     if let Some(path) = plan.wider.first() {
         progress.warn(format!("existing directories keep their modes, and {path:?} is more open than the removed one"));
-    }
-    for found in contents.entries.iter().filter(|found| is_spent_journal(found)) {
-        if found.path != *top && found.path.starts_with(top) && found.entry.removed.plus(PAUSE) >= since {
-            let path = &found.path;
-            progress
-                .warn(format!("{path:?} could undo a commit of a database, so it returns only if you give its path"));
-        }
     }
     if contents.is_excluded {
         let last = selected[0].entry.removed;
@@ -72,6 +71,27 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
         carry_out(&client, &mut plan, progress).await.map_err(explain_change)?
     };
     Ok(Restored { expired, since, older: count_others(&contents, top, &selected), ..plan.into_report(&taken) })
+}
+
+/// Reports a restore that has only found entries which do not return unless they are named.
+fn without_selection(contents: &Contents, options: &Options) -> Result<Restored> {
+    let last = contents.entries.first().filter(|_| !matches!(options.selection, Selection::Id(_)));
+    let since = last.ok_or_else(|| nothing_found(contents))?.entry.removed;
+    let (top, period) = (&contents.path, period_of(contents, options.selection, since));
+    if since.plus(period.0) < period.1 {
+        return Err(nothing_found(contents));
+    }
+    let (to, refused) = (options.to.as_deref(), HashMap::new());
+    let left_out = Choice { top, to, selected: &[], refused: &refused, period }.left_out(contents);
+    if left_out.is_empty() {
+        return Err(nothing_found(contents));
+    }
+    Ok(Restored { since, older: count_others(contents, top, &[]), left_out, ..Restored::default() })
+}
+
+/// Returns a duration and a time. A removal that preceded the time by more than that is no part of the selection.
+fn period_of(contents: &Contents, selection: Selection, since: Timestamp) -> (Duration, Timestamp) {
+    if let Selection::Since(age) = selection { (age, contents.period.now) } else { (PAUSE, since) }
 }
 
 async fn carry_out(client: &Client, plan: &mut Plan, progress: &Progress) -> Result<HashSet<usize>> {
@@ -133,7 +153,7 @@ fn check_period(
         }
         return false;
     }
-    let (length, end) = if let Selection::Since(age) = selection { (age, period.now) } else { (PAUSE, since) };
+    let (length, end) = period_of(contents, selection, since);
     let is_within = |time: &Timestamp| time.plus(length) >= end;
     if period.short_lived_expired.as_ref().is_some_and(is_within) {
         progress.warn("files that existed for less than a minute may have expired already".to_owned());

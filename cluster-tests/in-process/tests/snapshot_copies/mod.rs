@@ -10,6 +10,7 @@ mod refusals;
 mod scattered;
 mod site;
 mod trash;
+mod trash_leftovers;
 mod walk;
 mod watch;
 mod watch_mirror;

@@ -26,32 +26,32 @@ use super::site::{Site, data};
 use super::walk::Walked;
 use crate::memory_cluster::{impatient, list_all, look_up, mount, mount_under, name};
 
-const TREE: &str = "/top/tree";
+pub(super) const TREE: &str = "/top/tree";
 /// The size of a file whose data is in a block.
-const BYTES: usize = 20 << 10;
+pub(super) const BYTES: usize = 20 << 10;
 
-struct Scene {
-    site: Site,
-    user: Client,
-    top: InodeId,
-    tree: InodeId,
+pub(super) struct Scene {
+    pub(super) site: Site,
+    pub(super) user: Client,
+    pub(super) top: InodeId,
+    pub(super) tree: InodeId,
 }
 
-async fn pass(seconds: u64) {
+pub(super) async fn pass(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
-fn since(seconds: u64) -> Options {
+pub(super) fn since(seconds: u64) -> Options {
     Options { selection: Selection::Since(Duration::from_secs(seconds)), ..Options::default() }
 }
 
-fn to(path: &str) -> Options {
+pub(super) fn to(path: &str) -> Options {
     Options { to: Some(path.into()), ..Options::default() }
 }
 
 impl Scene {
     #[boxed]
-    async fn new() -> Self {
+    pub(super) async fn new() -> Self {
         let site = Site::start().await;
         site.mkdir_with_inheritance("top").await;
         let top = site.directory("/top").await.inode();
@@ -72,19 +72,19 @@ impl Scene {
 
     /// Stores all changes, and waits until the closed files have no registered writer.
     #[boxed]
-    async fn settle(&self) {
+    pub(super) async fn settle(&self) {
         self.site.user.store_within(STORE_TIMEOUT).await.expect("flush");
         pass(2).await;
     }
 
     #[boxed]
-    async fn file(&self, parent: InodeId, text: &str, seed: u64) -> InodeId {
+    pub(super) async fn file(&self, parent: InodeId, text: &str, seed: u64) -> InodeId {
         let file = self.site.write(parent, text, 0, data(seed, BYTES)).await;
         self.settle().await;
         file
     }
 
-    async fn unlink(&self, parent: InodeId, text: &str) {
+    pub(super) async fn unlink(&self, parent: InodeId, text: &str) {
         self.user.unlink(parent, name(text)).await.expect("unlink");
         self.user.sync().await.expect("sync");
     }
@@ -96,7 +96,7 @@ impl Scene {
 
     /// Works like an `rm -rf` of the tree that ends after `count` names. Returns the tree as it was.
     #[boxed]
-    async fn remove(&self, count: usize) -> Walked {
+    pub(super) async fn remove(&self, count: usize) -> Walked {
         let tree = self.walk(TREE).await;
         let below = Vec::from_iter(tree.0.iter().rev().filter(|(path, _)| *path != b".").take(count));
         for (path, found) in below {
@@ -114,11 +114,11 @@ impl Scene {
         tree
     }
 
-    async fn attempt(&self, path: &str, options: Options) -> Result<Restored, Error> {
+    pub(super) async fn attempt(&self, path: &str, options: Options) -> Result<Restored, Error> {
         trash::restore(&self.site.copier, Path::new(path), &options, &Progress::default()).await
     }
 
-    async fn restore(&self, path: &str, options: Options) -> Restored {
+    pub(super) async fn restore(&self, path: &str, options: Options) -> Restored {
         let restored = self.attempt(path, options).await.expect("restore");
         assert!(restored.is_complete(), "{restored:?}");
         restored
@@ -129,7 +129,7 @@ impl Scene {
     }
 
     #[boxed]
-    async fn names(&self, path: &str) -> Vec<String> {
+    pub(super) async fn names(&self, path: &str) -> Vec<String> {
         let listed = list_all(&self.site.user, self.site.directory(path).await.inode(), false).await;
         let mut names = Vec::from_iter(listed.into_iter().map(|(_, text)| text).filter(|text| !text.ends_with('.')));
         names.sort();
@@ -141,7 +141,7 @@ impl Scene {
         look_up(&self.site.user, self.site.directory(directory).await.inode(), text).await.expect("the file exists")
     }
 
-    async fn has_data(&self, directory: &str, text: &str, seed: u64) -> bool {
+    pub(super) async fn has_data(&self, directory: &str, text: &str, seed: u64) -> bool {
         self.site.cluster.contents(self.inode(directory, text).await) == data(seed, BYTES)
     }
 }
@@ -159,7 +159,7 @@ async fn random_trees_return_as_they_were() {
         let outside = scene.site.mkdir(InodeId::ROOT, "outside", 0o755).await;
         RandomChanges { rng, directories: vec![scene.tree, scene.tree, outside] }.make(&scene.site.user, 120).await;
         scene.settle().await;
-        pass(11).await;
+        pass(61).await;
         let expected = scene.remove(count).await;
 
         let forecast = scene.restore(TREE, Options { dry_run: true, ..Options::default() }).await;
@@ -207,19 +207,21 @@ async fn temporary_files_do_not_return_with_their_tree() {
         scene.file(scene.tree, "a", 1).await;
         scene.file(scene.tree, "older", 2).await;
         pass(15).await;
-        scene.site.mkdir(scene.tree, "lock", 0o755).await;
+        scene.site.mkdir(scene.tree, "busy", 0o755).await;
         pass(life).await;
-        scene.user.remove_directory(scene.tree, name("lock")).await.expect("rmdir");
+        scene.user.remove_directory(scene.tree, name("busy")).await.expect("rmdir");
         if renames {
             let (old, new) = ((scene.tree, name("a")), (scene.tree, name("b")));
             scene.user.rename(old, new, RenameMode::NoReplace).await.expect("rename");
         }
-        // This file returns in spite of the pause, and must not bring the lock with it.
+        // This file returns in spite of the pause, and must not bring the temporary one with it.
         scene.unlink(scene.tree, "older").await;
         pass(pause).await;
         scene.remove(usize::MAX).await;
-        let restored = scene.restore(TREE, Options::default()).await;
-        assert_eq!((restored.entries, restored.older), if returns { (4, 0) } else { (3, 1) }, "{case:?}: {restored:?}");
+        let restored = scene.attempt(TREE, Options::default()).await.expect("restore");
+        let counts = (restored.entries, restored.older, restored.left_out.len());
+        assert_eq!(counts, if returns { (4, 0, 0) } else { (3, 1, 1) }, "{case:?}: {restored:?}");
+        assert_eq!(restored.is_complete(), returns, "it went at the same time as the older file: {case:?}");
     }
 }
 
@@ -542,23 +544,6 @@ async fn a_removal_from_before_an_exclusion_returns_with_a_warning() {
     scene.administer(TrashAdminRequest::Exclude { path: "/top".into(), excluded: true }).await;
     trash::restore(&scene.site.copier, Path::new(TREE), &Options::default(), &progress).await.expect("restore");
     assert!(progress.warnings().concat().contains("earlier removal"), "{progress:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_journal_of_a_commit_returns_only_by_its_path() {
-    let scene = Scene::new().await;
-    scene.file(scene.tree, "crashed-journal", 1).await;
-    pass(60).await;
-    scene.file(scene.tree, "db-journal", 2).await;
-    scene.remove(usize::MAX).await;
-    for options in [Options::default(), since(30)] {
-        let progress = Progress::default();
-        trash::restore(&scene.site.copier, Path::new(TREE), &options, &progress).await.expect("restore");
-        assert_eq!(scene.names(TREE).await, ["crashed-journal"], "{options:?}");
-        assert!(progress.warnings().concat().contains("db-journal"), "{progress:?}");
-    }
-    scene.restore("/top/tree/db-journal", Options::default()).await;
-    assert!(scene.has_data(TREE, "db-journal", 2).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -92,9 +92,9 @@ fn a_deleted_volume_returns_from_the_trash_into_a_new_one() {
     cluster.administer(&["trash", "set", "--keep", "24h"]);
     let create = || driver.controller.create_volume("data", MIB, None).expect("a volume").volume_id;
     let old = create();
-    run(&mut shell(&volumes, "mkdir data/a; echo kept >data/a/file; touch data/earlier"));
+    run(&mut shell(&volumes, "mkdir data/a; echo kept >data/a/file; touch data/earlier.lock"));
     settle(cluster, &volumes);
-    run(&mut shell(&volumes, "rm data/earlier; sync ."));
+    run(&mut shell(&volumes, "rm data/earlier.lock; sync ."));
     driver.controller.delete_volume(&old).expect("a deletion");
     driver.wait_for_volumes(&[]);
 

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, names, open, run, said, shell, sync, wait_until};
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnMount, Shape, names, open, require_sqlite, run, said, shell, sync, wait_until,
+};
 use serde_json::{Value, json};
 
 use super::support::{BOUND, contents, remove_synced, settle, summary, with_trash};
@@ -83,6 +85,41 @@ fn a_restore_that_lacks_something_exits_with_4() {
     cluster.administer(&["grant", "add", "--unused", "confined", "--folder", "/aside"]);
     cluster
         .assert_refused(&["trash", "purge", "/", "--client-config", confined.to_str().expect("UTF-8")], "is confined");
+}
+
+/// Commits the numbers among its arguments in WAL mode, and prints how many rows there are.
+const INSERT: &str = "
+import sqlite3, sys
+database = sqlite3.connect(sys.argv[1], isolation_level=None)
+database.execute('pragma journal_mode=wal')
+database.execute('create table if not exists numbers (number)')
+database.executemany('insert into numbers values (?)', [(number,) for number in sys.argv[2:]])
+print(database.execute('select count(*) from numbers').fetchone()[0])
+database.close()
+";
+
+#[test]
+fn a_restore_spares_a_live_database_and_prints_commands_for_the_rest() {
+    require_sqlite();
+    let cluster = with_trash(Shape::of(1));
+    let mount = cluster.mount(1);
+    let insert =
+        |arguments: &str| run(shell(&mount, &format!(r#"python3 -c "$INSERT" {arguments}"#)).env("INSERT", INSERT));
+    run(&mut shell(&mount, "mkdir app; echo notes >app/notes; echo old >app/saved; sync ."));
+    insert("other.db 1 2 3");
+    insert("app/app.db 1");
+    settle(&cluster, &mount);
+    run(&mut shell(&mount, "cp other.db app/app.db; sed -i s/old/new/ app/saved; sync ."));
+    settle(&cluster, &mount);
+    run(&mut shell(&mount, "rm app/notes; touch app/index.lock; rm app/index.lock; sync app"));
+
+    let (code, text) = said(&mut cluster.command(&["trash", "restore", "/app"]));
+    assert!(code == 0 && text.contains("//app/app.db-wal --id") && text.contains("//app/index.lock --id"), "{text}");
+    assert_eq!(names(&mount.join("app")), ["app.db", "notes", "saved"]);
+    assert_eq!(insert("app/app.db").trim(), "3");
+    let command = text.lines().find(|line| line.contains("//app/saved --id")).expect("the replaced file is listed");
+    cluster.administer(&Vec::from_iter(command.split_whitespace().skip(1)));
+    assert_eq!(run(&mut shell(&mount, "cat app/saved app/restored-*/saved")), "new\nold\n");
 }
 
 #[test]

@@ -29,6 +29,8 @@ fn a_removed_tree_outlives_the_leader_and_a_wiped_chunk_server() {
     // The client stores replicas until it has learned of the new pool.
     cluster.administer(&["class", "set", "--wait", "/coded", "2+1"]);
     cluster.wait_healthy();
+    // A restore cannot tell apart two removals within a second.
+    std::thread::sleep(Duration::from_secs(2));
     remove_synced(&tree);
 
     cluster.kill9_all(&[cluster.leader(), "chunk1".to_owned()]);

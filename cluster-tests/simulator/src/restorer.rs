@@ -81,10 +81,7 @@ impl Restorer {
             tracing::debug!(%top, ?outcome, "a restore has ended");
             let (found, period) = (self.count_files(&top, &files).await?, self.period().await?);
             let is_explained = match &outcome {
-                Ok(restored) => {
-                    let warns = progress.warnings().iter().any(|text| text.contains("expired"));
-                    restored.expired || warns || found + restored.left_out.len() >= FILES
-                }
+                Ok(restored) => restored.expired || found + restored.left_out.len() >= FILES,
                 Err(Error::NotInTrash { .. }) => period.expired.or(period.short_lived_expired).is_some(),
                 Err(_) => {
                     self.workload.reached("interrupted restore");

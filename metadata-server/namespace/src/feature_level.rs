@@ -101,6 +101,8 @@ pub enum Feature {
     CheckedContents,
     /// Removed names and their inodes may be kept in the trash.
     Trash,
+    /// The last version of a name stays in the trash for the whole retention time, however short its life was.
+    LastVersions,
     /// A session may retain all locks on a file in place of its exclusive lease.
     RetainedFiles,
     /// A commit may depend on the contents that it replaces.
@@ -151,6 +153,7 @@ impl Feature {
             | Self::CheckedContents
             | Self::Trash => 8,
             Self::FormerNames
+            | Self::LastVersions
             | Self::MergedCommits
             | Self::RetainedFiles
             | Self::ExactLocks

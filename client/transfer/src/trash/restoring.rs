@@ -147,7 +147,7 @@ fn check_period(
 ) -> bool {
     let period = contents.period;
     if selected[0].path == *top && selected[0].entry.kind != NodeKind::Directory {
-        // Only a short-lived file expires before its predecessors.
+        // Below feature level 9, a short-lived file can expire before its predecessors.
         if !matches!(selection, Selection::Id(_)) && period.short_lived_expired >= Some(selected[0].entry.removed) {
             progress.warn("if a later version existed for less than a minute, it may have expired already".to_owned());
         }
@@ -155,9 +155,6 @@ fn check_period(
     }
     let (length, end) = period_of(contents, selection, since);
     let is_within = |time: &Timestamp| time.plus(length) >= end;
-    if period.short_lived_expired.as_ref().is_some_and(is_within) {
-        progress.warn("files that existed for less than a minute may have expired already".to_owned());
-    }
     // A removal may have been running when the trash was switched on, if it took older files right afterwards.
     let has_older =
         |time: Timestamp| selected.iter().filter_map(|found| found.entry.attributes).any(|it| it.btime < time);
@@ -171,7 +168,7 @@ fn check_period(
     for Found { path, .. } in selected.iter().filter(|found| found.entry.was_excluded) {
         progress.warn(format!("{path:?} was excluded from the trash, so its contents and its exclusion do not return"));
     }
-    period.expired.as_ref().is_some_and(is_within)
+    period.expired.max(period.short_lived_expired).as_ref().is_some_and(is_within)
 }
 
 fn nothing_found(contents: &Contents) -> Error {

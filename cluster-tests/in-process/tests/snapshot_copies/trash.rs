@@ -303,12 +303,8 @@ async fn expiry_within_the_period_is_reported() {
         assert_eq!(scene.list().await, []);
         scene.remove(usize::MAX).await;
         for (options, is_affected) in [(Options::default(), true), (since(100), true), (since(30), false)] {
-            let progress = Progress::default();
-            let restored =
-                trash::restore(&scene.site.copier, Path::new(TREE), &options, &progress).await.expect("restore");
-            let warns = progress.warnings().iter().any(|text| text.contains("expired"));
-            let expected = (is_affected && !is_short_lived, is_affected && is_short_lived);
-            assert_eq!((!restored.is_complete(), warns), expected, "{options:?}: {restored:?}");
+            let restored = scene.attempt(TREE, options.clone()).await.expect("restore");
+            assert_eq!((restored.expired, restored.is_complete()), (is_affected, !is_affected), "{options:?}");
         }
     }
 }

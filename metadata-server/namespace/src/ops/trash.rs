@@ -6,6 +6,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::trash::{TrashKey, TrashPressure};
 
+use super::trashing;
 use crate::command::{Outcome, TrashChange};
 use crate::fault::corrupt;
 use crate::feature_level::{Feature, Features};
@@ -91,7 +92,28 @@ impl<'t> Step<'t> {
                 }
                 _ => break,
             }
-            self.destroy_tree(state, &key)?;
+            if state.features()?.has(Feature::LastVersions) && !index::is_superseded(state.view(), &key)? {
+                self.expire_last_version(state, &key)?;
+            } else {
+                self.destroy_tree(state, &key)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Destroys the last version of a name after all others, which can still exist if a clock has stepped back. An entry
+    /// that a lower feature level has queued as short-lived gets the whole retention time instead.
+    fn expire_last_version(&mut self, state: &mut State<'_, '_>, key: &TrashKey) -> Result<(), StorageError> {
+        let Some(entry) = index::entry(state.view(), key)? else { return Ok(()) };
+        if entry.is_short_lived {
+            trashing::requeue(state, key, &entry);
+            self.left -= 1;
+            return Ok(());
+        }
+        while self.left > 0
+            && let Some((oldest, _)) = index::first(state.view(), keys::trash_versions(key.parent, &key.name))?
+        {
+            self.destroy_tree(state, &oldest)?;
         }
         Ok(())
     }
@@ -126,7 +148,11 @@ impl<'t> Step<'t> {
         state.delete(keys::trash_entry(key));
         state.delete(index::order_key(key, entry));
         totals.entries = totals.entries.checked_sub(1).ok_or_else(too_small)?;
-        if self.is_expiry {
+        // No restore of a removal lacks a version that a later one has superseded.
+        let is_dispensable = entry.is_short_lived
+            && state.features()?.has(Feature::LastVersions)
+            && index::is_superseded(state.view(), key)?;
+        if self.is_expiry && !is_dispensable {
             let expired = if entry.is_short_lived { &mut totals.short_lived_expired } else { &mut totals.expired };
             // A time from a clock that was ahead would make all later removals seem expired.
             *expired = Some(entry.removed).max(*expired).min(Some(state.time));

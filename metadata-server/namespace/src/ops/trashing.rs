@@ -1,12 +1,12 @@
 //! Puts removed names into the trash. Nothing here can make a removal fail.
 
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::trash::TrashKey;
 
+use crate::feature_level::Feature;
 use crate::keys;
 use crate::read::{self, Direction};
 use crate::records::{self, DirectorySettings, Inode, Opaque, Open, TrashedInode, TrashedName};
@@ -43,6 +43,10 @@ pub(super) fn name_removed(
     if entries == 0 {
         return Ok(());
     }
+    let keeps_last_versions = state.features()?.has(Feature::LastVersions);
+    if is_kept && keeps_last_versions {
+        supersede(state, parent, name)?;
+    }
     let is_complete = !(survives && inode.is_file() && may_have_buffered_writes(state, id)?);
     let complete = is_complete.then_some(inode.data_version);
     let trashed = TrashedInode { entries, last_parent: parent, complete, was_excluded, settings, saved: None };
@@ -52,15 +56,35 @@ pub(super) fn name_removed(
         (totals.last_id, totals.entries) = (totals.last_id + 1, totals.entries + 1);
         state.put(keys::trash_totals(), &totals);
         let (key, removed) = (TrashKey { parent, name: name.clone(), id: totals.last_id }, state.command_time);
-        let short_life = inode.btime..inode.btime.plus(Duration::from_secs(index::SHORT_LIFE_S));
-        let is_short_lived = !inode.is_directory() && short_life.contains(&removed);
+        let is_short_lived = !keeps_last_versions && index::is_short_lived(inode, removed);
         // The version of a directory is the sum of its additions and its removals, and its size is their difference.
         let directory = read::named_inode(state.view(), parent)?;
         let additions = directory.data_version.0.midpoint(directory.size);
         let replaced = read::entry(state.view(), parent, name.as_bytes())?.is_some();
         let entry = TrashedName { inode: id, removed, is_short_lived, additions, replaced };
-        state.put(index::order_key(&key, &entry), &Opaque(keys::trash_entry(&key).into()));
-        state.put(keys::trash_entry(&key), &entry);
+        store(state, &key, &entry);
+    }
+    Ok(())
+}
+
+fn store(state: &mut State<'_, '_>, key: &TrashKey, entry: &TrashedName) {
+    state.put(index::order_key(key, entry), &Opaque(keys::trash_entry(key).into()));
+    state.put(keys::trash_entry(key), entry);
+}
+
+/// Moves an entry to the other queue.
+pub(super) fn requeue(state: &mut State<'_, '_>, key: &TrashKey, entry: &TrashedName) {
+    state.delete(index::order_key(key, entry));
+    store(state, key, &TrashedName { is_short_lived: !entry.is_short_lived, ..*entry });
+}
+
+/// Lets the last version of a name expire sooner if it was short-lived, because a later one is about to follow.
+fn supersede(state: &mut State<'_, '_>, parent: InodeId, name: &Name) -> Result<(), StorageError> {
+    if let Some((key, entry)) = index::last_version(state.view(), parent, name)?
+        && !entry.is_short_lived
+        && index::is_short_lived(&index::inode_of(state.view(), &entry)?.1, entry.removed)
+    {
+        requeue(state, &key, &entry);
     }
     Ok(())
 }

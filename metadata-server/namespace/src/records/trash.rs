@@ -14,6 +14,7 @@ use super::wire::{Reader, Writer};
 pub(crate) struct TrashedName {
     pub(crate) inode: InodeId,
     pub(crate) removed: Timestamp,
+    /// Whether it is in the queue that expires sooner.
     pub(crate) is_short_lived: bool,
     /// How many names had ever been added to the directory.
     pub(crate) additions: u64,

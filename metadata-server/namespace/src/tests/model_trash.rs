@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng};
 use super::model_snapshots::{assert_no_history, bytes_of};
 use super::tree::Files;
 use crate::command::{Action, Outcome, TrashChange};
-use crate::feature_level::Feature;
+use crate::feature_level::{Feature, Features};
 use crate::test_kit::builders::{ROOT, truncate};
 use crate::{read, trash};
 
@@ -103,13 +103,19 @@ impl Run {
         }
     }
 
-    /// Forgets the entries that are gone. None of them may have been removed after the second `latest`.
-    fn forget_destroyed(&mut self, latest: i64) {
-        for (key, inode, time) in std::mem::take(&mut self.removed) {
+    /// Forgets the entries that are gone. None of them may have been removed after the second `latest`. The expiry of a
+    /// superseded version need not be reported, so it has a limit of its own.
+    fn forget_destroyed(&mut self, latest: i64, superseded: i64) {
+        let all = std::mem::take(&mut self.removed);
+        let keeps_last_versions = Features::read(&self.files.machine.base).unwrap().has(Feature::LastVersions);
+        for (key, inode, time) in all.clone() {
             if trash::exists(&self.files.machine.base, &key).unwrap() {
                 self.removed.push((key, inode, time));
             } else {
-                assert!(time <= latest, "{key:?} of second {time} is gone, but the limit is {latest}");
+                let mut later = all.iter().filter(|(other, ..)| other.id > key.id);
+                let is_superseded = later.any(|(other, ..)| (other.parent, &other.name) == (key.parent, &key.name));
+                let limit = if keeps_last_versions && is_superseded { superseded } else { latest };
+                assert!(time <= limit, "{key:?} of second {time} is gone, but the limit is {limit}");
                 assert_eq!(restore(&mut self.files, &key), Err(FsError::Stale), "{key:?}");
             }
         }
@@ -139,12 +145,13 @@ impl Run {
                 expire(&mut self.files, limit, is_early.then_some((TrashPressure::Space, 9)));
                 let period = summary(&self.files).period;
                 let reported = period.expired.max(period.short_lived_expired).map_or(0, |time| time.seconds);
-                self.forget_destroyed(if is_early { reported } else { reported.min(now - KEEP_S as i64) });
+                let due = if is_early { i64::MAX } else { now - KEEP_S as i64 };
+                self.forget_destroyed(reported.min(due), due);
             }
             13 => {
                 let Some((key, _, time)) = self.removed.choose(rng).cloned() else { return };
                 change(&mut self.files, TrashChange::Purge { entries: vec![key], limit });
-                self.forget_destroyed(time);
+                self.forget_destroyed(time, time);
             }
             14 | 15 => self.compare(),
             _ => {
@@ -161,6 +168,9 @@ fn random_removals_can_be_restored_until_they_expire() {
     for seed in 0..12 * cairn_testing::scale() as u32 {
         eprintln!("seed {seed}");
         let (mut files, mut rng) = (with_trash(KEEP_S), StdRng::seed_from_u64(seed.into()));
+        if seed % 2 == 1 {
+            files.machine.raise_to(Feature::LastVersions.level());
+        }
         files.machine.max_removals = [0, 2, 10_000][seed as usize % 3];
         let mut run = Run { files, last_id: 0, removed: Vec::new(), last_bytes: BTreeMap::new() };
         (0..600).for_each(|_| run.step(&mut rng));

@@ -16,6 +16,7 @@ use super::model_trash::{bytes, change, empty, expire, restore, set_xattr, summa
 use super::tree::Files;
 use crate::ancestry::MAX_DEPTH;
 use crate::command::{Action, Command, Outcome, TrashChange};
+use crate::feature_level::Feature;
 use crate::keys::{self, Table, VOLUME};
 use crate::storage::{ReadView, StorageError, Transaction, Visit};
 use crate::test_kit::builders::{
@@ -295,6 +296,59 @@ fn entries_expire_after_their_time_and_the_period_shows_it() {
         assert_eq!((names(&files, ROOT).as_str(), (period.short_lived_expired, period.expired)), (left, expired));
     }
     assert_eq!(summary(&files).early_expiry, None);
+}
+
+fn keep_last_versions(files: &mut Files) {
+    files.machine.raise_to(Feature::LastVersions.level());
+}
+
+fn ids(files: &Files) -> Vec<u64> {
+    Vec::from_iter(list(files, ROOT).iter().map(|entry| entry.key.id))
+}
+
+#[test]
+fn only_a_short_lived_version_that_is_superseded_expires_after_an_hour() {
+    let mut files = with_trash(DAY);
+    make_and_remove(&mut files, ROOT, "a before the upgrade");
+    keep_last_versions(&mut files);
+    for life in [SHORT_LIFE_S, SHORT_LIFE_S - 1, 1] {
+        files.make(ROOT, "b", NewNode::File);
+        files.machine.clock += life as i64 - 1;
+        files.mutate(unlink(ROOT, "b"));
+    }
+    files.check();
+    let removed = Vec::from_iter(list(&files, ROOT).iter().map(|entry| entry.removed));
+    for (index, age, left, expired) in [
+        (2, SHORT_KEEP_S, vec![1, 2, 3, 4], None),
+        (2, SHORT_KEEP_S + 1, vec![1, 2, 4], None),
+        (0, DAY, vec![1, 2, 4], None),
+        (3, DAY, vec![4], Some(removed[1])),
+        (3, DAY + 1, vec![], Some(removed[3])),
+    ] {
+        files.machine.clock = removed[index].seconds + age as i64;
+        expire(&mut files, 9, None);
+        let period = summary(&files).period;
+        assert_eq!((ids(&files), period.expired, period.short_lived_expired), (left, expired, None), "{index}, {age}");
+        files.check();
+    }
+}
+
+#[test]
+fn the_last_version_of_a_name_expires_last_under_pressure_and_after_a_wrong_clock() {
+    for step in [0, 1 << 20] {
+        let mut files = with_trash(DAY);
+        keep_last_versions(&mut files);
+        files.make(ROOT, "a", NewNode::File);
+        files.machine.clock += SHORT_LIFE_S as i64 + step;
+        files.mutate(unlink(ROOT, "a"));
+        files.machine.clock -= step;
+        make_and_remove(&mut files, ROOT, "a");
+        for left in [vec![2], vec![]] {
+            expire(&mut files, 1, Some((TrashPressure::Entries, u64::MAX)));
+            assert_eq!(ids(&files), left, "{step}");
+            files.check();
+        }
+    }
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! Finds the records of the trash, its totals, and the entries that expire next.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 use cairn_proto::protocol::trash::{TrashKey, TrashPeriod, TrashSummary};
 
 use crate::fault::corrupt;
@@ -15,8 +17,13 @@ use crate::storage::{ReadView, StorageError};
 /// Anything but a directory is short-lived if it is removed less than this many seconds after its creation. The value
 /// affects the replicated state.
 pub const SHORT_LIFE_S: u64 = 60;
-/// The longest retention time of a short-lived file, in seconds. The value affects the replicated state.
+/// The longest retention time of a short-lived file that a later version has superseded, in seconds. Below
+/// `Feature::LastVersions`, it applies to every short-lived file. The value affects the replicated state.
 pub const SHORT_KEEP_S: u64 = 3600;
+
+pub(crate) fn is_short_lived(inode: &Inode, removed: Timestamp) -> bool {
+    !inode.is_directory() && (inode.btime..inode.btime.plus(Duration::from_secs(SHORT_LIFE_S))).contains(&removed)
+}
 
 pub(crate) fn entry(view: &dyn ReadView, key: &TrashKey) -> Result<Option<TrashedName>, StorageError> {
     read::plain(view, &keys::trash_entry(key))
@@ -32,8 +39,30 @@ pub(crate) fn first(
     view: &dyn ReadView,
     range: (Vec<u8>, Vec<u8>),
 ) -> Result<Option<(TrashKey, TrashedName)>, StorageError> {
+    outermost(view, range, Direction::Forward)
+}
+
+/// Returns the latest entry of a name.
+pub(crate) fn last_version(
+    view: &dyn ReadView,
+    parent: InodeId,
+    name: &Name,
+) -> Result<Option<(TrashKey, TrashedName)>, StorageError> {
+    outermost(view, keys::trash_versions(parent, name), Direction::Reverse)
+}
+
+/// Returns whether the name of an entry has a later entry.
+pub(crate) fn is_superseded(view: &dyn ReadView, key: &TrashKey) -> Result<bool, StorageError> {
+    Ok(last_version(view, key.parent, &key.name)?.is_some_and(|(last, _)| last.id > key.id))
+}
+
+fn outermost(
+    view: &dyn ReadView,
+    range: (Vec<u8>, Vec<u8>),
+    direction: Direction,
+) -> Result<Option<(TrashKey, TrashedName)>, StorageError> {
     let mut found = None;
-    read::scan(view, range, Direction::Forward, &mut |key, value| {
+    read::scan(view, range, direction, &mut |key, value| {
         found = Some((KeyFields::of(key).trash_entry()?, records::decode(value)?));
         Ok(ControlFlow::Break(()))
     })?;

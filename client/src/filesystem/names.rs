@@ -241,9 +241,21 @@ impl Names {
         // A rename onto another name of the same inode changes nothing. The target therefore counts as unlinked only if
         // the moved inode is known to be a different inode.
         let moved = replaced.and_then(|_| known(parent, &name)).map(|moved| moved.inode);
+        let may_replace_file = mode.replaces() && expected_dentries.is_empty();
+        let stored = if may_replace_file { self.stored_file(caller, new_parent, &new_name) } else { None };
         let mutation = Mutation::Rename { parent, name, new_parent, new_name, mode };
         let begun = begin();
-        let (result, changed) = renamed_inodes::of(self.submit_for_kernel(caller, mutation, expected_dentries)).await;
+        let submit = async {
+            if let Some(stored) = stored {
+                match self.policy.submit_expecting(caller.request, mutation.clone(), vec![stored]).await {
+                    // The target may be gone, which is no reason for the rename to fail.
+                    Err(ClientError::Fs(FsError::Stale)) => {}
+                    result => return result.map(drop),
+                }
+            }
+            self.submit_for_kernel(caller, mutation, expected_dentries).await
+        };
+        let (result, changed) = renamed_inodes::of(submit).await;
         result?;
         if let Some(replaced) = replaced.filter(|replaced| moved.is_some_and(|moved| moved != replaced.inode)) {
             self.cache.unlinked().add(replaced);

@@ -105,6 +105,8 @@ pub enum Feature {
     LastVersions,
     /// A session may retain all locks on a file in place of its exclusive lease.
     RetainedFiles,
+    /// A rename that is not logged may state that all writes to the file that it replaces are stored.
+    StoredTargets,
     /// A commit may depend on the contents that it replaces.
     MergedCommits,
     /// The state records the names that locked files lose, and whether a file that takes such a name is locked.
@@ -156,6 +158,7 @@ impl Feature {
             | Self::LastVersions
             | Self::MergedCommits
             | Self::RetainedFiles
+            | Self::StoredTargets
             | Self::ExactLocks
             | Self::LockExpiry
             | Self::Maintenance => 9,

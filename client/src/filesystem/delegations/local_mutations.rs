@@ -87,8 +87,14 @@ impl Delegations {
         }
         // If the operation is lost, its user must learn of that.
         let user = if let Mutation::Create { uid, .. } = mutation { Some(*uid) } else { user() };
-        let is_stored =
-            matches!(mutation, Mutation::Unlink { .. }) && expected.iter().any(|file| touches.contains(&file.inode));
+        let is_stored = match mutation {
+            Mutation::Unlink { .. } => expected.iter().any(|file| touches.contains(&file.inode)),
+            // A local rename has checked what is expected, and replaces no directory.
+            Mutation::Rename { new_parent, new_name, .. } => {
+                expected.iter().any(|file| (file.parent, &file.name) == (*new_parent, new_name))
+            }
+            _ => false,
+        };
         let inode = made.or(is_stored.then_some(LoggedOperation::ALL_STORED));
         let operation = LoggedOperation { time: now, inode, user, mutation: mutation.clone() };
         let (number, first) = log.append(Waiting { operation, touches, answer_to: None });

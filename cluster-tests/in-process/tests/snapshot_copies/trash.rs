@@ -448,6 +448,24 @@ async fn a_file_that_is_removed_right_after_its_close_is_complete_if_it_was_sync
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_file_that_is_replaced_right_after_its_close_is_complete_unless_it_has_a_writer() {
+    // The client renames locally in a new directory.
+    for case @ (is_new, is_open) in [(true, false), (false, false), (true, true), (false, true)] {
+        let scene = Scene::new().await;
+        scene.walk(TREE).await;
+        scene.settle().await;
+        let parent = if is_new { scene.site.mkdir(scene.tree, "new", 0o755).await } else { scene.tree };
+        let file = scene.site.write(parent, "a", 0, data(1, BYTES)).await;
+        scene.site.write(parent, "b", 0, data(2, BYTES)).await;
+        let _writer = if is_open { Some(scene.user.open(file, true).await.expect("open")) } else { None };
+        scene.user.sync().await.expect("sync");
+        scene.user.rename((parent, name("b")), (parent, name("a")), RenameMode::Replace).await.expect("rename");
+        scene.settle().await;
+        assert_eq!(scene.list().await[0].possibly_incomplete, u64::from(is_open), "{case:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn files_do_not_return_into_a_directory_of_another_user() {
     let scene = Scene::new().await;
     scene.file(scene.tree, "a", 1).await;

@@ -84,7 +84,14 @@ pub(crate) fn mutate(
         }
         for taken in conditions.taken_for {
             check_expected_dentry(own, mutation, taken)?;
-            if let Mutation::Unlink { parent, name } = mutation
+            let removed = match mutation {
+                Mutation::Unlink { parent, name } => Some((parent, name)),
+                Mutation::Rename { new_parent, new_name, .. } => {
+                    own.features()?.has(Feature::StoredTargets).then_some((new_parent, new_name))
+                }
+                _ => None,
+            };
+            if let Some((parent, name)) = removed
                 && read::entry(own.view(), *parent, name.as_bytes())?.is_some_and(|entry| entry.inode == taken.inode)
             {
                 own.idle_writer = Some(stamp.session);

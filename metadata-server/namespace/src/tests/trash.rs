@@ -272,6 +272,23 @@ fn an_unlink_can_declare_only_its_own_writes_to_that_file_stored() {
 }
 
 #[test]
+fn a_rename_can_declare_the_writes_to_its_target_stored_from_level_9() {
+    let new = Feature::StoredTargets.level();
+    for case @ (level, declared, is_marked) in [(new - 1, "a", true), (new, "a", false), (new, "b", true)] {
+        let mut files = with_trash(DAY);
+        files.machine.raise_to(level);
+        let [target, source] = ["a", "b"].map(|name| files.file(ROOT, name).0);
+        files.mutate(open(target, OpenMode::Write));
+        let inode = if declared == "a" { target } else { source };
+        let (pinned, taken_for) =
+            (vec![ROOT, target, source], vec![TakenFor { parent: ROOT, name: named(declared), inode }]);
+        let (stamp, mutation, keep_open) = (stamp(files.session, 2, 1), rename_in(ROOT, "b", "a"), Some(Vec::new()));
+        files.machine.act(Action::Mutate { stamp, mutation, pinned, keep_open, taken_for });
+        assert_eq!(list(&files, ROOT)[0].may_be_incomplete, is_marked, "{case:?}");
+    }
+}
+
+#[test]
 fn entries_expire_after_their_time_and_the_period_shows_it() {
     let mut files = with_trash(DAY);
     assert_eq!(summary(&files).period.enabled, Some(files.machine.now()));

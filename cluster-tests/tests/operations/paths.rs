@@ -51,7 +51,10 @@ fn commands_read_paths_on_a_mount_and_report_ambiguous_ones() {
         ("c snapshot create n second", "of /n\ncairnctl: reading n"),
         ("! c du $OUT", "not on a Cairn mount"),
         ("typing n du n; typing n replicas set n 1 --dry-run", "reading n"),
-        ("typing n snapshot rollback . s | tee $OUT/said; grep 'nothing was changed' $OUT/said", "reading . as /"),
+        ("typing n snapshot rollback n s | tee $OUT/said; grep 'nothing was changed' $OUT/said", "reading n as /n"),
+        ("c snapshot create // s; touch $M/kept; c snapshot rollback . s && exit 1; ls $M/kept", "write //a or //"),
+        ("! c snapshot rollback ./n s", "write //a/n or //n"),
+        ("cd $M; touch n/x; c snapshot rollback ./n s; test ! -e n/x", ""),
         ("typing n snapshot create b s; touch b/x; c snapshot rollback b s; test ! -e b/x", "of /a/b"),
         ("c snapshot clone b s $M/a/copy; test -d copy", "/a/copy"),
         ("c leases --path f; c locks --path $M/a/f; c grant add other --unused --folder .", "access to /a;"),
@@ -115,7 +118,11 @@ fn a_mount_may_show_a_subdirectory_or_another_cluster() {
         ("mkdir old; cd old; mv $M/a/old $M/a/new; mkdir $M/a/old; ! c du .", "has been moved"),
     ];
     check(&cluster, part.point(), &cases);
-    let cases = [("! c du $PWD/b", "another cluster"), ("p du n", "reading n as /n in the cluster, although")];
+    let cases = [
+        ("! c du $PWD/b", "another cluster"),
+        ("p du n", "reading n as /n in the cluster, although"),
+        ("! c snapshot rollback . s", "another cluster"),
+    ];
     check(&cluster, &other.mount(1).join("a"), &cases);
 }
 

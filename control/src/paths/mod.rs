@@ -9,7 +9,7 @@ mod tests;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::metadata::NodeKind;
@@ -71,7 +71,8 @@ impl ClusterPath {
         self.read(scope, reading, false).await
     }
 
-    /// Works like [`Self::for_viewing`], but a person at a terminal must also confirm an ambiguous path.
+    /// Works like [`Self::for_viewing`], but a person at a terminal must also confirm an ambiguous path. A path that
+    /// begins with `.` or `..` is refused if it would not be read as the place on a mount to which it leads.
     pub(crate) async fn for_change(&self, scope: Scope<'_>, reading: Reading) -> Result<PathBuf, ControlError> {
         self.read(scope, reading, true).await
     }
@@ -83,7 +84,7 @@ impl ClusterPath {
         reading: Reading,
         changes: bool,
     ) -> Result<PathBuf, ControlError> {
-        let (path, alternative) = self.choose(scope, reading).boxed_local().await?;
+        let (path, alternative) = self.choose(scope, reading, changes).boxed_local().await?;
         let Some(alternative) = alternative else { return Ok(path) };
         let (typed, taken) = (ShellPath(&self.0), from_root(&path));
         output::remark(format!("cairnctl: reading {typed} as {} in the cluster{alternative}", ShellPath(&taken)));
@@ -99,7 +100,12 @@ impl ClusterPath {
     }
 
     /// Returns the path, and the end of a sentence about its other meaning if it may have one.
-    async fn choose(&self, scope: Scope<'_>, reading: Reading) -> Result<(PathBuf, Option<String>), ControlError> {
+    async fn choose(
+        &self,
+        scope: Scope<'_>,
+        reading: Reading,
+        changes: bool,
+    ) -> Result<(PathBuf, Option<String>), ControlError> {
         let (typed, rooted) = (self.typed(), from_root(&self.0));
         let prefers_mount = matches!(reading, Reading::LocalDirectory | Reading::LocalEntry);
         let follows_last = matches!(reading, Reading::Directory | Reading::Destination | Reading::LocalDirectory);
@@ -118,9 +124,20 @@ impl ClusterPath {
             Ok(Mounted::Unknown(_)) if typed.is_absolute() => true,
             _ => may_be_rooted && compat::if_supported(accepts(scope, reading, &plain).await)?.unwrap_or(true),
         };
+        // Nobody who types such a path in a mount means the cluster's root.
+        let must_be_local =
+            changes && matches!(typed.components().next(), Some(Component::CurDir | Component::ParentDir));
+        let works = works && !(must_be_local && matches!(mounted, Ok(Mounted::Foreign(_))));
         let reason = match mounted {
             Ok(Mounted::At(path)) if !works => return Ok((path, None)),
             Ok(Mounted::At(path)) if prefers_mount => return Ok((path, Some(not_as(&rooted)))),
+            Ok(Mounted::At(path)) if must_be_local => {
+                let (local, other) = (ShellPath(&path), ShellPath(&rooted));
+                let reason = format!(
+                    "it leads to {local} on this mount, but earlier releases read it as {other}; write /{local} or /{other}"
+                );
+                return Err(ControlError::unusable(typed, reason));
+            }
             Ok(Mounted::At(path)) => {
                 // In a removed working directory, `.` must not silently become the root.
                 let is_possible = typed.is_relative() || accepts(scope, reading, &path).await?;

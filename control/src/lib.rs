@@ -9,6 +9,7 @@ mod cache;
 mod clients;
 mod command_line;
 mod compat;
+mod confirmation;
 mod dev;
 mod error;
 mod files;

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, cairnctl, run, said, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnMount, Shape, cairnctl, program, run, said, shell, sync, wait_for, wait_until,
+};
 use serde_json::{Value, json};
 
 /// Turns a hang into a failure.
@@ -179,6 +181,17 @@ fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
     assert!(others[0] < others[1] && others[1] < others[2], "{others:?}");
     assert_eq!(names(&cluster, "/home", true), created[1..]);
     assert_eq!(names(&cluster, "/home", false), ["manual"]);
+
+    let fewer = ["snapshot", "schedule", "/home", "--every", "1s", "--keep-last", "1", "--dry-run"];
+    cluster.assert_prints(&fewer, "would delete 1 scheduled snapshot of");
+    let line =
+        format!("{} {} --data {}", program("cairnctl").display(), fewer[..7].join(" "), cluster.data().display());
+    let (code, text) = said(&mut shell(&mount, &format!("echo n | script -qec '{line}' /dev/null")));
+    assert!(code != 0 && text.contains("keeping 2 newest") && text.contains("nothing was changed"), "{text}");
+    cluster.administer(&["snapshot", "hold", "/home", &created[1], "--tag", "kept"]);
+    cluster.assert_prints(&fewer, "would delete 0 scheduled snapshots");
+    cluster.administer(&["snapshot", "release", "/home", &created[1]]);
+    assert_eq!(cluster.json(&["snapshot", "list", "/home"])[0]["schedule"]["keep_last"], 2);
 
     cluster.administer(&["snapshot", "schedule", "/home", "--off"]);
     assert_eq!(cluster.json(&["snapshot", "list", "/home"])[0]["schedule"], Value::Null);

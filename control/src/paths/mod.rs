@@ -8,7 +8,6 @@ mod scope;
 mod tests;
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
 use std::path::{Component, Path, PathBuf};
 
 use cairn_proto::printable::ShellPath;
@@ -20,8 +19,8 @@ pub(crate) use self::local::mounted_working_directory;
 use self::mounted::Mounted;
 pub(crate) use self::scope::{Places, Scope, path_for_client};
 use crate::admin::path_bytes;
-use crate::error::{ControlError, FileContext};
-use crate::{compat, output};
+use crate::error::ControlError;
+use crate::{compat, confirmation, output};
 
 /// A path as the user has typed it.
 #[derive(Clone, Debug)]
@@ -88,13 +87,8 @@ impl ClusterPath {
         let Some(alternative) = alternative else { return Ok(path) };
         let (typed, taken) = (ShellPath(&self.0), from_root(&path));
         output::remark(format!("cairnctl: reading {typed} as {} in the cluster{alternative}", ShellPath(&taken)));
-        if changes && io::stdin().is_terminal() && io::stderr().is_terminal() {
-            output::remark(format!("Continue with {}? [y/N]", ShellPath(&taken)));
-            let mut answer = String::new();
-            io::stdin().read_line(&mut answer).doing("read", "the terminal")?;
-            if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-                return Err(ControlError::failed("nothing was changed", "the path was not confirmed"));
-            }
+        if changes {
+            confirmation::ask(&format!("Continue with {}?", ShellPath(&taken)), "the path")?;
         }
         Ok(taken)
     }

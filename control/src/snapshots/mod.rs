@@ -10,10 +10,12 @@ mod session;
 mod view;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
+use cairn_admin::snapshot_retention;
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
-use cairn_proto::protocol::snapshots::{Schedule, SnapshotRequest, check_new_name, name_for_time};
+use cairn_proto::protocol::snapshots::{Schedule, SnapshotRequest, SnapshotsOf, check_new_name, name_for_time};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 use cairn_runtime::help_text::examples;
@@ -23,11 +25,13 @@ use self::connection::{Connection, Selection, Wanted, path_text};
 use self::requests::Leader;
 pub(crate) use self::requests::count;
 use self::view::{DirectoryView, SnapshotView, schedule_text};
-use crate::admin::path_bytes;
+use crate::admin::{AdminClient, path_bytes};
 use crate::error::ControlError;
-use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::Target;
+use crate::{confirmation, output};
+
+const CHANGE_SCHEDULE: &str = "change the snapshot schedule";
 
 /// `cairnctl snapshot …`
 #[derive(Subcommand)]
@@ -84,7 +88,7 @@ pub(crate) enum SnapshotCommand {
     ///
     /// The schedule replaces any earlier schedule of the directory, and needs at least one retention rule. It deletes
     /// every scheduled snapshot that no rule keeps, but never a manual or a held one. No snapshot is created while the
-    /// directory is unchanged.
+    /// directory is unchanged. If the new rules delete existing snapshots, the command says so, and asks at a terminal.
     #[command(after_help = examples(&[
         (
             "Create a snapshot every 10 minutes, and keep fewer of them as they age",
@@ -169,6 +173,9 @@ pub(crate) struct ScheduleArguments {
     /// Remove the schedule. Its snapshots remain.
     #[arg(long, conflicts_with_all = ["every", "keep_last", "hourly", "daily", "weekly", "monthly"])]
     off: bool,
+    /// Show how many snapshots the new rules would delete, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
     /// Keep the N newest snapshots.
     #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Retention rules")]
     keep_last: u32,
@@ -272,12 +279,46 @@ async fn schedule(arguments: &ScheduleArguments) -> Result<(), ControlError> {
     let client = target.client()?;
     let directory = &directory.for_change(Scope::Administrator(&client), Reading::Directory).await?;
     let request = typed!(SnapshotRequest::SetSchedule { path: path_bytes(directory), schedule });
-    Leader::find(&client).await?.request("change the snapshot schedule", &request).await?;
+    let (doomed, replaced) = match &schedule {
+        Some(schedule) => consequences(&client, directory, schedule).await?,
+        None => (0, None),
+    };
+    if let Some(old) = replaced {
+        output::remark(format!("cairnctl: the present schedule is {}", schedule_text(&old)));
+    }
+    let loss = output::quantity(doomed, "scheduled snapshot", "scheduled snapshots");
+    if arguments.dry_run {
+        output::line(format!("this would delete {loss} of {}", path_text(directory)));
+        return Ok(());
+    }
+    if doomed > 0 {
+        output::remark(format!("cairnctl: the new rules delete {loss}"));
+        confirmation::ask("Continue?", "the schedule")?;
+    }
+    Leader::find(&client).await?.request(CHANGE_SCHEDULE, &request).await?;
     output::line(match schedule {
         Some(schedule) => format!("scheduled snapshots of {} {}", path_text(directory), schedule_text(&schedule)),
         None => format!("{} has no schedule now; its snapshots remain until you delete them", path_text(directory)),
     });
     Ok(())
+}
+
+/// Returns how many of the existing snapshots a schedule deletes, and the other schedule that it replaces.
+#[boxed(?Send)]
+async fn consequences(
+    client: &AdminClient,
+    directory: &Path,
+    new: &Schedule,
+) -> Result<(u64, Option<Schedule>), ControlError> {
+    let mut leader = Leader::find(client).await?;
+    let request = typed!(SnapshotRequest::List(SnapshotsOf::Path(path_bytes(directory))));
+    let (found, snapshots) = leader.request(CHANGE_SCHEDULE, &request).await?;
+    let mut doomed = snapshot_retention::expired(new, &snapshots);
+    if !doomed.is_empty() {
+        let holds = Connection::Administrator(leader).holds(Some(found.directory)).await?;
+        doomed.retain(|id| holds.iter().all(|hold| hold.id.snapshot != *id));
+    }
+    Ok((doomed.len() as u64, found.schedule.filter(|old| old != new)))
 }
 
 fn parse_name(text: &str) -> Result<String, String> {

@@ -23,7 +23,8 @@ const INCOMPLETE: u8 = 4;
 pub(crate) enum TrashCommand {
     /// Set how long the cluster keeps removed files.
     ///
-    /// The time also applies to what the trash already holds, so a shorter time destroys the older entries.
+    /// The time also applies to what the trash already holds, so a shorter time destroys the older entries. The command
+    /// says so, and asks at a terminal.
     #[command(after_help = examples(&[
         ("Keep removed files for a week", "cairnctl trash set --keep 7d"),
         ("Empty the trash, and switch it off", "cairnctl trash set --keep off"),

@@ -1,21 +1,23 @@
 //! `cairnctl trash set` and `exclude`, which decide what the trash keeps.
 
+use std::time::Duration;
+
 use cairn_admin::cluster_report::retention;
 use cairn_proto::ids::InodeId;
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::trash::{MAX_KEEP_S, TrashAdminRequest};
+use cairn_proto::protocol::trash::{MAX_KEEP_S, TrashAdminRequest, TrashSummary};
 use cairn_proto::typed;
 use cairn_runtime::{boxed, quantity};
 use clap::Args;
 use serde::Serialize;
 
-use super::text::text_of;
+use super::text::{amount, text_of};
 use crate::admin::path_bytes;
 use crate::error::ControlError;
-use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::snapshots::requests::Leader;
 use crate::target::Listing;
+use crate::{confirmation, output};
 
 /// `cairnctl trash set`
 #[derive(Args)]
@@ -23,6 +25,9 @@ pub(crate) struct SetArguments {
     /// The retention time, such as 24h or 7d, or `off`.
     #[arg(long, value_name = "TIME", value_parser = parse_retention)]
     keep: u64,
+    /// Show what the time would destroy, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     listing: Listing,
 }
@@ -59,13 +64,36 @@ fn parse_retention(text: &str) -> Result<u64, String> {
 pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
     let (client, keep_s) = (arguments.listing.target.client()?, arguments.keep);
     let mut leader = Leader::find(&client).await?;
+    let summary = leader.request("configure the trash", &typed!(TrashAdminRequest::Summary)).await?;
+    let (loss, dry_run) = (loss(&summary, keep_s), arguments.dry_run);
+    let json = serde_json::json!({ "keep_s": keep_s, "dry_run": dry_run, "destroys_entries": loss.is_some() });
+    if dry_run {
+        let text = format!("this would destroy {}", loss.as_deref().unwrap_or("nothing"));
+        output::show_as(&json, arguments.listing.json, text);
+        return Ok(());
+    }
+    if let Some(loss) = loss {
+        output::remark(format!("cairnctl: this destroys {loss}"));
+        confirmation::ask("Continue?", "the retention time")?;
+    }
     leader.request("configure the trash", &typed!(TrashAdminRequest::Set { keep_s })).await?;
     let text = match keep_s {
         0 => "the trash is off: removals are final, and what it holds is being destroyed".to_owned(),
         _ => format!("the trash keeps removed files for {}", retention(keep_s)),
     };
-    output::show_as(&serde_json::json!({ "keep_s": keep_s }), arguments.listing.json, text);
+    output::show_as(&json, arguments.listing.json, text);
     Ok(())
+}
+
+/// Describes what a new retention time destroys at once, if anything. The leader counts only the whole trash.
+fn loss(summary: &TrashSummary, keep_s: u64) -> Option<String> {
+    let oldest = summary.oldest.filter(|_| keep_s < summary.period.keep_s)?;
+    let total = amount(summary.entries, summary.bytes);
+    if keep_s == 0 {
+        return Some(format!("the whole trash: {total}"));
+    }
+    (oldest.plus(Duration::from_secs(keep_s)) < summary.period.now)
+        .then(|| format!("all removals older than {}, back to {oldest}: up to {total}", retention(keep_s)))
 }
 
 /// Changes an exclusion if a directory is given, and then lists all of them.
@@ -110,7 +138,21 @@ async fn exclusions(leader: &mut Leader<'_>) -> Result<Vec<ExclusionView>, Contr
 
 #[cfg(test)]
 mod tests {
+    use cairn_proto::clock::Timestamp;
+    use cairn_proto::protocol::trash::TrashPeriod;
+
     use super::*;
+
+    #[test]
+    fn only_a_time_that_an_entry_has_outlasted_is_a_loss() {
+        let at = |seconds| Timestamp { seconds, nanos: 0 };
+        let period = TrashPeriod { now: at(1000), keep_s: 86_400, ..TrashPeriod::default() };
+        let summary = TrashSummary { period, entries: 2, oldest: Some(at(400)), ..TrashSummary::default() };
+        for (keep_s, is_loss) in [(0, true), (599, true), (600, false), (86_400, false)] {
+            assert_eq!(loss(&summary, keep_s).is_some(), is_loss, "{keep_s}");
+        }
+        assert_eq!(loss(&TrashSummary { period, ..TrashSummary::default() }, 0), None);
+    }
 
     #[test]
     fn a_retention_time_has_a_unit_and_a_limit() {

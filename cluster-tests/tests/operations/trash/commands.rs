@@ -3,7 +3,7 @@
 use std::fs;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Shape, names, open, require_sqlite, run, said, shell, sync, wait_until,
+    DevCluster, OwnMount, Shape, names, open, program, require_sqlite, run, said, shell, sync, wait_until,
 };
 use serde_json::{Value, json};
 
@@ -139,6 +139,11 @@ fn excluded_directories_and_the_work_of_a_rollback_leave_no_entries() {
     assert_eq!(cluster.json(&["trash", "exclude", "/scratch", "--remove"]), json!([]));
     remove_synced(&mount.join("scratch/b"));
     assert_eq!(summary(&cluster)["entries"], 1);
+    cluster.assert_prints(&["trash", "set", "--keep", "off", "--dry-run"], "would destroy the whole trash: 1 entry");
+    let line = format!("{} trash set --keep off --data {}", program("cairnctl").display(), cluster.data().display());
+    let (code, text) = said(&mut shell(&mount, &format!("echo n | script -qec '{line}' /dev/null")));
+    assert!(code != 0 && text.contains("nothing was changed"), "{text}");
+    assert_eq!(summary(&cluster)["keep_s"], 86_400);
     cluster.assert_prints(&["trash", "set", "--keep", "off"], "the trash is off");
     wait_until("an empty trash", BOUND, || summary(&cluster)["entries"] == 0);
 }

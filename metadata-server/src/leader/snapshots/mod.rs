@@ -4,6 +4,5 @@ pub(crate) mod creation;
 pub(crate) mod health;
 pub(crate) mod progress;
 pub(crate) mod release;
-mod retention;
 pub(crate) mod schedule;
 pub(crate) mod watch;

@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_admin::snapshot_retention;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::snapshots::{Schedule, SnapshotStatus, name_for_time};
 use futures::future::join_all;
 
+use super::creation;
 use super::progress::interval_of;
-use super::{creation, retention};
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
@@ -191,7 +192,7 @@ async fn expire(
     snapshots: Result<Vec<SnapshotStatus>, StorageError>,
 ) -> Result<(), ServiceError> {
     let snapshots = snapshots.map_err(broken)?;
-    for snapshot in retention::expired(&schedule, &snapshots) {
+    for snapshot in snapshot_retention::expired(&schedule, &snapshots) {
         // An administrator may change or remove the schedule while many snapshots are being deleted.
         if catalog::schedule_of(&*context.group.view(), directory).map_err(broken)? != Some(schedule) {
             break;

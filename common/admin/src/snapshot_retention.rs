@@ -15,7 +15,7 @@ const EPOCH_WEEKDAY: i64 = 3;
 type Period = fn(&SnapshotStatus) -> i64;
 
 /// Returns the scheduled snapshots that no rule keeps. `snapshots` must be ordered from oldest to newest.
-pub(super) fn expired(schedule: &Schedule, snapshots: &[SnapshotStatus]) -> Vec<SnapshotId> {
+pub fn expired(schedule: &Schedule, snapshots: &[SnapshotStatus]) -> Vec<SnapshotId> {
     let rules: [(u32, Period); 5] = [
         (schedule.keep_last, |snapshot| snapshot.id.0 as i64),
         (schedule.hourly, |snapshot| snapshot.created.seconds.div_euclid(HOUR_S)),

@@ -27,7 +27,7 @@ use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::gateways::GatewaysView;
 use crate::cluster_report::losses::{self, LossView, MappingView};
-use crate::cluster_report::may_fail;
+use crate::cluster_report::may_fail::{self, MayFail, Voter};
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::progress::ProgressView;
 use crate::cluster_report::quotas::QuotasView;
@@ -404,6 +404,30 @@ impl Report {
         format!("`cairnctl {arguments}{space}{}`", self.target)
     }
 
+    /// Returns the failures that the cluster tolerates, or `None` if the leader has not reported on the stored data.
+    pub(super) fn may_fail(&self) -> Option<MayFail> {
+        self.stored_data.as_ref().map(|data| MayFail::of(&self.voters(), data))
+    }
+
+    /// Returns the metadata servers that vote. Such a server has no setting for its failure domain, and takes that of
+    /// the chunk servers at its IP address. If they do not have exactly one, the address is the domain, except in a
+    /// local cluster, whose servers stand for separate machines.
+    pub(super) fn voters(&self) -> Vec<Voter> {
+        let votes = |node: &&NodeReport| node.role == "metadata" && node.state != "learner" && !node.is_former_member;
+        let describe = |server: &NodeReport| {
+            let ip = server.address.ip();
+            let beside = self.nodes.iter().filter(|node| node.address.ip() == ip);
+            let mut domains = beside.filter_map(|node| node.failure_domain.as_ref());
+            let domain = match domains.next().filter(|first| domains.all(|other| other == *first)) {
+                Some(only) => only.clone(),
+                None if ip.is_loopback() => server.name.clone(),
+                None => ip.to_string(),
+            };
+            Voter { name: server.name.clone(), works: server.state == "up", domain }
+        };
+        self.nodes.iter().filter(votes).map(describe).collect()
+    }
+
     /// Formats only the servers, for `cairnctl node list`.
     pub fn node_list(&self) -> String {
         let mut out = String::new();
@@ -490,7 +514,9 @@ impl fmt::Display for Report {
         if let Some(copies) = &self.copies {
             write!(f, "{copies}")?;
         }
-        may_fail::write(f, self)?;
+        if let Some(data) = &self.stored_data {
+            may_fail::write(f, &self.voters(), data)?;
+        }
         if let Some(account) = &self.account {
             writeln!(f, "{}", account.line())?;
         }

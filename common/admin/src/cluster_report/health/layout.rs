@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::finding::{Finding, Severity};
-use crate::cluster_report::may_fail::{by_domain, voters};
+use crate::cluster_report::may_fail::by_domain;
 use crate::cluster_report::report::Report;
 use crate::cluster_report::text::some_of;
 use cairn_proto::limits::DEFAULT_REPLICAS;
@@ -33,7 +33,8 @@ pub fn even_voters(voters: usize) -> Option<(String, &'static str)> {
 }
 
 fn add_voters(report: &Report, findings: &mut Vec<Finding>) {
-    let count = voters(report).count();
+    let voters = report.voters();
+    let count = voters.len();
     // A learner is about to change the number.
     if report.nodes.iter().any(|node| node.state == "learner" || node.is_former_member) {
         return;
@@ -42,7 +43,7 @@ fn add_voters(report: &Report, findings: &mut Vec<Finding>) {
         return findings.push(Finding::new("even-metadata-servers", Severity::Notice, Vec::new(), text, action));
     }
     let domains = BTreeSet::from_iter(report.nodes.iter().filter_map(|node| node.failure_domain.as_ref()));
-    let majority = by_domain(report, voters(report)).into_iter().find(|(_, servers)| servers.len() > count / 2);
+    let majority = by_domain(voters.iter()).into_iter().find(|(_, servers)| servers.len() > count / 2);
     if let Some((domain, servers)) = majority.filter(|_| count > 1 && domains.len() > 1) {
         let text = format!(
             "the cluster stops if the failure domain {domain} fails, because it has most of the metadata servers: {}.",

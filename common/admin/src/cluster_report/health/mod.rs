@@ -79,7 +79,7 @@ pub fn assess(report: &Report) -> Health {
 impl<'r> Assessed<'r> {
     /// Assesses the given report.
     pub fn of(report: &'r Report) -> Self {
-        Self { report, may_fail: MayFail::of(report), health: assess(report) }
+        Self { report, may_fail: report.may_fail(), health: assess(report) }
     }
 }
 

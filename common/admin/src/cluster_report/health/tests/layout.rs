@@ -1,7 +1,6 @@
 //! What small clusters tolerate, and the notices about them.
 
 use super::*;
-use crate::cluster_report::may_fail::MayFail;
 
 /// Returns a machine with both servers for each letter, which names its failure domain. The data tolerates 2 failures.
 fn machines(domains: &str) -> Report {
@@ -16,7 +15,7 @@ fn machines(domains: &str) -> Report {
 }
 
 fn tolerated(report: &Report) -> Option<(u8, u8)> {
-    MayFail::of(report).and_then(|all| all.servers.zip(all.domains))
+    report.may_fail().and_then(|all| all.servers.zip(all.domains))
 }
 
 fn notices(report: &Report) -> Vec<&'static str> {

@@ -60,6 +60,7 @@ mod watcher;
 mod whereabouts;
 pub mod wire;
 
+pub use disk_space::sizes::measure as measure_disk;
 pub use group::MetadataGroup;
 pub use logic::StateMachineLogic;
 pub use node_identity::NodeIdentity;

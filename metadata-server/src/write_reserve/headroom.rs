@@ -4,6 +4,8 @@
 const BYTES_PER_LOG_BYTE: u64 = 3;
 /// The disk space for the operations that one client may have logged under its delegations.
 const SESSION_BYTES: u64 = 4 << 20;
+/// What the logs and compactions take for a moment while clients write at full speed, which only buffering allows.
+const BURST_BYTES: u64 = 40 << 20;
 /// Clients may buffer this fraction of the space above the margin. The data of small files is stored in the metadata.
 const BUFFER_DIVISOR: u64 = 4;
 
@@ -56,7 +58,7 @@ impl Headroom {
         let Some(&disk) = working.get(voters / 2) else { return };
         // The free space varies with every compaction, so the refusals end only somewhat above the floor.
         self.is_full = disk.above_floor() <= if self.is_full { disk.floor / 4 } else { 0 };
-        self.margin = (SESSION_BYTES * (sessions as u64 + 2)).min(4 * disk.floor);
+        self.margin = (BURST_BYTES + SESSION_BYTES * sessions as u64).min(4 * disk.floor);
         (self.deciding, self.measured_at) = ((disk != VoterDisk::UNKNOWN).then_some(disk), applied);
     }
 
@@ -102,7 +104,7 @@ mod tests {
 
     #[test]
     fn the_majority_of_all_voters_decides() {
-        assert_eq!([20, 21, 32, 33].map(|free| level(&[0, free, 900], 3)), [Full, Low, Low, Ample]);
+        assert_eq!([20, 21, 64, 65].map(|free| level(&[0, free, 900], 3)), [Full, Low, Low, Ample]);
         assert_eq!(level(&[0, 900], 3), Full, "a voter that is down has no room");
         assert_eq!([level(&[0, 0, 99, 99, 99], 5), level(&[0, 0, 99, 99], 4), level(&[0], 1)], [Ample, Full, Full]);
     }
@@ -125,7 +127,7 @@ mod tests {
     fn entries_count_before_the_next_measurement() {
         let mut headroom = Headroom::default();
         measure(&mut headroom, &[80], 1, 1);
-        assert_eq!([15, 16, 19, 20].map(|mib| headroom.level(mib << 20)), [Ample, Low, Low, Full]);
+        assert_eq!([5, 6, 19, 20].map(|mib| headroom.level(mib << 20)), [Ample, Low, Low, Full]);
     }
 
     #[test]
@@ -135,6 +137,6 @@ mod tests {
             measure(&mut headroom, &[120], 1, sessions);
             headroom.buffer_limit().map(|bytes| bytes >> 20)
         };
-        assert_eq!([1, 10, 18, 1000].map(limit_mib), [22, 13, 5, 5].map(Some));
+        assert_eq!([1, 5, 10, 1000].map(limit_mib), [14, 10, 5, 5].map(Some));
     }
 }

@@ -79,7 +79,7 @@ async fn acknowledged_changes_are_stored_and_only_additions_fail() {
 async fn buffering_ends_before_anything_is_refused() {
     let cluster = MemoryCluster::start().await;
     let (client, top) = client(&cluster).await;
-    for (mib, is_buffered) in [(20, true), (8, false)] {
+    for (mib, is_buffered) in [(60, true), (40, false)] {
         leave(&cluster, mib << 20).await;
         let directory = make_directory(&client, top, &format!("d{mib}"), 0o755).await;
         let (inode, handle) = create_in(&client, directory, "file", 0o644).await;

@@ -95,7 +95,8 @@ pub(crate) fn start(data: &Path, store: &Arc<StateStore>, log: &LogSpace) {
             store.shorten_log(log.newest_beyond(limit).unwrap_or(0));
             // A compaction copies the entries that are not purged.
             let purged = log.purged();
-            if purged != compacted && room.can_flush() && log.newest_beyond(room.free / 2).is_none() {
+            let fits = || log.newest_beyond((room.free / 4).max(2 * MIN_LOG_BYTES).min(room.free / 2)).is_none();
+            if purged != compacted && room.can_flush() && fits() {
                 log.compact();
                 compacted = purged;
             }
@@ -104,7 +105,7 @@ pub(crate) fn start(data: &Path, store: &Arc<StateStore>, log: &LogSpace) {
     });
     repeat(store, log, |store, _| {
         let (room, begun) = (store.room()?, Instant::now());
-        let is_urgent = room.free < 2 * room.floor;
+        let is_urgent = room.free < room.floor + room.floor / 2;
         let is_useful = is_urgent || room.free < AMPLE_BYTES.min(8 * room.state);
         if is_useful && room.state <= MAX_RECLAIMED_STATE_BYTES && room.can_flush() {
             store.engine().reclaim(room.free, is_urgent);

@@ -11,6 +11,10 @@ use rocksdb::{DB, Options};
 /// The size of a memtable on a disk with enough space. This is roughly the most that a restart has to replay.
 const MAX_BUFFER_BYTES: u64 = 64 << 20;
 const MIN_BUFFER_BYTES: u64 = 1 << 20;
+/// The smallest size at which a compaction begins a new file. A file system may have only one inode for each MiB.
+const MIN_TABLE_BYTES: u64 = 2 << 20;
+/// Fewer free inodes limit the free space, because each flush needs one.
+const FEW_INODES: u64 = 64;
 /// The number of buffers that must fit into the free space.
 const BUFFERS_IN_FREE_SPACE: u64 = 64;
 /// The free space from which the sizes stop growing.
@@ -38,10 +42,16 @@ pub(crate) struct Sizes {
     settings: Mutex<Settings>,
 }
 
-/// Returns the capacity and the free bytes of the file system of a path, if the file system reports them.
-pub(super) fn measure(path: &Path) -> Option<(u64, u64)> {
+/// Returns the capacity and the usable free bytes of the file system of a path, if the file system reports them.
+pub fn measure(path: &Path) -> Option<(u64, u64)> {
     let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
-    Some((space.f_blocks.saturating_mul(space.f_frsize), space.f_bavail.saturating_mul(space.f_frsize)))
+    let inodes = if space.f_files > 0 { space.f_favail } else { u64::MAX };
+    Some((space.f_blocks.saturating_mul(space.f_frsize), usable(space.f_bavail.saturating_mul(space.f_frsize), inodes)))
+}
+
+/// Returns the free bytes that the databases can use with this number of free inodes.
+fn usable(free_bytes: u64, inodes: u64) -> u64 {
+    if inodes < FEW_INODES { free_bytes.min(inodes * MIN_BUFFER_BYTES) } else { free_bytes }
 }
 
 /// Returns the size of a write buffer for this free space.
@@ -105,9 +115,10 @@ impl Sizes {
         if self.kind == Kind::State {
             // The level into which flushed files are merged is small, because each flush contains keys of every kind,
             // so every merge rewrites the whole level. The size of the table files doubles with each deeper level.
-            let table_bytes = buffer_bytes / 8;
+            let table_bytes = (buffer_bytes / 8).max(MIN_TABLE_BYTES);
+            let compaction_bytes = (buffer_bytes / 8 * 25).max(4 * table_bytes);
             sizes.push(("max_bytes_for_level_base", buffer_bytes / 2));
-            sizes.extend([("target_file_size_base", table_bytes), ("max_compaction_bytes", 25 * table_bytes)]);
+            sizes.extend([("target_file_size_base", table_bytes), ("max_compaction_bytes", compaction_bytes)]);
         }
         let sizes = sizes.into_iter().map(|(name, bytes)| (name, bytes.to_string()));
         sizes.chain([("disable_auto_compactions", (!compacts).to_string())]).collect()
@@ -123,6 +134,14 @@ mod tests {
         assert_eq!([0, 127, 128, 4095, 4096, 10 << 20].map(|mib| buffer_bytes(mib << 20) >> 20), [1, 1, 2, 32, 64, 64]);
         let next = |free_mib: u64| next_buffer_bytes(4 << 20, free_mib << 20) >> 20;
         assert_eq!([255, 256, 767, 769].map(next), [2, 4, 4, 8]);
+    }
+
+    #[test]
+    fn the_last_inodes_limit_the_free_space() {
+        assert_eq!(
+            [(900, 64), (900, 63), (5, 63), (900, 0)].map(|(mib, inodes)| usable(mib << 20, inodes) >> 20),
+            [900, 63, 5, 0]
+        );
     }
 
     #[test]

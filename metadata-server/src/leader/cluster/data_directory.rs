@@ -10,7 +10,7 @@ use cairn_proto::protocol::programs::DataRoom;
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::task::JoinHandle;
 
-use crate::raft::MetadataGroup;
+use crate::raft::{MetadataGroup, measure_disk};
 
 /// The interval at which the gauges are updated.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -23,9 +23,7 @@ impl DataDirectory {
     /// Creates a handle for the data directory at this path.
     pub fn new(path: PathBuf) -> Self {
         Self::measured_by(move || {
-            let space = rustix::fs::statvfs(&path).ok().filter(|space| space.f_blocks > 0)?;
-            let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-            Some(DataRoom { capacity_bytes: bytes(space.f_blocks), free_bytes: bytes(space.f_bavail) })
+            measure_disk(&path).map(|(capacity_bytes, free_bytes)| DataRoom { capacity_bytes, free_bytes })
         })
     }
 

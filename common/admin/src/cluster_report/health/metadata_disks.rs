@@ -37,7 +37,7 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
     if space.is_some_and(|space| space.is_full) {
         let which = if low.is_empty() { String::new() } else { format!(" ({described})") };
         let text = format!(
-            "too few working metadata servers have free space above their floor{which}: changes that add data fail \
+            "too few working metadata servers have enough space above their floor{which}: changes that add data fail \
              with ENOSPC."
         );
         findings.push(Finding::new("metadata-full", Severity::Affected, subjects, text, action));

@@ -1,9 +1,10 @@
 //! A cluster begins on one machine with one replica, grows to three, and then does without its first machine.
+//! Another one shrinks.
 
 use std::fs::{self, File};
 use std::io::Write;
 
-use cairn_cluster_tests::harness::{Seed, cairnctl, random_bytes, run, wait_until, write_synced};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, cairnctl, random_bytes, run, wait_until, write_synced};
 use serde_json::json;
 
 use crate::machines::{BOUND, Machines};
@@ -40,4 +41,15 @@ fn a_cluster_grows_from_one_machine_to_three() {
     assert!(fs::read(mount.join("old")).expect("read") == old);
     let text = run(cairnctl(&["status", "--config"]).arg(machines.config(2, "meta")));
     assert!(text.contains("data      3 replicas") && !text.contains("writes wait"), "{text}");
+}
+
+#[test]
+fn a_cluster_that_has_shrunk_cannot_return_to_its_first_factor() {
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
+    cluster.administer(&["replicas", "set", "--wait", "/", "2"]);
+    cluster.administer(&["node", "drain", "--wait", "chunk3"]);
+    cluster.assert_refused(&["replicas", "set", "/", "3"], "add chunk servers first");
+    cluster.assert_refused(&["replicas", "unset", "/"], "add chunk servers first");
+    cluster.administer(&["node", "undrain", "chunk3"]);
+    cluster.administer(&["replicas", "unset", "/"]);
 }

@@ -64,7 +64,7 @@ fn lines(outcome: &Outcome) -> Vec<String> {
             None => format!("class {class}"),
             label => format!("class {class} on {}", DiskLabel::word(label)),
         };
-        lines.push(format!("may fail afterwards: {} ({class})", failures(*after)));
+        lines.push(format!("may fail afterwards: {} (for the data of {class})", failures(*after)));
         if before.zip(*after).is_some_and(|(before, after)| after.0 < before.0 || after.1 < before.1) {
             lines.push(format!("warning: this data will tolerate fewer failures than now ({})", failures(*before)));
         }

@@ -145,9 +145,9 @@ pub(super) async fn handle(
             drain::set_weight(context, &leader, incoming.request, of, percent).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::RepairOutlook => Ok(AdminReply::RepairOutlook(early_repair::outlook(context, &leader)?)),
+        AdminRequest::RepairOutlook => Ok(AdminReply::RepairOutlook(early_repair::outlook(context, &leader).await?)),
         AdminRequest::StartRepair { servers } => {
-            let servers = early_repair::start(context, &leader, &servers)?;
+            let servers = early_repair::start(context, &leader, &servers).await?;
             if !servers.is_empty() {
                 tracing::warn!(request = incoming.request.0, by = peer.name, ?servers, "starting repair early");
             }

@@ -17,7 +17,7 @@ use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::planner;
 use crate::leader::replication::drain;
-use crate::leader::replication::pool_use::root_class;
+use crate::leader::replication::pool_use::{PoolUse, root_class};
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{ancestry, folder_pools, waiting_blocks};
@@ -77,6 +77,9 @@ pub(super) async fn class_action(
             Some(_) => compat::v3::check_absent(context, leader).await?,
             None => compat::v1::check_absent(context, leader).await?,
         }
+    } else if (class.is_some() || folder == InodeId::ROOT) && !PoolUse::now(context).await?.contains(PoolId::DEFAULT) {
+        // While the default pool was unused, drains may have left it too few servers.
+        check_disks(context, leader, StorageClass::with_replicas(default))?;
     }
     Ok(match new_kind {
         Some(class) => Action::SetClass { directory: folder, class },

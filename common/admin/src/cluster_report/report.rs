@@ -440,6 +440,10 @@ impl Report {
         let width = self.nodes.iter().map(|node| node.name.len()).max().unwrap_or(0);
         for node in &self.nodes {
             write!(f, "  {:width$}  {:8}  {:8}  {}", node.name, node.role, node.state, node.address)?;
+            let mut refused = self.refused.iter().flatten().filter(|_| node.role == "chunk" && node.is_down());
+            if let Some(server) = refused.find(|server| server.name == node.name) {
+                write!(f, "  runs at {}, but is refused", server.address)?;
+            }
             if let Some(pid) = node.pid {
                 write!(f, "  pid {pid}")?;
             }

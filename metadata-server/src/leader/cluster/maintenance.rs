@@ -37,7 +37,7 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Maint
     current.retain(|name, _| chunk(name).is_some() || members.iter().any(|it| it.member.name == *name));
     // If too few servers are up to replace the absent ones, giving up one more would only stop the other repairs.
     let mut urgent = BTreeSet::new();
-    let outlook = early_repair::outlook_of_replicas(context, leader)?;
+    let outlook = early_repair::outlook_of_replicas(context, leader).await?;
     if outlook.missing_servers == 0 && outlook.absent.iter().any(|server| current.contains_key(&server.name)) {
         let observed = leader.replica_counter.observe(context, &leader.chunk_servers, Duration::ZERO).await?;
         let planned = disks_of(leader, &current);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairn_proto::ids::{ChunkNodeId, DiskId, PartitionId};
+use cairn_proto::ids::{ChunkNodeId, DiskId, PartitionId, PoolId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::tunables::tunables;
@@ -73,7 +73,9 @@ pub(super) fn assess(
     for partition in all.filter(|partition| counts(*partition)) {
         let copies = disk_view.copies(partition);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
-        found.partitions += 1;
+        // The large default pool must not dilute the share of the writes that wait for a small fallback pool.
+        found.partitions +=
+            u64::from(stopped.is_some() || partition.pool() != PoolId::DEFAULT || fallback == PoolId::DEFAULT);
         // If a directory's own pool cannot accept a write, the write goes to the fallback pool. Writes therefore fail
         // only if that pool is unavailable.
         let is_present = |disk| disk_view.present.contains(&disk);

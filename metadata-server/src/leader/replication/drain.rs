@@ -54,7 +54,7 @@ pub(crate) async fn weight_actions(
     let disks: Vec<BTreeSet<DiskId>> = of.iter().map(|of| disks_of(&servers, of)).collect::<Result<_, _>>()?;
     let table = context.partition_table()?;
     if percent == 0 {
-        let pools = PoolUse::read(&*context.group.view()).map_err(broken)?;
+        let pools = PoolUse::now(context).await?;
         check_servers(&table, &pools, placement_disks(context, leader)?, &disks.iter().flatten().copied().collect())?;
     }
     let action = |(of, disks)| Action::SetWeight { of, percent, partitions: partitions_of(&table, &disks) };
@@ -67,10 +67,10 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
     if known.is_empty() {
         return Ok(Vec::new());
     }
+    let pools = PoolUse::now(context).await?;
     let (table, servers) = (context.partition_table()?, leader.chunk_servers.servers());
     let (placed, full) = (placement_disks(context, leader)?, leader.headroom(context).exhausted());
-    let (obstacles, pools) =
-        (obstacles(&servers, &placed, &full), PoolUse::read(&*context.group.view()).map_err(broken)?);
+    let obstacles = obstacles(&servers, &placed, &full);
     let status = known.into_iter().map(|(of, percent, partitions_before)| {
         let disks = disks_of(&servers, &of).unwrap_or_default();
         let partitions = partitions_of(&table, &disks);

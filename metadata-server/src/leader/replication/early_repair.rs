@@ -15,15 +15,15 @@ use cairn_proto::protocol::repair::{AbsentServer, RepairOutlook};
 use super::chunk_server_registry::Server;
 use super::pool_use::{PoolUse, servers_for_repair};
 use crate::errors::{invalid, unavailable};
-use crate::leader::context::{Context, broken};
+use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
 
 /// Returns a report on the chunk servers that are down and on how long repair still waits for them.
-pub(crate) fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
+pub(crate) async fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
+    let pools = PoolUse::now(context).await?;
     let (table, now) = (context.partition_table()?, context.clock.monotonic());
     let (servers, timings) = (leader.chunk_servers.servers(), &context.options.timings);
-    let pools = PoolUse::read(&*context.group.view()).map_err(broken)?;
     let mut outlook = outlook_of(&servers, &table, &pools, timings, now);
     // Absent servers are replaced even if a code then lacks servers, because that repairs everything else. The shortage
     // therefore counts only when no replacement is scheduled.
@@ -36,21 +36,22 @@ pub(crate) fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutloo
 }
 
 /// Works like [`outlook`], but ignores the servers that only a code lacks.
-pub(crate) fn outlook_of_replicas(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
-    let (table, pools) = (context.partition_table()?, PoolUse::read(&*context.group.view()).map_err(broken)?);
+pub(crate) async fn outlook_of_replicas(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
+    let (table, pools) = (context.partition_table()?, PoolUse::now(context).await?);
     let (servers, now) = (leader.chunk_servers.servers(), context.clock.monotonic());
     Ok(outlook_of(&servers, &table, &pools, &context.options.timings, now))
 }
 
 /// Ends the wait before re-replication for the servers in `names`, or for all servers that are down if `names` is
 /// empty. Returns the names of the affected servers that own partitions. A rejected request changes nothing.
-pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Result<Vec<String>, ServiceError> {
+pub(crate) async fn start(context: &Context, leader: &Leader, names: &[String]) -> Result<Vec<String>, ServiceError> {
     leader.second_group.check()?;
+    let pools = PoolUse::now(context).await?;
     let (table, timings, now) = (context.partition_table()?, &context.options.timings, context.clock.monotonic());
     if leader.chunk_servers.is_learning(timings.chunk_timeout, |disk| table.disks.contains_key(&disk), now) {
         return Err(unavailable("not all chunk servers have reported to this leader yet; try again in a few seconds"));
     }
-    let (servers, pools) = (leader.chunk_servers.servers(), PoolUse::read(&*context.group.view()).map_err(broken)?);
+    let servers = leader.chunk_servers.servers();
     let mut chosen = choose(&servers, names, &table, &pools, timings, now).map_err(invalid)?;
     chosen.retain(|server| leader.chunk_servers.declare_lost(server.record.node, timings.chunk_timeout, now));
     leader.disks_changed.notify_one();

@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 
 use cairn_proto::ids::{InodeId, PoolId};
 use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::redundancy::Redundancy;
 use cairn_proto::storage_class::StorageClass;
 
+use crate::leader::context::{Context, read_state};
 use crate::namespace::{cluster, folder_pools, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
@@ -25,6 +27,12 @@ pub(crate) struct PoolUse {
 }
 
 impl PoolUse {
+    /// Reads the present state on a thread that may block. Finding a pool empty can skip many deleted keys.
+    pub(crate) async fn now(context: &Context) -> Result<Self, ServiceError> {
+        let view = context.group.view();
+        read_state(move || Self::read(&*view)).await
+    }
+
     pub(crate) fn read(view: &dyn ReadView) -> Result<Self, StorageError> {
         let (default, count) = cluster::cluster(view)?.map_or((0, 0), |record| (record.replicas, record.partitions));
         let root = root_class(view, default)?;

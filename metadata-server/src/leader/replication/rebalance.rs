@@ -52,7 +52,7 @@ impl Rebalance {
         }
         let mut disks = placement_disks(context, leader)?;
         if !may_drain(&disks, table.replicas) {
-            release_drained(&mut disks, &table, &PoolUse::read(&*context.group.view()).map_err(broken)?);
+            release_drained(&mut disks, &table, &PoolUse::now(context).await?);
         }
         let Some(disks) =
             self.disks_to_place(disks, &leader.chunk_servers, &table, partitions, &context.options.timings, now)

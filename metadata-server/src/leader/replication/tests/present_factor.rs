@@ -101,6 +101,16 @@ fn an_unused_default_pool_counts_in_no_report() {
 }
 
 #[test]
+fn without_any_server_all_writes_wait_although_the_default_pool_has_blocks() {
+    let mut site = Site::new(1, PoolId::with_replicas(3));
+    site.write();
+    let disks = DiskView { present: BTreeSet::new(), ..site.disk_view() };
+    let found = availability::assess(&site.machine.base, disks, None, usize::MAX).unwrap();
+    assert!(site.pools().contains(PoolId::DEFAULT) && found.partitions > 0);
+    assert_eq!(found.unwritable_partitions, found.partitions);
+}
+
+#[test]
 fn one_replica_counts_while_a_file_a_backup_or_a_directory_has_it() {
     let grown = || Site::new(1, PoolId::with_replicas(3));
     for has_backup in [false, true] {

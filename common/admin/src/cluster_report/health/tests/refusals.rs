@@ -21,6 +21,7 @@ fn after_a_move_the_only_advice_is_to_confirm_it() {
         assert!(before.contains(advice) && !after.contains(advice), "{advice}: {before}{after}");
     }
     assert!(after.contains("`cairnctl node moved`") && after.contains("192.0.2.9:7101 instead of 127."), "{after}");
+    assert_eq!(report.node_list().matches("runs at 192.0.2.9:7101, but is refused").count(), 3);
 }
 
 #[test]

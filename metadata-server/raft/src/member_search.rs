@@ -56,10 +56,9 @@ pub(super) async fn run(raft: RaftHandle, network: Arc<Network>, configured: Vec
             let Some(address) = address else { continue };
             if address == member.address {
                 settled.insert(member.node);
-            } else if address != whereabouts.address_of(member) {
+            } else if whereabouts.set(member, address) {
                 tracing::info!(name = %member.name, recorded = %member.address, %address, "found a metadata server at a new address");
             }
-            whereabouts.set(member, address);
         }
     }
 }

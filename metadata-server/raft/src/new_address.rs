@@ -98,12 +98,14 @@ pub(super) async fn accept(
     if known.address == address {
         return Ok(());
     }
+    // The votes of a server that the search has found may have counted already, so the original can no longer return.
+    let is_in_use = network.whereabouts.address_of(&known) == address;
     match tokio::join!(responds_at(network, &known, known.address), responds_at(network, &known, address)) {
-        (true, _) => Err(invalid(format!(
+        (true, _) if !is_in_use => Err(invalid(format!(
             "{} still runs at {}; stop the duplicate server at {address}",
             known.name, known.address
         ))),
         (_, false) => Err(invalid(format!("the leader cannot reach {address}; check that the firewall allows UDP"))),
-        (false, true) => membership::set_address(raft, MetadataMember { address, ..known }).await,
+        (_, true) => membership::set_address(raft, MetadataMember { address, ..known }).await,
     }
 }

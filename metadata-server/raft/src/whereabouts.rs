@@ -18,7 +18,6 @@ struct State {
     found: BTreeMap<MetadataNodeId, (MetadataMember, SocketAddr)>,
     /// The addresses that members have announced. They are not used until the search has confirmed them.
     announced: BTreeMap<MetadataNodeId, SocketAddr>,
-    has_found_any: bool,
 }
 
 impl Whereabouts {
@@ -29,16 +28,21 @@ impl Whereabouts {
         found.map_or(member.address, |(_, address)| *address)
     }
 
-    /// Records where a member has responded.
-    pub(super) fn set(&self, member: &MetadataMember, address: SocketAddr) {
+    /// Records where a member has responded, and returns whether its messages now go to another address. A new address
+    /// is kept until the member's record changes: votes from there may have counted, and whoever responds elsewhere
+    /// later may be a copy without them.
+    pub(super) fn set(&self, member: &MetadataMember, address: SocketAddr) -> bool {
         let mut state = self.0.lock();
-        state.has_found_any |= address != member.address;
+        if address == member.address || state.found.get(&member.node).is_some_and(|(recorded, _)| recorded == member) {
+            return false;
+        }
         state.found.insert(member.node, (member.clone(), address));
+        true
     }
 
     /// Returns whether any member was found at a new address since this server started.
     pub(super) fn has_found_any(&self) -> bool {
-        self.0.lock().has_found_any
+        !self.0.lock().found.is_empty()
     }
 
     /// Notes the address that a member claims to have.
@@ -49,5 +53,26 @@ impl Whereabouts {
     /// Returns the address that a member has claimed last.
     pub(super) fn announced(&self, member: &MetadataMember) -> Option<SocketAddr> {
         self.0.lock().announced.get(&member.node).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::ids::Incarnation;
+
+    use super::*;
+
+    #[test]
+    fn a_new_address_is_kept_until_the_record_changes() {
+        let [old, new, other] = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let (node, incarnation) = (MetadataNodeId(1), Incarnation(1));
+        let member = MetadataMember { node, incarnation, name: "meta1".into(), address: old };
+        let whereabouts = Whereabouts::default();
+        assert_eq!(
+            [old, new, old, other].map(|address| whereabouts.set(&member, address)),
+            [false, true, false, false]
+        );
+        assert_eq!(whereabouts.address_of(&member), new);
+        assert_eq!(whereabouts.address_of(&MetadataMember { address: other, ..member }), other);
     }
 }

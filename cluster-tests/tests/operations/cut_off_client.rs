@@ -18,6 +18,7 @@ fn join_and_status_name_the_chunk_server_that_a_client_cannot_reach() {
     own_network();
     let machine = FarMachine::behind(Link { delay: Duration::ZERO, mbit: 1000.0, lost_percent: 0.0 }, seed);
     let cluster = DevCluster::with_shape(Shape { meta: 1, address: Some(NEAR), ..Shape::STANDARD });
+    cluster.enable_joining();
     let address = cluster.settings("chunk2").listen.expect("an address");
     let firewall = |verb| ip(&format!("rule {verb} to 198.51.100.2 ipproto udp sport {} blackhole", address.port()));
     firewall("add");

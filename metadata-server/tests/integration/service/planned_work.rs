@@ -60,14 +60,28 @@ async fn another_failure_ends_the_wait_if_enough_servers_can_take_over() {
         let servers = start(&cluster, count, 1, 0).await;
         sleep(SECOND * 5).await;
         assert_eq!(begin(&admin, "c0", 3600).await, [""; 0]);
-        servers[0].0.is_down.store(true, SeqCst);
-        sleep(SECOND * 15).await;
-        assert!(is_awaited(&admin).await);
-        servers[1].0.is_down.store(true, SeqCst);
+        servers[..2].iter().for_each(|(server, _)| server.is_down.store(true, SeqCst));
         sleep(SECOND * 6).await;
         assert_eq!(admin.report(typed!(AdminRequest::Maintenance)).await[0].is_overridden, is_overridden);
+        assert!(is_awaited(&admin).await, "the usual wait remains");
+        sleep(SECOND * 10).await;
         assert_eq!(is_awaited(&admin).await, !is_overridden);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_after_the_usual_wait_starts_the_repair_at_once() {
+    let (cluster, admin) = start_group(1).await;
+    let servers = start(&cluster, 5, 1, 0).await;
+    sleep(SECOND * 5).await;
+    assert_eq!(begin(&admin, "c0", 3600).await, [""; 0]);
+    servers[0].0.is_down.store(true, SeqCst);
+    sleep(SECOND * 15).await;
+    assert!(is_awaited(&admin).await);
+    let table = admin.report(typed!(AdminRequest::Status)).await.table;
+    servers[1].0.is_down.store(true, SeqCst);
+    sleep(SECOND * 6).await;
+    assert!(!is_awaited(&admin).await && admin.report(typed!(AdminRequest::Status)).await.table > table);
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,13 +35,14 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Maint
     let (members, servers) = (context.group.status().members, leader.chunk_servers.servers());
     let chunk = |name: &str| servers.iter().find(|server| server.record.name == name);
     current.retain(|name, _| chunk(name).is_some() || members.iter().any(|it| it.member.name == *name));
-    // If too few servers are up to replace the absent ones, giving up one more would only stop the other repairs.
+    let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
+    let is_any_down = current.keys().filter_map(|name| chunk(name)).any(|server| server.silence(now) > timeout);
     let mut urgent = BTreeSet::new();
-    let outlook = early_repair::outlook_of_replicas(context, leader).await?;
-    if outlook.missing_servers == 0 && outlook.absent.iter().any(|server| current.contains_key(&server.name)) {
+    // If too few servers are up to replace the absent ones, giving up one more would only stop the other repairs.
+    if is_any_down && early_repair::outlook_of_replicas(context, leader).await?.missing_servers == 0 {
         let observed = leader.replica_counter.observe(context, &leader.chunk_servers, Duration::ZERO).await?;
         let planned = disks_of(leader, &current);
-        urgent = read_state(move || Ok(endangered(&observed.disk_view, &planned))).await?;
+        urgent = read_state(move || Ok(endangered(observed.disk_view, &planned))).await?;
     }
     let is_urgent = |server: &Server| server.working().any(|(disk, _)| urgent.contains(&disk));
     let describe = |(server, left_s): (String, u64)| {
@@ -51,18 +52,23 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Maint
     Ok(current.into_iter().map(describe).collect())
 }
 
-/// Returns the missing `planned` disks that share a partition with another missing disk, if that partition can lose
-/// nothing more.
-fn endangered(view: &DiskView, planned: &BTreeSet<DiskId>) -> BTreeSet<DiskId> {
+/// Returns the missing `planned` disks of the partitions that can lose nothing more, and that lack more than one planned
+/// server. A maintenance of a server that is already down is not checked, so a second such server counts as a failure.
+fn endangered(view: DiskView, planned: &BTreeSet<DiskId>) -> BTreeSet<DiskId> {
+    // A new owner does not count before its move is complete.
+    let view = DiskView { queued: BTreeSet::new(), ..view };
     let (table, mut found) = (&view.table, BTreeSet::new());
-    if table.disks.keys().all(|disk| view.present.contains(disk) || planned.contains(disk)) {
-        return found;
-    }
     for partition in table.block_pools().flat_map(|pool| pool.partitions(table.rows.len() as u32)).map(PartitionId) {
-        let owners = partition.parts().flat_map(|part| table.row(part).current.iter().copied());
-        let (own, failed): (Vec<DiskId>, Vec<DiskId>) =
-            owners.filter(|disk| !view.present.contains(disk)).partition(|disk| planned.contains(disk));
-        if !failed.is_empty() && view.copies(partition) <= 1 {
+        if view.copies(partition) > 1 {
+            continue;
+        }
+        let rows = || partition.parts().map(|part| table.row(part));
+        let missing = rows().flat_map(|row| row.current.iter().copied()).filter(|disk| !view.present.contains(disk));
+        let (own, failed): (Vec<DiskId>, Vec<DiskId>) = missing.partition(|disk| planned.contains(disk));
+        // A failed disk leaves its rows at once, so only its replacement shows the failure.
+        let is_rebuilt = rows().any(|row| row.current.len() < row.next.len());
+        let servers = BTreeSet::from_iter(own.iter().filter_map(|disk| table.disks.get(disk)).map(|at| at.node));
+        if !failed.is_empty() || is_rebuilt || servers.len() > 1 {
             found.extend(own);
         }
     }
@@ -109,22 +115,31 @@ mod tests {
     use super::*;
     use crate::tests::{row, table_of};
 
-    /// Returns whether disk 1, which is in maintenance and down, is needed while the disk `failed` is missing too.
-    fn is_endangered(owners: &[u32], failed: u32) -> bool {
+    /// Returns whether a disk in maintenance is needed. The `planned` disks are down, and so is the disk `failed`.
+    fn is_needed(owners: &[u32], next: &[u32], planned: &[u32], failed: u32) -> bool {
         let at =
             |n: u32| DiskLocation { node: ChunkNodeId(n), name: String::new(), address: ([127, 0, 0, 1], 1).into() };
-        let (disks, replicas) = ((1..=6).map(|n| (DiskId(n), at(n))).collect(), owners.len() as u8);
-        let table = Arc::new(PartitionTable { disks, ..table_of(replicas, vec![row(owners, &[])]) });
-        let present = (2..=6).filter(|n| *n != failed).map(DiskId).collect();
-        let view = DiskView { table, replicas, present, queued: BTreeSet::new() };
-        !endangered(&view, &BTreeSet::from([DiskId(1)])).is_empty()
+        let (disks, replicas) = ((1..=6).map(|n| (DiskId(n), at(n))).collect(), owners.len().max(next.len()) as u8);
+        let table = Arc::new(PartitionTable { disks, ..table_of(replicas, vec![row(owners, next)]) });
+        let present = (1..=6).filter(|n| *n != failed && !planned.contains(n)).map(DiskId).collect();
+        let view = DiskView { table, replicas, present, queued: BTreeSet::from([PartitionId(0)]) };
+        !endangered(view, &planned.iter().copied().map(DiskId).collect()).is_empty()
     }
 
     #[test]
     fn only_a_failure_that_leaves_the_last_replica_overrides_a_maintenance() {
+        let is_endangered = |owners: &[u32], failed| is_needed(owners, &[], &[1], failed);
         assert!(is_endangered(&[1, 2, 3], 2));
         assert!(!is_endangered(&[1, 2, 3], 6), "the disks share no data");
         assert!(!is_endangered(&[1, 2, 3, 4], 2), "two replicas are left");
         assert!(!is_endangered(&[1, 2], 6), "the administrator has accepted a single replica");
+    }
+
+    #[test]
+    fn a_replaced_disk_and_a_second_absent_server_count_as_failures() {
+        assert!(is_needed(&[1, 3], &[1, 3, 4], &[1], 2));
+        assert!(!is_needed(&[1, 2, 3], &[1, 3, 4], &[1], 6), "an ordinary move");
+        assert!(is_needed(&[1, 2, 3], &[], &[1, 2], 6));
+        assert!(!is_needed(&[1, 2, 3, 4, 5], &[], &[1, 2], 6), "three replicas are left");
     }
 }

@@ -88,6 +88,15 @@ impl SnapshotInbox {
             });
             arriving.push(Arriving { name, file: Arc::new(file), bytes, received: 0, has_candidate });
         }
+        let needed =
+            arriving.iter().filter(|file| !file.has_candidate).map(|file| file.bytes).fold(0, u64::saturating_add);
+        if self.store.room().is_some_and(|room| needed > room.for_transfer()) {
+            let reason = format!(
+                "the disk of {} has no room for a snapshot of {needed} bytes; free up space there, or delete files",
+                directory.path().display()
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
+        }
         *self.arriving.lock() = Some(Arrival { transfer, directory, meta, files: arriving });
         Ok(())
     }
@@ -205,7 +214,19 @@ mod tests {
     use rocksdb::Cache;
 
     use super::*;
+    use crate::disk_space::Room;
     use crate::rocksdb_engine::RocksEngine;
+
+    #[test]
+    fn a_snapshot_must_leave_half_of_the_floor_free() {
+        let directory = tempfile::tempdir().unwrap();
+        let inbox = open_inbox(directory.path());
+        inbox.store.set_room(Room::with_free((10 << 20) + 500));
+        let begin = |bytes| inbox.begin(1, SnapshotMeta::default(), vec![("a.sst".into(), bytes)]);
+        begin(500).unwrap();
+        assert_eq!(begin(501).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(std::fs::read_dir(directory.path().join("snapshots")).unwrap().count(), 0);
+    }
 
     #[test]
     fn only_whole_and_true_snapshots_come_through() {

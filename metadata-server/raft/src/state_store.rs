@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::codec;
@@ -87,6 +88,9 @@ pub fn mark_created(data: &Path) -> io::Result<()> {
     durable_file::write(&file, b"1\n").map_err(io::Error::other)
 }
 
+/// How long a snapshot that was taken on demand is kept. Raft asks for it at each attempt to reach a member that is down.
+const DEMAND_LASTS: Duration = Duration::from_secs(30);
+
 /// The state of this server.
 pub struct StateStore {
     state: PathBuf,
@@ -96,6 +100,8 @@ pub struct StateStore {
     snapshot: Mutex<Option<Arc<SnapshotDirectory>>>,
     /// Whether a snapshot has been dropped for lack of space.
     has_dropped_snapshot: AtomicBool,
+    /// When the last snapshot was taken on demand.
+    demanded: Mutex<Option<Instant>>,
     room: Mutex<Option<Room>>,
     /// The newest entry for which the log has no room, or 0.
     excess: watch::Sender<u64>,
@@ -137,6 +143,7 @@ impl StateStore {
             engine: RwLock::new(engine),
             snapshot: Mutex::new(snapshot),
             has_dropped_snapshot: AtomicBool::new(false),
+            demanded: Mutex::new(None),
             room: Mutex::new(None),
             excess: watch::Sender::new(0),
             applied_bytes: AtomicU64::new(0),
@@ -168,7 +175,10 @@ impl StateStore {
     /// Returns the newest snapshot, or takes one if that has been dropped. See [`Self::take_snapshot`].
     pub(super) fn snapshot_to_send(&self) -> io::Result<Option<Arc<SnapshotDirectory>>> {
         match self.current_snapshot() {
-            None if self.has_dropped_snapshot.load(Ordering::Acquire) => self.take_snapshot().map(Some),
+            None if self.has_dropped_snapshot.load(Ordering::Acquire) => {
+                *self.demanded.lock() = Some(Instant::now());
+                self.take_snapshot().map(Some)
+            }
             current => Ok(current),
         }
     }
@@ -182,6 +192,9 @@ impl StateStore {
     /// snapshot. Blocks for the duration of the I/O.
     pub(super) fn set_room(&self, room: Room) {
         *self.room.lock() = Some(room);
+        if room.for_transfer() > 0 && self.demanded.lock().is_some_and(|at| at.elapsed() < DEMAND_LASTS) {
+            return;
+        }
         let dropped = self.snapshot.lock().take_if(|_| {
             self.has_dropped_snapshot.fetch_or(!room.keeps_snapshot(), Ordering::Release);
             !room.keeps_snapshot()
@@ -414,6 +427,11 @@ mod tests {
         store.set_room(Room::with_free(0));
         assert_eq!(entries(&data.path().join("snapshots")), 0);
         assert_eq!(sent(), 4);
+        fill(&store, 5);
+        for (free_mib, index) in [(11, 4), (10, 5)] {
+            store.set_room(Room::with_free(free_mib << 20));
+            assert_eq!(sent(), index, "it serves further attempts while half of the floor is free");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::cluster::backup_expiry::BackupExpiry;
 use super::cluster::feature_level::InitialFeatureLevel;
 use super::cluster::gauges::{self, Gauges};
 use super::cluster::maintenance::MaintenanceWatch;
-use super::cluster::metadata_space::SpaceSurvey;
+use super::cluster::space_survey::SpaceSurvey;
 use super::context::{Context, broken};
 use super::defrag::worker::Defragmenter;
 use super::gc::collector::{Condemner, Deleter};

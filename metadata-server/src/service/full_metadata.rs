@@ -69,6 +69,8 @@ fn adds_data(
         Mutation::Create { parent, name, .. } | Mutation::Link { parent, name, .. } => {
             namespace::answer(view, &Query::Lookup { parent: *parent, name: name.clone() })?.is_err()
         }
+        // An application has already made these stores into its mapping. They never extend the file.
+        Mutation::CommitMerged { .. } if leader.metadata_space.takes_mapped_stores() => false,
         Mutation::Commit { inode, extents, .. }
         | Mutation::CommitStored { inode, extents, .. }
         | Mutation::CommitMerged { inode, extents, .. } => {

@@ -54,7 +54,7 @@ impl Headroom {
     /// Records a measurement of the working voters, which began after `applied` bytes of entries. If they are no majority
     /// of all `voters`, nothing changes, because an outage is no lack of space.
     pub fn measured(&mut self, mut working: Vec<VoterDisk>, voters: usize, sessions: usize, applied: u64) {
-        working.sort_unstable_by_key(|disk| std::cmp::Reverse(disk.above_floor()));
+        working.sort_unstable_by_key(|disk| std::cmp::Reverse((disk.above_floor(), disk.free)));
         let Some(&disk) = working.get(voters / 2) else { return };
         // The free space varies with every compaction, so the refusals end only somewhat above the floor.
         self.is_full = disk.above_floor() <= if self.is_full { disk.floor / 4 } else { 0 };
@@ -78,6 +78,18 @@ impl Headroom {
     /// Returns the bytes above the floor at the last measurement, or 0 while changes are refused.
     pub fn available(&self) -> Option<u64> {
         self.deciding.map(|disk| if self.is_full { 0 } else { disk.above_floor() })
+    }
+
+    /// Like [`Self::available`], if the voters that do not work counted too. These are the last known disks of `all`.
+    pub fn available_with(&self, mut all: Vec<VoterDisk>) -> Option<u64> {
+        all.sort_unstable_by_key(|disk| std::cmp::Reverse(disk.above_floor()));
+        let disk = *all.get(all.len() / 2).filter(|disk| **disk != VoterDisk::UNKNOWN)?;
+        Some(if self.is_full && disk.above_floor() <= disk.floor / 4 { 0 } else { disk.above_floor() })
+    }
+
+    /// Returns whether a majority of the voters had more than half of the floor free at the last measurement.
+    pub fn has_half_of_floor(&self) -> bool {
+        self.deciding.is_none_or(|disk| disk.free > disk.floor / 2)
     }
 
     /// Returns how many bytes all clients together may buffer, if the metadata limits that.
@@ -115,6 +127,15 @@ mod tests {
         let mut headroom = Headroom::default();
         headroom.measured(vec![VoterDisk { free: 0, floor: 1 }, VoterDisk::UNKNOWN, VoterDisk::UNKNOWN], 3, 1, 0);
         assert_eq!((headroom.level(u64::MAX), headroom.available(), headroom.buffer_limit()), (Ample, None, None));
+    }
+
+    #[test]
+    fn a_voter_that_is_down_keeps_its_room_for_the_trash() {
+        let mut headroom = Headroom::default();
+        assert_eq!(measure(&mut headroom, &[0, 900], 3, 1), Full);
+        let disk = |free: u64| VoterDisk { free: free << 20, floor: 20 << 20 };
+        let with = |down| headroom.available_with(vec![disk(0), disk(900), down]).map(|bytes| bytes >> 20);
+        assert_eq!([disk(800), disk(26), disk(25), VoterDisk::UNKNOWN].map(with), [780, 6, 0, 880].map(Some));
     }
 
     #[test]

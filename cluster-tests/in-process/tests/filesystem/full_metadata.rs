@@ -124,4 +124,20 @@ async fn every_attempt_of_a_mutation_gets_the_result_of_the_first() {
     leave(&cluster, 100 << 20).await;
     assert_eq!(error_of(4, make("new")).await, Some(FsError::NoSpace), "a late attempt must not be applied");
     assert_eq!(error_of(5, make("new")).await, None);
+
+    // The state machine would refuse this commit to a directory for another reason.
+    let (extents, generations) = (Vec::new(), Vec::new());
+    let mapped = Mutation::CommitMerged {
+        inode: ROOT,
+        extents,
+        generations,
+        replaces: None,
+        mtime: None,
+        clear_suid_sgid: false,
+    };
+    for (sequence, more, is_refused) in [(6, 1, false), (7, 0, true)] {
+        cluster.set_metadata_room(DataRoom { capacity_bytes: CAPACITY, free_bytes: floor(CAPACITY, 0) / 2 + more });
+        tokio::time::sleep(Duration::from_millis(1100)).await;
+        assert_eq!(error_of(sequence, mapped.clone()).await == Some(FsError::NoSpace), is_refused);
+    }
 }

@@ -46,6 +46,11 @@ impl Room {
         Self { free, state: 0, floor: 20 << 20, log: 0, unflushed: 0 }
     }
 
+    /// Returns the bytes that the transfer of a snapshot may take, which leave half of the floor free.
+    pub(crate) fn for_transfer(&self) -> u64 {
+        self.free.saturating_sub(self.floor / 2)
+    }
+
     /// Returns whether the disk can afford a Raft snapshot, which keeps the table files that compactions replace.
     pub(crate) fn keeps_snapshot(&self) -> bool {
         self.free >= (2 * (self.state + self.floor)).min(2 * AMPLE_BYTES)

@@ -10,3 +10,4 @@ pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod metadata_space;
 pub(crate) mod second_group;
+pub(crate) mod space_survey;

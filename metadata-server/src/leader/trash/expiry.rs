@@ -50,7 +50,7 @@ impl Worker for TrashExpiry {
             self.survey(context, leader, summary.bytes).await?;
         }
         let is_due = || trash::is_due(&*context.group.view(), now).map_err(broken);
-        let (batch, available) = (tunables().garbage_batch, leader.metadata_space.status(context).available_bytes);
+        let (batch, available) = (tunables().garbage_batch, leader.metadata_space.lasting_bytes());
         let excess = self.entry_limit.excess(summary.entries, available, context.clock.monotonic());
         let (limit, early) = if self.wanted_bytes > 0 && summary.bytes > 0 {
             (batch, Some((TrashPressure::Space, self.wanted_bytes)))

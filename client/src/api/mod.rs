@@ -117,6 +117,11 @@ impl Client {
         self.serving.core().settings().grant.is_subdirectory
     }
 
+    /// Returns whether directories may differ in their storage class, and thus in their free space.
+    pub fn has_storage_classes(&self) -> bool {
+        self.serving.core().backend().has_folder_pools()
+    }
+
     /// Takes the client's internal locks, and thus blocks if the client hangs. It does not need the cluster.
     pub fn probe_locks(&self) {
         let core = self.serving.core();

@@ -121,12 +121,23 @@ fn try_cluster(with_trash: bool, rng: &mut StdRng) {
         number(&cluster.json(&["df"])["available_bytes"]) <= promised / 10
     });
     cluster.assert_prints(&["status"], "meta forget");
+    // The figures say nothing about the space of another class.
+    let allocate = |path: &str| {
+        let file = File::create(cluster.mount(1).join(path)).expect("create");
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, 1 << 30).err()
+    };
+    let refused = Some(rustix::io::Errno::NOSPC);
+    assert_eq!(["large", "other/large"].map(allocate), [refused, refused.filter(|_| class == other_class)], "{what}");
 }
 
 #[test]
 fn what_df_promises_fits_and_not_much_more() {
     let seed = Seed::new("space account");
-    for round in 0..size(2, 10, 40) as u64 {
-        try_cluster(round % 2 == 0, &mut seed.rng(round));
-    }
+    (0..size(1, 5, 20) as u64).for_each(|round| try_cluster(false, &mut seed.rng(round)));
+}
+
+#[test]
+fn what_df_promises_from_the_trash_fits() {
+    let seed = Seed::new("space account with a trash");
+    (0..size(1, 5, 20) as u64).for_each(|round| try_cluster(true, &mut seed.rng(round)));
 }

@@ -20,6 +20,21 @@ use crate::open_files::FileHandle;
 const SMALL_BYTES: u64 = 256 << 10;
 
 impl Updates {
+    /// Returns whether the file is known to use the pool of the cluster's `/`, whose space `statfs` reports. Another
+    /// pool may have far more.
+    async fn is_in_pool_of_root(&self, caller: Caller, handle: &FileHandle) -> bool {
+        let (backend, settings) = (&self.shared.backend, &self.shared.settings);
+        if !backend.has_folder_pools() {
+            return true;
+        }
+        if settings.grant.is_subdirectory || settings.origin.as_ref().is_some_and(|origin| origin.root != InodeId::ROOT)
+        {
+            return false;
+        }
+        let pool = self.writeback.pool_of(caller.request, handle.file()).await;
+        pool == backend.pool_of(caller.request, vec![InodeId::ROOT]).await
+    }
+
     /// Allocates, zeroes or deallocates a range of a file. With `keep_size`, the file does not grow, and nothing is
     /// allocated beyond its end.
     ///
@@ -68,7 +83,10 @@ impl Updates {
         if mode != AllocateMode::Punch {
             let length = ranges.iter().fold(0, |sum: u64, (_, length)| sum.saturating_add(*length));
             let free = self.lookups.statfs(caller).await?.free_bytes;
-            if length > free && !self.lookups.is_limited_to(caller, handle.file().inode, free).await? {
+            if length > free
+                && self.is_in_pool_of_root(caller, handle).await
+                && !self.lookups.is_limited_to(caller, handle.file().inode, free).await?
+            {
                 let reason = format!("cannot allocate {length} bytes because only {free} bytes are free");
                 return Err(ClientError::NoSpace { reason });
             }

@@ -349,7 +349,7 @@ impl Writeback {
 
     /// Returns the pool for new blocks of a file. The result needs no lease, because the cluster either moves or
     /// rejects a block that is in the wrong pool.
-    async fn pool_of(&self, request: RequestId, file: &FileState) -> PoolId {
+    pub(super) async fn pool_of(&self, request: RequestId, file: &FileState) -> PoolId {
         if !self.shared.backend.has_folder_pools() {
             return PoolId::DEFAULT;
         }

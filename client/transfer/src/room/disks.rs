@@ -17,12 +17,13 @@ use crate::producer::Data;
 /// Examines the data only if its upper bound `bytes` does not fit. Equal blocks are stored once, and what the directory
 /// holds already may have arrived in an interrupted attempt.
 pub(super) async fn check(directory: &Directory, incoming: &mut Incoming<'_>, bytes: u64) -> Result<()> {
-    if bytes == 0 {
+    // The free space is that of the class of `/`, and the directory may have a class with more.
+    if bytes == 0 || directory.client.has_storage_classes() {
         return Ok(());
     }
     let client = &directory.client;
     let space = client.query(None, typed!(Query::Statfs)).await?;
-    // A new leader knows no disks yet.
+    // A cluster without enough working disks has no capacity, and writes wait there.
     if bytes <= space.free_bytes || space.total_bytes == 0 {
         return Ok(());
     }

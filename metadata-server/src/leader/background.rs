@@ -67,8 +67,8 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
                 }
             }
         };
-        let replicas = current.get().and_then(|_| context.partition_table()).map_or(0, |table| table.most_replicas());
-        current.set(None);
+        let has_led = current.set(None);
+        let replicas = if has_led { context.partition_table().map_or(0, |table| table.most_replicas()) } else { 0 };
         gauges::clear(replicas);
         metrics::gauge!(names::LEASE_OLDEST_RECALL_SECONDS).set(0.0);
         if changed.is_err() {
@@ -89,6 +89,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         }
     };
     tracing::info!(term, "this server now leads the metadata group");
+    let state = (term, leader.clone());
     let term = Term { context: context.clone(), leader };
     let runner = Runner::new(&term, &*context.clock, &term.leader.workers)
         .with(SessionExpiry::new(context))
@@ -119,7 +120,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(NameIndex)
         .with(KeyRecords)
         .with(SpaceSurvey::default());
-    current.set(Some(term.leader.clone()));
+    current.set(Some(state));
     runner.run().await
 }
 

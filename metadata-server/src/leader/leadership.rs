@@ -237,17 +237,24 @@ impl Leader {
 /// Holds the leader's state while this server is the leader.
 pub(crate) struct CurrentLeader {
     group: Arc<MetadataGroup>,
-    leader: RwLock<Option<Arc<Leader>>>,
+    leadership: watch::Receiver<Option<u64>>,
+    /// The state, and the term for which it was built.
+    leader: RwLock<Option<(u64, Arc<Leader>)>>,
 }
 
 impl CurrentLeader {
     pub(crate) fn new(group: Arc<MetadataGroup>) -> Self {
-        Self { group, leader: RwLock::new(None) }
+        Self { leadership: group.leadership(), group, leader: RwLock::new(None) }
     }
 
     /// Returns the leader's state, or an error that redirects the caller to the leader.
     pub(crate) fn get(&self) -> Result<Arc<Leader>, ServiceError> {
-        self.leader.read().clone().ok_or_else(|| {
+        let mut current = self.leader.read().clone();
+        // The workers' thread clears the state when the term ends, but a hanging disk may be blocking that thread.
+        if let Some((_, outdated)) = current.take_if(|(term, _)| *self.leadership.borrow() != Some(*term)) {
+            outdated.close();
+        }
+        current.map(|(_, leader)| leader).ok_or_else(|| {
             let status = self.group.status();
             // This server may already be the leader without having finished its setup. The caller then retries.
             let leader = status.leader.filter(|leader| leader.node != status.member.node);
@@ -257,15 +264,13 @@ impl CurrentLeader {
 
     /// Returns an error if this server is the leader and the chunk servers follow a newer metadata group.
     pub(crate) fn check_not_superseded(&self) -> Result<(), ServiceError> {
-        self.leader.read().as_ref().map_or(Ok(()), |leader| leader.second_group.check_not_superseded())
+        self.leader.read().as_ref().map_or(Ok(()), |(_, leader)| leader.second_group.check_not_superseded())
     }
 
     /// Sets or clears the leader's state. Requests that are still waiting on the previous term's state are woken, so
-    /// that they can return.
-    pub(crate) fn set(&self, leader: Option<Arc<Leader>>) {
+    /// that they can return. Returns whether there was such a state.
+    pub(crate) fn set(&self, leader: Option<(u64, Arc<Leader>)>) -> bool {
         let old = std::mem::replace(&mut *self.leader.write(), leader);
-        if let Some(old) = old {
-            old.close();
-        }
+        old.inspect(|(_, old)| old.close()).is_some()
     }
 }

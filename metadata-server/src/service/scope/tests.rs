@@ -1,4 +1,4 @@
-//! Which checks of a grant wait for a permit, on a real leader in paused time.
+//! Which checks of a grant wait for a permit, and when their wait ends, on a real leader in paused time.
 
 use std::path::Path;
 use std::time::Duration;
@@ -88,4 +88,17 @@ async fn only_a_new_large_batch_under_a_limited_grant_waits_for_a_permit() {
         current.set(None);
     });
     assert_eq!(redirected, Some(Err(ServiceError::NotLeader { leader: None })));
+}
+
+/// The thread that would clear that state may be waiting for a hanging disk.
+#[tokio::test(start_paused = true)]
+async fn the_state_of_an_earlier_term_serves_no_request_and_ends_its_waits() {
+    let data = tempfile::tempdir().unwrap();
+    let (context, current) = timeout(600 * WAIT, start_leader(data.path())).await.expect("a leader");
+    let (leader, term) = (current.get().unwrap(), context.group.status().term);
+    let blocked = CurrentLeader::new(context.group.clone());
+    blocked.set(Some((term - 1, leader.clone())));
+    assert!(!leader.has_ended());
+    assert_eq!(blocked.get().err(), Some(ServiceError::NotLeader { leader: None }));
+    assert!(leader.has_ended());
 }

@@ -180,10 +180,10 @@ impl MetadataGroup {
             .start(past);
         let agreement = Arc::new(Agreement::new(handle.clone(), failure.clone()));
         let admission = Admission { gate, ballot, acquaintances: acquaintances.clone(), agreement };
-        let watched = watcher::watch(&handle, failure);
+        let watched = watcher::watch(&handle, failure.clone());
         maintenance::start(handle.clone(), store.clone(), acquaintances, retention, timings.clone());
         let leadership = || watched.leadership.clone();
-        sampler::start(handle.clone(), writes);
+        sampler::start(handle.clone(), writes, failure);
         let compared =
             clock_watch::start(handle.clone(), store.clone(), transport, machine_clock.clone(), clock.clone());
         let proposer =

@@ -1,7 +1,7 @@
 //! Counts the writes to a Raft log, so that a write that never ends can be noticed from outside the log.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use openraft::storage::RaftLogStorage;
 
@@ -18,6 +18,8 @@ pub trait CountingLog: RaftLogStorage<TypeConfig> {
 pub struct LogWrites {
     queued: AtomicU64,
     ended: AtomicU64,
+    /// The error of a write for which openraft has not asked, and of which it therefore does not learn.
+    pub(super) unreported_failure: OnceLock<String>,
 }
 
 impl LogWrites {

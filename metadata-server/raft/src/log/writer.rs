@@ -145,6 +145,9 @@ impl Thread {
         self.shared.writes.end(waiting.len().max(1) as u64);
         if let Err(error) = &result {
             tracing::error!(%error, folder = %self.shared.directory.display(), "cannot write the raft log");
+            if self.failed.is_none() && waiting.is_empty() {
+                self.shared.writes.unreported_failure.get_or_init(|| format!("cannot write the raft log: {error}"));
+            }
             self.failed.get_or_insert_with(|| error.to_string());
         } else if let Some(written) = written {
             self.shared.tail.write().set_written(written);

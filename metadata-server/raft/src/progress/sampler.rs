@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::age::Age;
@@ -16,13 +17,17 @@ use crate::{metrics, status};
 /// The interval between two samples.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Starts the task; it ends with the Raft instance.
-pub(crate) fn start(raft: RaftHandle, log: Arc<LogWrites>) {
+/// Starts the task; it ends with the Raft instance. A log that can store nothing more is reported to `failure`, because
+/// the server would otherwise look healthy until the next change.
+pub(crate) fn start(raft: RaftHandle, log: Arc<LogWrites>, failure: watch::Sender<Option<String>>) {
     cairn_runtime::task::spawn(async move {
         let (mut syncs, mut applies, mut recent) = (Age::default(), Age::default(), Recent::default());
         let mut acknowledgments = BTreeMap::<(u64, u64), Age>::new();
         let (mut own, mut now) = (raft.standing().own(), Duration::ZERO);
         while !raft.has_ended() {
+            if let Some(reason) = log.unreported_failure.get() {
+                failure.send_if_modified(|failure| failure.is_none() && failure.replace(reason.clone()).is_none());
+            }
             let group = status::of(&raft, 0);
             own.sync_wait_ms = syncs.sample(now, log.counts());
             own.apply_wait_ms = applies.sample(now, (group.committed_index, group.applied_index));

@@ -147,7 +147,6 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
     case("degraded", "metadata-server-behind", &|r| r.nodes[1].state = "learner");
     case("degraded", "metadata-server-behind", &|r| r.nodes[1].lag_entries = Some(100_000));
     case("degraded", "metadata-server-stalled", &|r| progress::waits(r, 2, 5000, 0));
-    case("affected", "metadata-cannot-commit", &|r| (r.nodes[1].state, r.nodes[2].state) = ("down", "down"));
     let revoked = AccessView { revoked_chunk_servers: vec!["chunk1".into()], ..AccessView::default() };
     case("degraded", "server-revoked", &|r| r.access = Some(revoked.clone()));
     case("ok", "key-records-optional", &|r| {

@@ -6,6 +6,7 @@ mod client;
 pub(crate) mod connect;
 pub(crate) mod guest;
 pub(crate) mod membership;
+pub(crate) mod names;
 mod requests;
 #[cfg(test)]
 pub(crate) mod tests;

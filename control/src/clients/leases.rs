@@ -304,7 +304,7 @@ mod tests {
         let session = serde_json::json!({
             "session": 7, "client": "host:/mnt", "silent_ms": 120, "open_files": 2, "checked_in": true, "valid_ms": 900,
             "shared": 2, "exclusive": 1, "recalls": 1,
-            "certificate": null, "address": null, "opened_s": null, "folder": null,
+            "certificate": null, "address": null, "opened_s": null, "folder": null, "rate_limits": null,
         });
         assert_eq!((&json["exclusive"], &json["sessions"][0]), (&serde_json::json!([6]), &session));
     }

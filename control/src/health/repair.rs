@@ -6,9 +6,9 @@ use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
 use clap::Args;
 
+use crate::admin::names;
 use crate::admin::{AdminClient, BUSY_TIMEOUT, STATUS_TIMEOUT};
 use crate::error::ControlError;
-use crate::nodes::names;
 use crate::output;
 use crate::target::Target;
 

@@ -11,9 +11,9 @@ use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
+use super::disk_list;
 use super::local_disks::{AddArguments, RemoveArguments, run_add, run_remove};
-use super::{disk_list, names};
-use crate::admin::{AdminClient, BUSY_TIMEOUT, POLL_INTERVAL};
+use crate::admin::{AdminClient, BUSY_TIMEOUT, POLL_INTERVAL, names};
 use crate::error::ControlError;
 use crate::output;
 use crate::output::progress::Progress;

@@ -11,8 +11,7 @@ use cairn_runtime::quantity;
 use clap::Args;
 
 use super::may_stop::EXIT_UNSAFE;
-use super::names;
-use crate::admin::{AdminClient, BUSY_TIMEOUT, RETRY_DELAY, STATUS_TIMEOUT, repeat};
+use crate::admin::{AdminClient, BUSY_TIMEOUT, RETRY_DELAY, STATUS_TIMEOUT, names, repeat};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -28,7 +27,7 @@ pub(crate) struct MaintenanceArguments {
     /// The machines or servers.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
-    /// How long the maintenance lasts from now, such as 30m or 2h, and at most 7d.
+    /// How long the maintenance lasts from now, such as 30m or 2h, and at most 7d. Required unless --end is given.
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration, required_unless_present = "end")]
     #[arg(allow_hyphen_values = true)]
     duration: Option<(u64, String)>,

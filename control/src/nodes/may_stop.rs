@@ -7,8 +7,7 @@ use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
 use clap::Args;
 
-use super::names;
-use crate::admin::{BUSY_TIMEOUT, CHANGE_TIMEOUT};
+use crate::admin::{BUSY_TIMEOUT, CHANGE_TIMEOUT, names};
 use crate::error::ControlError;
 use crate::target::Target;
 use crate::{compat, output};

@@ -7,9 +7,8 @@ use cairn_proto::protocol::admin::{AdminRequest, MetadataMember};
 use cairn_proto::typed;
 use clap::Args;
 
-use super::names;
 use crate::admin::membership::{member_of, until_done};
-use crate::admin::{BUSY_TIMEOUT, RETRY_DELAY, STATUS_TIMEOUT};
+use crate::admin::{BUSY_TIMEOUT, RETRY_DELAY, STATUS_TIMEOUT, names};
 use crate::error::ControlError;
 use crate::output;
 use crate::output::progress::Progress;

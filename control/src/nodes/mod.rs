@@ -9,7 +9,6 @@ mod maintenance;
 mod may_stop;
 mod metadata_group;
 mod moved;
-pub(crate) mod names;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -29,6 +28,7 @@ use self::may_stop::MayStopArguments;
 use self::metadata_group::{AddArguments, LeadArguments, print_start_commands};
 use self::moved::MovedArguments;
 use crate::admin::membership::{self, member_of, until_done};
+use crate::admin::names;
 use crate::admin::{AdminClient, BUSY_TIMEOUT, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;

@@ -26,6 +26,8 @@ pub struct AccountView {
     pub available_bytes: u64,
     /// The part of the available space for which the trash has to expire.
     pub from_trash_bytes: u64,
+    /// The number of disks that have not reported to this leader. If there are any, the sizes above are a guess.
+    pub unreported_disks: u32,
     /// The disks that are full once nothing is available.
     pub limiting_disks: Vec<LimitingDisk>,
     /// The blocks of the files that exist. This and the next three are null if they are unknown.
@@ -79,6 +81,7 @@ impl AccountView {
             used_bytes: capacity_bytes.saturating_sub(available_bytes),
             available_bytes,
             from_trash_bytes,
+            unreported_disks: account.room.unreported_disks,
             limiting_disks: limiting.collect(),
             files: held(|contents| contents.files),
             snapshots: held(|contents| contents.snapshots),
@@ -110,6 +113,12 @@ impl AccountView {
             (_, held) if held.is_empty() => held,
             (_, held) => format!("; {held}"),
         };
+        if self.unreported_disks > 0 {
+            return format!(
+                "capacity  unknown, because {} not reported{held}",
+                counted_with(self.unreported_disks.into(), "disk", HAS)
+            );
+        }
         format!("capacity  {} of {} available{held}", bytes(self.available_bytes), bytes(self.capacity_bytes))
     }
 }
@@ -268,6 +277,7 @@ pub(super) mod tests {
             (text(|account| account.room.silent_disks = 1), "1 disk is unresponsive; the available space"),
             (text(|it| (it.room.silent_disks, it.room.writes_wait) = (2, true)), "are unresponsive, so writes wait"),
             (text(|account| account.room.unreported_disks = 2), "2 disks have not reported"),
+            (text(|account| account.room.unreported_disks = 1), "capacity  unknown, because 1 disk has not"),
             (text(|account| account.room.until_full_disk_bytes = 89 * MIB), "a disk is full after 89.0 MiB"),
             (text(|account| account.class.pool = PoolId::with_code(Code::ALL[1])), "hold for large files"),
             (text(|account| account.contents = None), "it is unknown what takes the rest"),

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -101,7 +102,9 @@ impl MetadataGroup {
         store: Arc<StateStore>,
         log: impl CountingLog,
     ) -> Result<Arc<Self>, GroupError> {
-        Self::run(options, store, log, Vec::new()).await.map(Arc::new)
+        // A simulation must be repeatable, so the random path of its directory must not appear in any message.
+        let shown = PathBuf::from(&options.member.name);
+        Self::run(options, store, log, Vec::new(), shown).await.map(Arc::new)
     }
 
     async fn start_inside(options: GroupOptions) -> Result<Self, GroupError> {
@@ -126,7 +129,8 @@ impl MetadataGroup {
         let (durable, disks) = (store.clone(), vec![store.disk_wait().clone(), log.disk_wait().clone()]);
         disk_space::start(&options.data, &store, &log.space());
         log.limit_purge(Arc::new(move || durable.engine().durable_index()));
-        Self::run(options, store, log, disks).await
+        let shown = options.data.clone();
+        Self::run(options, store, log, disks, shown).await
     }
 
     async fn run(
@@ -134,6 +138,7 @@ impl MetadataGroup {
         store: Arc<StateStore>,
         mut log: impl CountingLog,
         disks: Vec<DiskWait>,
+        shown_directory: PathBuf,
     ) -> Result<Self, GroupError> {
         let GroupOptions { data, cluster, member, initial_members, servers, transport, clock, logic, timings } =
             options;
@@ -146,7 +151,7 @@ impl MetadataGroup {
             Acquaintances::open(&data).map_err(|e| io_error("cannot read the list of known metadata servers", e))?;
         let acquaintances = Arc::new(acquaintances);
         let (own, retention) = (member.clone(), Arc::new(Retention::new(&timings)));
-        let (standing, writes) = (Arc::new(Standing::new(&data, timings.stall_timeout)), log.writes());
+        let (standing, writes) = (Arc::new(Standing::new(&shown_directory, timings.stall_timeout)), log.writes());
         let network = Arc::new(Network {
             transport: transport.clone(),
             cluster,

@@ -88,7 +88,7 @@ pub enum MetadataRequest {
         /// For each name in the mutation that the client's kernel has cached as a directory, the directory that the
         /// kernel expects. If one of these names now refers to another directory, the mutation fails with `Stale` and
         /// changes nothing. It also fails with `Stale` if one of these names is the target of a rename and no longer
-        /// exists. For an `Unlink`, an item names a file for which `LoggedOperation::ALL_STORED` holds.
+        /// exists. An item that names a removed or replaced file states `LoggedOperation::ALL_STORED` for it.
         taken_for: Vec<TakenFor>,
     },
     /// Performs a linearizable read.

@@ -466,7 +466,7 @@ pub struct LoggedOperation {
     /// The time of the mutation as applications saw it, capped at the leader's clock.
     pub time: Timestamp,
     /// The number of the inode that the mutation creates or [fills](Self::is_contents), from a range that the session
-    /// has reserved. An `Unlink` may have [`Self::ALL_STORED`].
+    /// has reserved. An `Unlink` or a `Rename` may have [`Self::ALL_STORED`].
     pub inode: Option<InodeId>,
     /// The user who performed the mutation, if that is known.
     pub user: Option<u32>,
@@ -476,7 +476,7 @@ pub struct LoggedOperation {
 }
 
 impl LoggedOperation {
-    /// States that the sender of an `Unlink` has closed the file and stored all its writes, although it is still
+    /// States that the sender has closed the file that loses its name and stored all its writes, although it is still
     /// registered as a writer. No inode has this number, so older servers and clients ignore it.
     pub const ALL_STORED: InodeId = InodeId(u64::MAX);
 

@@ -83,6 +83,35 @@ impl Verdict {
         Self { servers: names.to_vec(), neighbors: Machines::of(status).neighbors(names), ..self }
     }
 
+    /// Returns whether a chunk server that was asked about is down. The verdict then needs [`Self::during`].
+    pub fn has_down_server(&self, status: &ClusterStatus) -> bool {
+        status.chunk.iter().any(|server| self.is_down(server))
+    }
+
+    fn is_down(&self, server: &ChunkStatus) -> bool {
+        server.state == NodeState::Down && self.servers.contains(&server.name)
+    }
+
+    /// Refuses chunk servers that are down and own partitions, if applications are already blocked. `now` is the
+    /// present availability of all partitions.
+    pub fn during(mut self, status: &ClusterStatus, now: &Availability) -> Self {
+        let missed = status.chunk.iter().filter(|server| self.is_down(server) && now.owners.contains(&server.node));
+        let missed = Vec::from_iter(missed.map(|server| server.name.as_str()));
+        let is_blocked = now.partitions > 0 && (now.unwritable_partitions > 0 || now.fewest_copies == 0);
+        if is_blocked && !missed.is_empty() {
+            let effect =
+                if now.fewest_copies == 0 { "some partitions have no available replica" } else { "writes block" };
+            let text = format!(
+                "{} {} already down, and {effect}: start a chunk server that `cairnctl status` shows as down",
+                missed.join(", "),
+                if missed.len() == 1 { "is" } else { "are" }
+            );
+            self.reasons.push(Reason::new("already-down", text));
+            self.may_stop = false;
+        }
+        self
+    }
+
     /// Returns the reasons against stopping the servers, as sentences.
     pub fn objections(self) -> Vec<String> {
         self.reasons.into_iter().map(|reason| reason.text).collect()
@@ -232,7 +261,10 @@ impl fmt::Display for Verdict {
                 false => write!(f, "\nNot checked, although on the same machine: {}", self.neighbors.join(", ")),
             };
         }
-        write!(f, "no: {names} must keep running")?;
+        match self.reasons.iter().any(|reason| reason.id == "already-down") {
+            true => write!(f, "no: applications cannot continue without {names}")?,
+            false => write!(f, "no: {names} must keep running")?,
+        }
         self.reasons.iter().try_for_each(|reason| write!(f, "\n  {}", reason.text))
     }
 }
@@ -386,6 +418,41 @@ mod tests {
         assert!(refusal.starts_with("no: meta1 must") && refusal.ends_with("count as stopped: meta2"), "{refusal}");
         assert!(answer_with(3, "h1-chunk", &["meta1", "meta2"]).starts_with("yes: "), "they are of another kind");
         assert!(answer_with(3, "h3-meta", &[]).ends_with("on the same machine: h3-chunk"));
+    }
+
+    #[test]
+    fn a_server_that_is_down_passes_only_while_applications_continue() {
+        let mut status = group(&[(NodeState::Up, 0)]);
+        let states = [NodeState::Down, NodeState::Down, NodeState::Down, NodeState::Up];
+        status.chunk.extend((1..).zip(states).map(|(number, state)| ChunkStatus {
+            node: ChunkNodeId(number),
+            name: format!("c{number}"),
+            address: SocketAddr::from(([127, 0, 0, 1], 2)),
+            failure_domain: String::new(),
+            state,
+            silent_ms: Some(0),
+            disks: Vec::new(),
+        }));
+        let verdict = |names: &[&str]| {
+            Verdict::of(&status, &Vec::from_iter(names.iter().map(|name| (*name).to_owned())), None, &[])
+        };
+        let during = |names: &[&str], unwritable_partitions: u64, fewest_copies: u8| {
+            let owners = [1, 2, 4].map(ChunkNodeId).to_vec();
+            let now = Availability {
+                partitions: 64,
+                unwritable_partitions,
+                fewest_copies,
+                owners,
+                ..Availability::default()
+            };
+            verdict(names).during(&status, &now)
+        };
+        assert!(verdict(&["c1", "c4"]).has_down_server(&status) && !verdict(&["c4"]).has_down_server(&status));
+        assert!(during(&["c1", "c2"], 0, 1).may_stop);
+        assert!(during(&["c3"], 1, 1).may_stop, "it owns no partition");
+        assert!(during(&["c1"], 0, 0).to_string().contains("c1 is already down, and some partitions have no"));
+        let refusal = during(&["c1", "c2"], 1, 1).to_string();
+        assert!(refusal.starts_with("no: applications cannot") && refusal.contains("c1, c2 are already"), "{refusal}");
     }
 
     #[test]

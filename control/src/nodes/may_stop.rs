@@ -45,7 +45,13 @@ pub(crate) async fn run(arguments: &MayStopArguments) -> Result<ExitCode, Contro
         without = Some(response.map_err(|error| compat::not_understood(leader, error))?);
     }
     let verdict = Verdict::of(&status, &stopped, without.as_ref(), &client.group_progress(leader).await?);
-    let verdict = verdict.about(&status, &names, &planned);
+    let mut verdict = verdict.about(&status, &names, &planned);
+    if verdict.has_down_server(&status) {
+        let request = typed!(AdminRequest::Availability { without: Vec::new() });
+        let response = client.query_at(leader, "report which data is available", &request, CHANGE_TIMEOUT).await;
+        let now = response.map_err(|error| compat::not_understood(leader, error))?;
+        verdict = verdict.during(&status, &now);
+    }
     output::show(&verdict, arguments.json);
     Ok(if verdict.may_stop { ExitCode::SUCCESS } else { ExitCode::from(EXIT_UNSAFE) })
 }

@@ -46,7 +46,12 @@ pub(super) async fn begin(
             chunk => Some(availability::report(context, leader, &chunk).await?),
         };
         let progress = context.group.members_progress().await;
-        let verdict = Verdict::of(&status, &stopped, without.as_ref(), &progress).about(&status, &servers, &counted);
+        let mut verdict =
+            Verdict::of(&status, &stopped, without.as_ref(), &progress).about(&status, &servers, &counted);
+        if verdict.has_down_server(&status) {
+            let now = availability::report(context, leader, &[]).await?;
+            verdict = verdict.during(&status, &now);
+        }
         if !verdict.may_stop {
             return Ok(verdict.objections());
         }

@@ -121,7 +121,11 @@ impl Pages for StatusPage {
         let progress =
             ask(&*self.context.transport, leader.address, REQUEST_TIMEOUT, &typed!(AdminRequest::GroupProgress)).await;
         let progress = if_supported(progress).map_err(|error| error.to_string())?.unwrap_or_default();
-        let verdict = Verdict::of(&status, &stopped, without.as_ref(), &progress).about(&status, &names, &planned);
+        let mut verdict = Verdict::of(&status, &stopped, without.as_ref(), &progress).about(&status, &names, &planned);
+        if verdict.has_down_server(&status) {
+            let now = self.ask(leader.address, typed!(AdminRequest::Availability { without: Vec::new() })).await?;
+            verdict = verdict.during(&status, &now);
+        }
         if verdict.may_stop { Ok(()) } else { Err(verdict.to_string().replace("\n  ", "; ")) }
     }
 }

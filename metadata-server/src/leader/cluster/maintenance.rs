@@ -53,7 +53,7 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Maint
 }
 
 /// Returns the missing `planned` disks of the partitions that can lose nothing more, and that lack more than one planned
-/// server. A maintenance of a server that is already down is not checked, so a second such server counts as a failure.
+/// server. A server can enter maintenance after it has failed, so a second such server counts as a failure.
 fn endangered(view: DiskView, planned: &BTreeSet<DiskId>) -> BTreeSet<DiskId> {
     // A new owner does not count before its move is complete.
     let view = DiskView { queued: BTreeSet::new(), ..view };

@@ -70,6 +70,17 @@ async fn another_failure_ends_the_wait_if_enough_servers_can_take_over() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_that_is_down_is_refused_while_writes_block() {
+    let (cluster, admin) = start_group(1).await;
+    let servers = start(&cluster, 3, 1, 0).await;
+    sleep(SECOND * 5).await;
+    servers[..2].iter().for_each(|(server, _)| server.is_down.store(true, SeqCst));
+    sleep(SECOND * 5).await;
+    let objections = begin(&admin, "c1", 3600).await;
+    assert!(objections.concat().contains("c1 is already down"), "{objections:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failure_after_the_usual_wait_starts_the_repair_at_once() {
     let (cluster, admin) = start_group(1).await;
     let servers = start(&cluster, 5, 1, 0).await;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_admin::cluster_report::{quantity, some_of};
+use cairn_proto::clock::Timestamp;
 use cairn_proto::printable::Printable;
 use cairn_runtime::boxed;
 use cairn_transfer::Error;
@@ -63,6 +64,8 @@ struct RestoredView {
     possibly_incomplete: Vec<String>,
     /// Whether a part of the removal may have expired.
     expired: bool,
+    #[serde(skip)]
+    expired_until: Timestamp,
     /// The time of the earliest selected removal, in seconds since 1970.
     since_s: i64,
     /// The number of names that were removed at other times, and were not selected.
@@ -87,6 +90,7 @@ impl RestoredView {
             unavailable: texts(&restored.unavailable),
             possibly_incomplete: texts(&restored.possibly_incomplete),
             expired: restored.expired,
+            expired_until: restored.expired_until,
             since_s: restored.since.seconds,
             unselected: restored.older,
             left_out: Vec::from_iter(restored.left_out.iter().map(LeftOutView::of)),
@@ -118,7 +122,11 @@ impl RestoredView {
         }
         lines.extend(left_out::lines(&self.left_out));
         if self.expired {
-            lines.push("FILES MAY BE MISSING, because removals of that time have expired".to_owned());
+            lines.push(format!(
+                "FILES MAY BE MISSING, because removals up to {} have expired; check the result, and take what it \
+                 lacks from a snapshot or a backup",
+                self.expired_until
+            ));
         }
         lines.join("\n")
     }

@@ -41,6 +41,8 @@ pub struct Restored {
     pub possibly_incomplete: Vec<PathBuf>,
     /// Whether a part of what was asked for may have expired.
     pub expired: bool,
+    /// The time of the latest removal that has expired anywhere in the cluster, if `expired` is set.
+    pub expired_until: Timestamp,
     /// The time of the earliest removal that was selected.
     pub since: Timestamp,
     /// The number of other names below the path, which were removed at other times.

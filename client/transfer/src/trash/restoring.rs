@@ -70,7 +70,9 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     } else {
         carry_out(&client, &mut plan, progress).await.map_err(explain_change)?
     };
-    Ok(Restored { expired, since, older: count_others(&contents, top, &selected), ..plan.into_report(&taken) })
+    let expired_until = contents.period.expired.max(contents.period.short_lived_expired).unwrap_or_default();
+    let older = count_others(&contents, top, &selected);
+    Ok(Restored { expired, expired_until, since, older, ..plan.into_report(&taken) })
 }
 
 /// Reports a restore that has only found entries which do not return unless they are named.
@@ -168,7 +170,17 @@ fn check_period(
     for Found { path, .. } in selected.iter().filter(|found| found.entry.was_excluded) {
         progress.warn(format!("{path:?} was excluded from the trash, so its contents and its exclusion do not return"));
     }
-    period.expired.max(period.short_lived_expired).as_ref().is_some_and(is_within)
+    // A period can also cover an earlier tree with the same path, which may have expired completely.
+    let is_one_tree = selected[0].path == *top && !matches!(selection, Selection::Since(_));
+    let expired = period.expired.max(period.short_lived_expired);
+    expired.is_some_and(|time| is_within(&time) && !(is_one_tree && is_created_after(selected, time)))
+}
+
+/// Returns whether all directories of a tree are newer than `time`, so that nothing had been removed from them by then.
+/// The margin covers the difference between the clocks of two leaders.
+fn is_created_after(tree: &[&Found], time: Timestamp) -> bool {
+    let mut directories = tree.iter().filter(|found| found.entry.kind == NodeKind::Directory);
+    directories.all(|found| found.entry.attributes.is_some_and(|known| known.btime > time.plus(SHORT_PAUSE)))
 }
 
 fn nothing_found(contents: &Contents) -> Error {

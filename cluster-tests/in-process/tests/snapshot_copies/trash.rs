@@ -310,6 +310,30 @@ async fn expiry_within_the_period_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_tree_that_is_newer_than_all_expired_removals_is_complete() {
+    for is_newer in [false, true] {
+        let scene = Scene::new().await;
+        scene.administer(TrashAdminRequest::Set { keep_s: 20 }).await;
+        if !is_newer {
+            scene.site.mkdir(scene.tree, "new", 0o755).await;
+        }
+        scene.file(scene.tree, "a", 1).await;
+        scene.unlink(scene.tree, "a").await;
+        scene.settle().await;
+        pass(40).await;
+        assert_eq!(scene.list().await, []);
+        if is_newer {
+            scene.site.mkdir(scene.tree, "new", 0o755).await;
+        }
+        scene.settle().await;
+        scene.remove(usize::MAX).await;
+        let restored = scene.attempt("/top/tree/new", Options::default()).await.expect("restore");
+        assert_eq!(restored.expired, !is_newer);
+        assert!(scene.attempt("/top/tree/new", since(100)).await.expect("restore").expired);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restore_must_fit_and_brings_the_quota_of_its_directory() {
     let scene = Scene::new().await;
     scene.file(scene.tree, "a", 1).await;

@@ -1,5 +1,6 @@
 //! Prints what a restore has left in the trash, as the commands that bring it back.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use cairn_proto::printable::ShellPath;
@@ -35,6 +36,13 @@ impl LeftOutView {
         }
         Self { path: text_of(&left.path), id: left.id, reason: words(left.reason).0, missing: left.is_missing, command }
     }
+}
+
+/// Returns the paths that [`lines`] does not list as taken.
+pub(super) fn unlisted(taken: &[String], all: &[LeftOutView]) -> Vec<String> {
+    let listed = all.iter().filter(|left| left.reason == words(Reason::Taken).0);
+    let listed: HashSet<&String> = listed.map(|left| &left.path).collect();
+    taken.iter().filter(|path| !listed.contains(*path)).cloned().collect()
 }
 
 /// Returns the form of an absolute path that never leads into a local mount.

@@ -112,8 +112,9 @@ impl RestoredView {
         if self.present > 0 {
             lines.push(format!("{} already there", quantity(self.present, "entry was", "entries were")));
         }
+        let taken = left_out::unlisted(&self.taken, &self.left_out);
         for (heading, paths) in [
-            ("NOT RESTORED, because other files have these names; use --to DIR:", &self.taken),
+            ("NOT RESTORED, because other files have these names; use --to DIR:", &taken),
             ("NOT RESTORED, because they were destroyed, or lie outside the client's grant:", &self.unavailable),
             ("POSSIBLY INCOMPLETE, because they were removed during or just after a write:", &self.possibly_incomplete),
         ] {

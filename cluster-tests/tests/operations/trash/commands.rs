@@ -71,9 +71,12 @@ fn a_restore_that_lacks_something_exits_with_4() {
     sync(&mount);
     drop(writer);
     settle(&cluster, &mount);
-    for (path, warning) in [("/taken", "NOT RESTORED"), ("/log", "POSSIBLY INCOMPLETE")] {
+    for (path, warning, line) in [
+        ("/taken", "NOT RESTORED", "\n  cairnctl trash restore //taken --id "),
+        ("/log", "POSSIBLY INCOMPLETE", "\n  /log\n"),
+    ] {
         let (code, text) = said(&mut cluster.command(&["trash", "restore", path]));
-        assert!(code == 4 && text.contains(warning) && text.contains(&format!("\n  {path}\n")), "{code}: {text}");
+        assert!(code == 4 && text.matches(warning).count() == 1 && text.contains(line), "{code}: {text}");
     }
     let again = cluster.try_json(&["trash", "restore", "/log"]).expect("a result");
     assert!(again["complete"] == false && again["possibly_incomplete"] == json!(["/log"]), "{again}");

@@ -79,10 +79,15 @@ pub(super) async fn end(
 pub(super) fn check_may_lead(context: &Context, node: MetadataNodeId) -> Result<(), ServiceError> {
     let (members, current) = (context.group.status().members, maintenance::current(context)?);
     match members.into_iter().map(|it| it.member).find(|it| it.node == node && current.contains_key(&it.name)) {
-        Some(member) => Err(invalid(format!(
-            "{0} is in maintenance; end that first with `cairnctl node maintenance {0} --end`",
-            member.name
-        ))),
+        Some(member) => {
+            let name = member.name;
+            let chunk = name.strip_suffix("-meta").map(|machine| format!("{machine}-chunk"));
+            let chunk = chunk.filter(|chunk| current.contains_key(chunk));
+            let all = chunk.map_or_else(|| name.clone(), |chunk| format!("{name} {chunk}"));
+            Err(invalid(format!(
+                "{name} is in maintenance; end that first with `cairnctl node maintenance {all} --end`"
+            )))
+        }
         None => Ok(()),
     }
 }

@@ -222,7 +222,13 @@ fn start(report: &Report, role: &str, down: &[String]) -> String {
     if !startable.is_empty() && startable == names(report, role, |node| node.state == "starting") {
         return "it is running but has not joined yet. That takes a few seconds; otherwise its log says why".to_owned();
     }
-    let name = match &startable[..] {
+    let is_planned = |name: &String| report.maintenance.iter().flatten().any(|it| it.server == *name);
+    let (planned, failed): (Vec<String>, Vec<String>) = startable.into_iter().partition(is_planned);
+    let name = match &failed[..] {
+        [] if !planned.is_empty() => {
+            let name = if planned.len() == 1 { planned[0].as_str() } else { "NAME" };
+            return format!("when the maintenance is done, run `systemctl start {unit}@{name}` on its machine");
+        }
         [] => return "a revoked server needs a new certificate, or a replacement (docs/security.md)".to_owned(),
         [name] => name,
         _ => "NAME",

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, SessionEvent, wake_ticket,
 };
@@ -40,11 +41,12 @@ async fn a_withdrawn_mutation_is_never_applied_and_its_fence_goes_away() {
     let request = |mutation| stamped(stamp, mutation, &[inode]);
     let (late, nothing) = (request(write(inode, b"late")), request(Mutation::Batch { operations: Vec::new() }));
     assert_eq!(writer.client.attempt(RequestId::random(), &late).await, Ok(MetadataReply::Busy));
-    let is_withdrawn =
-        |reply| matches!(reply, Ok(MetadataReply::Mutated { result: Ok(MutationResult::Batch { .. }), .. }));
-    assert!(is_withdrawn(writer.client.metadata(nothing).await));
+    let reply = writer.client.metadata(nothing).await;
+    assert!(matches!(reply, Ok(MetadataReply::Mutated { result: Ok(MutationResult::Batch { .. }), .. })), "{reply:?}");
     let _obeys = holder.obey(false);
-    assert!(is_withdrawn(writer.client.metadata(late).await));
+    // The slot cannot tell a withdrawal from a refusal for lack of space. No client waits for this response.
+    let reply = writer.client.metadata(late).await;
+    assert!(matches!(reply, Ok(MetadataReply::Mutated { result: Err(FsError::NoSpace), .. })), "{reply:?}");
     assert_eq!(holder.size(inode).await, 0);
     tokio::time::sleep(Duration::from_millis(600)).await;
     assert!(holder.acquires(inode).await);

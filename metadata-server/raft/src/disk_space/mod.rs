@@ -2,6 +2,7 @@
 //! fewer entries, and the space of deleted records returns sooner. A server therefore needs little more than its state.
 //! The leader limits the state itself.
 
+mod reserved_blocks;
 pub(crate) mod sizes;
 pub(crate) mod spare;
 

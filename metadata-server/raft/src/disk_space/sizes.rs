@@ -8,6 +8,8 @@ use cairn_proto::limits::{DATABASE_LOG_FILE_BYTES, DATABASE_MANIFEST_BYTES};
 use parking_lot::Mutex;
 use rocksdb::{DB, Options};
 
+use super::reserved_blocks::free_blocks;
+
 /// The size of a memtable on a disk with enough space. This is roughly the most that a restart has to replay.
 const MAX_BUFFER_BYTES: u64 = 64 << 20;
 const MIN_BUFFER_BYTES: u64 = 1 << 20;
@@ -46,7 +48,8 @@ pub(crate) struct Sizes {
 pub fn measure(path: &Path) -> Option<(u64, u64)> {
     let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
     let inodes = if space.f_files > 0 { space.f_favail } else { u64::MAX };
-    Some((space.f_blocks.saturating_mul(space.f_frsize), usable(space.f_bavail.saturating_mul(space.f_frsize), inodes)))
+    let free_bytes = free_blocks(path, &space).saturating_mul(space.f_frsize);
+    Some((space.f_blocks.saturating_mul(space.f_frsize), usable(free_bytes, inodes)))
 }
 
 /// Returns the free bytes that the databases can use with this number of free inodes.

@@ -159,7 +159,9 @@ fn an_address_that_comes_late_is_waited_for() {
     command.args(["--net", "sh", "-c", "ip link set dev lo up && exec \"$0\" \"$@\""]).arg(program("cairn-meta"));
     command.env("NOTIFY_SOCKET", lone.path("notify"));
     let server = lone.start(command);
-    wait_until("the server to miss its address", BOUND, || read_log(&lone.log).contains("yet; waiting for it"));
+    wait_until("the server to miss its address", BOUND, || {
+        read_log(&lone.log).contains("yet; waiting for the address of `listen`")
+    });
     let pid = server.id().to_string();
     let address = format!("{ip}/32");
     let add = ["--net", "-t", &pid, "ip", "address", "add", &address, "dev", "lo"];

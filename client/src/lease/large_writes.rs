@@ -15,8 +15,8 @@ const EARNED_WRITES: u8 = 2;
 /// At most this many unbuffered large writes follow the last one that has used its link well.
 const MOST_WRITES: u8 = 8;
 /// A write has used its link well if the upload took more than this many times as long as the commit. That is not so on
-/// a fast link, or if the commit has waited for another client's turn.
-const UPLOAD_TO_COMMIT: u32 = 4;
+/// a fast link, or if the commit has waited for another client's turn. Busy processors alone give a factor of about five.
+const UPLOAD_TO_COMMIT: u32 = 8;
 
 /// The course of a write that was not buffered.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     const COMMIT: Duration = Duration::from_millis(2);
-    const SLOW_UPLOAD: Duration = Duration::from_millis(9);
+    const SLOW_UPLOAD: Duration = Duration::from_millis(17);
     const LARGE: usize = 1 << 20;
 
     /// Records an unbuffered write that follows this many commits of other clients.
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn a_trial_continues_only_beside_another_writer_and_on_a_slow_link() {
         assert!(!LargeWrites::default().avoids_lease(LARGE));
-        for (others, upload, expected) in [(1, SLOW_UPLOAD, 100), (0, SLOW_UPLOAD, 4), (1, 4 * COMMIT, 4)] {
+        for (others, upload, expected) in [(1, SLOW_UPLOAD, 100), (0, SLOW_UPLOAD, 4), (1, 8 * COMMIT, 4)] {
             assert_eq!(unbuffered(&mut in_trial(), others, upload), expected, "{others} others, {upload:?}");
         }
     }

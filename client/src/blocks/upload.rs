@@ -194,8 +194,13 @@ impl Upload {
         self.is_committed.store(true, Ordering::Relaxed);
     }
 
+    /// Returns the partition table under which the block was stored.
+    fn table(&self) -> Option<TableEpoch> {
+        self.state.lock().stored.get().map(|stored| stored.placed.table)
+    }
+
     /// Records why a commit was rejected, so that [`Self::store`] uploads the block again if necessary.
-    pub fn put_again(&self, refusal: Refusal) {
+    fn put_again(&self, refusal: Refusal) {
         let mut state = self.state.lock();
         let Some(&Stored { block, placed: Placed { table, generation, .. }, is_fallback }) = state.stored.get() else {
             return;
@@ -268,6 +273,17 @@ impl Refusal {
             _ => None,
         }
     }
+
+    /// Marks the uploads of the rejected commit that must be stored again. If owners have changed, these are the ones
+    /// with the oldest partition table. The others may have used the current table, and a newer one may never come.
+    pub fn apply_to<'u>(self, uploads: impl Iterator<Item = &'u Arc<Upload>> + Clone) {
+        let oldest = uploads.clone().filter_map(|upload| upload.table()).min();
+        for upload in uploads {
+            if !matches!(self, Self::OtherOwners) || upload.table() == oldest {
+                upload.put_again(self);
+            }
+        }
+    }
 }
 
 /// Waits until the leader has confirmed that the session is alive. A client must not use the write reserve after its
@@ -297,4 +313,31 @@ async fn hash(bytes: Bytes) -> Result<BlockHash, ClientError> {
     cairn_runtime::blocking::run(move || BlockHash::of(&bytes))
         .await
         .map_err(|error| ClientError::Protocol { reason: format!("the task that hashes a block failed: {error}") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored_under(table: u64) -> Arc<Upload> {
+        let upload = Upload::new(Bytes::new(), false, Charge::default());
+        let placed = Placed { table: TableEpoch(table), missed: Vec::new(), generation: Generation(0) };
+        let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&upload.bytes) };
+        let stored = Stored { block, placed, is_fallback: true };
+        upload.state.lock().stored.set(stored).unwrap();
+        upload
+    }
+
+    #[test]
+    fn a_block_of_the_current_table_does_not_wait_for_a_newer_one() {
+        let uploads = [11, 8, 9, 8].map(stored_under);
+        let waits_beyond = || uploads.each_ref().map(|upload| upload.state.lock().terms.newer_than.map(|it| it.0));
+        Refusal::OtherOwners.apply_to(uploads.iter());
+        assert_eq!(waits_beyond(), [None, Some(8), None, Some(8)]);
+        assert_eq!(uploads.each_ref().map(|upload| upload.is_stored()), [true, false, true, false]);
+        Refusal::OtherOwners.apply_to(uploads.iter());
+        assert_eq!(waits_beyond(), [None, Some(8), Some(9), Some(8)]);
+        Refusal::OldReplicas(Generation(1)).apply_to(uploads.iter());
+        assert!(!uploads[0].is_stored(), "other refusals concern every table");
+    }
 }

@@ -456,7 +456,7 @@ impl Writer {
                     // The loop ends because each retry uses a newer partition table, newer replicas, or the default
                     // pool.
                     let Some(refusal) = Refusal::of(&error) else { return Err(error) };
-                    pieces.uploads.iter().for_each(|upload| upload.put_again(refusal));
+                    refusal.apply_to(pieces.uploads.iter());
                     self.store_pieces(request, file, pieces).await?;
                 }
             }

@@ -245,7 +245,7 @@ impl Writeback {
             // The loop ends because each retry uses a newer partition table, newer replicas, or the default pool.
             match answer.as_ref().err().and_then(Refusal::of) {
                 Some(refusal) => {
-                    parts.iter().for_each(|part| part.upload.put_again(refusal));
+                    refusal.apply_to(parts.iter().map(|part| &part.upload));
                     try_join_all(parts.iter().map(|part| self.store(request, file, &part.upload))).await?;
                 }
                 None => break answer?,

@@ -1,7 +1,7 @@
 //! Decides whether this server may vote. By acknowledging a heartbeat, a server promises the leader not to vote for
-//! some time. A restarted server has forgotten this promise, because openraft does not persist the time of the last
-//! heartbeat. After a restart, the server therefore does not vote until `election_min` has passed. By then, every
-//! leader lease that relied on the promise has expired.
+//! some time. The promise is not stored, and openraft renews it after a restart only if the stored vote is a committed
+//! one for another server. This module does not rely on that: no restarted server votes until `election_min` has
+//! passed. By then, every leader lease that relied on its promise has expired.
 
 use std::sync::Arc;
 use std::time::Duration;

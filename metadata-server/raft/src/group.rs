@@ -6,8 +6,8 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_proto::clock::{HybridClock, Timestamp};
@@ -160,7 +160,6 @@ impl MetadataGroup {
             retention: retention.clone(),
             standing: standing.clone(),
             late_permille: AtomicU32::new(0),
-            published: OnceLock::new(),
             refused: Notify::new(),
             whereabouts: Default::default(),
         });
@@ -169,7 +168,6 @@ impl MetadataGroup {
         let raft = Raft::new(member.node.0, config, Factory(network.clone()), log, state)
             .await
             .map_err(|e| fatal(e.to_string()))?;
-        network.published.get_or_init(|| raft.metrics());
         let handle = RaftHandle::new(raft, member, cluster, standing);
         // This call comes first because it returns only after openraft has started. Until then, openraft publishes
         // empty metrics, which the following steps must not read.

@@ -3,11 +3,11 @@
 //! valid until `t0 + length`. The lease is safe because every voter in that majority promised, at `t0` or later, not to
 //! vote during the following `election_max`.
 //!
-//! openraft's own lease is not safe to rely on. This lease is safe for the following reasons:
+//! Unlike openraft's own lease, this one allows for suspensions and drifting clocks. It is safe for these reasons:
 //! - The leader uses CLOCK_BOOTTIME, so it does not trust an old lease after its machine was suspended. Voters use
 //!   CLOCK_MONOTONIC, which stops during a suspension, so a suspension can only make a voter's promise last longer.
-//! - A restarted voter has forgotten its promise, so it neither grants nor requests a vote within `election_min` of its
-//!   start (see [`super::service`]; openraft's election timer restarts). The lease is shorter than `election_min`.
+//! - A promise outlasts a restart of the voter. openraft renews a follower's promise when it starts, and
+//!   [`super::ballot`] refuses all votes for `election_min`. The lease is shorter than `election_min`.
 //! - The lease is one sixth shorter than the shortest promise, so the clocks may drift apart by up to one sixth.
 //!
 //! During a leadership transfer ([`super::handover`]), voters vote despite their promise, so the leader releases the

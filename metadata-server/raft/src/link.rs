@@ -1,8 +1,8 @@
 //! Sends requests to another member over `Transport`, and converts the responses and errors to openraft's types.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +10,7 @@ use cairn_net::transport::{Transport, TransportError, request};
 use cairn_proto::ids::{ClusterId, RequestId};
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_proto::protocol::{Service, ServiceError, Typed};
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
-use openraft::metrics::RaftMetrics;
-use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::Notify;
 
 use super::acquaintances::Acquaintances;
@@ -36,8 +33,6 @@ pub(super) struct Network {
     /// The total delay of this server's scheduled wake-ups during the last measurement window, in thousandths of the
     /// window.
     pub(super) late_permille: AtomicU32,
-    /// The metrics that Raft publishes. Set once Raft is running.
-    pub(super) published: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>>,
     /// Signals that another server has rejected a message, which may mean that a newer group has replaced this server.
     pub(super) refused: Notify,
     pub(super) whereabouts: Whereabouts,
@@ -57,7 +52,7 @@ impl Network {
     }
 }
 
-/// The link to one member.
+/// The link to one member. openraft replaces it when the member's record changes.
 #[derive(Clone)]
 pub(super) struct Link {
     pub(super) network: Arc<Network>,
@@ -83,15 +78,6 @@ impl Link {
             self.network.refused.notify_one();
         }
         typed.expected.of(reply?).map_err(|error| TransportError::invalid(address, error))
-    }
-
-    /// Updates the target's address. This is necessary because openraft does not create a new link when a member's
-    /// address changes.
-    pub(super) fn follow_target(&mut self) {
-        let Some(published) = self.network.published.get() else { return };
-        if let Some(member) = published.borrow_watched().membership_config.membership().get_node(&self.target.node.0) {
-            self.target.address = member.0.address;
-        }
     }
 
     /// Sends one request and converts a failure to openraft's error type.

@@ -53,7 +53,6 @@ impl RaftNetworkV2<TypeConfig> for Link {
         if self.network.standing.has_resigned(rpc.vote.leader_id.term) {
             return Err(Unreachable::new(&unavailable("this server has given up the leadership")).into());
         }
-        self.follow_target();
         // These entries are due to be purged, but openraft postpones the purge while it streams them to a member.
         // Returning an error ends the stream. Otherwise a member that never catches up would make the log grow until
         // the disk is full.
@@ -129,7 +128,6 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        self.follow_target();
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         self.network.retention.sending_snapshot(self.target.node.0, last);
         tokio::select! {

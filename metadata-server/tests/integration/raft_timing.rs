@@ -60,7 +60,7 @@ async fn ask_for_a_vote(cluster: &Cluster) -> Result<RaftReply, TransportError> 
     response.await.map(|(reply, _)| reply)
 }
 
-/// The leader's lease relies on a promise that the voter has forgotten.
+/// The leader's lease relies on a promise that the voter does not store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_votes_only_after_the_shortest_election_timeout() {
     let mut cluster = Cluster::start(3, timings()).await;

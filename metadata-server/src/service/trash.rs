@@ -64,6 +64,8 @@ pub(super) async fn administer(
             let view = context.fresh_view().await?;
             return read_state(move || trash::exclusions(&*view, after).map(TrashAdminReply::Exclusions)).await;
         }
+        TrashAdminRequest::Browsable => return Ok(TrashAdminReply::Browsable(false)),
+        TrashAdminRequest::Browse { .. } => return Err(invalid("this server cannot show the trash on mounts")),
         TrashAdminRequest::Purge(keys) => return purge(context, peer, incoming, keys).await,
         TrashAdminRequest::Set { keep_s } if keep_s > MAX_KEEP_S => {
             let days = MAX_KEEP_S / 86_400;

@@ -488,6 +488,8 @@ crate::requests! {
     V5 Set | Exclude | Purge -> (): { Done => () }
     V5 Exclusions -> Vec<(InodeId, Option<Vec<u8>>)>: { Exclusions(page) => page }
     V5 Summary -> TrashSummary: { Summary(summary) => summary }
+    V6 Browse -> (): { Done => () }
+    V6 Browsable -> bool: { Browsable(is_on) => is_on }
 }
 
 crate::requests! {

@@ -9,6 +9,7 @@ use crate::extent::Extent;
 use crate::ids::InodeId;
 use crate::name::Name;
 use crate::protocol::attributes::{Attributes, NodeKind};
+use crate::protocol::query::{Query, QueryResult};
 
 /// The longest retention time, in seconds.
 pub const MAX_KEEP_S: u64 = 3650 * 86_400;
@@ -63,6 +64,17 @@ pub struct TrashDirectory {
     pub path: Vec<Name>,
 }
 
+/// A page of what `.cairn-trash`, or a removed directory below it, lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShownPage {
+    /// The names in byte order, with the attributes of their inodes. It may be empty even if another page follows.
+    pub entries: Vec<(Name, Attributes)>,
+    /// Whether a name in the range of this page is withheld, so that only root can restore it.
+    pub withholds: bool,
+    /// The position of the next page, if there is one.
+    pub next: Option<Name>,
+}
+
 /// The period that the trash covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrashPeriod {
@@ -78,8 +90,8 @@ pub struct TrashPeriod {
     pub short_lived_expired: Option<Timestamp>,
 }
 
-/// A client's request about the trash. The grant must include the user root. The error is `NotSupported` below feature
-/// level 8. It is `Stale` if the subject has expired, or if its nearest existing ancestor lies outside the grant.
+/// A client's request about the trash. Except for `Shown` and `Query`, the grant must include the user root. The error
+/// is `NotSupported` below feature level 8. It is `Stale` if the subject has expired, or if the grant does not cover it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrashRequest {
     /// Returns the period that the trash covers, and whether this existing directory lies in an excluded subtree.
@@ -122,6 +134,20 @@ pub enum TrashRequest {
         /// The offset at which the page begins.
         from: u64,
     },
+    // The following variants were added in cairn/6.
+    /// Lists what users may recover from an existing or a removed directory. The error is `NotSupported` while
+    /// browsing is off.
+    Shown {
+        /// The directory.
+        directory: InodeId,
+        /// If given, only this name is looked up.
+        name: Option<Name>,
+        /// The position that the previous page returned.
+        after: Option<Name>,
+    },
+    /// Answers `Attributes`, `ReadLink`, `Extents`, `SomeExtents`, `Xattr` or `Xattrs` about an inode that `Shown` has
+    /// returned. The error is `Stale` if it has expired or changed since, or if browsing is off.
+    Query(Query),
 }
 
 crate::requests! {
@@ -132,6 +158,8 @@ crate::requests! {
     V5 Xattrs -> (Vec<(Bytes, Bytes)>, bool): { Xattrs(page, more) => (page, more) }
     V5 Extents -> (Vec<Extent>, u64): { Extents(page, end) => (page, end) }
     V5 CopySettings -> (): { Done => () }
+    V6 Shown -> ShownPage: { Shown(page) => page }
+    V6 Query -> QueryResult: { Answered(answer) => answer }
 }
 
 /// The response to a [`TrashRequest`].
@@ -149,6 +177,11 @@ pub enum TrashReply {
     Xattrs(Vec<(Bytes, Bytes)>, bool),
     /// A page of extents, and the offset up to which it is complete.
     Extents(Vec<Extent>, u64),
+    // The following variants were added in cairn/6.
+    /// A page of `.cairn-trash`.
+    Shown(ShownPage),
+    /// The result of a query.
+    Answered(QueryResult),
 }
 
 /// An administrator's request about the trash. Changes need feature level 8.
@@ -176,6 +209,14 @@ pub enum TrashAdminRequest {
     Purge(Vec<TrashKey>),
     /// Returns the totals. It needs no quorum.
     Summary,
+    // The following variants were added in cairn/6.
+    /// Decides whether mounts show `.cairn-trash`. It needs feature level 9.
+    Browse {
+        /// Whether they do. They show only what has been removed since browsing was last off.
+        on: bool,
+    },
+    /// Returns whether mounts show `.cairn-trash`. It needs no quorum.
+    Browsable,
 }
 
 /// The response to a [`TrashAdminRequest`].
@@ -187,6 +228,9 @@ pub enum TrashAdminReply {
     Exclusions(Vec<(InodeId, Option<Vec<u8>>)>),
     /// The totals.
     Summary(TrashSummary),
+    // The following variants were added in cairn/6.
+    /// Whether mounts show `.cairn-trash`.
+    Browsable(bool),
 }
 
 /// Why entries expire before their time.

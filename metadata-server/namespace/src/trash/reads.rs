@@ -44,6 +44,7 @@ pub fn answer(
         TrashRequest::Entries { directory, name, after } => subtree.entries(*directory, name.as_ref(), after.as_ref()),
         TrashRequest::Xattrs { entry, after } => subtree.xattrs(entry, after.as_deref()),
         TrashRequest::Extents { entry, from } => subtree.extents(entry, *from),
+        TrashRequest::Shown { .. } | TrashRequest::Query(_) => Err(FsError::NotSupported.into()),
         TrashRequest::CopySettings { .. } => Err(FsError::Invalid.into()),
     })
 }

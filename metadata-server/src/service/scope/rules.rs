@@ -86,6 +86,8 @@ impl Check<'_> {
                     | TrashRequest::Directories { .. }
                     | TrashRequest::Entries { .. }
                     | TrashRequest::Extents { .. }
+                    | TrashRequest::Shown { .. }
+                    | TrashRequest::Query(_)
                     | TrashRequest::Xattrs { .. } => Ok(()),
                 }
             }

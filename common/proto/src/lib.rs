@@ -15,6 +15,7 @@ pub mod extent;
 pub mod grant_rules;
 pub mod ids;
 pub mod inode_flags;
+pub mod leftovers;
 pub mod limits;
 pub mod lock_spans;
 pub mod mode;

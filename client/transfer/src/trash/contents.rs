@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use cairn_client::api::{Client, parts_of};
 use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
+use cairn_proto::leftovers::LOG_SUFFIXES;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query};
@@ -18,7 +19,6 @@ use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
-use super::leftovers::LOG_SUFFIXES;
 use crate::error::{Error, Result};
 use crate::tree::no_directory;
 use crate::window::for_all;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
+use cairn_proto::leftovers::{SHORT_LIFE, between, called_at, database_of, has_temporary_name, life};
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::contents::{Contents, Found};
-use super::leftovers::{SHORT_LIFE, between, called_at, database_of, has_temporary_name, life};
 use super::removals::SHORT_PAUSE;
 
 /// Why an entry has not returned.

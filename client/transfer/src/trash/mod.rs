@@ -1,14 +1,13 @@
 //! Lists the trash, selects what to purge, and restores from it (`docs/design/trash.md`). All paths start at the
 //! client's root, and may lead through removed directories.
 //!
-//! `contents` reads the entries below a path, `removals` groups and selects them without the `leftovers` of programs,
+//! `contents` reads the entries below a path, `removals` groups and selects them without the leftovers of programs,
 //! `plan` compares the selection with the live directories, `builder` fills the gaps by way of `staging`, and
 //! `left_out` lists the rest.
 
 mod builder;
 mod contents;
 mod left_out;
-mod leftovers;
 mod listing;
 mod plan;
 mod removals;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use cairn_client::api::{Client, Resolved, View};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::leftovers::{database_of, fits, has_temporary_name};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode, NodeKind};
 use cairn_proto::protocol::trash::{TrashEntry, TrashRequest};
@@ -14,7 +15,6 @@ use cairn_proto::typed;
 
 use super::contents::{Found, explain, join, look_up};
 use super::left_out::{LeftOut, Reason};
-use super::leftovers::{database_of, fits, has_temporary_name};
 use crate::change::Place;
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};

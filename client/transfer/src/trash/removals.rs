@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
+use cairn_proto::leftovers::{SHORT_LIFE, between, database_of, fits, has_temporary_name, life};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::contents::{Contents, Found};
-use super::leftovers::{SHORT_LIFE, between, database_of, fits, has_temporary_name, life};
 
 /// The longest pause within a removal. It outlasts a change of the leader, or a prompt of `rm`.
 pub(super) const PAUSE: Duration = Duration::from_secs(60);

@@ -1,19 +1,19 @@
 //! Recognizes the entries that programs remove by themselves, such as locks and the logs of databases. Their return
-//! would block a program or damage a database. The rules need only the entries, so any view of the trash can use them.
+//! would block a program or damage a database. A restore and `.cairn-trash` share these rules.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_proto::clock::Timestamp;
-use cairn_proto::protocol::metadata::NodeKind;
-use cairn_proto::protocol::trash::TrashEntry;
+use crate::clock::Timestamp;
+use crate::protocol::metadata::NodeKind;
+use crate::protocol::trash::TrashEntry;
 
 /// An entry is young if it existed for less than this time.
-pub(super) const SHORT_LIFE: Duration = Duration::from_secs(60);
+pub const SHORT_LIFE: Duration = Duration::from_secs(60);
 /// SQLite appends these to the name of a database.
-pub(super) const LOG_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
+pub const LOG_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 /// The names of locks, of the working files of editors, and of the state of an unfinished Git command, in lower case.
 const SUFFIXES: &str = ".lock -lock _lock .lck .pid .sock .wal .tmp .swp .swo .swx ~";
@@ -24,23 +24,24 @@ const NAMES: &str = "lock lockfile 4913 auto_merge cherry_pick_head merge_head m
 const MANIFESTS: &str = "bun.lock cargo.lock composer.lock flake.lock gemfile.lock mix.lock pipfile.lock podfile.lock \
     poetry.lock pubspec.lock uv.lock yarn.lock";
 
-pub(super) fn between(earlier: Timestamp, later: Timestamp) -> Duration {
+/// Returns the time that has passed, or zero if the clock has stepped back.
+pub fn between(earlier: Timestamp, later: Timestamp) -> Duration {
     later.to_system().duration_since(earlier.to_system()).unwrap_or_default()
 }
 
 /// Returns how long the inode had existed. An unreadable one does not count as young.
-pub(super) fn life(entry: &TrashEntry) -> Duration {
+pub fn life(entry: &TrashEntry) -> Duration {
     entry.attributes.map_or(SHORT_LIFE, |known| between(known.btime, entry.removed))
 }
 
 /// Returns the time of the removal as the program saw it, or a later time. A client can delay sending a removal.
-pub(super) fn called_at(entry: &TrashEntry) -> Timestamp {
+pub fn called_at(entry: &TrashEntry) -> Timestamp {
     let file = entry.attributes.filter(|_| entry.kind != NodeKind::Directory);
     file.map_or(entry.removed, |known| known.ctime.min(entry.removed))
 }
 
 /// Returns whether the name is that of a lock or of a program's working file.
-pub(super) fn has_temporary_name(entry: &TrashEntry) -> bool {
+pub fn has_temporary_name(entry: &TrashEntry) -> bool {
     is_temporary(&String::from_utf8_lossy(entry.key.name.as_bytes()).to_ascii_lowercase())
 }
 
@@ -51,15 +52,20 @@ fn is_temporary(name: &str) -> bool {
     (has_suffix || has_prefix || is_among(NAMES)) && !is_among(MANIFESTS)
 }
 
-/// Returns the path of the database if the entry at `path` has the name of its log.
-pub(super) fn database_of(path: &Path, entry: &TrashEntry) -> Option<PathBuf> {
+/// Returns the name of the database if the entry has the name of its log.
+pub fn database_name(entry: &TrashEntry) -> Option<&[u8]> {
     let name = entry.key.name.as_bytes();
     let database = LOG_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix.as_bytes()))?;
-    (entry.kind == NodeKind::File && !database.is_empty()).then(|| path.with_file_name(OsStr::from_bytes(database)))
+    (entry.kind == NodeKind::File && !database.is_empty()).then_some(database)
+}
+
+/// Returns the path of the database if the entry at `path` has the name of its log.
+pub fn database_of(path: &Path, entry: &TrashEntry) -> Option<PathBuf> {
+    database_name(entry).map(|database| path.with_file_name(OsStr::from_bytes(database)))
 }
 
 /// Returns whether a log is complete, and describes this version of its database.
-pub(super) fn fits(log: &TrashEntry, database: &TrashEntry) -> bool {
+pub fn fits(log: &TrashEntry, database: &TrashEntry) -> bool {
     let (Some(of_log), Some(of_database)) = (log.attributes, database.attributes) else { return false };
     // SQLite commits by removing its journal, whose return would undo that. The journal of a crash has been idle.
     let is_spent = log.key.name.as_bytes().ends_with(b"-journal")

@@ -8,6 +8,7 @@ NEXTEST_VERSION=0.9.132
 DENY_VERSION=0.19.0
 RUFF_VERSION=0.17.8
 MYPY_VERSION=2.5.0
+MDBOOK_VERSION=0.5.2
 # These two are test suites for POSIX file systems.
 PJDFSTEST_VERSION=0.2.2
 FSX_VERSION=0.3.2
@@ -37,7 +38,7 @@ export CAIRN_DEBIAN_ROOT=$TOOLS/debian-root
 # is_installed NAME VERSION succeeds if the program exists, and does not report an older version.
 is_installed() {
     command -v "$1" >/dev/null || return 1
-    { echo "$2"; "$1" --version 2>/dev/null | grep -m1 -oP '^\S+ \K[\d.]+' || true; } | sort --version-sort --check=quiet
+    { echo "$2"; "$1" --version 2>/dev/null | grep -m1 -oP '^\S+ v?\K[\d.]+' || true; } | sort --version-sort --check=quiet
 }
 
 # install_crate NAME VERSION OPTIMIZATION-LEVEL. Most tools run for a moment only, and compile much faster at level 0.
@@ -180,6 +181,8 @@ install_debian_root() {
 }
 
 install_nextest() { install_cargo_tool cargo-nextest $NEXTEST_VERSION; }
+
+install_mdbook() { install_cargo_tool mdbook $MDBOOK_VERSION; }
 
 install_script_linters() {
     packages shellcheck

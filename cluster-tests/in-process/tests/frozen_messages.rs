@@ -36,7 +36,7 @@ use cairn_proto::protocol::metadata::{
 };
 use cairn_proto::protocol::plan::{Change, DiskCondition};
 use cairn_proto::protocol::publication::{Condition, Content as PublishedContent};
-use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
+use cairn_proto::protocol::quotas::{OwnerKind, QuotaReply, QuotaRequest};
 use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
 use cairn_proto::protocol::snapshot_changes::Location;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
@@ -159,6 +159,7 @@ fn service_messages() -> Tracer {
         SnapshotsOf,
         SnapshotRequest,
         SnapshotReply,
+        OwnerKind,
         QuotaRequest,
         QuotaReply,
         CatalogRequest,

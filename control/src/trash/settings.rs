@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_admin::cluster_report::retention;
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::trash::{MAX_KEEP_S, TrashAdminRequest, TrashSummary};
@@ -17,7 +18,7 @@ use crate::error::ControlError;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::snapshots::requests::Leader;
 use crate::target::Listing;
-use crate::{confirmation, output};
+use crate::{compat, confirmation, output};
 
 /// `cairnctl trash set`
 #[derive(Args)]
@@ -65,7 +66,7 @@ pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
     let (client, keep_s) = (arguments.listing.target.client()?, arguments.keep);
     let mut leader = Leader::find(&client).await?;
     let summary = leader.request("configure the trash", &typed!(TrashAdminRequest::Summary)).await?;
-    let (loss, dry_run) = (loss(&summary, keep_s), arguments.dry_run);
+    let (loss, dry_run) = (loss(&mut leader, &summary, keep_s).await?, arguments.dry_run);
     let json = serde_json::json!({ "keep_s": keep_s, "dry_run": dry_run, "destroys_entries": loss.is_some() });
     if dry_run {
         let text = format!("this would destroy {}", loss.as_deref().unwrap_or("nothing"));
@@ -85,15 +86,32 @@ pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// Describes what a new retention time destroys at once, if anything. The leader counts only the whole trash.
-fn loss(summary: &TrashSummary, keep_s: u64) -> Option<String> {
-    let oldest = summary.oldest.filter(|_| keep_s < summary.period.keep_s)?;
+/// Describes what a new retention time destroys at once, if anything.
+async fn loss(leader: &mut Leader<'_>, summary: &TrashSummary, keep_s: u64) -> Result<Option<String>, ControlError> {
+    let Some(oldest) = oldest_lost(summary, keep_s) else { return Ok(None) };
     let total = amount(summary.entries, summary.bytes);
     if keep_s == 0 {
-        return Some(format!("the whole trash: {total}"));
+        return Ok(Some(format!("the whole trash: {total}")));
     }
-    (oldest.plus(Duration::from_secs(keep_s)) < summary.period.now)
-        .then(|| format!("all removals older than {}, back to {oldest}: up to {total}", retention(keep_s)))
+    let lost = compat::if_supported(count_older(leader, keep_s).await)?.unwrap_or_else(|| format!("up to {total}"));
+    Ok(Some(format!("all removals older than {}, back to {oldest}: {lost}", retention(keep_s))))
+}
+
+/// Returns the time of the oldest removal, if a new retention time destroys it at once.
+fn oldest_lost(summary: &TrashSummary, keep_s: u64) -> Option<Timestamp> {
+    let is_lost = |oldest: &Timestamp| keep_s == 0 || oldest.plus(Duration::from_secs(keep_s)) < summary.period.now;
+    summary.oldest.filter(|oldest| keep_s < summary.period.keep_s && is_lost(oldest))
+}
+
+async fn count_older(leader: &mut Leader<'_>, keep_s: u64) -> Result<String, ControlError> {
+    let (mut entries, mut bytes, mut after) = (0, 0_u64, None);
+    loop {
+        let page = leader.request("count the trash", &typed!(TrashAdminRequest::Older { keep_s, after })).await?;
+        (entries, bytes, after) = (entries + page.0, bytes.saturating_add(page.1), page.2);
+        if after.is_none() {
+            return Ok(amount(entries, bytes));
+        }
+    }
 }
 
 /// Changes an exclusion if a directory is given, and then lists all of them.
@@ -138,7 +156,6 @@ async fn exclusions(leader: &mut Leader<'_>) -> Result<Vec<ExclusionView>, Contr
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::clock::Timestamp;
     use cairn_proto::protocol::trash::TrashPeriod;
 
     use super::*;
@@ -149,9 +166,9 @@ mod tests {
         let period = TrashPeriod { now: at(1000), keep_s: 86_400, ..TrashPeriod::default() };
         let summary = TrashSummary { period, entries: 2, oldest: Some(at(400)), ..TrashSummary::default() };
         for (keep_s, is_loss) in [(0, true), (599, true), (600, false), (86_400, false)] {
-            assert_eq!(loss(&summary, keep_s).is_some(), is_loss, "{keep_s}");
+            assert_eq!(oldest_lost(&summary, keep_s).is_some(), is_loss, "{keep_s}");
         }
-        assert_eq!(loss(&TrashSummary { period, ..TrashSummary::default() }, 0), None);
+        assert_eq!(oldest_lost(&TrashSummary { period, ..TrashSummary::default() }, 0), None);
     }
 
     #[test]

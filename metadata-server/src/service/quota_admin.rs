@@ -13,7 +13,7 @@ use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
-use crate::namespace::usage::reports;
+use crate::namespace::usage::{owners, reports};
 
 pub(super) async fn handle(
     context: &Context,
@@ -50,6 +50,12 @@ pub(super) async fn handle(
         QuotaRequest::List { after } => {
             let view = context.fresh_view().await?;
             read_state(move || reports::quotas(&*view, after, PAGE_PATH_BYTES)).await
+        }
+        QuotaRequest::Owners { directory, by, after } => {
+            context.require(Feature::Quotas)?;
+            let view = context.fresh_view().await?;
+            let page = read_state(move || owners::page(&*view, directory, by, after)).await?;
+            page.map(QuotaReply::Owners).ok_or_else(|| invalid("the directory has been removed in the meantime"))
         }
         QuotaRequest::Summary => {
             // Like the rest of the status, the summary must be available without a quorum.

@@ -60,6 +60,10 @@ pub(super) async fn administer(
             let (view, now) = (context.group.view(), context.group.clock().now());
             return read_state(move || trash::summary(&*view, now).map(TrashAdminReply::Summary)).await;
         }
+        TrashAdminRequest::Older { keep_s, after } => {
+            let (view, now) = (context.fresh_view().await?, context.group.clock().now());
+            return read_state(move || trash::older(&*view, now, keep_s, after.as_ref())).await;
+        }
         TrashAdminRequest::Exclusions { after } => {
             let view = context.fresh_view().await?;
             return read_state(move || trash::exclusions(&*view, after).map(TrashAdminReply::Exclusions)).await;

@@ -39,7 +39,7 @@ use crate::protocol::metadata_space::MetadataSpace;
 use crate::protocol::plan;
 use crate::protocol::programs::{DataRoom, Member, Program};
 use crate::protocol::progress::{MemberProgress, Progress};
-use crate::protocol::quotas::{DirectoryUsage, QuotaReply, QuotaRequest, QuotaSummary};
+use crate::protocol::quotas::{DirectoryUsage, OwnerPage, QuotaReply, QuotaRequest, QuotaSummary};
 use crate::protocol::redundancy::Redundancy;
 use crate::protocol::refused_servers::RefusedServer;
 use crate::protocol::repair::RepairOutlook;
@@ -48,7 +48,7 @@ use crate::protocol::slow_disks::SlowDisk;
 use crate::protocol::snapshot_health::{DirectoryHealth, SnapshotHealth};
 use crate::protocol::snapshots::{SnapshotDirectory, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotSummary};
 use crate::protocol::stops::StoppedMount;
-use crate::protocol::trash::{TrashAdminReply, TrashAdminRequest, TrashSummary};
+use crate::protocol::trash::{TrashAdminReply, TrashAdminRequest, TrashKey, TrashSummary};
 use crate::protocol::waiting_work::WaitingWork;
 use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::workers::{FailingWorker, WorkerStatus};
@@ -488,6 +488,7 @@ crate::requests! {
     V5 Set | Exclude | Purge -> (): { Done => () }
     V5 Exclusions -> Vec<(InodeId, Option<Vec<u8>>)>: { Exclusions(page) => page }
     V5 Summary -> TrashSummary: { Summary(summary) => summary }
+    V6 Older -> (u64, u64, Option<TrashKey>): { Older { entries, bytes, next } => (entries, bytes, next) }
     V6 Browse -> (): { Done => () }
     V6 Browsable -> bool: { Browsable(is_on) => is_on }
 }
@@ -511,6 +512,7 @@ crate::requests! {
         Page { directories, next } => (directories, next)
     }
     V3 Summary -> QuotaSummary: { Summary(summary) => summary }
+    V6 Owners -> OwnerPage: { Owners(page) => page }
 }
 
 crate::requests! {

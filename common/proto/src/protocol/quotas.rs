@@ -19,6 +19,13 @@ pub struct Usage {
     pub inodes: u64,
 }
 
+impl Usage {
+    /// Returns the sum, which stops at the largest numbers.
+    pub fn plus(self, other: Self) -> Self {
+        Self { bytes: self.bytes.saturating_add(other.bytes), inodes: self.inodes.saturating_add(other.inodes) }
+    }
+}
+
 /// The limits of a directory. The default value limits nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
@@ -117,6 +124,28 @@ pub struct QuotaSummary {
     pub is_counting: bool,
 }
 
+/// Which of an inode's two owners a count goes by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnerKind {
+    /// The user.
+    User,
+    /// The group.
+    Group,
+}
+
+/// What a range of the cluster's inodes adds to the usage of a directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnerPage {
+    /// The IDs of the owners, each with its usage in this range.
+    pub owners: Vec<(u32, Usage)>,
+    /// The number of inodes in the range, including those outside the directory.
+    pub examined: u64,
+    /// The number of inodes in the cluster.
+    pub all: u64,
+    /// The position of the next page, or `None` after the last page.
+    pub next: Option<u64>,
+}
+
 /// A request from an administrator about usage and quotas (leader only).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuotaRequest {
@@ -143,6 +172,15 @@ pub enum QuotaRequest {
     },
     /// Returns the totals. Metadata servers may also send this request.
     Summary,
+    /// Counts a page of the cluster's inodes by owner. The leader keeps nothing between two pages.
+    Owners {
+        /// The directory whose usage is divided.
+        directory: InodeId,
+        /// Whether users or groups are counted.
+        by: OwnerKind,
+        /// 0, or the position from the previous page.
+        after: u64,
+    },
 }
 
 /// The response to a [`QuotaRequest`].
@@ -166,6 +204,8 @@ pub enum QuotaReply {
     },
     /// The totals.
     Summary(QuotaSummary),
+    /// A page of a count by owner.
+    Owners(OwnerPage),
 }
 
 #[cfg(test)]

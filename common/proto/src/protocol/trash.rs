@@ -217,6 +217,13 @@ pub enum TrashAdminRequest {
     },
     /// Returns whether mounts show `.cairn-trash`. It needs no quorum.
     Browsable,
+    /// Counts those entries in a page of the whole trash that a retention time would destroy at once.
+    Older {
+        /// The retention time in seconds.
+        keep_s: u64,
+        /// The position from the previous page.
+        after: Option<TrashKey>,
+    },
 }
 
 /// The response to a [`TrashAdminRequest`].
@@ -231,6 +238,15 @@ pub enum TrashAdminReply {
     // The following variants were added in cairn/6.
     /// Whether mounts show `.cairn-trash`.
     Browsable(bool),
+    /// What a page of the trash has of old entries.
+    Older {
+        /// Their number.
+        entries: u64,
+        /// Their share of [`TrashSummary::bytes`].
+        bytes: u64,
+        /// The position of the next page, or `None` after the last page.
+        next: Option<TrashKey>,
+    },
 }
 
 /// Why entries expire before their time.

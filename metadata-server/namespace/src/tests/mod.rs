@@ -13,6 +13,7 @@ mod claim_uses;
 mod claims;
 mod classes;
 mod cluster_state;
+mod counts;
 mod defrag;
 mod exact_locks;
 mod exactly_once;

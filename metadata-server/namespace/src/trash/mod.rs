@@ -2,8 +2,10 @@
 
 pub(crate) mod exclusion;
 pub(crate) mod index;
+mod older;
 mod reads;
 
 pub use exclusion::exclusions;
 pub use index::{SHORT_KEEP_S, SHORT_LIFE_S, exists, holds, is_due, summary};
+pub use older::older;
 pub use reads::{answer, may_read, settings};

@@ -151,7 +151,7 @@ impl Client {
     pub fn flags(&self, snapshot: Option<SnapshotId>, inode: InodeId) -> Call<InodeFlags> {
         self.run("lsattr", move |core, caller| async move {
             match snapshot {
-                Some(snapshot) => core.snapshots().flags(caller.request, snapshot, inode).await,
+                Some(snapshot) => core.snapshots().flags(caller.request, Some(snapshot), inode).await,
                 None => core.lookups.flags(caller.request, inode).await,
             }
         })

@@ -34,12 +34,13 @@ use cairn_proto::ids::{
 };
 use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::access::KnownGrant;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
 use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_proto::protocol::trash::TrashRequest;
 use cairn_proto::protocol::write_reserve::ReserveReport;
+use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
@@ -77,6 +78,9 @@ pub struct MetadataClient {
 }
 
 impl MetadataClient {
+    /// Stands for what `.cairn-trash` shows. No snapshot has this ID, so an older successor finds its inodes stale.
+    pub const TRASH: SnapshotId = SnapshotId(u64::MAX);
+
     /// Opens a session. Requests from the cluster to the client are delivered to `events`.
     pub async fn open(
         transport: Arc<dyn Transport>,
@@ -299,16 +303,32 @@ impl MetadataClient {
         self.session.ask_or_fall_back("list snapshots", request, message).await
     }
 
-    /// Performs a read in a snapshot.
+    /// Performs a read in a snapshot, or in the trash for [`Self::TRASH`].
     pub async fn query_at(
         &self,
         request: RequestId,
         snapshot: SnapshotId,
         query: Query,
     ) -> Result<QueryResult, ClientError> {
-        let message = typed!(MetadataRequest::QueryAt { session: self.session.id, snapshot, query });
         self.session.asked.fetch_add(1, Ordering::Relaxed);
+        if snapshot == Self::TRASH {
+            return Ok(self.browse(request, typed!(TrashRequest::Query(query))).await?.ok_or(FsError::Stale)?);
+        }
+        let message = typed!(MetadataRequest::QueryAt { session: self.session.id, snapshot, query });
         Ok(self.request(request, "read a snapshot", message).await??)
+    }
+
+    /// Reads what `.cairn-trash` shows. Returns `None` if browsing is off, or if the leader is too old for it.
+    pub(crate) async fn browse<T>(
+        &self,
+        request: RequestId,
+        read: Typed<TrashRequest, T>,
+    ) -> Result<Option<T>, ClientError> {
+        let message = typed!(MetadataRequest::Trash { session: self.session.id, request: read.message });
+        match Box::pin(self.request(request, "read the trash", message)).await {
+            Ok(Err(FsError::NotSupported)) | Err(ClientError::TooOld { .. }) => Ok(None),
+            reply => Ok(Some(read.expected.of(reply??)?)),
+        }
     }
 
     /// Sends a request that involves no lease and no request slot, and that can safely be repeated. `what` describes

@@ -170,10 +170,10 @@ impl Filesystem {
     ) -> Arc<Self> {
         let blocks = BlockReader::new(backend.clone(), settings.read_memory_bytes, settings.disk_cache.clone());
         let data = DataReader::new(blocks.clone());
-        let snapshots = SnapshotReader::new(backend.clone(), data.clone());
         let shared = Shared::new(backend, settings, is_paused);
         let cache = MetadataCache::new(&shared);
         let delegations = Delegations::new(&shared, &cache);
+        let snapshots = SnapshotReader::new(shared.backend.clone(), delegations.clone(), data.clone());
         let router = Router::new(&shared, &cache, &delegations);
         let access_times = AccessTimes::new(&shared, &router);
         let lookups = Lookups::new(&shared, &cache, &router, &access_times);

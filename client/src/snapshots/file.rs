@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId, SnapshotId};
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
@@ -14,8 +15,8 @@ use tokio::time::{Instant, timeout};
 
 use super::reader::SnapshotReader;
 use crate::backend::unexpected;
-use crate::cluster::ClientError;
 use crate::cluster::extent_page::ExtentPage;
+use crate::cluster::{ClientError, MetadataClient};
 use crate::handover::SavedSnapshotFile;
 use crate::open_files::data_reader::{self, ExtentSource, Read};
 use crate::open_files::extent_map::ExtentMap;
@@ -76,6 +77,11 @@ impl SnapshotFile {
     /// Returns the length of the file.
     pub fn size(&self) -> u64 {
         self.size
+    }
+
+    /// Returns whether the file is in the trash instead of a snapshot.
+    pub fn is_in_trash(&self) -> bool {
+        self.snapshot == MetadataClient::TRASH
     }
 
     /// Returns the snapshot, and the number of the file without a tag.
@@ -159,6 +165,10 @@ impl ExtentSource for SnapshotExtents<'_> {
         let query = Query::SomeExtents { inode, from: needed.start, to, needed_to: needed.end, spare };
         let page = query_page(self.reader, self.request, snapshot, query).await?;
         if (page.version(), page.file_size()) != (version, size) {
+            // The file has left the trash, and has entered it again through another hard link.
+            if self.file.is_in_trash() {
+                return Err(FsError::Stale.into());
+            }
             return Err(ClientError::Protocol { reason: format!("inode {inode} has changed in snapshot {snapshot}") });
         }
         self.file.extents.lock().insert_page(&page);

@@ -1,20 +1,22 @@
-//! Lists a `.snapshots` directory or a directory in a snapshot. An open directory keeps one page of entries, because a
-//! kernel takes far fewer entries at once than the leader returns.
+//! Lists a `.snapshots` directory, or a directory in a snapshot or the trash. An open directory keeps one page of
+//! entries, because a kernel takes far fewer entries at once than the leader returns.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::reader::SnapshotReader;
-use super::tags::{Node, TTL, Tag, Tags, snapshots_of};
+use super::tags::{Node, Tag, Tags, snapshots_of};
+use super::trash::Position;
 use crate::backend::unexpected;
-use crate::cluster::ClientError;
+use crate::cluster::{ClientError, MetadataClient};
 
 type Result<T> = std::result::Result<T, ClientError>;
 
@@ -55,6 +57,15 @@ struct Page {
     after: u64,
     rows: Vec<Row>,
     is_last: bool,
+    /// In the trash, the position of the next page.
+    next: Option<Position>,
+}
+
+impl Page {
+    /// Returns whether the page has the first entry after a cookie, or shows that there is none.
+    fn continues(&self, after: u64) -> bool {
+        self.after <= after && (self.is_last || self.rows.last().is_some_and(|row| row.cookie > after))
+    }
 }
 
 #[derive(Debug)]
@@ -95,7 +106,6 @@ impl Listing {
                 }
             }
         }
-        let ttl = TTL.saturating_sub(page.requested.elapsed());
         let rows = &page.rows[page.rows.partition_point(|row| row.cookie <= after)..];
         for (index, row) in rows.iter().enumerate() {
             let node = match &self.tag {
@@ -108,6 +118,7 @@ impl Listing {
                 },
             };
             let (Attributes { inode, kind, .. }, name) = (node.attributes, row.name.as_bytes());
+            let ttl = node.ttl().saturating_sub(page.requested.elapsed());
             if !take(&SnapshotEntry { inode, cookie: row.cookie, kind, name, node: Some(node), ttl }) {
                 break;
             }
@@ -119,6 +130,7 @@ impl Listing {
     async fn dots(&self, reader: &SnapshotReader, request: RequestId) -> Result<(InodeId, InodeId)> {
         let Some(tag) = &self.tag else { return Ok((snapshots_of(self.directory), self.directory)) };
         let parent = match self.directory == tag.top {
+            true if tag.is_trash() => tag.top,
             true => snapshots_of(tag.top),
             false => tag.number(reader.parent(request, tag.snapshot, self.directory).await?.inode),
         };
@@ -128,10 +140,8 @@ impl Listing {
     /// Returns a page that contains the first entry after a cookie, if there is such an entry. A listing that starts
     /// from the beginning always asks the leader, so that it sees the creation and deletion of snapshots.
     async fn page_after(&self, reader: &SnapshotReader, request: RequestId, after: u64) -> Result<Arc<Page>> {
-        let continues = |page: &Arc<Page>| {
-            after > 0 && page.after <= after && (page.is_last || page.rows.last().is_some_and(|row| row.cookie > after))
-        };
-        if let Some(page) = self.page.lock().clone().filter(continues) {
+        let earlier = self.page.lock().clone().filter(|page| after > 0 && page.after <= after);
+        if let Some(page) = earlier.clone().filter(|page| page.continues(after)) {
             return Ok(page);
         }
         let requested = Instant::now();
@@ -144,8 +154,9 @@ impl Listing {
                     attributes: root,
                 };
                 let rows = reader.snapshots(request, self.directory, None).await?.into_iter().map(row).collect();
-                Page { requested, after: 0, rows, is_last: true }
+                Page { requested, after: 0, rows, is_last: true, next: None }
             }
+            Some(tag) if tag.is_trash() => self.page_of_trash(reader, request, after, earlier).await?,
             Some(tag) => {
                 let (entries, is_last) = reader.entries(request, tag.snapshot, self.directory, after).await?;
                 let row = |DirectoryEntry { cookie, name, attributes, .. }| {
@@ -153,10 +164,37 @@ impl Listing {
                 };
                 let rows =
                     entries.into_iter().map(row).collect::<Option<_>>().ok_or_else(|| unexpected("a listing"))?;
-                Page { requested, after, rows, is_last }
+                Page { requested, after, rows, is_last, next: None }
             }
         });
         *self.page.lock() = Some(page.clone());
         Ok(page)
+    }
+
+    /// The leader lists the trash by name, so this function reads on from an earlier page, or from the beginning. It
+    /// fails with `Stale` instead of skipping or repeating names if they have shifted since it gave the cookie out.
+    async fn page_of_trash(
+        &self,
+        reader: &SnapshotReader,
+        request: RequestId,
+        wanted: u64,
+        earlier: Option<Arc<Page>>,
+    ) -> Result<Page> {
+        let end_of = |page: &Page| {
+            (page.rows.last().map_or(page.after, |row| row.cookie), page.next.clone().unwrap_or_default())
+        };
+        let (mut after, mut from) = earlier.as_deref().map(end_of).unwrap_or_default();
+        loop {
+            let requested = Instant::now();
+            let (shown, next) = reader.removed_entries(request, self.directory, from).await?;
+            let row = |(cookie, name, attributes)| Row { cookie, name, snapshot: MetadataClient::TRASH, attributes };
+            let rows = shown.into_iter().map(row).collect();
+            let page = Page { requested, after, rows, is_last: next.is_none(), next };
+            if page.continues(wanted) {
+                let is_known = wanted <= DOT_DOT || wanted == after || page.rows.iter().any(|row| row.cookie == wanted);
+                return if is_known { Ok(page) } else { Err(FsError::Stale.into()) };
+            }
+            (after, from) = end_of(&page);
+        }
     }
 }

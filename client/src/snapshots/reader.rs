@@ -17,7 +17,8 @@ use parking_lot::Mutex;
 
 use super::xattr_kinds::XattrKinds;
 use crate::backend::Backend;
-use crate::cluster::ClientError;
+use crate::cluster::{ClientError, MetadataClient};
+use crate::filesystem::delegations::Delegations;
 use crate::open_files::data_reader::DataReader;
 use crate::xattrs::xattr_names::{check_name, flags_in, join_names};
 
@@ -27,15 +28,18 @@ type Result<T> = std::result::Result<T, ClientError>;
 const GROUP_EXECUTE: u32 = 0o010;
 
 /// Reads snapshots through one session. A query in a snapshot that has been deleted fails with `Stale`.
+///
+/// The functions whose snapshot is optional read a live inode without one, and take no lease on it.
 pub struct SnapshotReader {
     pub(super) backend: Arc<dyn Backend>,
+    pub(super) delegations: Arc<Delegations>,
     pub(super) data: DataReader,
     xattr_kinds: Mutex<XattrKinds>,
 }
 
 impl SnapshotReader {
-    pub(crate) fn new(backend: Arc<dyn Backend>, data: DataReader) -> Self {
-        Self { backend, data, xattr_kinds: Mutex::default() }
+    pub(crate) fn new(backend: Arc<dyn Backend>, delegations: Arc<Delegations>, data: DataReader) -> Self {
+        Self { backend, delegations, data, xattr_kinds: Mutex::default() }
     }
 
     /// Returns the snapshots that a directory shows, oldest first, or only the one with the given name.
@@ -56,17 +60,22 @@ impl SnapshotReader {
         parent: InodeId,
         name: Name,
     ) -> Result<Attributes> {
-        self.query_attributes(request, snapshot, typed!(Query::Lookup { parent, name })).await
+        self.query_attributes(request, Some(snapshot), typed!(Query::Lookup { parent, name })).await
     }
 
     /// Returns the attributes of an inode. This always asks the leader, so it detects that the snapshot was deleted.
-    pub async fn attributes(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Attributes> {
+    pub async fn attributes(
+        &self,
+        request: RequestId,
+        snapshot: Option<SnapshotId>,
+        inode: InodeId,
+    ) -> Result<Attributes> {
         self.query_attributes(request, snapshot, typed!(Query::Attributes { inode })).await
     }
 
     /// Returns the attributes of a directory's parent. The directory of the snapshot is its own parent.
     pub async fn parent(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Attributes> {
-        self.query_attributes(request, snapshot, typed!(Query::Parent { inode })).await
+        self.query_attributes(request, Some(snapshot), typed!(Query::Parent { inode })).await
     }
 
     /// Fails with `Stale` if an inode lies outside a directory. A leader that speaks only `cairn/3` cannot tell.
@@ -77,25 +86,34 @@ impl SnapshotReader {
         inode: InodeId,
         top: InodeId,
     ) -> Result<()> {
-        match self.ask(request, snapshot, typed!(Query::LiesWithin { inode, top })).await {
+        match self.ask(request, Some(snapshot), typed!(Query::LiesWithin { inode, top })).await {
             Ok(false) => Err(FsError::Stale.into()),
             Err(error) if !error.is_unsupported() => Err(error),
             _ => Ok(()),
         }
     }
 
-    async fn ask<T>(&self, request: RequestId, snapshot: SnapshotId, query: Typed<Query, T>) -> Result<T> {
-        Ok(query.expected.of(self.backend.query_at(request, snapshot, query.message).await?)?)
+    async fn ask<T>(&self, request: RequestId, snapshot: Option<SnapshotId>, query: Typed<Query, T>) -> Result<T> {
+        let result = match snapshot {
+            Some(snapshot) => self.backend.query_at(request, snapshot, query.message).await?,
+            None => {
+                self.delegations.store_whole_log().await?;
+                self.backend.query(request, query.message, false).await?.result?
+            }
+        };
+        Ok(query.expected.of(result)?)
     }
 
     async fn query_attributes(
         &self,
         request: RequestId,
-        snapshot: SnapshotId,
+        snapshot: Option<SnapshotId>,
         query: Typed<Query, Attributes>,
     ) -> Result<Attributes> {
         let attributes = self.ask(request, snapshot, query).await?;
-        self.xattr_kinds.lock().insert(snapshot, &attributes);
+        if let Some(snapshot) = snapshot.filter(|snapshot| *snapshot != MetadataClient::TRASH) {
+            self.xattr_kinds.lock().insert(snapshot, &attributes);
+        }
         Ok(attributes)
     }
 
@@ -110,7 +128,7 @@ impl SnapshotReader {
     ) -> Result<(Vec<DirectoryEntry>, bool)> {
         let limit = tunables().first_page_entries;
         let query = typed!(Query::ReadDirectory { inode, after, up_to: u64::MAX, limit, attributes: true });
-        let (entries, end, _) = self.ask(request, snapshot, query).await?;
+        let (entries, end, _) = self.ask(request, Some(snapshot), query).await?;
         let mut kinds = self.xattr_kinds.lock();
         entries.iter().flat_map(|entry| &entry.attributes).for_each(|attributes| kinds.insert(snapshot, attributes));
         Ok((entries, end))
@@ -125,20 +143,29 @@ impl SnapshotReader {
 
     /// Returns the target of a symlink.
     pub async fn read_link(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Bytes> {
-        self.ask(request, snapshot, typed!(Query::ReadLink { inode })).await
+        self.ask(request, Some(snapshot), typed!(Query::ReadLink { inode })).await
     }
 
     /// Returns the value of an extended attribute.
-    pub async fn xattr(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId, name: Bytes) -> Result<Bytes> {
+    pub async fn xattr(
+        &self,
+        request: RequestId,
+        snapshot: Option<SnapshotId>,
+        inode: InodeId,
+        name: Bytes,
+    ) -> Result<Bytes> {
         check_name(&name)?;
-        if self.xattr_kinds.lock().get(snapshot, inode).is_some_and(|kinds| !kinds.may_have(&name)) {
+        if snapshot
+            .and_then(|snapshot| self.xattr_kinds.lock().get(snapshot, inode))
+            .is_some_and(|kinds| !kinds.may_have(&name))
+        {
             return Err(FsError::NoAttribute.into());
         }
         self.ask(request, snapshot, typed!(Query::Xattr { inode, name })).await
     }
 
     /// Returns the flags that an inode had.
-    pub async fn flags(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<InodeFlags> {
+    pub async fn flags(&self, request: RequestId, snapshot: Option<SnapshotId>, inode: InodeId) -> Result<InodeFlags> {
         flags_in(self.ask(request, snapshot, typed!(Query::Xattr { inode, name: FLAGS_XATTR.into() })).await)
     }
 
@@ -147,11 +174,12 @@ impl SnapshotReader {
     pub async fn xattr_names(
         &self,
         request: RequestId,
-        snapshot: SnapshotId,
+        snapshot: Option<SnapshotId>,
         inode: InodeId,
         shows_trusted: bool,
     ) -> Result<Bytes> {
-        if self.xattr_kinds.lock().get(snapshot, inode).is_some_and(|kinds| !kinds.any()) {
+        if snapshot.and_then(|snapshot| self.xattr_kinds.lock().get(snapshot, inode)).is_some_and(|kinds| !kinds.any())
+        {
             return Ok(Bytes::new());
         }
         Ok(join_names(&self.ask(request, snapshot, typed!(Query::Xattrs { inode })).await?, shows_trusted))
@@ -159,11 +187,11 @@ impl SnapshotReader {
 
     /// Returns whether executing a file would change the user, the group or the capabilities of the process.
     pub async fn grants_privileges(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<bool> {
-        let mode = self.attributes(request, snapshot, inode).await?.mode;
+        let mode = self.attributes(request, Some(snapshot), inode).await?.mode;
         if mode & SETUID != 0 || (mode & SETGID != 0 && mode & GROUP_EXECUTE != 0) {
             return Ok(true);
         }
-        match self.xattr(request, snapshot, inode, Bytes::from_static(CAPABILITY_XATTR)).await {
+        match self.xattr(request, Some(snapshot), inode, Bytes::from_static(CAPABILITY_XATTR)).await {
             Ok(_) => Ok(true),
             Err(ClientError::Fs(FsError::NoAttribute)) => Ok(false),
             Err(error) => Err(error),

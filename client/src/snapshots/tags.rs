@@ -1,7 +1,8 @@
 //! Gives the inodes of snapshots their own numbers. The cluster's inode numbers have 48 bits, and the client puts a tag
 //! into the upper 16 bits. Tag 0 means a live inode, and the highest tag means the `.snapshots` directory of the inode
-//! in the lower bits. Every other tag stands for one snapshot in one `.snapshots` directory. When the tags run low,
-//! this module chooses the `.snapshots` directories that the kernel should drop. It performs no I/O.
+//! in the lower bits. Every other tag stands for one snapshot in one `.snapshots` directory, or for one
+//! `.cairn-trash`. When the tags run low, this module chooses the directories that the kernel should drop. It performs
+//! no I/O.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,17 +10,18 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::Attributes;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::cluster::ClientError;
+use super::trash::WITHHELD_INODE;
+use crate::cluster::{ClientError, MetadataClient};
 use crate::handover::{Entry, JournalLink, SavedTag};
 
 /// How long a kernel may cache the names and attributes in snapshots. It notices a deletion after this time.
-pub const TTL: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(1);
 
 /// The tags run low when only one in this many is free. The kernel is then asked to release twice as many.
 const LOW_SHARE: usize = 8;
@@ -40,7 +42,7 @@ fn join(tag: u16, inode: InodeId) -> InodeId {
     InodeId((u64::from(tag) << TAG_SHIFT) | inode.0)
 }
 
-/// Returns whether a number belongs to a `.snapshots` directory or to an inode below one.
+/// Returns whether a number belongs to `.snapshots`, to `.cairn-trash`, or to an inode below them.
 pub fn is_tagged(number: InodeId) -> bool {
     split(number).0 != 0
 }
@@ -49,6 +51,12 @@ pub fn is_tagged(number: InodeId) -> bool {
 pub fn owner_of_snapshots(number: InodeId) -> Option<InodeId> {
     let (tag, inode) = split(number);
     (tag == SNAPSHOTS_TAG).then_some(inode)
+}
+
+/// Returns whether the client has made the inode up, as `.snapshots` and `WITHHELD`. It has no extended attributes.
+pub(super) fn is_made_up(number: InodeId) -> bool {
+    let (tag, inode) = split(number);
+    tag == SNAPSHOTS_TAG || inode == WITHHELD_INODE
 }
 
 /// Returns the number of the `.snapshots` directory in a live directory.
@@ -91,7 +99,8 @@ pub(super) struct Tag {
     tags: Tags,
     value: u16,
     pub(super) snapshot: SnapshotId,
-    /// The directory in whose `.snapshots` directory the snapshot appears.
+    /// The directory in whose `.snapshots` directory the snapshot appears. With the tag of the trash, its number stands
+    /// for its `.cairn-trash`.
     pub(super) top: InodeId,
 }
 
@@ -230,8 +239,8 @@ impl Table {
         }
         let Some((_, value)) = self.unused.pop_first() else {
             let reason = format!(
-                "files of {limit} snapshots are in use, and a client cannot show more; close such files, or mount \
-                 the file system again"
+                "files of {limit} snapshots or `.cairn-trash` directories are in use, and a client cannot show more; \
+                 close such files, or mount the file system again"
             );
             return Err(ClientError::NoSpace { reason });
         };
@@ -260,6 +269,15 @@ impl Table {
 }
 
 impl Tag {
+    pub(super) fn is_trash(&self) -> bool {
+        self.snapshot == MetadataClient::TRASH
+    }
+
+    /// Returns where the attributes of an inode come from. `.cairn-trash` has those of its live directory.
+    pub(super) fn source(&self, inode: InodeId) -> Option<SnapshotId> {
+        (!self.is_trash() || inode != self.top).then_some(self.snapshot)
+    }
+
     /// Returns the tagged number of an inode of this snapshot.
     pub(super) fn number(&self, inode: InodeId) -> InodeId {
         join(self.value, inode)
@@ -287,8 +305,21 @@ impl Node {
 
     /// Returns the generation of the inode, which consists of the low bits of the snapshot's ID. It makes the kernel
     /// reject an NFS file handle whose tag has been reused.
+    ///
+    /// A file can enter the trash again with other bytes, through another hard link. Its data version then keeps the
+    /// kernel from giving the new pages to a reader of the old ones.
     pub fn generation(&self) -> u32 {
-        self.tag.as_ref().map_or(0, |tag| tag.snapshot.0 as u32)
+        match &self.tag {
+            Some(tag) if tag.is_trash() && self.attributes.kind == NodeKind::File => {
+                self.attributes.data_version.0 as u32
+            }
+            tag => tag.as_ref().map_or(0, |tag| tag.snapshot.0 as u32),
+        }
+    }
+
+    /// Returns how long a kernel may cache the name and the attributes.
+    pub fn ttl(&self) -> Duration {
+        if self.tag.as_ref().is_some_and(Tag::is_trash) { Duration::ZERO } else { TTL }
     }
 
     /// Records that the kernel is about to receive this node and to increment its lookup count.

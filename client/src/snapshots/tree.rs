@@ -1,5 +1,5 @@
-//! Presents snapshots as read-only trees below `.snapshots` directories. The functions here take and return tagged
-//! inode numbers, and remove the tag before they call the [`SnapshotReader`].
+//! Presents snapshots as read-only trees below `.snapshots` directories, and removed files below `.cairn-trash`. The
+//! functions here take and return tagged inode numbers, and remove the tag before they call the [`SnapshotReader`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,16 +11,26 @@ use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, XattrPresence};
+use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use parking_lot::Mutex;
 
 use super::file::SnapshotFile;
 use super::listing::{Listing, SnapshotEntry};
 use super::reader::SnapshotReader;
-use super::tags::{Node, Tags, is_tagged, owner_of_snapshots, snapshots_of};
-use crate::cluster::ClientError;
+use super::tags::{Node, Tags, is_made_up, is_tagged, owner_of_snapshots, snapshots_of};
+use super::trash::{TRASH_DIRECTORY, WITHHELD_INODE, withheld};
+use crate::cluster::{ClientError, MetadataClient};
 use crate::handover::{Entry, Journal, JournalLink, Key, SavedSnapshots};
 
 type Result<T> = std::result::Result<T, ClientError>;
+
+/// The names that a live directory can have without listing them.
+pub const RESERVED_NAMES: [&str; 2] = [SNAPSHOTS_DIRECTORY, TRASH_DIRECTORY];
+
+/// Returns whether a name is one of [`RESERVED_NAMES`].
+pub fn is_reserved(name: &[u8]) -> bool {
+    RESERVED_NAMES.iter().any(|reserved| reserved.as_bytes() == name)
+}
 
 /// The snapshot that contains a file, unless it is live, and the file's inode in the cluster.
 pub type Located = (Option<SnapshotId>, InodeId);
@@ -92,7 +102,22 @@ impl SnapshotTree {
         }))
     }
 
-    /// Looks up a name in a `.snapshots` directory or in a directory below one.
+    /// Returns the `.cairn-trash` of a live directory, or `None` if users cannot browse the trash. The caller must have
+    /// checked that there is no real entry of that name.
+    pub async fn trash_directory(
+        &self,
+        reader: &SnapshotReader,
+        request: RequestId,
+        directory: InodeId,
+    ) -> Result<Option<Node>> {
+        if !reader.shows_trash(request, directory).await? {
+            return Ok(None);
+        }
+        let tag = self.tags.assign_or_wait(MetadataClient::TRASH, directory).await?;
+        Ok(Some(tag.node(reader.attributes(request, None, directory).await?)))
+    }
+
+    /// Looks up a name in a tagged directory.
     pub async fn lookup(
         &self,
         reader: &SnapshotReader,
@@ -105,29 +130,43 @@ impl SnapshotTree {
             return Ok(self.tags.assign_or_wait(found.id, directory).await?.node(found.root));
         }
         let (tag, parent) = self.tags.resolve(parent)?;
+        if tag.is_trash() {
+            return Ok(tag.node(reader.lookup_removed(request, parent, name).await?));
+        }
         Ok(tag.node(reader.lookup(request, tag.snapshot, parent, name).await?))
     }
 
-    /// Returns the node with this number. Fails with `Stale` if its snapshot has been deleted.
+    /// Returns the node with this number. Fails with `Stale` if its snapshot has been deleted, or if the trash
+    /// no longer shows it.
     pub async fn node(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<Node> {
         if let Some(directory) = owner_of_snapshots(number) {
             return Ok(Self::snapshots_directory(reader, request, directory).await?.ok_or(FsError::Stale)?);
         }
         let (tag, inode) = self.tags.resolve(number)?;
-        Ok(tag.node(reader.attributes(request, tag.snapshot, inode).await?))
+        if tag.is_trash() && inode == WITHHELD_INODE {
+            return Ok(tag.node(withheld()));
+        }
+        Ok(tag.node(reader.attributes(request, tag.source(inode), inode).await?))
     }
 
     /// Fails with `Stale` if the number in a file handle names an inode that its `.snapshots` directory does not show.
-    /// The snapshot of an ancestor contains more than that directory.
+    /// The snapshot of an ancestor contains more than that directory. Handles in the trash are all refused, because
+    /// only a lookup by name passes the permissions of the removed directories.
     pub async fn check_handle(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<()> {
         let (tag, inode) = self.tags.resolve(number)?;
+        if tag.is_trash() {
+            return Err(FsError::Stale.into());
+        }
         reader.check_within(request, tag.snapshot, inode, tag.top).await
     }
 
     /// Returns the parent of a directory in a snapshot. The parent of the topmost directory is `.snapshots`, even if
-    /// the snapshot belongs to an ancestor.
+    /// the snapshot belongs to an ancestor. Only file handles need this, so it fails in the trash.
     pub async fn parent(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<Node> {
         let (tag, inode) = self.tags.resolve(number)?;
+        if tag.is_trash() {
+            return Err(FsError::Stale.into());
+        }
         if inode == tag.top {
             return self.node(reader, request, snapshots_of(inode)).await;
         }
@@ -139,7 +178,7 @@ impl SnapshotTree {
         self.tags.forget(number, lookups);
     }
 
-    /// Waits until the tags run low, and returns live directories whose `.snapshots` entries the kernel should drop
+    /// Waits until the tags run low, and returns live directories whose reserved names the kernel should drop
     /// from its cache. The kernel then forgets the inodes that no application uses, which frees their tags.
     pub async fn until_tags_run_low(&self) -> Vec<InodeId> {
         self.tags.until_low().await
@@ -168,20 +207,20 @@ impl SnapshotTree {
         number: InodeId,
         name: Bytes,
     ) -> Result<Bytes> {
-        if owner_of_snapshots(number).is_some() {
+        if is_made_up(number) {
             return Err(FsError::NoAttribute.into());
         }
         let (tag, inode) = self.tags.resolve(number)?;
-        reader.xattr(request, tag.snapshot, inode, name).await
+        reader.xattr(request, tag.source(inode), inode, name).await
     }
 
     /// See [`SnapshotReader::flags`].
     pub async fn flags(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<InodeFlags> {
-        if owner_of_snapshots(number).is_some() {
+        if is_made_up(number) {
             return Ok(InodeFlags::default());
         }
         let (tag, inode) = self.tags.resolve(number)?;
-        reader.flags(request, tag.snapshot, inode).await
+        reader.flags(request, tag.source(inode), inode).await
     }
 
     /// See [`SnapshotReader::xattr_names`].
@@ -192,15 +231,15 @@ impl SnapshotTree {
         number: InodeId,
         shows_trusted: bool,
     ) -> Result<Bytes> {
-        if owner_of_snapshots(number).is_some() {
+        if is_made_up(number) {
             return Ok(Bytes::new());
         }
         let (tag, inode) = self.tags.resolve(number)?;
-        reader.xattr_names(request, tag.snapshot, inode, shows_trusted).await
+        reader.xattr_names(request, tag.source(inode), inode, shows_trusted).await
     }
 
     /// Opens a regular file and returns its handle. A program that grants privileges cannot be executed, because an
-    /// administrator could not remove a vulnerable version from a snapshot.
+    /// administrator could not remove a vulnerable version from a snapshot, or has just removed it.
     pub async fn open(
         &self,
         reader: &SnapshotReader,
@@ -211,6 +250,7 @@ impl SnapshotTree {
         let (tag, inode) = self.tags.resolve(number)?;
         match access {
             Access::Write => return Err(ClientError::ReadOnly),
+            _ if is_made_up(number) => return Err(FsError::AccessDenied.into()),
             Access::Execute if reader.grants_privileges(request, tag.snapshot, inode).await? => {
                 return Err(FsError::AccessDenied.into());
             }

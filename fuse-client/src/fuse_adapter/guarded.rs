@@ -16,10 +16,9 @@ use std::time::SystemTime;
 
 use cairn_client::filesystem::gate::Need;
 use cairn_client::lifecycle::request::Wait;
-use cairn_client::snapshots::is_tagged;
+use cairn_client::snapshots::{is_reserved, is_tagged};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode};
-use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, INodeNo, IoctlFlags, KernelConfig, LockOwner,
     OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyBmap, ReplyCreate, ReplyData,
@@ -112,6 +111,7 @@ fn expect_writes() {
     PREPARED.call_once(|| expect_requests_with(MAX_WRITE_BYTES as usize));
 }
 
+/// Returns whether an inode belongs to a snapshot or to `.cairn-trash`.
 fn in_snapshot(ino: INodeNo) -> bool {
     is_tagged(InodeId(ino.0))
 }
@@ -162,7 +162,7 @@ impl fuser::Filesystem for Guarded {
     guarded! {
         |adapter, call|
         lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry) needs Need::Nothing,
-            if in_snapshot(parent) || name == SNAPSHOTS_DIRECTORY
+            if in_snapshot(parent) || is_reserved(name.as_encoded_bytes())
             => adapter.look_up_in_snapshots(call, parent, name, reply);
         forget(ino: INodeNo, lookups: u64) needs Need::Nothing,
             if in_snapshot(ino) => adapter.snapshots.forget(InodeId(ino.0), lookups),

@@ -1,7 +1,6 @@
 //! Performs mutations locally in delegated directories, and appends those mutations to the operation log.
 
 use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, MutationResult, OpenMode, TakenFor};
-use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use cairn_runtime::boxed;
 
 use super::Delegations;
@@ -9,6 +8,7 @@ use super::operation_log::Waiting;
 use crate::calls::context::user;
 use crate::calls::renamed_inodes;
 use crate::lease::{Circumstances, InUse, MutationScope};
+use crate::snapshots::is_reserved;
 
 /// Indicates that the state of a file that the mutation affects may be changing, through the response to a flush or
 /// through an open. The caller can retry shortly.
@@ -110,10 +110,10 @@ impl Delegations {
     /// Finds the files that a mutation may affect, and returns the state of each one that is in use. Returns `None` if
     /// only the cluster can perform the mutation correctly.
     fn files_concerned(&self, mutation: &Mutation) -> Option<Vec<InUse>> {
-        // Only the cluster knows whether an entry of this name would hide snapshots.
+        // Only the cluster knows whether an entry of this name would hide snapshots or the trash.
         if let Mutation::Create { name, .. } | Mutation::Link { name, .. } | Mutation::Rename { new_name: name, .. } =
             mutation
-            && name.as_bytes() == SNAPSHOTS_DIRECTORY.as_bytes()
+            && is_reserved(name.as_bytes())
         {
             return None;
         }

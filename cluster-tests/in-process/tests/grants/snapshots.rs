@@ -49,10 +49,10 @@ async fn a_grant_shows_only_the_past_of_its_directory() {
         let file = SnapshotFile::open(reader, REQUEST, snapshot, own).await.expect("open");
         assert_eq!(file.read(reader, REQUEST, 0, 100).await.expect("read"), b"own");
     }
-    assert_eq!(reader.attributes(REQUEST, of_other, ROOT).await.err(), stale);
+    assert_eq!(reader.attributes(REQUEST, Some(of_other), ROOT).await.err(), stale);
     for snapshot in (0..of_team.0 + 10).map(SnapshotId) {
         assert_eq!(SnapshotFile::open(reader, REQUEST, snapshot, moved).await.err(), stale);
-        assert_eq!(reader.attributes(REQUEST, snapshot, moved).await.err(), stale);
+        assert_eq!(reader.attributes(REQUEST, Some(snapshot), moved).await.err(), stale);
         assert_eq!(reader.entries(REQUEST, snapshot, other, 0).await.err(), stale);
         assert_eq!(reader.lookup(REQUEST, snapshot, other, name("moved")).await.err(), stale);
         assert_eq!(reader.parent(REQUEST, snapshot, other).await.err(), stale);

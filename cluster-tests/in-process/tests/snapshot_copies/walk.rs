@@ -38,7 +38,8 @@ pub(super) struct Walked(pub(super) BTreeMap<Vec<u8>, Found>);
 impl Walked {
     pub(super) async fn of(core: &Filesystem, snapshot: SnapshotId, top: InodeId) -> Self {
         let (reader, request) = (core.snapshots(), RequestId::random());
-        let mut pending = vec![(b".".to_vec(), top, reader.attributes(request, snapshot, top).await.expect("stat"))];
+        let mut pending =
+            vec![(b".".to_vec(), top, reader.attributes(request, Some(snapshot), top).await.expect("stat"))];
         let mut all = BTreeMap::new();
         while let Some((path, parent, attributes)) = pending.pop() {
             let (mut after, mut is_complete) = (0, attributes.kind != NodeKind::Directory);
@@ -88,9 +89,9 @@ impl Walked {
 async fn node(core: &Filesystem, snapshot: SnapshotId, attributes: Attributes) -> Node {
     let Attributes { inode, kind, mode, uid, gid, device, size, mtime, .. } = attributes;
     let (reader, request, mut xattrs) = (core.snapshots(), RequestId::random(), BTreeMap::new());
-    let names = reader.xattr_names(request, snapshot, inode, true).await.expect("listxattr");
+    let names = reader.xattr_names(request, Some(snapshot), inode, true).await.expect("listxattr");
     for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-        let value = reader.xattr(request, snapshot, inode, Bytes::copy_from_slice(name)).await.expect("getxattr");
+        let value = reader.xattr(request, Some(snapshot), inode, Bytes::copy_from_slice(name)).await.expect("getxattr");
         xattrs.insert(name.to_vec(), value);
     }
     let (mut contents, mut ranges) = (Vec::new(), Vec::<(u64, u64, bool)>::new());

@@ -57,8 +57,12 @@ impl Mirror {
                 assert_eq!(self.paths.insert(path.clone(), one.inode), None, "{one:?}");
             }
             if one.old.is_none() {
-                let now =
-                    site.user.snapshots().attributes(RequestId::random(), snapshot, one.inode).await.expect("stat");
+                let now = site
+                    .user
+                    .snapshots()
+                    .attributes(RequestId::random(), Some(snapshot), one.inode)
+                    .await
+                    .expect("stat");
                 assert_eq!(one.links, one.is_modified.then_some(now.links));
                 self.inodes.insert(one.inode, describe(now));
             }

@@ -31,9 +31,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_client::calls::release_task::forbid_in_release;
+use cairn_client::snapshots::RESERVED_NAMES;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
-use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use cairn_runtime::held_mount::is_connected;
 use rustix::io::Errno;
 use rustix::thread::gettid;
@@ -140,11 +140,12 @@ impl Notifier {
         wait(&self.directories, forget).await
     }
 
-    /// Removes the entry `.snapshots` of these directories from the kernel's cache, with all unused entries below it.
+    /// Removes the reserved names of these directories from the kernel's cache, with all unused entries below them.
     /// The call waits for the lock of each directory, like [`Self::expire_names`].
     pub(crate) async fn drop_snapshots(&self, directories: Vec<InodeId>) -> io::Result<()> {
         let remove = move |device: &File| {
-            let mut bodies = directories.iter().map(|at| inval_entry(*at, SNAPSHOTS_DIRECTORY.as_bytes(), 0));
+            let mut bodies =
+                directories.iter().flat_map(|at| RESERVED_NAMES.map(|name| inval_entry(*at, name.as_bytes(), 0)));
             bodies.try_for_each(|body| send(device, INVAL_ENTRY, &body).map(drop))
         };
         wait(&self.directories, remove).await

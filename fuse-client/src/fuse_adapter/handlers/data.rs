@@ -250,7 +250,12 @@ impl FuseAdapter {
         let work = async move |core: Core| {
             let (_changing, to, updates) = (changing, core.handles.handle(fh_out.0)?, &core.updates);
             let copied = if let Some(file) = in_snapshot {
-                let (snapshot, source) = file?.origin();
+                let file = file?;
+                if file.is_in_trash() {
+                    // Only root may share blocks with the trash, so the kernel has to read and write the data.
+                    return Err(FsError::NotSupported.into());
+                }
+                let (snapshot, source) = file.origin();
                 updates.copy_from_snapshot(caller, (snapshot, source, offset_in), (&to, offset_out), length).await?
             } else {
                 let source = core.handles.handle(fh_in.0)?;

@@ -1,4 +1,4 @@
-//! Serves the `.snapshots` directories and their contents.
+//! Serves the directories `.snapshots` and `.cairn-trash`, and their contents.
 
 pub(super) mod snapshot_entries;
 pub(super) mod snapshot_names;

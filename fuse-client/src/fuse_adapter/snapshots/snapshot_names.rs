@@ -1,17 +1,16 @@
-//! Handles lookups and listings of `.snapshots` directories and of the directories below them. No lease covers these
-//! names, so the kernel may cache an existing name for a fixed time, and may never cache that a name is absent.
+//! Handles lookups and listings of `.snapshots`, of `.cairn-trash`, and of the directories below them. No lease covers
+//! these names, so the kernel may cache an existing name of a snapshot for a fixed time, and nothing else.
 
 use std::ffi::OsStr;
 
 use cairn_client::calls::errno::errno;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, Filesystem};
-use cairn_client::snapshots::{Node, SnapshotTree, TTL, is_tagged, owner_of_snapshots};
+use cairn_client::snapshots::{Node, SnapshotTree, TRASH_DIRECTORY, is_reserved, is_tagged, owner_of_snapshots};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
-use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use fuser::{Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyEntry, ReplyOpen};
 
 use crate::fuse_adapter::FuseAdapter;
@@ -20,19 +19,30 @@ use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::handlers::listing_reply::ListingReply;
 use crate::fuse_adapter::replies::reply_lookup;
 
-/// What the name `.snapshots` refers to in a live directory.
+/// What a reserved name refers to in a live directory.
 enum Found {
     Real(Attributes),
-    Snapshots(Node),
+    Virtual(Node),
     Nothing,
 }
 
-async fn find(filesystem: &Filesystem, caller: Caller, parent: InodeId, name: Name) -> Result<Found, ClientError> {
+async fn find(
+    filesystem: &Filesystem,
+    tree: &SnapshotTree,
+    caller: Caller,
+    parent: InodeId,
+    name: Name,
+) -> Result<Found, ClientError> {
+    let is_trash = name.as_bytes() == TRASH_DIRECTORY.as_bytes();
     match filesystem.lookups.lookup(caller, parent, name).await {
         Ok(attributes) => Ok(Found::Real(attributes)),
+        Err(ClientError::Fs(FsError::NotFound)) if is_trash => {
+            let node = tree.trash_directory(filesystem.snapshots(), caller.request, parent).await?;
+            Ok(node.map_or(Found::Nothing, Found::Virtual))
+        }
         Err(ClientError::Fs(FsError::NotFound)) => {
             match SnapshotTree::snapshots_directory(filesystem.snapshots(), caller.request, parent).await {
-                Ok(Some(node)) => Ok(Found::Snapshots(node)),
+                Ok(Some(node)) => Ok(Found::Virtual(node)),
                 // Under a grant, the leader may refuse a directory that exists only in this client's operation log.
                 Ok(None) | Err(ClientError::Refused { .. }) => Ok(Found::Nothing),
                 Err(error) => Err(error),
@@ -42,30 +52,31 @@ async fn find(filesystem: &Filesystem, caller: Caller, parent: InodeId, name: Na
     }
 }
 
-/// Fails with `ReadOnly` if a name in a live directory refers to the directory of its snapshots. The kernel's requests
-/// to remove or rename an entry contain only the parent's inode number, which has no tag.
+/// Fails with `ReadOnly` if a name in a live directory refers to its snapshots or its trash. The kernel's requests to
+/// remove or rename an entry contain only the parent's inode number, which has no tag.
 pub(crate) async fn check_is_live(
     filesystem: &Filesystem,
     caller: Caller,
     parent: InodeId,
     name: &Name,
 ) -> Result<(), ClientError> {
-    if name.as_bytes() != SNAPSHOTS_DIRECTORY.as_bytes() {
+    if !is_reserved(name.as_bytes()) {
         return Ok(());
     }
-    match Box::pin(find(filesystem, caller, parent, name.clone())).await? {
-        Found::Snapshots(_) => Err(ClientError::ReadOnly),
+    // The kernel never receives the node, so it needs no tag of the mount.
+    match Box::pin(find(filesystem, &SnapshotTree::default(), caller, parent, name.clone())).await? {
+        Found::Virtual(_) => Err(ClientError::ReadOnly),
         Found::Real(_) | Found::Nothing => Ok(()),
     }
 }
 
 fn reply_node(reply: ReplyEntry, node: &Node) {
     node.count_lookup();
-    reply.entry(&TTL, &file_attr(&node.attributes), Generation(node.generation().into()));
+    reply.entry(&node.ttl(), &file_attr(&node.attributes), Generation(node.generation().into()));
 }
 
 impl FuseAdapter {
-    /// Handles a LOOKUP of the name `.snapshots` in a live directory, or of any name in a tagged directory.
+    /// Handles a LOOKUP of a reserved name in a live directory, or of any name in a tagged directory.
     pub(crate) fn look_up_in_snapshots(&self, call: Call, parent: INodeNo, child: &OsStr, reply: ReplyEntry) {
         let (parent, goes_up) = (InodeId(parent.0), child == "..");
         if goes_up && let Some(live) = owner_of_snapshots(parent) {
@@ -95,14 +106,15 @@ impl FuseAdapter {
         });
     }
 
-    /// Handles a LOOKUP of the name `.snapshots` in a live directory. Creating a snapshot recalls no shared lease, so a
+    /// Handles a LOOKUP of a reserved name in a live directory. Creating a snapshot recalls no shared lease, so a
     /// lease proves only that there is no real entry.
     fn look_up_snapshots(&self, call: Call, parent: InodeId, child: Name, reply: ReplyEntry) {
         let (caller, ttls, thread, wanted) = (call.caller, self.cache_ttls(), call.thread, child.clone());
-        let work = async move |core: Core| find(&core, caller, parent, wanted).await;
+        let tree = self.snapshots.clone();
+        let work = async move |core: Core| find(&core, &tree, caller, parent, wanted).await;
         self.perform(call, work, move |result| match result {
             Ok(Found::Real(attributes)) => reply_lookup(reply, &ttls, (parent, &child), thread, Ok(attributes)),
-            Ok(Found::Snapshots(node)) => {
+            Ok(Found::Virtual(node)) => {
                 ttls.kernel.directories.forget(parent, &child);
                 reply_node(reply, &node);
             }

@@ -1,10 +1,10 @@
-//! Handles the requests that read the attributes and the data of inodes in snapshots.
+//! Handles the requests that read the attributes and the data of inodes in snapshots and in the trash.
 
 use std::ffi::OsStr;
 
 use cairn_client::cluster::ClientError;
 use cairn_client::lifecycle::request::Admission;
-use cairn_client::snapshots::{Access, TTL};
+use cairn_client::snapshots::Access;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use fuser::{
@@ -36,7 +36,7 @@ impl FuseAdapter {
         let (tree, request) = (self.snapshots.clone(), call.caller.request);
         let work = async move |core: Core| tree.node(core.snapshots(), request, InodeId(ino.0)).await;
         self.perform(call, work, |result| match result {
-            Ok(node) => reply.send(TTL, &node.attributes),
+            Ok(node) => reply.send(node.ttl(), &node.attributes),
             Err(errno) => reply.refuse(errno),
         });
     }
@@ -69,12 +69,16 @@ impl FuseAdapter {
             _ => Access::Read,
         };
         let (tree, request) = (self.snapshots.clone(), call.caller.request);
-        let closing = tree.clone();
+        let (opened, closing) = (tree.clone(), tree.clone());
         let work = async move |admission: Admission| {
             tree.open(admission.core().await?.snapshots(), request, InodeId(ino.0), access).await
         };
-        // The pages stay valid, because the inode number refers to the same bytes as long as the kernel has the inode.
-        let reply = |result| match result {
+        // In a snapshot, the pages stay valid, because the inode number refers to the same bytes as long as the kernel
+        // has the inode.
+        let reply = move |result| match result {
+            Ok(handle) if opened.file(handle).is_ok_and(|file| file.is_in_trash()) => {
+                reply.opened(FileHandle(handle), FopenFlags::empty());
+            }
             Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::FOPEN_KEEP_CACHE),
             Err(errno) => reply.error(errno),
         };

@@ -52,6 +52,7 @@ mod paths;
 mod planned_work;
 mod plans;
 mod program_version;
+mod quickstart;
 mod quiet_logs;
 mod quotas;
 mod rate_limits;

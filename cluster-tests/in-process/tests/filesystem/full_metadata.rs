@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::grants::client::create;
 use crate::memory_cluster::{
     MemoryCluster, caller, create_in, look_up, make_directory, mount_with, name, own_directory, read_write, sync,
     truncate, try_write, until, write,
@@ -101,18 +102,7 @@ async fn every_attempt_of_a_mutation_gets_the_result_of_the_first() {
             other => panic!("{other:?}"),
         }
     };
-    let make = |text| Mutation::Create {
-        parent: ROOT,
-        name: name(text),
-        node: NewNode::Directory,
-        mode: 0o755,
-        umask: 0,
-        uid: 0,
-        gid: 0,
-        exclusive: true,
-        open: None,
-        exclusive_lease: false,
-    };
+    let make = |text| create(ROOT, text, NewNode::Directory, 0, 0o755);
     let (key, value) = (Bytes::from_static(b"user.a"), Bytes::new());
     let label = Mutation::SetXattr { inode: ROOT, name: key, value, mode: XattrMode::Create };
     assert_eq!(error_of(1, make("old")).await, None);

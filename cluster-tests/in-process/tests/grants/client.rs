@@ -119,7 +119,7 @@ impl Client {
     }
 }
 
-pub(super) fn create(parent: InodeId, text: &str, node: NewNode, owner: u32, mode: u32) -> Mutation {
+pub(crate) fn create(parent: InodeId, text: &str, node: NewNode, owner: u32, mode: u32) -> Mutation {
     let (name, uid, gid) = (name(text), owner, owner);
     Mutation::Create {
         parent,

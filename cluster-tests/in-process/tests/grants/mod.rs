@@ -1,7 +1,7 @@
 //! What a grant allows, on the real metadata server in memory. `property` sends every kind of request and compares the
 //! result with `model`. `privileges` has single cases for a modified client, and `mounts` for the real one.
 
-mod client;
+pub(crate) mod client;
 mod model;
 mod mounts;
 mod privileges;

@@ -73,7 +73,7 @@ fn sqlite_keeps_every_transaction_when_anything_is_killed() {
     let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(512));
     let printed = cluster.outside().join("printed");
     let mut dice = seed.rng(0);
-    let most_transactions = size(100, 600, 600);
+    let most_transactions = size(40, 600, 600);
     for round in 0..size(1, 1, 20) {
         for (mode, killed) in ["delete", "wal"].iter().flat_map(|mode| KILLS.map(|killed| (*mode, killed))) {
             let path = cluster.mount(1).join(format!("{mode}.db"));

@@ -21,12 +21,13 @@ const INCOMPLETE: u8 = 4;
 /// `cairnctl trash …`
 #[derive(Subcommand)]
 pub(crate) enum TrashCommand {
-    /// Set how long the cluster keeps removed files.
+    /// Set how long the cluster keeps removed files, and whether users can recover them.
     ///
     /// The time also applies to what the trash already holds, so a shorter time destroys the older entries. The command
     /// says so, and asks at a terminal.
     #[command(after_help = examples(&[
         ("Keep removed files for a week", "cairnctl trash set --keep 7d"),
+        ("Let users copy their files from .cairn-trash", "cairnctl trash set --browse on"),
         ("Empty the trash, and switch it off", "cairnctl trash set --keep off"),
     ]))]
     Set(settings::SetArguments),

@@ -24,8 +24,11 @@ use crate::{compat, confirmation, output};
 #[derive(Args)]
 pub(crate) struct SetArguments {
     /// The retention time, such as 24h or 7d, or `off`.
-    #[arg(long, value_name = "TIME", value_parser = parse_retention)]
-    keep: u64,
+    #[arg(long, value_name = "TIME", value_parser = parse_retention, required_unless_present = "browse")]
+    keep: Option<u64>,
+    /// Whether users can copy their removed files from `.cairn-trash`, which shows only later removals.
+    #[arg(long, value_name = "on|off", value_parser = parse_switch)]
+    browse: Option<bool>,
     /// Show what the time would destroy, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -61,13 +64,24 @@ fn parse_retention(text: &str) -> Result<u64, String> {
     seconds.filter(|seconds| *seconds <= MAX_KEEP_S).ok_or_else(expected)
 }
 
+fn parse_switch(text: &str) -> Result<bool, &'static str> {
+    match text.to_ascii_lowercase().as_str() {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err("expected `on` or `off`"),
+    }
+}
+
 #[boxed(?Send)]
 pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
-    let (client, keep_s) = (arguments.listing.target.client()?, arguments.keep);
+    let client = arguments.listing.target.client()?;
     let mut leader = Leader::find(&client).await?;
     let summary = leader.request("configure the trash", &typed!(TrashAdminRequest::Summary)).await?;
+    let was_browsable = leader.request("configure the trash", &typed!(TrashAdminRequest::Browsable)).await;
+    let was_browsable = compat::or_empty(was_browsable)?;
+    let (keep_s, browse) = (arguments.keep.unwrap_or(summary.period.keep_s), arguments.browse.unwrap_or(was_browsable));
     let (loss, dry_run) = (loss(&mut leader, &summary, keep_s).await?, arguments.dry_run);
-    let json = serde_json::json!({ "keep_s": keep_s, "dry_run": dry_run, "destroys_entries": loss.is_some() });
+    let json = serde_json::json!({ "keep_s": keep_s, "browse": browse, "dry_run": dry_run, "destroys_entries": loss.is_some() });
     if dry_run {
         let text = format!("this would destroy {}", loss.as_deref().unwrap_or("nothing"));
         output::show_as(&json, arguments.listing.json, text);
@@ -77,11 +91,24 @@ pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
         output::remark(format!("cairnctl: this destroys {loss}"));
         confirmation::ask("Continue?", "the retention time")?;
     }
-    leader.request("configure the trash", &typed!(TrashAdminRequest::Set { keep_s })).await?;
-    let text = match keep_s {
+    // Browsing needs the higher feature level, so its refusal leaves both settings as they were.
+    if browse != was_browsable {
+        leader.request("switch .cairn-trash", &typed!(TrashAdminRequest::Browse { on: browse })).await?;
+    }
+    if arguments.keep.is_some() {
+        leader.request("configure the trash", &typed!(TrashAdminRequest::Set { keep_s })).await?;
+    }
+    let kept = match keep_s {
+        0 if arguments.keep.is_none() => "the trash is off until you run `cairnctl trash set --keep 24h`".to_owned(),
         0 => "the trash is off: removals are final, and what it holds is being destroyed".to_owned(),
         _ => format!("the trash keeps removed files for {}", retention(keep_s)),
     };
+    let shown = match (browse, was_browsable) {
+        (true, true) => "users find their removed files in .cairn-trash",
+        (true, false) => "users find what is removed from now on in .cairn-trash",
+        (false, _) => "only root can recover files, because .cairn-trash is off (see --browse)",
+    };
+    let text = if keep_s == 0 && arguments.browse.is_none() { kept } else { format!("{kept}\n{shown}") };
     output::show_as(&json, arguments.listing.json, text);
     Ok(())
 }

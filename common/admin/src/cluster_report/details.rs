@@ -78,6 +78,8 @@ pub struct Details {
     pub snapshots: Option<SnapshotSummary>,
     /// What the trash holds.
     pub trash: Option<TrashSummary>,
+    /// Whether mounts show `.cairn-trash`.
+    pub is_trash_browsable: Option<bool>,
     /// The quotas of directories.
     pub quotas: Option<QuotaSummary>,
     /// The S3 gateways and the size of their catalog.
@@ -126,6 +128,7 @@ impl Details {
             fetch(&asker, typed!(SnapshotRequest::Summary), &mut all.snapshots),
             fetch(&asker, typed!(QuotaRequest::Summary), &mut all.quotas),
             fetch(&asker, typed!(TrashAdminRequest::Summary), &mut all.trash),
+            fetch(&asker, typed!(TrashAdminRequest::Browsable), &mut all.is_trash_browsable),
             fetch(&asker, typed!(CatalogRequest::Summary), &mut all.catalog),
             fetch(&asker, typed!(AdminRequest::Losses), &mut all.losses),
             fetch(&asker, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),

@@ -342,7 +342,7 @@ impl Report {
             snapshots: details.snapshots.map(SnapshotsView::of),
             snapshot_health: details.snapshot_health.as_ref().map(SnapshotHealthView::of),
             failing_workers: details.failing_workers.clone(),
-            trash: details.trash.as_ref().map(TrashView::of),
+            trash: details.trash.as_ref().map(|trash| TrashView::of(trash).browsable(details.is_trash_browsable)),
             quotas: details.quotas.as_ref().map(QuotasView::of),
             s3: details.catalog.as_ref().map(GatewaysView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),

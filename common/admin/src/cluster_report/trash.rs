@@ -14,6 +14,8 @@ use crate::cluster_report::text::{bytes, counted, quantity};
 pub struct TrashView {
     /// The retention time, which is 0 while the trash is off.
     keep_s: u64,
+    /// Whether mounts show `.cairn-trash`, or null if the leader has not said.
+    browse: Option<bool>,
     /// The number of removed names.
     entries: u64,
     /// The data of the removed files, before replication.
@@ -27,6 +29,11 @@ pub struct TrashView {
 }
 
 impl TrashView {
+    /// Adds whether mounts show `.cairn-trash`.
+    pub fn browsable(self, browse: Option<bool>) -> Self {
+        Self { browse, ..self }
+    }
+
     /// Converts the leader's summary.
     pub fn of(summary: &TrashSummary) -> Self {
         let TrashSummary { period, entries, bytes, oldest, early_expiry, .. } = *summary;
@@ -34,6 +41,7 @@ impl TrashView {
         let early_expiry = early_expiry.filter(|(time, _)| time.seconds > start_s);
         Self {
             keep_s: period.keep_s,
+            browse: None,
             entries,
             bytes,
             oldest_s: oldest.map(|time| time.seconds),
@@ -60,6 +68,9 @@ impl fmt::Display for TrashView {
         match self.keep_s {
             0 => write!(f, "trash     off, so removals are final")?,
             seconds => write!(f, "trash     keeps removed files for {}", retention(seconds))?,
+        }
+        if self.keep_s > 0 && self.browse == Some(true) {
+            write!(f, ", and shows them in .cairn-trash")?;
         }
         if self.entries > 0 {
             write!(f, "; holds {} with {}", quantity(self.entries, "entry", "entries"), bytes(self.bytes))?;

@@ -32,6 +32,12 @@ impl fmt::Display for Timestamp {
 }
 
 impl Timestamp {
+    /// Returns the time with this year, month and day, and this hour, minute and second in UTC, if it exists.
+    pub fn from_utc((year, month, day): (i32, u8, u8), (hour, minute, second): (u8, u8, u8)) -> Option<Self> {
+        let date = time::Date::from_calendar_date(year, month.try_into().ok()?, day).ok()?;
+        Some(Self { seconds: date.with_hms(hour, minute, second).ok()?.assume_utc().unix_timestamp(), nanos: 0 })
+    }
+
     /// Converts from the standard library's time.
     pub fn from_system(time: SystemTime) -> Self {
         match time.duration_since(UNIX_EPOCH) {

@@ -75,6 +75,57 @@ pub struct ShownPage {
     pub next: Option<Name>,
 }
 
+/// The longest pattern in a [`TrashSearch`], in bytes.
+pub const MAX_PATTERN_BYTES: usize = 255;
+
+/// Asks for a page of the entries at and below a path that meet all given conditions, in the order of their removal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrashSearch {
+    /// An existing directory.
+    pub top: InodeId,
+    /// The names that lead from there to the path, through existing or removed directories.
+    pub path: Vec<Name>,
+    /// The earliest time of a removal.
+    pub since: Option<Timestamp>,
+    /// The time that all removals precede.
+    pub before: Option<Timestamp>,
+    /// A shell pattern for the name.
+    pub pattern: Option<String>,
+    /// The owner of the inode.
+    pub uid: Option<u32>,
+    /// The number of the removal.
+    pub id: Option<u64>,
+    /// The position that the previous page returned.
+    pub position: Option<(u64, u64)>,
+}
+
+impl TrashSearch {
+    /// Returns a search without conditions, for a path from the client's root.
+    pub fn at(path: Vec<Name>) -> Self {
+        Self { top: InodeId::ROOT, path, since: None, before: None, pattern: None, uid: None, id: None, position: None }
+    }
+
+    /// Returns whether an entry has the wanted time and owner.
+    pub fn accepts(&self, entry: &TrashEntry) -> bool {
+        self.since.is_none_or(|since| entry.removed >= since)
+            && self.before.is_none_or(|before| entry.removed < before)
+            && self.uid.is_none_or(|uid| entry.attributes.is_some_and(|known| known.uid == uid))
+    }
+}
+
+/// A page of the results of a [`TrashSearch`]. It may be empty even if another page follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrashFinds {
+    /// The entries, without the contents of files, and whether the name of each has a later entry.
+    pub entries: Vec<(TrashEntry, bool)>,
+    /// The removed directories above them. A directory comes before its contents.
+    pub removed: Vec<TrashEntry>,
+    /// The nearest existing directories above them.
+    pub existing: Vec<TrashDirectory>,
+    /// The position of the next page, if there is one.
+    pub next: Option<(u64, u64)>,
+}
+
 /// The period that the trash covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrashPeriod {
@@ -148,6 +199,8 @@ pub enum TrashRequest {
     /// Answers `Attributes`, `ReadLink`, `Extents`, `SomeExtents`, `Xattr` or `Xattrs` about an inode that `Shown` has
     /// returned. The error is `Stale` if it has expired or changed since, or if browsing is off.
     Query(Query),
+    /// Searches by time, name, owner or number. The error is `Invalid` for a malformed or overlong pattern.
+    Search(Box<TrashSearch>),
 }
 
 crate::requests! {
@@ -160,6 +213,7 @@ crate::requests! {
     V5 CopySettings -> (): { Done => () }
     V6 Shown -> ShownPage: { Shown(page) => page }
     V6 Query -> QueryResult: { Answered(answer) => answer }
+    V6 Search -> TrashFinds: { Finds(page) => page }
 }
 
 /// The response to a [`TrashRequest`].
@@ -182,6 +236,8 @@ pub enum TrashReply {
     Shown(ShownPage),
     /// The result of a query.
     Answered(QueryResult),
+    /// A page of the results of a search.
+    Finds(TrashFinds),
 }
 
 /// An administrator's request about the trash. Changes need feature level 8.

@@ -510,14 +510,14 @@ fn reads_come_in_pages() {
         let reply = ask(&files, ROOT, TrashRequest::Xattrs { entry: small[0].key.clone(), after });
         assert!(matches!(&reply, Ok(TrashReply::Xattrs(page, more)) if (page.len(), *more) == expected), "{reply:?}");
     }
-    for (top, after, directory, path) in [
-        (ROOT, None, one, vec![named("one")]),
-        (ROOT, Some(one), two, vec![named("two")]),
-        (two, None, two, Vec::new()),
+    for (top, after, directory, path, position) in [
+        (ROOT, None, one, vec![named("one")], Some(one)),
+        (ROOT, Some(one), two, vec![named("two")], Some(two)),
+        (two, None, two, Vec::new(), None),
     ] {
         let reply = ask(&files, ROOT, TrashRequest::Directories { top, after });
         let Ok(TrashReply::Directories(page, next)) = reply else { panic!("{reply:?}") };
-        assert_eq!((page.len(), page[0].directory, &page[0].path, next), (1, directory, &path, Some(directory)));
+        assert_eq!((page.len(), page[0].directory, &page[0].path, next), (1, directory, &path, position));
     }
 }
 

@@ -3,7 +3,10 @@
 pub(crate) mod exclusion;
 pub(crate) mod index;
 mod older;
+mod queues;
 mod reads;
+mod search;
+mod small_tree;
 
 pub use exclusion::exclusions;
 pub use index::{SHORT_KEEP_S, SHORT_LIFE_S, exists, holds, is_due, summary};

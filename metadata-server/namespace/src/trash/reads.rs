@@ -15,12 +15,12 @@ use cairn_proto::protocol::trash::{TrashDirectory, TrashEntry, TrashKey, TrashRe
 use cairn_proto::tunables::tunables;
 
 use super::exclusion::{self, ExclusionSearches, is_full};
-use super::index;
+use super::{index, search, small_tree};
 use crate::ancestry::{self, Step};
 use crate::fault::{Fault, corrupt};
 use crate::feature_level::{Feature, Features};
 use crate::file_map;
-use crate::keys::{self, KeyFields, Table, VOLUME};
+use crate::keys::{self, KeyFields};
 use crate::read::{self, Direction};
 use crate::records::{self, DirectorySettings, Inode, Opaque, StoredExtent, TrashedInode, TrashedName};
 use crate::storage::{ReadView, StorageError};
@@ -44,6 +44,7 @@ pub fn answer(
         TrashRequest::Entries { directory, name, after } => subtree.entries(*directory, name.as_ref(), after.as_ref()),
         TrashRequest::Xattrs { entry, after } => subtree.xattrs(entry, after.as_deref()),
         TrashRequest::Extents { entry, from } => subtree.extents(entry, *from),
+        TrashRequest::Search(wanted) => search::page(view, &mut subtree, wanted).map(TrashReply::Finds),
         TrashRequest::Shown { .. } | TrashRequest::Query(_) => Err(FsError::NotSupported.into()),
         TrashRequest::CopySettings { .. } => Err(FsError::Invalid.into()),
     })
@@ -64,18 +65,18 @@ pub fn settings(
 }
 
 /// The existing and the removed directories below an existing directory.
-struct Subtree<'v> {
+pub(super) struct Subtree<'v> {
     view: &'v dyn ReadView,
     top: InodeId,
     known: BTreeMap<InodeId, bool>,
 }
 
 impl<'v> Subtree<'v> {
-    fn of(view: &'v dyn ReadView, top: InodeId) -> Self {
+    pub(super) fn of(view: &'v dyn ReadView, top: InodeId) -> Self {
         Self { view, top, known: BTreeMap::new() }
     }
 
-    fn has(&mut self, directory: InodeId) -> Result<bool, StorageError> {
+    pub(super) fn has(&mut self, directory: InodeId) -> Result<bool, StorageError> {
         let (view, top) = (self.view, self.top);
         ancestry::walk_once(directory, &mut self.known, |at| {
             let live = read::inode(view, at)?;
@@ -89,7 +90,7 @@ impl<'v> Subtree<'v> {
         })
     }
 
-    fn require(&mut self, directory: InodeId) -> Result<(), Fault> {
+    pub(super) fn require(&mut self, directory: InodeId) -> Result<(), Fault> {
         if self.has(directory)? { Ok(()) } else { Err(FsError::Stale.into()) }
     }
 
@@ -118,10 +119,9 @@ impl<'v> Subtree<'v> {
     fn directories(&mut self, mut after: Option<InodeId>) -> Result<TrashReply, Fault> {
         read::requested_inode(self.view, self.top)?;
         let (mut page, mut examined, mut bytes) = (Vec::new(), 0, 0);
+        let few = small_tree::directories_with_entries(self.view, self.top)?;
         while !is_full(examined, bytes) {
-            let (from, to) = keys::table_range(Table::TrashEntry, VOLUME);
-            let from = after.map_or(from, |after| keys::trash_entries(after).1);
-            let Some((TrashKey { parent: directory, .. }, _)) = index::first(self.view, (from, to))? else {
+            let Some(directory) = small_tree::next_with_entries(self.view, few.as_ref(), after)? else {
                 return Ok(TrashReply::Directories(page, None));
             };
             (after, examined) = (Some(directory), examined + 1);
@@ -136,7 +136,7 @@ impl<'v> Subtree<'v> {
     }
 
     /// Returns the names that lead from the top to an existing directory of the subtree.
-    fn path(&self, mut directory: InodeId) -> Result<Vec<Name>, Fault> {
+    pub(super) fn path(&self, mut directory: InodeId) -> Result<Vec<Name>, Fault> {
         let mut names = Vec::new();
         while directory != self.top {
             let entry = match ancestry::indexed_entry(self.view, directory)? {
@@ -169,7 +169,7 @@ impl<'v> Subtree<'v> {
         Ok(TrashReply::Entries(page, next))
     }
 
-    fn describe(&mut self, key: TrashKey, entry: &TrashedName) -> Result<TrashEntry, StorageError> {
+    pub(super) fn describe(&mut self, key: TrashKey, entry: &TrashedName) -> Result<TrashEntry, StorageError> {
         let (id, (trashed, inode)) = (entry.inode, index::inode_of(self.view, entry)?);
         let (is_readable, survives) = (self.owns(id, &trashed, &inode)?, trashed.saved.is_none());
         let mut attributes = inode.attributes(id);

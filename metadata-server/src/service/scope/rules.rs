@@ -86,6 +86,7 @@ impl Check<'_> {
                     | TrashRequest::Directories { .. }
                     | TrashRequest::Entries { .. }
                     | TrashRequest::Extents { .. }
+                    | TrashRequest::Search(_)
                     | TrashRequest::Shown { .. }
                     | TrashRequest::Query(_)
                     | TrashRequest::Xattrs { .. } => Ok(()),

@@ -11,3 +11,4 @@ mod locks;
 pub mod memory_cluster;
 mod snapshot_copies;
 mod snapshots;
+mod trash_view;

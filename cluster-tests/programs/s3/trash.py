@@ -16,7 +16,7 @@ class Trash(BucketTest):
         return upload, S3.upload_part(**upload, PartNumber=1, Body=body)["ETag"]
 
     def test_objects_are_kept_but_parts_are_not(self):
-        cairnctl("trash", "set", "--keep", "24h")
+        cairnctl("trash", "set", "--keep", "24h", "--browse", "on")
         body, top = b"x" * MIB, f"/{self.bucket}"
         upload, etag = self.upload_part("a/b/deleted", body)
         S3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
@@ -27,6 +27,7 @@ class Trash(BucketTest):
 
         S3.delete_object(**self.at("a/b/deleted"))
         self.put("replaced", b"newer")
+        self.refused("NoSuchKey", self.get, ".cairn-trash/replaced")
         cairnctl("trash", "restore", f"{top}/a/b/deleted")
         cairnctl("trash", "restore", f"{top}/replaced", "--to", f"{top}/former")
         self.assertTrue(self.get("a/b/deleted") == body)

@@ -239,6 +239,28 @@ fn a_client_of_0_4_0_hands_its_mount_over_and_takes_it_back() {
     hand_over_and_back("0.4.0");
 }
 
+#[test]
+fn a_file_of_the_trash_stays_open_except_under_a_client_of_0_5_0() {
+    let (cluster, old) = (small_cluster(), released_programs("0.5.0").join("cairn-mount"));
+    cluster.administer(&["trash", "set", "--keep", "1h", "--browse", "on"]);
+    let mut client = Client::of_program(&cluster, &program("cairn-mount"), None, &["--supervise"]);
+    let (path, removed) = (client.point.join("file"), client.point.join(".cairn-trash/file"));
+    fs::write(&path, "removed").expect("write");
+    crate::trash::support::settle(&cluster, &client.point);
+    fs::remove_file(&path).expect("unlink");
+    let file = File::open(&removed).expect("open");
+    for replace in [Client::reload, |client: &mut Client| client.replace_by(|_, pid| signal(pid, Signal::KILL))] {
+        client.wait_until_supervised();
+        replace(&mut client);
+        assert_eq!(read(&file), "removed");
+    }
+    client.wait_until_supervised();
+    client.install(&old);
+    client.reload();
+    assert_eq!(errno(file.read_at(&mut [0], 0)), Some(libc::ESTALE));
+    assert_eq!(errno(File::open(&removed)), Some(libc::ENOENT));
+}
+
 fn hand_over_and_back(release: &str) {
     let (cluster, old, new) = (small_cluster(), released_programs(release).join("cairn-mount"), program("cairn-mount"));
     let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);

@@ -1,5 +1,6 @@
 //! The trash in a cluster of real processes.
 
+mod browsing;
 mod commands;
 mod failures;
 mod speed;

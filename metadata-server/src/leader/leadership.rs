@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use cairn_proto::ids::Incarnation;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::losses::{RecordedLoss, SharedMapping};
+use cairn_proto::protocol::trash_risk::TrashRisk;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, Notify, watch};
 
@@ -106,6 +107,8 @@ pub(crate) struct Leader {
     pub(crate) collection: Collection,
     /// The bytes of the files in the trash, as its worker last read them.
     pub(crate) trash_bytes: AtomicU64,
+    /// What makes entries of the trash expire early, as its worker last found.
+    pub(crate) trash_risk: parking_lot::Mutex<TrashRisk>,
     /// The recent results of the account of the space.
     pub(crate) account: super::space::Account,
     /// Backups of the metadata that are being read.
@@ -167,6 +170,7 @@ impl Leader {
             repair: RepairTasks::default(),
             collection: Collection::default(),
             trash_bytes: AtomicU64::new(0),
+            trash_risk: Default::default(),
             account: Default::default(),
             backups: Backups::default(),
             conversion: ConversionProgress::default(),

@@ -162,6 +162,7 @@ pub(super) async fn handle(
         }
         AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
         AdminRequest::Stops => super::loss_reports::stopped_mounts(context, &leader).map(AdminReply::Stops),
+        AdminRequest::TrashRisk => Ok(AdminReply::TrashRisk(Box::new(leader.trash_risk.lock().clone()))),
         AdminRequest::Maintenance => {
             crate::leader::cluster::maintenance::list(context, &leader).await.map(AdminReply::Maintenance)
         }
@@ -366,6 +367,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Losses
         | AdminRequest::SharedMappings
         | AdminRequest::Stops
+        | AdminRequest::TrashRisk
         | AdminRequest::Maintenance
         | AdminRequest::ClientConditions
         | AdminRequest::MetadataSpace

@@ -49,6 +49,7 @@ use crate::protocol::snapshot_health::{DirectoryHealth, SnapshotHealth};
 use crate::protocol::snapshots::{SnapshotDirectory, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotSummary};
 use crate::protocol::stops::StoppedMount;
 use crate::protocol::trash::{TrashAdminReply, TrashAdminRequest, TrashKey, TrashSummary};
+use crate::protocol::trash_risk::TrashRisk;
 use crate::protocol::waiting_work::WaitingWork;
 use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::workers::{FailingWorker, WorkerStatus};
@@ -406,6 +407,8 @@ pub enum AdminRequest {
     ClientConditions,
     /// Asks the running chunk servers where their disks are (leader only).
     DiskPlaces,
+    /// Asks what makes entries of the trash expire early, now or soon (leader only).
+    TrashRisk,
 }
 
 crate::requests! {
@@ -481,6 +484,7 @@ crate::requests! {
     V6 EndMaintenance -> (): { Done => () }
     V6 ClientConditions -> Vec<(SessionId, ClientCondition)>: { ClientConditions(clients) => clients }
     V6 DiskPlaces -> Vec<plan::DiskPlace>: { DiskPlaces(places) => places }
+    V6 TrashRisk -> TrashRisk: { TrashRisk(risk) => *risk }
 }
 
 crate::requests! {
@@ -701,4 +705,6 @@ pub enum AdminReply {
     DiskPlaces(Vec<plan::DiskPlace>),
     /// The chunk servers that may not register.
     RefusedServers(Vec<RefusedServer>),
+    /// What endangers the trash.
+    TrashRisk(Box<TrashRisk>),
 }

@@ -57,6 +57,7 @@ pub mod snapshots;
 mod statfs;
 pub mod stops;
 pub mod trash;
+pub mod trash_risk;
 mod typed;
 mod unnested;
 mod version;

@@ -14,6 +14,9 @@ use crate::protocol::query::{Query, QueryResult};
 /// The longest retention time, in seconds.
 pub const MAX_KEEP_S: u64 = 3650 * 86_400;
 
+/// The name of the entry that stands for the short-lived entries which its directory has lost early.
+pub const GAP: &str = ".cairn-expired";
+
 /// Identifies one removal of a name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TrashKey {
@@ -53,6 +56,19 @@ pub struct TrashEntry {
     pub was_excluded: bool,
     /// The target of a symlink, or all bytes of a file that consists of one inline extent.
     pub contents: Option<Bytes>,
+}
+
+impl TrashEntry {
+    /// Returns whether the file has expired early, so that only its name and the time of its removal are left.
+    pub fn has_expired(&self) -> bool {
+        self.inode == InodeId(0)
+    }
+
+    /// Returns whether the entry only says that short-lived entries of its directory have expired early. It has the ID
+    /// and the time of the latest one.
+    pub fn is_gap(&self) -> bool {
+        self.has_expired() && self.key.name.as_bytes() == GAP.as_bytes()
+    }
 }
 
 /// An existing directory from which names have been removed.

@@ -122,10 +122,11 @@ enum Command {
     /// Print the paths that any client adds, removes, renames or modifies in a directory.
     ///
     /// Without an administrator's configuration, the directory needs a snapshot schedule. The exit code is 3 if the
-    /// directory or the last snapshot is gone.
+    /// directory or the last snapshot is gone, and with `--exit-if-moved` after a move.
     #[command(after_help = examples(&[
         ("Show the changes until Ctrl-C is pressed", "cairnctl watch /incoming"),
         ("Feed a program, without a gap after a crash", "cairnctl watch /incoming --cursor index.cursor --exec ./index"),
+        ("Build after each change", "cairnctl watch . --exclude out --exclude .git --keep-going --exec make"),
     ]))]
     Watch(watch::WatchArguments),
     /// Restore removed files, and decide how long the cluster keeps them.
@@ -150,12 +151,15 @@ enum Command {
     /// Show the bytes and the inodes below a directory.
     ///
     /// The cluster keeps these totals, so the command takes the same time for any number of files. The totals do not
-    /// include snapshots, replicas, or changes that clients have not stored yet.
+    /// include snapshots, replicas, or changes that clients have not stored yet. Without an administrator's
+    /// configuration, the command asks the mount, which shows the directories that you may read.
     #[command(after_help = examples(&[
         ("Show the usage of a directory", "cairnctl du /home/ann"),
         ("Show the usage of each directory in /home", "cairnctl du /home --subdirectories"),
+        ("Find the largest directories on a mount, as any user", "cairnctl du . --sort size"),
+        ("Show how much each user stores in the cluster", "cairnctl du --by user"),
     ]))]
-    Du(quotas::DuArguments),
+    Du(quotas::du::DuArguments),
     /// Show the progress of defragmentation, or switch it on or off.
     ///
     /// The cluster merges small extents and rewrites partly unused blocks in the background.
@@ -298,7 +302,7 @@ async fn execute(command: &Command) -> Result<ExitCode, ControlError> {
         Command::Quota(command) => quotas::run(command).boxed_local(),
         Command::S3(command) => s3::run(command).boxed_local(),
         Command::Df(arguments) => df::run(arguments).boxed_local(),
-        Command::Du(arguments) => quotas::du(arguments).boxed_local(),
+        Command::Du(arguments) => quotas::du::run(arguments).boxed_local(),
         Command::Defrag(arguments) => defrag::run(arguments).boxed_local(),
         Command::Dev(command) => dev::run(command).boxed_local(),
         Command::Cluster(command) => cluster::run(command).boxed_local(),

@@ -62,6 +62,11 @@ impl Target {
         }
     }
 
+    /// Returns whether the user has selected a cluster.
+    pub(crate) fn is_named(&self) -> bool {
+        self.config.is_some() || self.data.is_some()
+    }
+
     /// Returns a client for a command that only reads the cluster's status. A metadata server may do that too, so its
     /// certificate is used on a machine that has no administrator's.
     pub(crate) fn observer(&self) -> Result<AdminClient, ControlError> {

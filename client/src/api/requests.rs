@@ -5,6 +5,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::catalog::{GatewayReply, GatewayRequest};
 use cairn_proto::protocol::holds::{HoldReply, HoldRequest};
 use cairn_proto::protocol::inspection::{InspectReply, InspectRequest};
+use cairn_proto::protocol::losses::MAX_LOSS_TEXT_BYTES;
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Query, QueryResult};
 use cairn_proto::protocol::quotas::InodeUsage;
@@ -91,6 +92,19 @@ impl Client {
         self.run_unmeasured(what, move |core, caller| async move {
             let request = typed!(MetadataRequest::Inspect { session: core.backend().session(), request });
             core.backend().metadata().request(caller.request, what, request).await
+        })
+    }
+
+    /// Returns the path of an inode as the leader has stored it, and recalls no lease. Returns `None` if the inode has
+    /// no name, if the path is so long that the leader may have shortened it, or if the leader is too old.
+    pub fn stored_path(&self, inode: InodeId) -> Call<Option<Vec<u8>>> {
+        self.run_unmeasured("find a path", move |core, caller| async move {
+            let (session, top) = (core.backend().session(), InodeId::ROOT);
+            let request = typed!(MetadataRequest::FileFates { session, top, inodes: vec![inode] });
+            match core.backend().metadata().request(caller.request, "find a path", request).await {
+                Err(error) if error.is_unsupported() => Ok(None),
+                fates => Ok(fates?.pop().and_then(|fate| fate.path).filter(|path| path.len() < MAX_LOSS_TEXT_BYTES)),
+            }
         })
     }
 

@@ -1,7 +1,7 @@
 //! The usage of directories, and the space that their quotas leave, as applications see them.
 
 use cairn_proto::protocol::metadata::Statfs;
-use cairn_proto::protocol::quotas::{TightestLimits, Usage};
+use cairn_proto::protocol::quotas::TightestLimits;
 
 /// The number of free inodes outside a quota. The value is arbitrary, because the file system has no limit of its own.
 const FREE_INODES: u64 = 1 << 40;
@@ -32,16 +32,6 @@ impl Space {
             total_inodes: inodes.map_or(cluster.inodes.saturating_add(FREE_INODES), |inodes| inodes.limit),
             free_inodes: inodes.map_or(FREE_INODES, |inodes| inodes.free()),
         }
-    }
-}
-
-/// If an extended attribute shows the usage of a directory, returns the function that selects its number. Such an
-/// attribute is not listed, and it cannot be changed.
-pub(super) fn usage_attribute(name: &[u8]) -> Option<fn(Usage) -> u64> {
-    match name {
-        b"cairn.rbytes" => Some(|used| used.bytes),
-        b"cairn.rinodes" => Some(|used| used.inodes),
-        _ => None,
     }
 }
 

@@ -2,4 +2,5 @@
 
 pub mod cache_attributes;
 pub mod origin;
+pub mod usage;
 pub(crate) mod xattr_names;

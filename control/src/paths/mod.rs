@@ -17,7 +17,8 @@ use futures::FutureExt;
 
 pub(crate) use self::local::mounted_working_directory;
 use self::mounted::Mounted;
-pub(crate) use self::scope::{Places, Scope, path_for_client};
+pub(crate) use self::mounted::OnMount;
+pub(crate) use self::scope::{Places, Scope, climb, path_for_client};
 use crate::admin::path_bytes;
 use crate::error::ControlError;
 use crate::{compat, confirmation, output};
@@ -65,6 +66,16 @@ impl ClusterPath {
         &self.0
     }
 
+    /// Returns the directory on a mount to which the argument leads, if it does. This needs no certificate.
+    pub(crate) async fn on_mount(&self) -> Result<Option<OnMount>, ControlError> {
+        if self.is_rooted() { Ok(None) } else { mounted::directory(&self.0).boxed_local().await }
+    }
+
+    /// Returns whether the argument can only start at the root.
+    fn is_rooted(&self) -> bool {
+        matches!(path_bytes(&self.0).as_slice(), [b'/'] | [b'/', b'/', ..])
+    }
+
     /// Returns the path from the root of `scope`. If it could mean something else, says so on standard error.
     pub(crate) async fn for_viewing(&self, scope: Scope<'_>, reading: Reading) -> Result<PathBuf, ControlError> {
         self.read(scope, reading, false).await
@@ -107,9 +118,9 @@ impl ClusterPath {
             true => (typed.is_absolute(), rooted.clone()),
             false => (true, typed.to_owned()),
         };
-        let mounted = match path_bytes(typed).as_slice() {
-            [b'/'] | [b'/', b'/', ..] => Ok(Mounted::Outside),
-            _ => mounted::find(scope, typed, follows_last).boxed_local().await,
+        let mounted = match self.is_rooted() {
+            true => Ok(Mounted::Outside),
+            false => mounted::find(scope, typed, follows_last).boxed_local().await,
         };
         let works = match &mounted {
             Ok(Mounted::At(path)) if *path == rooted => return Ok((rooted, None)),
@@ -121,7 +132,8 @@ impl ClusterPath {
         // Nobody who types such a path in a mount means the cluster's root.
         let must_be_local =
             changes && matches!(typed.components().next(), Some(Component::CurDir | Component::ParentDir));
-        let works = works && !(must_be_local && matches!(mounted, Ok(Mounted::Foreign(_))));
+        // An error concerns a path on a mount, such as one in a snapshot or in a directory that has been moved.
+        let works = works && !(must_be_local && matches!(mounted, Ok(Mounted::Foreign(_)) | Err(_)));
         let reason = match mounted {
             Ok(Mounted::At(path)) if !works => return Ok((path, None)),
             Ok(Mounted::At(path)) if prefers_mount => return Ok((path, Some(not_as(&rooted)))),

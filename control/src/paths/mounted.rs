@@ -31,6 +31,38 @@ pub(super) enum Mounted {
     At(PathBuf),
 }
 
+/// A directory on a Cairn mount.
+pub(crate) struct OnMount {
+    /// The mount point.
+    pub(crate) point: PathBuf,
+    /// The path on this machine, without symbolic links.
+    pub(crate) directory: PathBuf,
+    /// What the mount shows, unless its client is of release 0.4.0 or earlier.
+    pub(crate) origin: Option<Origin>,
+    /// The directory, relative to the root of the mount's client.
+    inside: PathBuf,
+}
+
+impl OnMount {
+    /// Returns the path from the cluster's root, if the mount's client sees that root.
+    pub(crate) fn in_cluster(&self) -> Option<PathBuf> {
+        let is_whole = self.origin.as_ref().is_some_and(|of| of.root == InodeId::ROOT && of.confined.is_none());
+        is_whole.then(|| Path::new("/").join(&self.inside))
+    }
+}
+
+/// Returns the directory to which a path leads, if the path leads to a Cairn mount.
+pub(super) async fn directory(typed: &Path) -> Result<Option<OnMount>, ControlError> {
+    let unusable = |error: ControlError| ControlError::unusable(typed, error.to_string());
+    let found = probe(typed, |path| local::find(&mount_table::all()?, path, true)).await.map_err(unusable)?;
+    let Some(Place { point, directory, inside, rest }) = found else { return Ok(None) };
+    if !rest.as_os_str().is_empty() {
+        return Err(ControlError::unusable(typed, "it does not exist or is not a directory"));
+    }
+    let origin = probe(&point, origin_of).await.map_err(unusable)?;
+    Ok(Some(OnMount { point, directory, origin, inside }))
+}
+
 pub(super) async fn find(scope: Scope<'_>, typed: &Path, follows_last: bool) -> Result<Mounted, ControlError> {
     let mounts = match mount_table::all() {
         Ok(mounts) => mounts,

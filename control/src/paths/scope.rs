@@ -118,7 +118,12 @@ pub(crate) async fn path_for_client(
     }
 }
 
-async fn climb(client: &Client, mut directory: InodeId, places: &mut Places) -> Result<Option<Vec<u8>>, ClientError> {
+/// Works like [`path_for_client`], but passes on all errors.
+pub(crate) async fn climb(
+    client: &Client,
+    mut directory: InodeId,
+    places: &mut Places,
+) -> Result<Option<Vec<u8>>, ClientError> {
     let mut names: Vec<Name> = Vec::new();
     while directory != InodeId::ROOT {
         if !places.contains_key(&directory) {

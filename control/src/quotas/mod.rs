@@ -1,12 +1,16 @@
 //! `cairnctl quota …` and `cairnctl du`: set and list the quotas of directories, and show their usage. The JSON field
 //! names are a stable interface: fields may be added, but are never renamed.
 
+pub(crate) mod du;
 mod limit;
+mod mount;
+mod owners;
 mod requests;
 
 use std::fmt;
 
 use cairn_admin::cluster_report::UsageView;
+use cairn_proto::printable::Printable;
 use cairn_proto::protocol::quotas::{DirectoryUsage, Quota, QuotaRequest};
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
@@ -71,16 +75,6 @@ pub(crate) struct SetArguments {
     inodes: Option<Limit>,
 }
 
-/// `cairnctl du`
-#[derive(Args)]
-pub(crate) struct DuArguments {
-    #[command(flatten)]
-    common: DirectoryArguments,
-    /// Also show each directory that lies directly in this one.
-    #[arg(long)]
-    subdirectories: bool,
-}
-
 /// The output of a command that concerns one directory.
 #[derive(Serialize)]
 struct DirectoryView {
@@ -90,11 +84,35 @@ struct DirectoryView {
     counting: bool,
     /// The subdirectories, or null if they were not requested.
     subdirectories: Option<Vec<UsageView>>,
+    /// The subdirectories whose usage a mount has not shown. They count in the total.
+    unreadable: Vec<Unreadable>,
+    /// Whether the usage comes from a mount that is too old to show limits. They are null then.
+    limits_unknown: bool,
+}
+
+#[derive(Serialize)]
+struct Unreadable {
+    path: String,
+    reason: String,
+}
+
+impl DirectoryView {
+    fn of(found: &DirectoryUsage, counting: bool) -> Self {
+        let usage = UsageView::of(found);
+        Self { usage, counting, subdirectories: None, unreadable: Vec::new(), limits_unknown: false }
+    }
 }
 
 impl fmt::Display for DirectoryView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.subdirectories.iter().flatten().chain([&self.usage]).try_for_each(|usage| writeln!(f, "{usage}"))?;
+        self.subdirectories.iter().flatten().try_for_each(|usage| writeln!(f, "{usage}"))?;
+        for Unreadable { path, reason } in &self.unreadable {
+            writeln!(f, "{}: unknown; {reason}", Printable(path))?;
+        }
+        writeln!(f, "{}", self.usage)?;
+        if self.limits_unknown {
+            writeln!(f, "this mount is too old to show quotas: update its client, or use `df`")?;
+        }
         if self.counting {
             writeln!(f, "the cluster is still counting its files after an upgrade, so the real usage may be higher")?;
         }
@@ -135,25 +153,9 @@ async fn change(
     let changed = |given: Option<Limit>, old| given.map_or(old, |Limit(new)| new);
     let quota = Quota { bytes: changed(bytes, before.quota.bytes), inodes: changed(inodes, before.quota.inodes) };
     client.request(what, &typed!(QuotaRequest::Set { path: path_bytes(directory), quota })).await?;
-    let usage = UsageView::of(&DirectoryUsage { quota, ..before });
-    output::show(&DirectoryView { usage, counting, subdirectories: None }, *json);
+    output::show(&DirectoryView::of(&DirectoryUsage { quota, ..before }, counting), *json);
     if !quota.is_set() && !json {
         output::line("the directory has no quota now");
     }
-    Ok(())
-}
-
-/// Runs `cairnctl du`.
-pub(crate) async fn du(DuArguments { common, subdirectories }: &DuArguments) -> Result<(), ControlError> {
-    let (client, what) = (common.target.client()?, "report the usage");
-    let directory = common.directory.for_viewing(Scope::Administrator(&client), Reading::Directory).await?;
-    let (found, counting) = usage(&client, what, &directory).await?;
-    let mut view = DirectoryView { usage: UsageView::of(&found), counting, subdirectories: None };
-    if *subdirectories {
-        let page_after = |after| typed!(QuotaRequest::Subdirectories { directory: found.directory, after });
-        let all = requests::all_pages(&client, what, page_after).await?;
-        view.subdirectories = Some(all.iter().map(UsageView::of).collect());
-    }
-    output::show(&view, common.json);
     Ok(())
 }

@@ -26,8 +26,9 @@ use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::router::Router;
 use super::shared::Shared;
-use super::usage::{Space, usage_attribute};
+use super::usage::Space;
 use crate::cluster::ClientError;
+use crate::xattrs::usage;
 use crate::xattrs::xattr_names::{flags_in, join_names};
 
 component! {
@@ -107,9 +108,9 @@ impl Lookups {
     /// Returns the value of an extended attribute.
     #[boxed]
     pub async fn xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
-        if let Some(number) = usage_attribute(&name) {
-            let used = Box::pin(self.router.usage(caller.request, inode)).await?.used;
-            return Ok(number(used.ok_or(FsError::NoAttribute)?).to_string().into());
+        if let Some(value) = usage::value_of(&name) {
+            let found = Box::pin(self.router.usage(caller.request, inode)).await?;
+            return Ok(value(found.used.ok_or(FsError::NoAttribute)?, found.quota).into());
         }
         if let Some(answer) = self.cache.try_xattr(inode, &name) {
             return answer;

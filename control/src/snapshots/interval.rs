@@ -1,5 +1,7 @@
 //! Parses and formats the interval of a schedule, such as `10m`.
 
+use std::time::Duration;
+
 use cairn_runtime::quantity;
 
 /// The units with their lengths in seconds, longest first.
@@ -9,6 +11,17 @@ const UNITS: [(char, u64); 5] = [('w', 7 * 86_400), ('d', 86_400), ('h', 3600), 
 pub(crate) fn parse(text: &str) -> Result<u64, String> {
     let found = quantity::seconds(text).filter(|seconds| *seconds > 0);
     found.ok_or_else(|| "expected a positive duration in s, m, h, d or w, such as 10m, 1h30m or \"30 days\"".to_owned())
+}
+
+/// Works like [`parse`], but also accepts whole milliseconds, such as `0.5s` and `500ms`.
+pub(crate) fn parse_short(text: &str) -> Result<Duration, String> {
+    let milliseconds = || match text.trim().to_ascii_lowercase().strip_suffix('s')? {
+        number if number.ends_with('m') => number.strip_suffix('m')?.trim().parse().ok(),
+        number => quantity::parse(&format!("{number}K"), 1000),
+    };
+    let found = parse(text).ok().map(Duration::from_secs).or_else(|| milliseconds().map(Duration::from_millis));
+    let expected = "expected a duration of at least 1ms, such as 500ms, 0.5s, 10m or 1h30m";
+    found.filter(|pause| !pause.is_zero()).ok_or_else(|| expected.to_owned())
 }
 
 /// Formats an interval in the longest unit that divides it.
@@ -26,6 +39,16 @@ mod tests {
         for (written, seconds) in [("90s", 90), ("10m", 600), ("36h", 129_600), ("1d", 86_400), ("2w", 1_209_600)] {
             assert_eq!(parse(written), Ok(seconds));
             assert_eq!(text(seconds), written);
+        }
+    }
+
+    #[test]
+    fn a_pause_may_be_a_fraction_of_a_second() {
+        for (text, ms) in [("0.5s", 500), ("500ms", 500), ("1.25 S", 1250), ("1 ms", 1), ("1h30m", 5_400_000)] {
+            assert_eq!(parse_short(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for wrong in ["", "s", "ms", "0.5", "0s", "0ms", "0.0009s", "0.5ms", "-1ms", "1Ks", "1Kms", "nans", "1e3s"] {
+            assert!(parse_short(wrong).is_err(), "{wrong}");
         }
     }
 

@@ -1,6 +1,9 @@
 //! The reasons why a feed cannot continue.
 
+use std::path::PathBuf;
+
 use cairn_client::cluster::ClientError;
+use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::holds::HoldError;
 
 use crate::error::Error;
@@ -25,6 +28,9 @@ pub enum WatchError {
     /// The position belongs to another directory than the path.
     #[error("the path leads to another directory than the one that was being watched")]
     OtherDirectory,
+    /// The directory has another path, and the user does not want to follow it.
+    #[error("the directory has been moved to {}", ShellPath(.0))]
+    Moved(PathBuf),
     /// A snapshot of the position is missing, so the changes since then are unknown.
     #[error("the last snapshot no longer exists, because its hold has ended or the metadata has been restored")]
     Gap,

@@ -10,6 +10,7 @@ use cairn_proto::protocol::snapshots::is_for_watch;
 
 use super::batch::Batch;
 use super::error::{Result, WatchError};
+use super::exclusion::Exclusion;
 use super::position::{Point, Position, Store};
 use super::source::{self, TemporarySnapshots};
 use crate::error::Error;
@@ -26,6 +27,8 @@ pub struct Options<'a> {
     pub initial: bool,
     /// The description of the holds.
     pub description: &'a str,
+    /// The paths that are left out.
+    pub excluded: &'a [Exclusion],
 }
 
 /// The batches of one directory, in one session.
@@ -80,10 +83,22 @@ impl<'a> Feed<'a> {
             return source::check(&self.client, &self.position).await.and(Err(error));
         }
         let Some(end) = &self.position.pending else { return Ok(None) };
-        let batch = Batch::up_to(&self.client, &self.position, end).await?;
+        let batch = Batch::up_to(&self.client, &self.position, end, self.options.excluded).await?;
         if batch.differences.is_empty() {
             return self.acknowledge().await.map(|()| None);
         }
+        Ok(Some(batch))
+    }
+
+    /// Adapts the result of [`Self::poll`] to a move of the directory. If there is no batch, this makes one, so that
+    /// the consumer learns of the move.
+    pub async fn after_move(&self, polled: Option<Batch>) -> Result<Option<Batch>> {
+        let mut batch = match (polled, self.position.newest()) {
+            (Some(batch), _) => batch,
+            (None, Some(end)) => Batch::of_top(&self.client, &self.position, end).await?,
+            (None, None) => return Ok(None),
+        };
+        batch.set_depth(source::depth(&self.client, &self.position).await?);
         Ok(Some(batch))
     }
 

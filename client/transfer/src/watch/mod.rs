@@ -2,13 +2,15 @@
 
 mod batch;
 mod error;
+mod exclusion;
 mod feed;
+mod hidden;
 mod position;
 mod source;
-mod unfinished;
 
 pub use batch::Batch;
 pub use error::WatchError;
+pub use exclusion::Exclusion;
 pub use feed::{Feed, Options};
 pub use position::{Point, Position, Store};
 pub use source::TemporarySnapshots;

@@ -67,6 +67,12 @@ pub(super) async fn check(client: &Client, position: &Position) -> Result<()> {
     Ok(())
 }
 
+/// Returns how many levels the watched directory now lies below the one whose snapshots are followed.
+pub(super) async fn depth(client: &Client, position: &Position) -> Result<usize> {
+    let all = ancestors(client, position.top).await?;
+    all.iter().position(|one| *one == position.owner).ok_or(WatchError::DirectoryGone)
+}
+
 fn lasting(snapshots: &[VisibleSnapshot]) -> Vec<Point> {
     snapshots.iter().filter(|one| !Mark::Temporary.is_on(one) && !is_for_watch(one.uuid)).map(Point::of).collect()
 }

@@ -4,6 +4,7 @@ mod cursor;
 mod delivery;
 mod notices;
 mod temporary;
+mod whereabouts;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -17,13 +18,15 @@ use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::snapshots::is_for_watch;
 use cairn_runtime::boxed;
 use cairn_transfer::Error;
-use cairn_transfer::watch::{Feed, Options, Position, Store, TemporarySnapshots, WatchError};
+use cairn_transfer::watch::{Batch, Exclusion, Feed, Options, Position, Store, TemporarySnapshots, WatchError};
 use clap::{ArgGroup, Args};
 use tokio::process::Command;
 
 use self::cursor::Cursor;
+use self::delivery::Delivery;
 use self::notices::Notices;
 use self::temporary::Administrator;
+use self::whereabouts::Whereabouts;
 use super::configs::{ClientOptions, Configs};
 use super::interruption;
 use super::site::Site;
@@ -49,10 +52,20 @@ pub(crate) struct WatchArguments {
     /// Begin by reporting everything in the directory as added. An existing cursor continues instead.
     #[arg(long)]
     initial: bool,
+    /// Leave out what matches, and everything below it. A pattern such as `out` or `*.o` matches names at any depth,
+    /// and one such as `./out` or `src/**/gen` paths from the watched directory. Repeat it for several [default: none]
+    #[arg(long, value_name = "PATTERN")]
+    exclude: Vec<Exclusion>,
+    /// Exit with 3 when the directory or one above it is moved, instead of following it.
+    #[arg(long)]
+    exit_if_moved: bool,
     /// Run this program for each batch, without a shell, with the batch as JSON lines on its standard input [default:
     /// print the changes]
     #[arg(long, value_name = "PROGRAM", help_heading = "Feeding a program")]
     exec: Option<OsString>,
+    /// Continue with the next batch if the program fails. The failed batch is not repeated, even with a cursor.
+    #[arg(long, requires = "exec", help_heading = "Feeding a program")]
+    keep_going: bool,
     /// Keep the position in this file, and advance it only when the program has succeeded [default: none]
     #[arg(long, value_name = "FILE", requires = "consumer", help_heading = "Feeding a program")]
     cursor: Option<PathBuf>,
@@ -60,8 +73,8 @@ pub(crate) struct WatchArguments {
     #[arg(long, requires = "cursor", conflicts_with = "initial", help_heading = "Feeding a program")]
     forget: bool,
     /// The pause between two checks for changes [default: 1s with temporary snapshots, and otherwise 0.5s]
-    #[arg(long, value_name = "INTERVAL", value_parser = interval::parse)]
-    every: Option<u64>,
+    #[arg(long, value_name = "INTERVAL", value_parser = interval::parse_short)]
+    every: Option<Duration>,
     /// Follow the existing snapshots, even with an administrator's configuration.
     #[arg(long)]
     scheduled: bool,
@@ -93,21 +106,26 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<ExitCode, ControlE
         store: cursor.map(|cursor| cursor as &dyn Store),
         initial: arguments.initial,
         description: &description,
+        excluded: &arguments.exclude,
     };
-    let (mut path, mut earlier) = (PathBuf::new(), None::<Feed<'_>>);
+    let (mut place, mut earlier, mut is_confined) = (Whereabouts::default(), None::<Feed<'_>>, false);
     loop {
         let end = Site::with(arguments.options.load()?, cursor.map(Cursor::job), async |site| {
             let opened = if let Some(feed) = earlier.take() {
                 feed.resume(&site.client)
             } else {
-                path = arguments.directory.for_viewing(Scope::Client(&site.client), Reading::LocalDirectory).await?;
+                let path =
+                    arguments.directory.for_viewing(Scope::Client(&site.client), Reading::LocalDirectory).await?;
                 if let Some(cursor) = cursor {
                     check_outside(&site.client, cursor, &path).await?;
                 }
-                open(&site.client, &path, cursor, options).await?
+                is_confined = site.client.is_in_subdirectory();
+                place = Whereabouts::new(path, &arguments.directory, site.cluster).await;
+                check_patterns(&arguments.exclude, &place)?;
+                open(&site.client, &place.path, cursor, options).await?
             };
             match opened {
-                Ok(feed) => follow(earlier.insert(feed), &path, arguments, cursor).await,
+                Ok(feed) => follow(earlier.insert(feed), &site.client, &mut place, arguments, cursor).await,
                 Err(error) => Ok(Some(error)),
             }
         })
@@ -115,7 +133,7 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<ExitCode, ControlE
         match end {
             None => return Ok(ExitCode::SUCCESS),
             Some(error @ WatchError::SessionEnded) => output::remark(format!("warning: {error}; opening a new one")),
-            Some(error) => return Ok(report(&error, &path, cursor)),
+            Some(error) => return Ok(report(&error, &place.path, is_confined, cursor)),
         }
     }
 }
@@ -148,25 +166,32 @@ async fn open<'a>(
 /// Delivers batches. Returns the error that has ended the feed, or `None` if the output has been closed.
 async fn follow(
     feed: &mut Feed<'_>,
-    path: &Path,
+    client: &Client,
+    place: &mut Whereabouts,
     arguments: &WatchArguments,
     cursor: Option<&Cursor>,
 ) -> Result<Option<WatchError>, ControlError> {
-    let (mut notices, mut was_unavailable, shown) = (Notices::default(), false, ShellPath(path).to_string());
+    let (mut notices, mut was_unavailable) = (Notices::default(), false);
     loop {
-        let polled = feed.poll().await;
+        let polled = poll(feed, client, place, arguments.exit_if_moved).await;
         if let Some(newest) = feed.position().newest().filter(|_| polled.is_ok())
-            && let Some(notice) = notices.next(&shown, newest, SystemClock.wall().seconds)
+            && let Some(notice) = notices.next(&ShellPath(&place.path).to_string(), newest, SystemClock.wall().seconds)
         {
             output::remark(notice);
         }
         let outcome = match polled {
-            Ok(Some(batch)) => {
+            Ok(Some((batch, moved_to))) => {
+                let moved_from = moved_to.map(|present| std::mem::replace(&mut place.path, present));
+                if let Some(former) = &moved_from {
+                    let (former, present) = (ShellPath(former), ShellPath(&place.path));
+                    output::remark(format!("warning: {former} has been moved to {present}, and is watched there"));
+                }
+                let delivery = Delivery { batch, place, moved_from: moved_from.as_deref() };
                 if let Some(program) = &arguments.exec {
                     let mut command = Command::new(program);
                     command.args(&arguments.arguments);
-                    delivery::execute(command, batch, cursor).await?;
-                } else if !delivery::print(batch, arguments.options.json) {
+                    delivery.execute(command, cursor, arguments.keep_going).await?;
+                } else if !delivery.print(arguments.options.json) {
                     return Ok(None);
                 }
                 feed.acknowledge().await
@@ -184,8 +209,35 @@ async fn follow(
         }
         let is_temporary = feed.position().newest().is_some_and(|newest| is_for_watch(newest.uuid));
         let usual = if is_temporary { PAUSE } else { PAUSE / 2 };
-        tokio::time::sleep(arguments.every.map_or(usual, Duration::from_secs)).await;
+        tokio::time::sleep(arguments.every.unwrap_or(usual)).await;
     }
+}
+
+/// Returns the next batch, with the new path of the directory if it has been moved.
+async fn poll(
+    feed: &mut Feed<'_>,
+    client: &Client,
+    place: &mut Whereabouts,
+    exits_if_moved: bool,
+) -> Result<Option<(Batch, Option<PathBuf>)>, WatchError> {
+    let batch = feed.poll().await?;
+    let Some(top) = feed.position().directory() else { return Ok(None) };
+    match place.moved_to(client, top, batch.is_some()).await? {
+        None => Ok(batch.map(|batch| (batch, None))),
+        Some(present) if exits_if_moved => Err(WatchError::Moved(present)),
+        moved_to => Ok(feed.after_move(batch).await?.map(|batch| (batch, moved_to))),
+    }
+}
+
+/// Refuses a pattern such as `$PWD/out`, which would hide nothing.
+fn check_patterns(excluded: &[Exclusion], place: &Whereabouts) -> Result<(), ControlError> {
+    for directory in place.on_mount().iter().chain([&place.path]).filter(|path| path.parent().is_some()) {
+        if let Some(pattern) = excluded.iter().find(|pattern| Path::new(&pattern.text).starts_with(directory)) {
+            let reason = "patterns start at the watched directory: write ./PATH for a path below it";
+            return Err(ControlError::unusable(&pattern.text, reason));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a cursor in the watched directory, where each batch would cause another one.
@@ -216,14 +268,21 @@ async fn forget(configs: Configs, cursor: &Cursor) -> Result<(), ControlError> {
 }
 
 /// Prints the error that has ended the feed, with its remedy.
-fn report(error: &WatchError, path: &Path, cursor: Option<&Cursor>) -> ExitCode {
-    let path = ShellPath(path);
-    let has_ended = matches!(error, WatchError::DirectoryGone | WatchError::OtherDirectory | WatchError::Gap);
+fn report(error: &WatchError, path: &Path, is_confined: bool, cursor: Option<&Cursor>) -> ExitCode {
+    use WatchError::{DirectoryGone, Gap, Moved, OtherDirectory};
+    let (path, has_ended) = (ShellPath(path), matches!(error, DirectoryGone | OtherDirectory | Moved(_) | Gap));
+    // For an administrator, the path of a confined client would be another directory.
+    let (directory, explanation) = match is_confined {
+        true => ("DIR".to_owned(), ", where DIR is the path from the cluster's root"),
+        false => (path.to_string(), ""),
+    };
     let remedy = match (error, cursor) {
         (WatchError::NoSnapshots, _) => format!(
             "; wait for the next one if there is a schedule. Otherwise give an administrator's --config, which needs \
-             servers of release 0.5.0, or have one run `cairnctl snapshot schedule {path} --every 1s --keep-last 5`"
+             servers of release 0.5.0, or have one run `cairnctl snapshot schedule {directory} --every 1s \
+             --keep-last 5`{explanation}"
         ),
+        (Moved(_), None) => String::new(),
         (_, Some(cursor)) if has_ended => format!(
             "; run `cairnctl watch {path} --cursor {} --forget`, and begin again with --initial",
             ShellPath(&cursor.path)

@@ -6,6 +6,7 @@ use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, XattrPresence};
+pub use cairn_proto::protocol::trash::TRASH_DIRECTORY;
 use cairn_proto::protocol::trash::{ShownPage, TrashRequest};
 use cairn_proto::typed;
 
@@ -14,8 +15,6 @@ use crate::cluster::ClientError;
 
 type Result<T> = std::result::Result<T, ClientError>;
 
-/// The name under which every live directory shows what has been removed from it.
-pub const TRASH_DIRECTORY: &str = ".cairn-trash";
 /// The name of the unreadable file that stands for everything that a directory withholds, so that a copy fails. A
 /// removed file of this name is withheld too.
 const WITHHELD: &str = "WITHHELD";

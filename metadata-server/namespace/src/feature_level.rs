@@ -103,6 +103,9 @@ pub enum Feature {
     Trash,
     /// The last version of a name stays in the trash for the whole retention time, however short its life was.
     LastVersions,
+    /// The state records when directories have moved, when grants have begun, and when permissions have changed, in
+    /// relation to the entries of the trash. Mounts may show `.cairn-trash`.
+    Stamps,
     /// A session may retain all locks on a file in place of its exclusive lease.
     RetainedFiles,
     /// A rename that is not logged may state that all writes to the file that it replaces are stored.
@@ -156,6 +159,7 @@ impl Feature {
             | Self::Trash => 8,
             Self::FormerNames
             | Self::LastVersions
+            | Self::Stamps
             | Self::MergedCommits
             | Self::RetainedFiles
             | Self::StoredTargets

@@ -37,4 +37,9 @@ pub enum TrashChange {
         /// If given, further entries expire for this reason until the step has released this many bytes.
         early: Option<(TrashPressure, u64)>,
     },
+    /// Decides whether mounts show `.cairn-trash`. The outcome is `NotApplicable` below feature level 9.
+    Browse {
+        /// Whether they do.
+        on: bool,
+    },
 }

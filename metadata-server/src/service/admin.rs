@@ -377,7 +377,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::FailingWorkers
         | AdminRequest::Snapshot(SnapshotRequest::Summary)
         | AdminRequest::Quota(QuotaRequest::Summary)
-        | AdminRequest::Trash(TrashAdminRequest::Summary)
+        | AdminRequest::Trash(TrashAdminRequest::Browsable | TrashAdminRequest::Summary)
         | AdminRequest::Catalog(CatalogRequest::Summary)
         | AdminRequest::Weights => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,

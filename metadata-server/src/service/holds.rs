@@ -113,7 +113,7 @@ fn first_hidden(
         match SnapshotView::open(live, snapshot).map_err(broken)? {
             Some(view) if view.is_visible(inode, grant.folder).map_err(broken)? => {
                 let mut listing = Query::ReadDirectory { inode, after: 0, up_to: 0, limit: 0, attributes: false };
-                scope::admit_in_snapshot(&view, leader, (session, grant), &mut listing)?;
+                scope::admit_in_past(&view, leader, (session, grant), &mut listing)?;
             }
             _ => return Ok(Some(snapshot)),
         }

@@ -340,7 +340,9 @@ async fn answer(
             restores::handle(context, (peer, grant), request, session, message).await.map(MetadataReply::Restore)
         }
         MetadataRequest::Trash { session, request: message } => {
-            trash::serve(context, (peer, grant), request, session, message).await.map(MetadataReply::Trash)
+            trash::serve(context, leader.clone(), (peer, grant), request, session, message)
+                .await
+                .map(MetadataReply::Trash)
         }
         MetadataRequest::ResumeSession { session, epoch } => {
             resumption::resume(context, leader, wait_limit, request, session, epoch).await

@@ -54,7 +54,7 @@ pub(super) async fn query(
         let cache = &leader.access.locations.in_snapshots;
         let answer = match SnapshotView::open(live, snapshot).map_err(broken)?.map(|view| view.with_cache(cache)) {
             Some(view) if view.is_visible(inode, grant.folder).map_err(broken)? => {
-                scope::admit_in_snapshot(&view, &leader, (session, grant), &mut query)?;
+                scope::admit_in_past(&view, &leader, (session, grant), &mut query)?;
                 reads::answer(&view, grant.folder, &query).map_err(broken)?
             }
             _ => Err(FsError::Stale),

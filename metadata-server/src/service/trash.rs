@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::metadata::Query;
 use cairn_proto::protocol::trash::{
     MAX_KEEP_S, TrashAdminReply, TrashAdminRequest, TrashKey, TrashReply, TrashRequest,
 };
@@ -13,8 +14,8 @@ use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::AuditedOperation;
 
 use super::access_report::resolve_directory;
-use super::checks;
 use super::snapshot_reads::read_for;
+use super::{checks, scope};
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
@@ -24,25 +25,50 @@ use crate::namespace::feature_level::Feature;
 use crate::namespace::trash;
 use crate::storage::ReadView;
 
-/// Handles the request of a client whose grant includes the user root.
+/// Handles the request of a client.
 pub(super) async fn serve(
     context: &Context,
+    leader: Arc<Leader>,
     (peer, grant): (&PeerIdentity, Grant),
     request: RequestId,
     session: SessionId,
     message: TrashRequest,
 ) -> Result<Result<TrashReply, FsError>, ServiceError> {
     let (granted, now) = (grant.folder, context.group.clock().now());
+    let viewer = move |view: &dyn ReadView| trash::Viewer::of(view, session, grant).map_err(broken);
     match message {
         TrashRequest::CopySettings { original, copy } if context.features()?.has(Feature::Trash) => {
-            let read = move |view: &dyn ReadView| trash::settings(view, granted, &original).map_err(broken);
+            let read = move |view: &dyn ReadView| trash::settings(view, viewer(view)?, &original).map_err(broken);
             let Some(settings) = read_for(context, session, read).await? else { return Ok(Err(FsError::Stale)) };
             tracing::info!(request = request.0, by = peer.name, directory = %copy, ?settings, "restoring settings");
             let change = RestoreChange::AddSettings { directory: copy, granted, settings };
             let outcome = context.group.propose(request, Action::ChangeRestore(change)).await?;
             Ok(if outcome == Outcome::Done { Ok(TrashReply::Done) } else { Err(FsError::NotFound) })
         }
-        read => read_for(context, session, move |view| trash::answer(view, granted, now, &read).map_err(broken)).await,
+        read => {
+            read_for(context, session, move |view| {
+                let answer = trash::answer(view, viewer(view)?, now, &read).map_err(broken)?;
+                if let Some(mut query) = as_query(read)
+                    && !matches!(answer, Err(FsError::Stale | FsError::NotSupported | FsError::Invalid))
+                {
+                    scope::admit_in_past(&trash::WithRemoved(view), &leader, (session, grant), &mut query)?;
+                }
+                Ok(answer)
+            })
+            .await
+        }
+    }
+}
+
+/// Returns the ordinary query that needs the same permissions as a read in `.cairn-trash`.
+fn as_query(read: TrashRequest) -> Option<Query> {
+    match read {
+        TrashRequest::Query(query) => Some(query),
+        TrashRequest::Shown { directory, name: Some(name), .. } => Some(Query::Lookup { parent: directory, name }),
+        TrashRequest::Shown { directory, name: None, .. } => {
+            Some(Query::ReadDirectory { inode: directory, after: 0, up_to: u64::MAX, limit: 1, attributes: true })
+        }
+        _ => None,
     }
 }
 
@@ -68,8 +94,15 @@ pub(super) async fn administer(
             let view = context.fresh_view().await?;
             return read_state(move || trash::exclusions(&*view, after).map(TrashAdminReply::Exclusions)).await;
         }
-        TrashAdminRequest::Browsable => return Ok(TrashAdminReply::Browsable(false)),
-        TrashAdminRequest::Browse { .. } => return Err(invalid("this server cannot show the trash on mounts")),
+        TrashAdminRequest::Browsable => {
+            let view = context.group.view();
+            return read_state(move || trash::is_browsable(&*view).map(TrashAdminReply::Browsable)).await;
+        }
+        TrashAdminRequest::Browse { on } => {
+            context.require(Feature::Stamps)?;
+            let setting = if on { "a trash that users can browse" } else { "a trash that users cannot browse" };
+            (TrashChange::Browse { on }, b"/".to_vec(), setting.to_owned())
+        }
         TrashAdminRequest::Purge(keys) => return purge(context, peer, incoming, keys).await,
         TrashAdminRequest::Set { keep_s } if keep_s > MAX_KEEP_S => {
             let days = MAX_KEEP_S / 86_400;

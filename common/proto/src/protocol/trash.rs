@@ -11,6 +11,8 @@ use crate::name::Name;
 use crate::protocol::attributes::{Attributes, NodeKind};
 use crate::protocol::query::{Query, QueryResult};
 
+/// The name under which every live directory shows what has been removed from it.
+pub const TRASH_DIRECTORY: &str = ".cairn-trash";
 /// The longest retention time, in seconds.
 pub const MAX_KEEP_S: u64 = 3650 * 86_400;
 
@@ -212,8 +214,8 @@ pub enum TrashRequest {
         /// The position that the previous page returned.
         after: Option<Name>,
     },
-    /// Answers `Attributes`, `ReadLink`, `Extents`, `SomeExtents`, `Xattr` or `Xattrs` about an inode that `Shown` has
-    /// returned. The error is `Stale` if it has expired or changed since, or if browsing is off.
+    /// Answers `Attributes`, `Parent`, `ReadLink`, `Extents`, `SomeExtents`, `Xattr` or `Xattrs` about an inode that
+    /// `Shown` has returned. The error is `Stale` if it has expired or changed since, or if browsing is off.
     Query(Query),
     /// Searches by time, name, owner or number. The error is `Invalid` for a malformed or overlong pattern.
     Search(Box<TrashSearch>),

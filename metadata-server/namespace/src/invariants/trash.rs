@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use cairn_proto::ids::InodeId;
 
 use super::{Findings, each, files};
-use crate::keys::{self, Table};
+use crate::feature_level::{Feature, Features};
+use crate::keys::{self, Counter, Table};
 use crate::read;
 use crate::records::{Cluster, Marker, Opaque, TrashedInode, TrashedName};
 use crate::storage::{ReadView, StorageError};
@@ -15,8 +16,16 @@ use crate::trash::index;
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     let (totals, mut names) = (index::totals(view)?, BTreeMap::<InodeId, u64>::new());
     let is_used = read::plain::<Cluster>(view, &keys::cluster())?.is_some_and(|found| found.trash_keep_s.is_some());
+    let has_stamps = Features::read(view)?.has(Feature::Stamps);
+    let unstamped = if has_stamps { read::counter(view, Counter::LastUnstamped, 0)? } else { u64::MAX };
     each::<TrashedName>(view, Table::TrashEntry, &mut |key, entry| {
         let key = key.trash_entry()?;
+        if key.id > unstamped
+            && let Some(trashed) = index::trashed(view, entry.inode)?
+        {
+            let is_stamped = trashed.stamps.is_some_and(|stamps| stamps.last.id >= key.id);
+            findings.expect(is_stamped, || format!("the inode of {key:?} lacks the stamp of that removal"));
+        }
         *names.entry(entry.inode).or_default() += 1;
         let queued = read::plain::<Opaque>(view, &index::order_key(&key, &entry))?;
         let is_queued = queued.is_some_and(|queued| queued.0 == keys::trash_entry(&key));
@@ -36,6 +45,8 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         findings.expect(found == trashed.entries && exists == trashed.saved.is_none(), || {
             format!("inode {id} (present: {exists}) has {found} entries in the trash, which records {trashed:?}")
         });
+        let last_id = trashed.stamps.map(|stamps| stamps.last.id);
+        findings.expect(last_id <= Some(totals.last_id), || format!("inode {id} has lost a name in the future"));
         let Some(inode) = trashed.saved else { return Ok(()) };
         bytes += u128::from(inode.allocated);
         let is_garbage = read::raw(view, &keys::garbage(id))?.is_some();

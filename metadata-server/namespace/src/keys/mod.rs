@@ -96,6 +96,7 @@ pub(crate) fn counter(counter: Counter) -> Vec<u8> {
         | Counter::Moves
         | Counter::NewestSnapshot
         | Counter::AbandonedSearches
+        | Counter::LastUnstamped
         | Counter::XattrsCountedFrom
         | Counter::UsageStage
         | Counter::UsageCursor

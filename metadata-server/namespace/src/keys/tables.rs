@@ -315,4 +315,6 @@ pub(crate) enum Counter {
     BucketChanges = 29,
     /// The old versions of extended attributes that end at or after this command count in the size of a history.
     XattrsCountedFrom = 46,
+    /// The ID of the last entry that the trash has received below feature level 9.
+    LastUnstamped = 47,
 }

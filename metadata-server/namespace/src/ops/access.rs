@@ -5,11 +5,12 @@ use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::revocation::Revocation;
 
 use super::key_records::{require_records, revoke_keys};
+use super::stamps;
 use crate::command::Outcome;
 use crate::feature_level::Feature;
 use crate::keys::{self, Counter};
 use crate::read;
-use crate::records::{Granted, RevokedCertificates};
+use crate::records::{Granted, RevokedCertificates, Stamp};
 use crate::state::State;
 use crate::storage::StorageError;
 
@@ -41,12 +42,24 @@ pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation)
 /// Sets what a certificate authorizes. `None` authorizes nothing.
 pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<Grant>) -> Result<(), StorageError> {
     if state.features()?.has(Feature::AccessControl) {
-        state.put(keys::granted(certificate), &Granted { grant, at: state.time, is_manager: false, is_gateway: false });
+        let (at, since) = (state.time, beginning(state, certificate, grant)?);
+        state.put(keys::granted(certificate), &Granted { grant, at, is_manager: false, is_gateway: false, since });
     }
     if state.features()?.has(Feature::KeyRecords) {
         state.next(Counter::Revocations, 0)?;
     }
     Ok(())
+}
+
+/// Returns from when on a new grant opens the trash. It continues the previous one if that had the same directory, and
+/// all of its users.
+fn beginning(state: &mut State<'_, '_>, certificate: &str, new: Option<Grant>) -> Result<Option<Stamp>, StorageError> {
+    let (Some(new), true) = (new, state.features()?.has(Feature::Stamps)) else { return Ok(None) };
+    let includes = |old: Grant| old.folder == new.folder && old.users.0 <= new.users.0 && new.users.1 <= old.users.1;
+    match read::plain::<Granted>(state.view(), &keys::granted(certificate))? {
+        Some(previous) if previous.grant.is_some_and(includes) => Ok(previous.since),
+        _ => stamps::now(state).map(Some),
+    }
 }
 
 /// Makes a certificate the manager of its granted directory, until its grant changes.

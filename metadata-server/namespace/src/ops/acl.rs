@@ -10,8 +10,8 @@ use cairn_proto::posix_acl::{AclKind, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, NodeKind};
 
-use super::usage;
 use super::xattr::{end_implicit_label, listed_bytes};
+use super::{stamps, usage};
 use crate::fault::{Fault, corrupt};
 use crate::records::{Inode, Opaque};
 use crate::state::State;
@@ -32,6 +32,7 @@ pub(super) fn set(
     if inode.kind == NodeKind::Symlink {
         return Err(FsError::NotSupported.into());
     }
+    let mode = inode.mode;
     match &acl {
         None if !inode.has_acl(kind) => return Ok(MutationResult::Attributes(inode.attributes(id))),
         Some(_) if kind == AclKind::Default && !inode.is_directory() => return Err(FsError::AccessDenied.into()),
@@ -45,6 +46,14 @@ pub(super) fn set(
     }
     end_implicit_label(state, id, &mut inode)?;
     let kept = acl.filter(|acl| kind == AclKind::Default || !acl.is_minimal());
+    if kind == AclKind::Access && stamps::are_kept(state)? {
+        let shared = |acl: Option<&PosixAcl>, mode: u32| {
+            (acl.map(|acl| acl.with_permission_bits(0)), mode & stamps::SHARED_BITS)
+        };
+        if shared(stored(state, id, &inode, kind)?.as_ref(), mode) != shared(kept.as_ref(), inode.mode) {
+            stamps::access_changed(state, id, &mut inode)?;
+        }
+    }
     keep(state, id, &mut inode, kind, kept.as_ref())?;
     inode.ctime = state.changed_at(inode.ctime);
     state.put_inode(id, &inode)?;

@@ -31,6 +31,7 @@ pub(crate) fn initialize(
         replicas,
         feature_level: FIRST_FEATURE_LEVEL,
         trash_keep_s: None,
+        trash_shown: None,
     });
     state.next(Counter::LastInode, InodeId::ROOT.0 - 1)?;
     state.next(Counter::Inodes, 0)?;
@@ -63,6 +64,7 @@ pub(super) fn new_inode(kind: NodeKind, mode: u32, uid: u32, gid: u32, time: Tim
         next_cookie: if kind == NodeKind::Directory { FIRST_COOKIE } else { 0 },
         charged_to: None,
         xattr_bytes: 0,
+        stamps: None,
     }
 }
 
@@ -95,6 +97,11 @@ pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Resu
         // The partition table tells clients and chunk servers that they may compress, so they must fetch it again.
         if enables(Feature::StorageClasses) && crate::cluster::table_epoch(state.view())?.0 > 0 {
             state.next(Counter::TableEpoch, 0)?;
+        }
+        if enables(Feature::Stamps)
+            && let last_id @ 1.. = super::stamps::now(state)?.last_id
+        {
+            state.set_counter(Counter::LastUnstamped, last_id);
         }
         if enables(Feature::KeyRecords) {
             state.next(Counter::Revocations, 0)?;

@@ -42,6 +42,7 @@ mod restores;
 mod sessions;
 mod set_attributes;
 mod snapshots;
+pub(crate) mod stamps;
 mod tokens;
 mod transfers;
 mod trash;

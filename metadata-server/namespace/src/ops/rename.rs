@@ -8,7 +8,7 @@ use cairn_proto::protocol::metadata::{MutationResult, NewNode, RenameMode};
 use super::create::{self, Create};
 use super::directory::{self, NewEntry};
 use super::unlink::drop_name;
-use super::{conversion, names, reserved_names, usage, xattr};
+use super::{conversion, names, reserved_names, stamps, usage, xattr};
 use crate::ancestry::{self, Search};
 use crate::fault::{Fault, corrupt};
 use crate::feature_level::Feature;
@@ -197,6 +197,9 @@ fn update_moved_inode(
             )));
         }
         inode.parent = new_parent;
+        if new_parent != old_parent {
+            stamps::moved(state, &mut inode, old_parent)?;
+        }
         state.forget_exclusions();
         if state.features()?.has(Feature::RenameTimes) {
             state.put(keys::rename_time(entry.inode), &Number(inode.ctime.seconds as u64));

@@ -1,10 +1,11 @@
-//! Refuses a new directory entry that would hide snapshots. Clients show snapshots under the name `.snapshots`, but a
-//! real entry of that name takes precedence, so its creator could forge them.
+//! Refuses a new directory entry that would hide snapshots or the trash. Clients show them as `.snapshots` and
+//! `.cairn-trash`, but a real entry of such a name takes precedence, so its creator could forge them.
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
+use cairn_proto::protocol::trash::TRASH_DIRECTORY;
 
 use crate::fault::Fault;
 use crate::feature_level::Feature;
@@ -16,11 +17,14 @@ use crate::{access, ancestry, catalog, keys, read};
 
 /// Fails with `NotPermitted` if a session must not add this name to a directory that does not have it yet.
 pub(super) fn check(state: &mut State<'_, '_>, session: SessionId, parent: InodeId, name: &Name) -> Result<(), Fault> {
-    if name.as_bytes() == SNAPSHOTS_DIRECTORY.as_bytes()
+    let hides_snapshots = name.as_bytes() == SNAPSHOTS_DIRECTORY.as_bytes()
         && state.features()?.has(Feature::ProtectedNames)
-        && shows_snapshots(state.view(), parent)?
-        && !is_restoring(state.view(), session, parent)?
-    {
+        && shows_snapshots(state.view(), parent)?;
+    // An older client may have acknowledged the name already.
+    let hides_trash = name.as_bytes() == TRASH_DIRECTORY.as_bytes()
+        && !state.is_in_batch
+        && state.cluster()?.is_some_and(|cluster| cluster.trash_shown.is_some());
+    if (hides_snapshots || hides_trash) && !is_restoring(state.view(), session, parent)? {
         return Err(FsError::NotPermitted.into());
     }
     Ok(())

@@ -7,7 +7,7 @@ use cairn_proto::name_rules::TICK;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, MutationResult, TimeChange};
 
-use super::{acl, privileges, xattr};
+use super::{acl, privileges, stamps, xattr};
 use crate::fault::Fault;
 use crate::file_map;
 use crate::read;
@@ -24,7 +24,7 @@ pub(super) fn set_attributes(
         None => read::requested_inode(state.view(), id)?,
     };
     xattr::end_implicit_label(state, id, &mut inode)?;
-    let time = state.time;
+    let (time, access) = (state.time, stamps::access_of(&inode));
     if let Some(size) = changes.size {
         resize(state, id, &mut inode, size)?;
         inode.mtime = time;
@@ -37,6 +37,9 @@ pub(super) fn set_attributes(
     }
     inode.uid = changes.uid.unwrap_or(inode.uid);
     inode.gid = changes.gid.unwrap_or(inode.gid);
+    if stamps::access_of(&inode) != access {
+        stamps::access_changed(state, id, &mut inode)?;
+    }
     inode.atime = changed(changes.atime, time, inode.atime)?;
     inode.mtime = changed(changes.mtime, time, inode.mtime)?;
     inode.ctime = match changes.ctime {

@@ -6,7 +6,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::trash::{TrashKey, TrashPressure};
 
-use super::trashing;
+use super::{stamps, trashing};
 use crate::command::{Outcome, TrashChange};
 use crate::fault::corrupt;
 use crate::feature_level::{Feature, Features};
@@ -22,7 +22,7 @@ const EXTENTS_PER_ENTRY: usize = 4;
 
 /// Applies `Action::ChangeTrash`.
 pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<Outcome, StorageError> {
-    let Some(cluster) = state.cluster()?.filter(|cluster| Features::of(Some(*cluster)).has(Feature::Trash)) else {
+    let Some(mut cluster) = state.cluster()?.filter(|cluster| Features::of(Some(*cluster)).has(Feature::Trash)) else {
         return Ok(Outcome::NotApplicable);
     };
     let (mut keep_s, mut totals) = (cluster.trash_keep_s.unwrap_or(0), index::totals(state.view())?);
@@ -40,6 +40,10 @@ pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<
                 Some(_) => state.delete(keys::trash_exclusion(*directory)),
                 None => return Ok(Outcome::NotApplicable),
             }
+        }
+        TrashChange::Browse { .. } if !state.features()?.has(Feature::Stamps) => return Ok(Outcome::NotApplicable),
+        TrashChange::Browse { on } => {
+            cluster.trash_shown = on.then_some(cluster.trash_shown.unwrap_or(stamps::now(state)?));
         }
         TrashChange::Purge { entries, limit } => {
             let mut step = Step::begin(state, &mut totals, *limit, false);

@@ -9,7 +9,9 @@ use cairn_proto::protocol::trash::TrashKey;
 use crate::feature_level::Feature;
 use crate::keys;
 use crate::read::{self, Direction};
-use crate::records::{self, DirectorySettings, Inode, Opaque, Open, TrashedInode, TrashedName};
+use crate::records::{
+    self, Baseline, DirectorySettings, Inode, InodeStamps, Opaque, Open, Removal, TrashedInode, TrashedName,
+};
 use crate::restores::settings_of;
 use crate::state::State;
 use crate::storage::StorageError;
@@ -39,7 +41,8 @@ pub(super) fn name_removed(
         }
     }
     // The entries of other hard links depend on how the last name goes, even if that name is not kept.
-    let entries = index::trashed(state.view(), id)?.map_or(0, |earlier| earlier.entries) + u64::from(is_kept);
+    let earlier = index::trashed(state.view(), id)?;
+    let entries = earlier.as_ref().map_or(0, |earlier| earlier.entries) + u64::from(is_kept);
     if entries == 0 {
         return Ok(());
     }
@@ -49,19 +52,26 @@ pub(super) fn name_removed(
     }
     let is_complete = !(survives && inode.is_file() && may_have_buffered_writes(state, id)?);
     let complete = is_complete.then_some(inode.data_version);
-    let trashed = TrashedInode { entries, last_parent: parent, complete, was_excluded, settings, saved: None };
+    let (mut totals, is_stamped) = (index::totals(state.view())?, state.features()?.has(Feature::Stamps));
+    let last = Removal { id: totals.last_id + 1, called: state.time, stored: state.command_time };
+    if is_kept || is_stamped {
+        (totals.last_id, totals.entries) = (last.id, totals.entries + u64::from(is_kept));
+        state.put(keys::trash_totals(), &totals);
+    }
+    let baseline = match earlier.and_then(|earlier| earlier.stamps).map(|stamps| stamps.baseline) {
+        None | Some(Baseline::Unsettled) => complete.map_or(Baseline::Unsettled, |data| Baseline::Since(last.id, data)),
+        Some(settled) => settled,
+    };
+    let stamps = is_stamped.then_some(InodeStamps { last, baseline });
+    let trashed = TrashedInode { entries, last_parent: parent, complete, was_excluded, settings, saved: None, stamps };
     state.put(keys::trash_inode(id), &trashed);
     if is_kept {
-        let mut totals = index::totals(state.view())?;
-        (totals.last_id, totals.entries) = (totals.last_id + 1, totals.entries + 1);
-        state.put(keys::trash_totals(), &totals);
-        let (key, removed) = (TrashKey { parent, name: name.clone(), id: totals.last_id }, state.command_time);
+        let (key, removed) = (TrashKey { parent, name: name.clone(), id: last.id }, last.stored);
         let is_short_lived = !keeps_last_versions && index::is_short_lived(inode, removed);
-        // The version of a directory is the sum of its additions and its removals, and its size is their difference.
-        let directory = read::named_inode(state.view(), parent)?;
-        let additions = directory.data_version.0.midpoint(directory.size);
+        let additions = read::named_inode(state.view(), parent)?.additions();
+        let called = Some(last.called).filter(|called| is_stamped && *called != removed);
         let replaced = read::entry(state.view(), parent, name.as_bytes())?.is_some();
-        let entry = TrashedName { inode: id, removed, is_short_lived, additions, replaced };
+        let entry = TrashedName { inode: id, removed, is_short_lived, additions, replaced, called };
         store(state, &key, &entry);
     }
     Ok(())

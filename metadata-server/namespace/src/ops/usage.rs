@@ -88,6 +88,7 @@ pub(super) fn replace_xattr(
     name: &[u8],
     value: Option<Opaque>,
 ) -> Result<(), StorageError> {
+    super::stamps::before_xattr(state, id, inode, name, value.as_ref())?;
     let (key, (charges, view)) = (keys::xattr(id, name), state.charges_and_view());
     if charges.recount(view)?.has_passed(&key) {
         let bytes = |value: Option<&Opaque>| value.map_or(0, |value| charge::of_xattr(name, value.0.len()));

@@ -5,6 +5,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::access::Grant;
 
 use super::Record;
+use super::stamps::Stamp;
 use super::wire::{Reader, Writer};
 
 /// The revocation of the certificates with one name.
@@ -27,6 +28,8 @@ pub(crate) struct Granted {
     pub(crate) is_manager: bool,
     /// Whether the certificate may read the access keys of S3 clients.
     pub(crate) is_gateway: bool,
+    /// When the certificate got its directory and its users, unless that was below feature level 9.
+    pub(crate) since: Option<Stamp>,
 }
 
 /// A key that the cluster knows.
@@ -81,9 +84,13 @@ impl Record for Granted {
     const NAME: &'static str = "grant";
 
     /// Version 2 is written for a manager or a gateway. It has the fields of version 1, followed by a byte in which 1
-    /// stands for a manager and 2 for a gateway.
+    /// stands for a manager and 2 for a gateway. Version 3 always has that byte, and adds a stamp.
     fn version(&self) -> u8 {
-        if self.is_manager || self.is_gateway { 2 } else { Self::VERSION }
+        match self.since {
+            Some(_) => 3,
+            None if self.is_manager || self.is_gateway => 2,
+            None => Self::VERSION,
+        }
     }
 
     /// Writes the time of the grant and then one byte. The byte is 1 if a grant follows, and 0 if the certificate
@@ -94,20 +101,26 @@ impl Record for Granted {
         if let Some(grant) = &self.grant {
             write_grant(grant, out);
         }
-        if self.version() == 2 {
+        if self.version() >= 2 {
             out.u8(u8::from(self.is_manager) | u8::from(self.is_gateway) << 1);
         }
+        self.since.into_iter().for_each(|since| Stamp::write(out, since));
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
-        let at = if matches!(version, 1 | 2) { input.time()? } else { return None };
+        let at = if matches!(version, 1..=3) { input.time()? } else { return None };
         let grant = match input.u8()? {
             0 => None,
             1 => Some(read_grant(input)?),
             _ => return None,
         };
-        let rights = if version == 2 { input.u8().filter(|rights| (1..=3).contains(rights))? } else { 0 };
-        Some(Self { grant, at, is_manager: rights & 1 != 0, is_gateway: rights & 2 != 0 })
+        let rights = match version {
+            1 => 0,
+            2 => input.u8().filter(|rights| (1..=3).contains(rights))?,
+            _ => input.u8().filter(|rights| *rights <= 3)?,
+        };
+        let since = if version == 3 { Some(Stamp::read(input)?) } else { None };
+        Some(Self { grant, at, is_manager: rights & 1 != 0, is_gateway: rights & 2 != 0, since })
     }
 }
 

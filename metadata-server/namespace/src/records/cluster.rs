@@ -3,6 +3,8 @@
 use cairn_proto::ids::ClusterId;
 
 use super::Record;
+use super::stamps::Stamp;
+use super::trash::{optional, write_optional};
 use super::wire::{Reader, Writer};
 
 /// The parameters and the feature level of the cluster.
@@ -15,6 +17,8 @@ pub(crate) struct Cluster {
     /// The retention time of the trash in seconds. With `None`, the trash is off and has neither entries nor
     /// exclusions. Every removal reads this record anyway, so it then costs no further key.
     pub(crate) trash_keep_s: Option<u64>,
+    /// Since when mounts show `.cairn-trash`, if they do.
+    pub(crate) trash_shown: Option<Stamp>,
 }
 
 /// A counter, or any other number that is stored under a key.
@@ -25,13 +29,19 @@ impl Record for Cluster {
     const NAME: &'static str = "cluster";
 
     fn version(&self) -> u8 {
-        1 + u8::from(self.trash_keep_s.is_some())
+        if self.trash_shown.is_some() { 3 } else { 1 + u8::from(self.trash_keep_s.is_some()) }
     }
 
-    /// Version 2 adds `{retention time u64}`.
+    /// Version 2 adds `{retention time u64}`. Version 3 adds `{optional retention time u64}{stamp}` instead.
     fn write(&self, out: &mut Writer) {
         v1::write_cluster(self, out);
-        self.trash_keep_s.into_iter().for_each(|seconds| out.u64(seconds));
+        match self.trash_shown {
+            Some(since) => {
+                write_optional(out, self.trash_keep_s, Writer::u64);
+                Stamp::write(out, since);
+            }
+            None => self.trash_keep_s.into_iter().for_each(|seconds| out.u64(seconds)),
+        }
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
@@ -40,6 +50,10 @@ impl Record for Cluster {
             2 => {
                 let cluster = v1::read_cluster(input)?;
                 Some(Self { trash_keep_s: Some(input.u64()?), ..cluster })
+            }
+            3 => {
+                let (cluster, trash_keep_s) = (v1::read_cluster(input)?, optional(input, Reader::u64)?);
+                Some(Self { trash_keep_s, trash_shown: Some(Stamp::read(input)?), ..cluster })
             }
             _ => None,
         }
@@ -79,6 +93,7 @@ mod v1 {
             replicas: input.u8()?,
             feature_level: input.u32()?,
             trash_keep_s: None,
+            trash_shown: None,
         })
     }
 

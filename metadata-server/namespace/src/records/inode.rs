@@ -8,7 +8,7 @@ use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, XattrPresence};
 
 use super::wire::{Reader, Writer};
-use super::{Record, Versioned};
+use super::{DirectoryStamps, Record, Versioned};
 
 /// The first cookie (position in a directory listing) of a real entry. Lower cookies are reserved for `.` and `..`.
 pub(crate) const FIRST_COOKIE: u64 = 3;
@@ -57,6 +57,8 @@ pub(crate) struct Inode {
     pub(crate) charged_to: Option<InodeId>,
     /// What the extended attributes count as. From feature level 7 on, they are added as they are counted.
     pub(crate) xattr_bytes: u64,
+    /// For a directory, when the access to it has changed while the trash was in use.
+    pub(crate) stamps: Option<Box<DirectoryStamps>>,
 }
 
 impl Inode {
@@ -72,6 +74,12 @@ impl Inode {
     pub(crate) fn directory_fields(&mut self) -> DirectoryFields<'_> {
         let Self { size, links, mtime, ctime, data_version, .. } = self;
         DirectoryFields { size, links, mtime, ctime, data_version }
+    }
+
+    /// Returns how many names a directory has ever gained. Its version is the sum of its additions and its removals,
+    /// and its size is their difference.
+    pub(crate) fn additions(&self) -> u64 {
+        self.data_version.0.midpoint(self.size)
     }
 
     /// Returns whether the extent that the command `sequence` wrote at `offset` is still part of the file.
@@ -145,6 +153,7 @@ impl Record for Inode {
 
     fn version(&self) -> u8 {
         match (self.xattr_bytes, self.charged_to) {
+            _ if self.stamps.is_some() => 5,
             (1.., _) => 4,
             (0, Some(_)) => 3,
             (0, None) => Self::VERSION,
@@ -152,12 +161,16 @@ impl Record for Inode {
     }
 
     /// Version 3 has the fields of version 2, followed by `{charged directory u64}`. Version 4 adds
-    /// `{attribute bytes u64}`. A directory has no charged directory, and therefore never has version 3.
+    /// `{attribute bytes u64}`. A directory has no charged directory, and therefore never has version 3. Version 5
+    /// is version 4 of a directory, followed by its stamps.
     fn write(&self, out: &mut Writer) {
         v2::write(self, out);
         self.charged_to.into_iter().for_each(|directory| out.u64(directory.0));
-        if self.xattr_bytes > 0 {
+        if self.version() >= 4 {
             out.u64(self.xattr_bytes);
+        }
+        if let Some(stamps) = &self.stamps {
+            stamps.write(out);
         }
     }
 
@@ -173,6 +186,14 @@ impl Record for Inode {
                 let inode = v2::read(input)?;
                 let charged_to = if inode.is_directory() { None } else { Some(InodeId(input.u64()?)) };
                 Some(Inode { charged_to, xattr_bytes: input.u64().filter(|bytes| *bytes > 0)?, ..inode })
+            }
+            5 => {
+                let inode = v2::read(input).filter(Inode::is_directory)?;
+                Some(Inode {
+                    xattr_bytes: input.u64()?,
+                    stamps: Some(Box::new(DirectoryStamps::read(input)?)),
+                    ..inode
+                })
             }
             _ => None,
         }
@@ -246,6 +267,7 @@ mod v1 {
             next_cookie: 0,
             charged_to: None,
             xattr_bytes: 0,
+            stamps: None,
         };
         match inode.kind {
             NodeKind::File => {

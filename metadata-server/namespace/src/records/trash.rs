@@ -7,6 +7,7 @@ use cairn_proto::protocol::trash::TrashPressure;
 use super::Record;
 use super::inode::Inode;
 use super::restore::DirectorySettings;
+use super::stamps::{InodeStamps, Removal};
 use super::wire::{Reader, Writer};
 
 /// A removed name.
@@ -20,6 +21,14 @@ pub(crate) struct TrashedName {
     pub(crate) additions: u64,
     /// Whether another inode took the name in the same step.
     pub(crate) replaced: bool,
+    /// From feature level 9 on, the time of the program's call if a client has buffered the removal.
+    pub(crate) called: Option<Timestamp>,
+}
+
+impl TrashedName {
+    pub(crate) fn removal(&self, id: u64) -> Removal {
+        Removal { id, called: self.called.unwrap_or(self.removed), stored: self.removed }
+    }
 }
 
 /// An inode that removed names refer to. It may still exist.
@@ -36,6 +45,8 @@ pub(crate) struct TrashedInode {
     pub(crate) settings: DirectorySettings,
     /// The inode's last record, once the inode is deleted.
     pub(crate) saved: Option<Inode>,
+    /// This is `None` if the inode has last lost a name below feature level 9.
+    pub(crate) stamps: Option<InodeStamps>,
 }
 
 /// What the trash holds, and how far expiry has advanced. `TrashSummary` explains the fields.
@@ -51,7 +62,7 @@ pub(crate) struct TrashTotals {
     pub(crate) early_expiry: Option<(Timestamp, TrashPressure)>,
 }
 
-fn write_optional<T>(out: &mut Writer, value: Option<T>, write: impl FnOnce(&mut Writer, T)) {
+pub(super) fn write_optional<T>(out: &mut Writer, value: Option<T>, write: impl FnOnce(&mut Writer, T)) {
     out.u8(u8::from(value.is_some()));
     if let Some(value) = value {
         write(out, value);
@@ -62,7 +73,10 @@ fn flag(input: &mut Reader<'_>) -> Option<bool> {
     input.u8().filter(|byte| *byte <= 1).map(|byte| byte == 1)
 }
 
-fn optional<'v, T>(input: &mut Reader<'v>, read: impl FnOnce(&mut Reader<'v>) -> Option<T>) -> Option<Option<T>> {
+pub(super) fn optional<'v, T>(
+    input: &mut Reader<'v>,
+    read: impl FnOnce(&mut Reader<'v>) -> Option<T>,
+) -> Option<Option<T>> {
     if flag(input)? { read(input).map(Some) } else { Some(None) }
 }
 
@@ -79,23 +93,29 @@ fn nested<R: Record>(input: &mut Reader<'_>) -> Option<R> {
 impl Record for TrashedName {
     const NAME: &'static str = "trash entry";
 
-    /// `{inode u64}{removed}{is short-lived u8}{additions u64}{replaced u8}`
+    fn version(&self) -> u8 {
+        1 + u8::from(self.called.is_some())
+    }
+
+    /// `{inode u64}{removed}{is short-lived u8}{additions u64}{replaced u8}`. Version 2 adds `{called}`.
     fn write(&self, out: &mut Writer) {
         out.u64(self.inode.0);
         out.time(self.removed);
         out.u8(u8::from(self.is_short_lived));
         out.u64(self.additions);
         out.u8(u8::from(self.replaced));
+        self.called.into_iter().for_each(|called| out.time(called));
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
-        (version == 1).then_some(())?;
+        matches!(version, 1 | 2).then_some(())?;
         Some(Self {
             inode: InodeId(input.u64()?),
             removed: input.time()?,
             is_short_lived: flag(input)?,
             additions: input.u64()?,
             replaced: flag(input)?,
+            called: if version == 2 { Some(input.time()?) } else { None },
         })
     }
 }
@@ -103,7 +123,12 @@ impl Record for TrashedName {
 impl Record for TrashedInode {
     const NAME: &'static str = "inode in the trash";
 
-    /// `{entries u64}{last parent u64}{optional data version u64}{was excluded u8}{settings}{optional inode}`
+    fn version(&self) -> u8 {
+        1 + u8::from(self.stamps.is_some())
+    }
+
+    /// `{entries u64}{last parent u64}{optional data version u64}{was excluded u8}{settings}{optional inode}`. Version
+    /// 2 adds the stamps.
     fn write(&self, out: &mut Writer) {
         out.u64(self.entries);
         out.u64(self.last_parent.0);
@@ -111,10 +136,13 @@ impl Record for TrashedInode {
         out.u8(u8::from(self.was_excluded));
         write_nested(out, &self.settings);
         write_optional(out, self.saved.as_ref(), write_nested);
+        if let Some(stamps) = &self.stamps {
+            stamps.write(out);
+        }
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
-        (version == 1).then_some(())?;
+        matches!(version, 1 | 2).then_some(())?;
         Some(Self {
             entries: input.u64().filter(|entries| *entries > 0)?,
             last_parent: InodeId(input.u64()?),
@@ -122,6 +150,7 @@ impl Record for TrashedInode {
             was_excluded: flag(input)?,
             settings: nested(input)?,
             saved: optional(input, nested)?,
+            stamps: if version == 2 { Some(InodeStamps::read(input)?) } else { None },
         })
     }
 }

@@ -104,6 +104,7 @@ fn inode(kind: NodeKind) -> Inode {
         next_cookie: 0,
         charged_to: None,
         xattr_bytes: 0,
+        stamps: None,
     }
 }
 
@@ -231,10 +232,13 @@ fn sessions_are_what_they_were() {
 fn access_records_are_what_they_were() {
     let at = time(5, 6);
     plain(&RevokedCertificates { valid_from_s: 7, at }, "01 0000000000000007 0000000000000005 00000006");
-    plain(&Granted { grant: None, at, is_manager: false, is_gateway: false }, "01 0000000000000005 00000006 00");
+    plain(
+        &Granted { grant: None, at, is_manager: false, is_gateway: false, since: None },
+        "01 0000000000000005 00000006 00",
+    );
     let grant = Some(Grant { folder: InodeId(7), read_only: true, users: (1, 9) });
     plain(
-        &Granted { grant, at, is_manager: false, is_gateway: false },
+        &Granted { grant, at, is_manager: false, is_gateway: false, since: None },
         "01 0000000000000005 00000006 01 0000000000000007 01 00000001 00000009",
     );
     plain(&RecordedKey { is_revoked: true, since: at }, "01 01 0000000000000005 00000006");
@@ -263,8 +267,14 @@ fn what_slots_remember_is_what_it_was() {
 
 #[test]
 fn the_trash_is_what_it_was() {
-    let name =
-        TrashedName { inode: InodeId(2), removed: time(3, 4), is_short_lived: true, additions: 5, replaced: false };
+    let name = TrashedName {
+        inode: InodeId(2),
+        removed: time(3, 4),
+        is_short_lived: true,
+        additions: 5,
+        replaced: false,
+        called: None,
+    };
     plain(&name, "01 0000000000000002 0000000000000003 00000004 01 0000000000000005 00");
     let trashed = TrashedInode {
         entries: 1,
@@ -273,6 +283,7 @@ fn the_trash_is_what_it_was() {
         was_excluded: false,
         settings: Default::default(),
         saved: Some(inode(NodeKind::Fifo)),
+        stamps: None,
     };
     plain(&trashed, &format!("01 0000000000000001 0000000000000002 01 0000000000000003 00 0100 01 02 04 {INODE} 00"));
     let (enabled, early_expiry) = (Some(time(4, 0)), Some((time(5, 0), TrashPressure::Space)));
@@ -284,9 +295,46 @@ fn the_trash_is_what_it_was() {
 }
 
 #[test]
+fn stamps_are_what_they_were() {
+    use crate::records::{Baseline, DirectoryStamps, InodeStamps, Removal, Stamp};
+
+    const STAMP: &str = "0000000000000001 0000000000000002 00000003";
+    let stamp = Some(Stamp { last_id: 1, time: time(2, 3) });
+    let stamps = DirectoryStamps { changed: stamp, moves: vec![(stamp.unwrap(), InodeId(4))] };
+    let directory = Inode { stamps: Some(Box::new(stamps)), xattr_bytes: 6, ..inode(NodeKind::Directory) };
+    let fields = "0000000000000000 0000000000000000 00 0000000000000006";
+    plain(&directory, &format!("05 02 {INODE} {fields} 01 {STAMP} 01 {STAMP} 0000000000000004"));
+    let granted = Granted { grant: None, at: time(5, 6), is_manager: false, is_gateway: false, since: stamp };
+    plain(&granted, &format!("03 0000000000000005 00000006 00 00 {STAMP}"));
+    let (cluster, trash_keep_s) = (ClusterId(7), Some(9));
+    plain(
+        &Cluster { cluster, partitions: 1, replicas: 3, feature_level: 9, trash_keep_s, trash_shown: stamp },
+        &format!("03 00000000000000000000000000000007 00000001 03 00000009 01 0000000000000009 {STAMP}"),
+    );
+    let (removed, called) = (time(3, 4), Some(time(2, 0)));
+    let name = TrashedName { inode: InodeId(2), removed, is_short_lived: false, additions: 5, replaced: true, called };
+    plain(&name, "02 0000000000000002 0000000000000003 00000004 00 0000000000000005 01 0000000000000002 00000000");
+    let since = (Baseline::Since(7, DataVersion(8)), "01 0000000000000007 0000000000000008");
+    for (baseline, golden) in [(Baseline::Unsettled, "00"), since, (Baseline::Changed, "02")] {
+        let stamps = Some(InodeStamps { last: Removal { id: 1, called: time(2, 3), stored: removed }, baseline });
+        let (entries, last_parent, (complete, was_excluded, settings, saved)) = (1, InodeId(2), Default::default());
+        plain(
+            &TrashedInode { entries, last_parent, complete, was_excluded, settings, saved, stamps },
+            &format!("02 0000000000000001 0000000000000002 00 00 0100 00 {STAMP} 0000000000000003 00000004 {golden}"),
+        );
+    }
+}
+
+#[test]
 fn the_cluster_is_what_it_was() {
-    let cluster =
-        Cluster { cluster: ClusterId(7), partitions: 65_536, replicas: 3, feature_level: 1, trash_keep_s: None };
+    let cluster = Cluster {
+        cluster: ClusterId(7),
+        partitions: 65_536,
+        replicas: 3,
+        feature_level: 1,
+        trash_keep_s: None,
+        trash_shown: None,
+    };
     plain(&cluster, "01 00000000000000000000000000000007 00010000 03 00000001");
     let with_trash = Cluster { feature_level: 8, trash_keep_s: Some(9), ..cluster };
     plain(&with_trash, "02 00000000000000000000000000000007 00010000 03 00000008 0000000000000009");
@@ -408,7 +456,7 @@ fn the_records_of_quotas_are_what_they_were() {
     versioned(&with_xattrs, &format!("04 {INODE} 00 0000000000000007 0000000000000008"));
     plain(&records::Recount { salt: 6, next: vec![0x14, 0] }, "01 0000000000000006 1400");
     let grant = Some(Grant { folder: InodeId(7), read_only: false, users: (0, 9) });
-    let manager = Granted { grant, at: time(5, 6), is_manager: true, is_gateway: false };
+    let manager = Granted { grant, at: time(5, 6), is_manager: true, is_gateway: false, since: None };
     plain(&manager, "02 0000000000000005 00000006 01 0000000000000007 00 00000000 00000009 01");
 }
 
@@ -440,6 +488,6 @@ fn the_records_of_gateways_are_what_they_were() {
         ),
     );
     let grant = Some(Grant { folder, read_only: false, users: (0, 9) });
-    let gateway = Granted { grant, at: created, is_manager: false, is_gateway: true };
+    let gateway = Granted { grant, at: created, is_manager: false, is_gateway: true, since: None };
     plain(&gateway, "02 0000000000000005 00000006 01 0000000000000007 00 00000000 00000009 02");
 }

@@ -24,13 +24,13 @@ use crate::test_kit::builders::{
     truncate, unlink, with_fences,
 };
 use crate::trash::exclusion::{ExclusionSearches, covers};
-use crate::trash::{self, SHORT_KEEP_S, SHORT_LIFE_S};
+use crate::trash::{self, SHORT_KEEP_S, SHORT_LIFE_S, Viewer};
 use crate::{apply, cluster, invariants, read, restored};
 
 const DAY: u64 = 86_400;
 
 fn ask(files: &Files, granted: InodeId, request: TrashRequest) -> Result<TrashReply, FsError> {
-    trash::answer(&files.machine.base, granted, files.machine.now(), &request).unwrap()
+    trash::answer(&files.machine.base, Viewer::within(granted), files.machine.now(), &request).unwrap()
 }
 
 fn list_for(files: &Files, granted: InodeId, directory: InodeId) -> Result<Vec<TrashEntry>, FsError> {
@@ -466,7 +466,7 @@ fn a_grant_sees_only_its_own_trash() {
     for (inside, outside) in [(own, other), (other, own)] {
         assert_eq!(list_for(&files, inside, gone), Ok(list(&files, gone)));
         assert_eq!(list_for(&files, outside, gone), Err(FsError::Stale));
-        let may_read = |granted| trash::may_read(&files.machine.base, granted, &key).unwrap();
+        let may_read = |granted| trash::may_read(&files.machine.base, Viewer::within(granted), &key).unwrap();
         assert_eq!([inside, outside, gone].map(may_read), [true, false, false]);
         files.mutate(move_to(inside, "moving", outside));
     }
@@ -535,7 +535,7 @@ fn a_removal_frees_the_quota_and_saves_the_settings_and_a_copy_must_fit() {
     assert_eq!([first, second].map(|inode| files.attempt(copy(inode))), [Ok(()), Err(FsError::QuotaExceeded)]);
     files.batch(vec![unlink(directory, "b"), unlink(directory, "c"), remove_directory(ROOT, "d")]);
     let entry = list(&files, ROOT).remove(0);
-    let saved = trash::settings(&files.machine.base, ROOT, &entry.key).unwrap().unwrap();
+    let saved = trash::settings(&files.machine.base, Viewer::UNCONFINED, &entry.key).unwrap().unwrap();
     assert!(entry.has_settings && saved.quota == quota && saved.class.is_some(), "{saved:?}");
     files.check();
 }

@@ -11,7 +11,7 @@ use cairn_proto::protocol::trash::{TrashKey, TrashPeriod, TrashSummary};
 use crate::fault::corrupt;
 use crate::keys::{self, KeyFields};
 use crate::read::{self, Direction};
-use crate::records::{self, Cluster, Inode, Opaque, TrashTotals, TrashedInode, TrashedName};
+use crate::records::{self, Cluster, Inode, Opaque, Removal, TrashTotals, TrashedInode, TrashedName};
 use crate::storage::{ReadView, StorageError};
 
 /// Anything but a directory is short-lived if it is removed less than this many seconds after its creation. The value
@@ -42,13 +42,21 @@ pub(crate) fn first(
     outermost(view, range, Direction::Forward)
 }
 
+/// Returns the last entry in a range of `TrashEntry`.
+pub(super) fn last(
+    view: &dyn ReadView,
+    range: (Vec<u8>, Vec<u8>),
+) -> Result<Option<(TrashKey, TrashedName)>, StorageError> {
+    outermost(view, range, Direction::Reverse)
+}
+
 /// Returns the latest entry of a name.
 pub(crate) fn last_version(
     view: &dyn ReadView,
     parent: InodeId,
     name: &Name,
 ) -> Result<Option<(TrashKey, TrashedName)>, StorageError> {
-    outermost(view, keys::trash_versions(parent, name), Direction::Reverse)
+    last(view, keys::trash_versions(parent, name))
 }
 
 /// Returns whether the name of an entry has a later entry.
@@ -81,9 +89,26 @@ pub fn holds(view: &dyn ReadView, id: InodeId) -> Result<bool, StorageError> {
 /// Returns what the trash records about the inode of an entry, and the saved or the surviving inode.
 pub(crate) fn inode_of(view: &dyn ReadView, entry: &TrashedName) -> Result<(TrashedInode, Inode), StorageError> {
     let id = entry.inode;
-    let trashed = trashed(view, id)?.ok_or_else(|| corrupt(format!("the trash lacks the record of inode {id}")))?;
+    record_and_inode(view, id)?.ok_or_else(|| corrupt(format!("the trash lacks the record of inode {id}")))
+}
+
+/// Works like [`inode_of`] for an inode that may have no entry.
+pub(super) fn record_and_inode(
+    view: &dyn ReadView,
+    id: InodeId,
+) -> Result<Option<(TrashedInode, Inode)>, StorageError> {
+    let Some(trashed) = trashed(view, id)? else { return Ok(None) };
     let inode = trashed.saved.clone().map_or_else(|| read::named_inode(view, id), Ok)?;
-    Ok((trashed, inode))
+    Ok(Some((trashed, inode)))
+}
+
+/// Returns an existing directory, or a removed one with its removal if that is recorded.
+pub(super) fn directory(view: &dyn ReadView, id: InodeId) -> Result<Option<(Inode, Option<Removal>)>, StorageError> {
+    let found = match read::inode(view, id)? {
+        Some(live) => Some((live, None)),
+        None => trashed(view, id)?.and_then(|of| Some((of.saved?, of.stamps.map(|stamps| stamps.last)))),
+    };
+    Ok(found.filter(|(inode, _)| inode.is_directory()))
 }
 
 pub(crate) fn totals(view: &dyn ReadView) -> Result<TrashTotals, StorageError> {

@@ -6,9 +6,13 @@ mod older;
 mod queues;
 mod reads;
 mod search;
+mod shown;
 mod small_tree;
+mod viewer;
 
 pub use exclusion::exclusions;
 pub use index::{SHORT_KEEP_S, SHORT_LIFE_S, exists, holds, is_due, summary};
 pub use older::older;
 pub use reads::{answer, may_read, settings};
+pub use shown::{WithRemoved, is_browsable};
+pub use viewer::Viewer;

@@ -1,4 +1,5 @@
-//! Answers the requests of a client about the trash, in pages, and only for what lies within its granted directory.
+//! Answers the requests of a client about the trash, in pages, and only for what its grant covers now and has
+//! covered at the time of the removal.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -15,6 +16,8 @@ use cairn_proto::protocol::trash::{TrashDirectory, TrashEntry, TrashKey, TrashRe
 use cairn_proto::tunables::tunables;
 
 use super::exclusion::{self, ExclusionSearches, is_full};
+use super::shown::{self, Listing};
+use super::viewer::{Past, Viewer};
 use super::{index, search, small_tree};
 use crate::ancestry::{self, Step};
 use crate::fault::{Fault, corrupt};
@@ -25,43 +28,47 @@ use crate::read::{self, Direction};
 use crate::records::{self, DirectorySettings, Inode, Opaque, StoredExtent, TrashedInode, TrashedName};
 use crate::storage::{ReadView, StorageError};
 
-/// Answers a request that changes nothing, for a client that is confined to `granted`.
+/// Answers a request that changes nothing.
 pub fn answer(
     view: &dyn ReadView,
-    granted: InodeId,
+    viewer: Viewer,
     now: Timestamp,
     request: &TrashRequest,
 ) -> Result<Result<TrashReply, FsError>, StorageError> {
     if !Features::read(view)?.has(Feature::Trash) {
         return Ok(Err(FsError::NotSupported));
     }
-    let mut subtree = Subtree::of(view, granted);
+    let mut subtree = Subtree::seen_by(view, viewer);
     Fault::split(match request {
         TrashRequest::Period(directory) => subtree.period(*directory, now),
-        TrashRequest::Directories { top, after } => {
-            subtree.require(*top).and_then(|()| Subtree::of(view, *top).directories(*after))
-        }
+        TrashRequest::Directories { top, after } => subtree.directories(*top, *after),
         TrashRequest::Entries { directory, name, after } => subtree.entries(*directory, name.as_ref(), after.as_ref()),
         TrashRequest::Xattrs { entry, after } => subtree.xattrs(entry, after.as_deref()),
         TrashRequest::Extents { entry, from } => subtree.extents(entry, *from),
         TrashRequest::Search(wanted) => search::page(view, &mut subtree, wanted).map(TrashReply::Finds),
-        TrashRequest::Shown { .. } | TrashRequest::Query(_) => Err(FsError::NotSupported.into()),
+        TrashRequest::Shown { directory, name, after } => Listing::of(view, &mut subtree, *directory)
+            .and_then(|mut listing| match name {
+                Some(name) => listing.look_up(name),
+                None => listing.page(after.clone()),
+            })
+            .map(TrashReply::Shown),
+        TrashRequest::Query(query) => shown::query(view, &mut subtree, query),
         TrashRequest::CopySettings { .. } => Err(FsError::Invalid.into()),
     })
 }
 
-/// Returns whether an entry exists, and a client that is confined to `granted` may read its inode.
-pub fn may_read(view: &dyn ReadView, granted: InodeId, key: &TrashKey) -> Result<bool, StorageError> {
-    Ok(Subtree::of(view, granted).find(key)?.is_some())
+/// Returns whether an entry exists, and a client may read its inode.
+pub fn may_read(view: &dyn ReadView, viewer: Viewer, key: &TrashKey) -> Result<bool, StorageError> {
+    Ok(Subtree::seen_by(view, viewer).find(key)?.is_some())
 }
 
 /// Returns the last settings of a removed directory, if [`may_read`] allows it.
 pub fn settings(
     view: &dyn ReadView,
-    granted: InodeId,
+    viewer: Viewer,
     key: &TrashKey,
 ) -> Result<Option<DirectorySettings>, StorageError> {
-    Ok(Subtree::of(view, granted).find(key)?.map(|(_, trashed)| trashed.settings))
+    Ok(Subtree::seen_by(view, viewer).find(key)?.map(|(_, trashed)| trashed.settings))
 }
 
 /// The existing and the removed directories below an existing directory.
@@ -69,25 +76,35 @@ pub(super) struct Subtree<'v> {
     view: &'v dyn ReadView,
     top: InodeId,
     known: BTreeMap<InodeId, bool>,
+    past: Past<'v>,
 }
 
 impl<'v> Subtree<'v> {
     pub(super) fn of(view: &'v dyn ReadView, top: InodeId) -> Self {
-        Self { view, top, known: BTreeMap::new() }
+        Self::seen_by(view, Viewer::within(top))
+    }
+
+    fn seen_by(view: &'v dyn ReadView, viewer: Viewer) -> Self {
+        Self { view, top: viewer.folder, known: BTreeMap::new(), past: Past::of(view, viewer) }
     }
 
     pub(super) fn has(&mut self, directory: InodeId) -> Result<bool, StorageError> {
-        let (view, top) = (self.view, self.top);
-        ancestry::walk_once(directory, &mut self.known, |at| {
-            let live = read::inode(view, at)?;
-            let is_inside = top == InodeId::ROOT || (at == top && live.is_some());
-            let inode = if live.is_some() { live } else { index::trashed(view, at)?.and_then(|found| found.saved) };
-            Ok(match inode.filter(Inode::is_directory) {
-                Some(_) if is_inside => Step::Found(()),
-                Some(inode) => Step::Up(inode.parent),
-                None => Step::End,
-            })
+        let Self { view, top, known, past } = self;
+        ancestry::walk_once(directory, known, |at| {
+            let Some((inode, removal)) = index::directory(*view, at)? else { return Ok(Step::End) };
+            if let Some(removal) = removal
+                && !past.covers(inode.parent, removal)?
+            {
+                return Ok(Step::End);
+            }
+            let is_inside = *top == InodeId::ROOT || (at == *top && read::inode(*view, at)?.is_some());
+            Ok(if is_inside { Step::Found(()) } else { Step::Up(inode.parent) })
         })
+    }
+
+    /// Returns whether the client may know of an entry.
+    fn admits(&mut self, key: &TrashKey, entry: &TrashedName) -> Result<bool, StorageError> {
+        Ok(self.past.covers(key.parent, entry.removal(key.id))? && self.has(key.parent)?)
     }
 
     pub(super) fn require(&mut self, directory: InodeId) -> Result<(), Fault> {
@@ -96,17 +113,19 @@ impl<'v> Subtree<'v> {
 
     /// Returns whether an inode has a name in the subtree, or has lost its last name there. Otherwise it may contain
     /// what was written through a hard link after the subtree had lost the inode.
-    fn owns(&mut self, id: InodeId, trashed: &TrashedInode, inode: &Inode) -> Result<bool, StorageError> {
-        if self.top == InodeId::ROOT || has_name(trashed, inode) {
+    pub(super) fn owns(&mut self, id: InodeId, trashed: &TrashedInode, inode: &Inode) -> Result<bool, StorageError> {
+        if has_name(trashed, inode) {
             return ancestry::lies_within(self.view, id, self.top);
         }
-        self.has(trashed.last_parent)
+        let was_covered =
+            trashed.stamps.map_or(Ok(true), |stamps| self.past.covers(trashed.last_parent, stamps.last))?;
+        Ok(was_covered && (self.top == InodeId::ROOT || self.has(trashed.last_parent)?))
     }
 
     fn find(&mut self, key: &TrashKey) -> Result<Option<(InodeId, TrashedInode)>, StorageError> {
         let Some(entry) = index::entry(self.view, key)? else { return Ok(None) };
         let (trashed, inode) = index::inode_of(self.view, &entry)?;
-        Ok((self.has(key.parent)? && self.owns(entry.inode, &trashed, &inode)?).then_some((entry.inode, trashed)))
+        Ok((self.admits(key, &entry)? && self.owns(entry.inode, &trashed, &inode)?).then_some((entry.inode, trashed)))
     }
 
     fn period(&mut self, directory: InodeId, now: Timestamp) -> Result<TrashReply, Fault> {
@@ -116,23 +135,34 @@ impl<'v> Subtree<'v> {
         Ok(TrashReply::Period(index::summary(self.view, now)?.period, is_excluded))
     }
 
-    fn directories(&mut self, mut after: Option<InodeId>) -> Result<TrashReply, Fault> {
-        read::requested_inode(self.view, self.top)?;
+    fn directories(&mut self, top: InodeId, mut after: Option<InodeId>) -> Result<TrashReply, Fault> {
+        self.require(top)?;
+        read::requested_inode(self.view, top)?;
+        let mut below = Self::of(self.view, top);
         let (mut page, mut examined, mut bytes) = (Vec::new(), 0, 0);
-        let few = small_tree::directories_with_entries(self.view, self.top)?;
+        let few = small_tree::directories_with_entries(self.view, top)?;
         while !is_full(examined, bytes) {
             let Some(directory) = small_tree::next_with_entries(self.view, few.as_ref(), after)? else {
                 return Ok(TrashReply::Directories(page, None));
             };
             (after, examined) = (Some(directory), examined + 1);
-            if read::inode(self.view, directory)?.is_some() && self.has(directory)? {
-                let path = self.path(directory)?;
+            if read::inode(self.view, directory)?.is_some() && below.has(directory)? && self.has_entries(directory)? {
+                let path = below.path(directory)?;
                 examined += path.len();
                 bytes += path.iter().map(|name| name.as_bytes().len()).sum::<usize>();
                 page.push(TrashDirectory { directory, path });
             }
         }
         Ok(TrashReply::Directories(page, after))
+    }
+
+    fn has_entries(&mut self, directory: InodeId) -> Result<bool, StorageError> {
+        let mut is_found = false;
+        read::scan(self.view, keys::trash_entries(directory), Direction::Forward, &mut |key, value| {
+            is_found = self.admits(&KeyFields::of(key).trash_entry()?, &records::decode(value)?)?;
+            Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(is_found)
     }
 
     /// Returns the names that lead from the top to an existing directory of the subtree.
@@ -161,15 +191,20 @@ impl<'v> Subtree<'v> {
                 next = page.last().map(|last| last.key.clone());
                 return Ok(ControlFlow::Break(()));
             }
-            let entry = self.describe(KeyFields::of(key).trash_entry()?, &records::decode(value)?)?;
-            bytes += entry.key.name.as_bytes().len() + entry.contents.as_ref().map_or(0, Bytes::len);
-            page.push(entry);
+            if let Some(entry) = self.describe(KeyFields::of(key).trash_entry()?, &records::decode(value)?)? {
+                bytes += entry.key.name.as_bytes().len() + entry.contents.as_ref().map_or(0, Bytes::len);
+                page.push(entry);
+            }
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(TrashReply::Entries(page, next))
     }
 
-    pub(super) fn describe(&mut self, key: TrashKey, entry: &TrashedName) -> Result<TrashEntry, StorageError> {
+    /// Returns `None` if the client must not know of the entry.
+    pub(super) fn describe(&mut self, key: TrashKey, entry: &TrashedName) -> Result<Option<TrashEntry>, StorageError> {
+        if !self.admits(&key, entry)? {
+            return Ok(None);
+        }
         let (id, (trashed, inode)) = (entry.inode, index::inode_of(self.view, entry)?);
         let (is_readable, survives) = (self.owns(id, &trashed, &inode)?, trashed.saved.is_none());
         let mut attributes = inode.attributes(id);
@@ -182,7 +217,7 @@ impl<'v> Subtree<'v> {
         let DirectorySettings { quota, schedule, class, .. } = trashed.settings;
         // A client may have buffered newer data for a file that still has a name, or had a writer.
         let may_be_buffered = survives && inode.is_file() && (inode.links > 0 || !is_complete);
-        Ok(TrashEntry {
+        Ok(Some(TrashEntry {
             key,
             inode: id,
             kind: inode.kind,
@@ -195,7 +230,7 @@ impl<'v> Subtree<'v> {
             has_settings: quota.is_set() || schedule.is_some() || class.is_some(),
             was_excluded: trashed.was_excluded,
             contents: if is_readable && !may_be_buffered { contents(self.view, id, &inode)? } else { None },
-        })
+        }))
     }
 
     fn extents(&mut self, key: &TrashKey, from: u64) -> Result<TrashReply, Fault> {

@@ -79,7 +79,7 @@ pub(super) fn page(view: &dyn ReadView, granted: &mut Subtree<'_>, wanted: &Tras
 /// Describes an entry without the contents of a file.
 fn described(view: &dyn ReadView, granted: &mut Subtree<'_>, key: &TrashKey) -> Result<Option<TrashEntry>, Fault> {
     let Some(stored) = index::entry(view, key)? else { return Ok(None) };
-    let entry = granted.describe(key.clone(), &stored)?;
+    let Some(entry) = granted.describe(key.clone(), &stored)? else { return Ok(None) };
     Ok(Some(TrashEntry { contents: entry.contents.filter(|_| entry.kind != NodeKind::File), ..entry }))
 }
 

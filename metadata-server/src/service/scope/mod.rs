@@ -17,6 +17,7 @@ use cairn_proto::grant_rules::{Need, need_to_read_xattr};
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult};
+use cairn_proto::protocol::trash::TrashReply;
 use cairn_proto::protocol::{FsError, ServiceError};
 
 use super::unsent_inodes;
@@ -26,7 +27,6 @@ use crate::leader::large_batches;
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::namespace::access;
-use crate::namespace::snapshots::SnapshotView;
 use crate::storage::{ReadView, StorageError};
 use check::{Check, Refusal};
 
@@ -138,16 +138,16 @@ fn decide(
     }
 }
 
-/// Checks a query against the owners, modes and ACLs in a snapshot. The caller has checked the location of the inode,
-/// because the cached locations describe the present.
-pub(super) fn admit_in_snapshot(
-    snapshot: &SnapshotView<'_>,
+/// Checks a query against the owners, modes and ACLs in a snapshot or in the trash. The caller has checked the location
+/// of the inode, because the cached locations describe the present.
+pub(super) fn admit_in_past(
+    view: &dyn ReadView,
     leader: &Leader,
     (session, grant): (SessionId, Grant),
     query: &mut Query,
 ) -> Result<(), ServiceError> {
     let anywhere = Grant { folder: InodeId::ROOT, ..grant };
-    Check::new(snapshot, &leader.access.locations, anywhere, session).query(query).map_err(|refusal| match refusal {
+    Check::new(view, &leader.access.locations, anywhere, session).query(query).map_err(|refusal| match refusal {
         Refusal::Forbidden(reason) => forbidden(reason),
         Refusal::Storage(error) => broken(error),
     })
@@ -168,7 +168,9 @@ pub(super) fn limit_reply(
     if grant.has_root() {
         return Ok(());
     }
-    if let MetadataReply::Answered { answer: Ok(QueryResult::Names(names)), .. } = reply {
+    if let MetadataReply::Answered { answer: Ok(QueryResult::Names(names)), .. }
+    | MetadataReply::Trash(Ok(TrashReply::Answered(QueryResult::Names(names)))) = reply
+    {
         names.retain(|name| need_to_read_xattr(name) != Need::Administer);
     }
     // A client may open a file for which its grant allows writing but not reading. In that case, the client must not

@@ -78,7 +78,10 @@ impl Check<'_> {
                 }
             }
             MetadataRequest::Trash { request, .. } => {
-                self.ensure_trash_access()?;
+                // Like the reads in a snapshot, those in `.cairn-trash` are checked against the saved permissions.
+                if !matches!(request, TrashRequest::Shown { .. } | TrashRequest::Query(_)) {
+                    self.ensure_trash_access()?;
+                }
                 match request {
                     TrashRequest::CopySettings { copy, .. } => self.change(copy, Need::Reach),
                     // Where an entry lies is checked when the trash is read.
@@ -212,7 +215,9 @@ impl Check<'_> {
             }
             Mutation::CopyFromTrash { source, inode, .. } => {
                 self.ensure_trash_access()?;
-                if !self.is_unlimited() && !trash::may_read(self.view, self.grant.folder, source)? {
+                if !self.is_unlimited()
+                    && !trash::may_read(self.view, trash::Viewer::of(self.view, self.session, self.grant)?, source)?
+                {
                     source.parent = NO_INODE;
                 }
                 self.change(inode, Need::Write)

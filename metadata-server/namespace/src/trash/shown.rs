@@ -1,0 +1,248 @@
+//! What users see under `.cairn-trash`. The kernel checks the present permissions of the path, so an entry is withheld
+//! if these may allow more than at the time of its removal.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::leftovers::{SHORT_LIFE, between, called_at, database_name, fits, has_temporary_name, life};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query};
+use cairn_proto::protocol::trash::{ShownPage, TrashEntry, TrashKey, TrashReply};
+
+use super::exclusion::is_full;
+use super::index;
+use super::reads::Subtree;
+use crate::ancestry::{self, Step};
+use crate::fault::{Fault, corrupt};
+use crate::keys::{self, KeyFields, Table};
+use crate::records::{self, Baseline, Cluster, Inode, Removal, Stamp, TrashedInode};
+use crate::storage::{ReadView, StorageError, Visit};
+use crate::{queries, read};
+
+/// A file that has lived this long in a directory that still exists may be a document that had just been saved.
+const FLEETING_LIFE: Duration = Duration::from_secs(1);
+
+/// Returns since when `.cairn-trash` exists.
+fn switched_on(view: &dyn ReadView) -> Result<Option<Stamp>, StorageError> {
+    Ok(read::plain::<Cluster>(view, &keys::cluster())?.and_then(|cluster| cluster.trash_shown))
+}
+
+/// Returns whether mounts show `.cairn-trash`.
+pub fn is_browsable(view: &dyn ReadView) -> Result<bool, StorageError> {
+    Ok(switched_on(view)?.is_some())
+}
+
+/// Returns the first entry of an inode that may be shown, unless the inode has changed since or may be incomplete.
+fn intact_since(
+    view: &dyn ReadView,
+    id: InodeId,
+    (trashed, inode): &(TrashedInode, Inode),
+) -> Result<Option<u64>, StorageError> {
+    let Some(Baseline::Since(first, version)) = trashed.stamps.map(|stamps| stamps.baseline) else { return Ok(None) };
+    let is_intact = version == inode.data_version
+        && trashed.complete == Some(version)
+        && (trashed.saved.is_some() || read::claimants(view, id)?.is_empty());
+    Ok(is_intact.then_some(first))
+}
+
+/// Returns an inode as users see it. A directory has one link, which tells `find` that its subdirectories are not
+/// counted.
+fn as_shown((trashed, inode): (TrashedInode, Inode)) -> Inode {
+    Inode { links: u32::try_from(trashed.entries).unwrap_or(u32::MAX), ..inode }
+}
+
+/// A state in which the inodes of the trash exist, so that the ordinary queries and checks apply to them.
+pub struct WithRemoved<'v>(pub &'v dyn ReadView);
+
+impl ReadView for WithRemoved<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        if keys::is_in(Table::Inode, key)
+            && let Some(found) = index::record_and_inode(self.0, InodeId(KeyFields::of(key).u64()?))?
+        {
+            return Ok(Some(records::encode_versioned(CommitSequence(0), &as_shown(found)).into()));
+        }
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        self.0.scan(from, to, visit)
+    }
+
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        self.0.scan_reverse(from, to, visit)
+    }
+}
+
+/// Answers a query about an inode that has been listed. Like an open file, it outlasts a change of its ancestors.
+pub(super) fn query(view: &dyn ReadView, granted: &mut Subtree<'_>, query: &Query) -> Result<TrashReply, Fault> {
+    let (Query::Attributes { inode: id }
+    | Query::Parent { inode: id }
+    | Query::ReadLink { inode: id }
+    | Query::Extents { inode: id, .. }
+    | Query::SomeExtents { inode: id, .. }
+    | Query::Xattr { inode: id, .. }
+    | Query::Xattrs { inode: id }) = *query
+    else {
+        return Err(FsError::Invalid.into());
+    };
+    let since = switched_on(view)?.ok_or(FsError::Stale)?;
+    let found = index::record_and_inode(view, id)?.ok_or(FsError::Stale)?;
+    let is_shown = found.0.stamps.is_some_and(|stamps| !since.follows(stamps.last))
+        && intact_since(view, id, &found)?.is_some()
+        && granted.owns(id, &found.0, &found.1)?;
+    if !is_shown {
+        return Err(FsError::Stale.into());
+    }
+    Ok(TrashReply::Answered(queries::answer(&WithRemoved(view), query)??))
+}
+
+fn database_of(log: &TrashEntry) -> Option<Name> {
+    Name::new(Bytes::copy_from_slice(database_name(log)?)).ok()
+}
+
+/// The last version of a name.
+struct Version {
+    entry: TrashEntry,
+    removal: Removal,
+}
+
+/// A directory whose entries are listed.
+pub(super) struct Listing<'l, 'v> {
+    view: &'l dyn ReadView,
+    granted: &'l mut Subtree<'v>,
+    directory: InodeId,
+    /// How many names the directory has ever gained.
+    additions: u64,
+    /// The time of the directory's own removal, unless it still exists.
+    removed: Option<Timestamp>,
+    /// The stamps of the switch, of the directory and of all its ancestors.
+    stamps: Vec<Stamp>,
+}
+
+impl<'l, 'v> Listing<'l, 'v> {
+    pub(super) fn of(view: &'l dyn ReadView, granted: &'l mut Subtree<'v>, directory: InodeId) -> Result<Self, Fault> {
+        let mut stamps = vec![switched_on(view)?.ok_or(FsError::NotSupported)?];
+        granted.require(directory)?;
+        let (inode, removal) = index::directory(view, directory)?.ok_or(FsError::Stale)?;
+        let mut visited = BTreeSet::new();
+        ancestry::walk::<()>(directory, usize::MAX, |at| {
+            let Some((ancestor, _)) = index::directory(view, at)?.filter(|_| visited.insert(at)) else {
+                return Err(corrupt(format!("directory {directory} does not lie below the root")));
+            };
+            if let Some(own) = ancestor.stamps {
+                stamps.extend(own.changed.into_iter().chain(own.moves.last().map(|(stamp, _)| *stamp)));
+            }
+            Ok(Step::Up(ancestor.parent))
+        })?;
+        let removed = removal.map(|removal| removal.stored);
+        Ok(Self { view, granted, directory, additions: inode.additions(), removed, stamps })
+    }
+
+    /// Finds one name. What somebody asks for by name is never taken for a leftover.
+    pub(super) fn look_up(&mut self, name: &Name) -> Result<ShownPage, Fault> {
+        name.check()?;
+        let mut page = ShownPage::default();
+        if let Some(version) = self.last_version(name)? {
+            self.add(&mut page, version)?;
+        }
+        Ok(page)
+    }
+
+    /// Lists the names that follow `after`. A page ends only at a listed name, because its position reveals that name.
+    pub(super) fn page(&mut self, mut after: Option<Name>) -> Result<ShownPage, Fault> {
+        after.as_ref().map(Name::check).transpose()?;
+        let (mut page, (start, end)) = (ShownPage::default(), keys::trash_entries(self.directory));
+        loop {
+            let from = after.map_or_else(|| start.clone(), |name| keys::trash_versions(self.directory, &name).1);
+            let Some((TrashKey { name, .. }, _)) = index::first(self.view, (from, end.clone()))? else {
+                return Ok(page);
+            };
+            match self.last_version(&name)? {
+                Some(version) if self.is_leftover(&version.entry)? => page.withholds |= self.is_lone(&version.entry)?,
+                Some(version) => self.add(&mut page, version)?,
+                None => {}
+            }
+            if !page.entries.is_empty() && is_full(page.entries.len(), 0) {
+                return Ok(ShownPage { next: Some(name), ..page });
+            }
+            after = Some(name);
+        }
+    }
+
+    fn last_version(&mut self, name: &Name) -> Result<Option<Version>, StorageError> {
+        let Some((key, stored)) = index::last_version(self.view, self.directory, name)? else { return Ok(None) };
+        let removal = stored.removal(key.id);
+        Ok(self.granted.describe(key, &stored)?.map(|entry| Version { entry, removal }))
+    }
+
+    fn add(&self, page: &mut ShownPage, version: Version) -> Result<(), StorageError> {
+        if !matches!(version.entry.kind, NodeKind::CharDevice | NodeKind::BlockDevice) {
+            match self.attributes(&version)? {
+                Some(attributes) => page.entries.push((version.entry.key.name, attributes)),
+                None => page.withholds = true,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the entry is withheld.
+    fn attributes(&self, Version { entry, removal }: &Version) -> Result<Option<Attributes>, StorageError> {
+        if entry.attributes.is_none() || self.stamps.iter().any(|stamp| stamp.follows(*removal)) {
+            return Ok(None);
+        }
+        let Some(found) = index::record_and_inode(self.view, entry.inode)? else { return Ok(None) };
+        let is_intact = intact_since(self.view, entry.inode, &found)?.is_some_and(|first| first <= removal.id);
+        Ok(is_intact.then(|| as_shown(found).attributes(entry.inode)))
+    }
+
+    /// Returns whether a program seems to have removed an entry by itself, so that a copy of the listing must lack it.
+    fn is_leftover(&mut self, entry: &TrashEntry) -> Result<bool, Fault> {
+        if let Some(database) = database_of(entry) {
+            return Ok(!self.returns_with(entry, &database)?);
+        }
+        let precedes_addition = entry.additions != self.additions;
+        if has_temporary_name(entry) {
+            let went_with_tree = self.removed.is_some_and(|removed| between(entry.removed, removed) <= SHORT_LIFE);
+            return Ok(!went_with_tree || precedes_addition || life(entry) < SHORT_LIFE);
+        }
+        if entry.replaced {
+            return Ok(self.removed.is_some());
+        }
+        let (Some(attributes), true) = (entry.attributes, precedes_addition) else { return Ok(false) };
+        let limit = if self.removed.is_some() { SHORT_LIFE } else { FLEETING_LIFE };
+        let is_young = entry.kind != NodeKind::Directory && between(attributes.btime, called_at(entry)) < limit;
+        Ok(is_young && !self.was_saved(&entry.key)?)
+    }
+
+    /// Returns whether a log belongs to the listed version of its database. If it is incomplete, it is withheld.
+    fn returns_with(&mut self, log: &TrashEntry, name: &Name) -> Result<bool, Fault> {
+        let Some(database) = self.last_version(name)? else { return Ok(false) };
+        let distance = between(log.removed, database.entry.removed).max(between(database.entry.removed, log.removed));
+        let is_needed = match log.attributes {
+            Some(_) => fits(&TrashEntry { may_be_incomplete: false, ..log.clone() }, &database.entry),
+            None => log.additions == database.entry.additions,
+        };
+        // A copy that replaces nothing would put the log beside another database.
+        Ok(is_needed
+            && distance <= SHORT_LIFE
+            && read::entry(self.view, self.directory, name.as_bytes())?.is_none()
+            && self.attributes(&database)?.is_some()
+            && !self.is_leftover(&database.entry)?)
+    }
+
+    /// Returns whether a recent entry has the name of a log, but no sign of a database. It may be a document.
+    fn is_lone(&mut self, entry: &TrashEntry) -> Result<bool, StorageError> {
+        let Some(name) = database_of(entry).filter(|_| entry.additions == self.additions) else { return Ok(false) };
+        Ok(self.last_version(&name)?.is_none() && read::entry(self.view, self.directory, name.as_bytes())?.is_none())
+    }
+
+    /// Returns whether a rename had given the name to this inode. Such a document is older than its inode.
+    fn was_saved(&self, key: &TrashKey) -> Result<bool, StorageError> {
+        let earlier = (keys::trash_versions(key.parent, &key.name).0, keys::trash_entry(key));
+        Ok(index::last(self.view, earlier)?.is_some_and(|(_, previous)| previous.replaced))
+    }
+}

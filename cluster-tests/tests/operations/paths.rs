@@ -4,6 +4,8 @@ use std::path::Path;
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, program, run, said, shell};
 
+use crate::quotas::du_as_user;
+
 /// `c` runs a command, `p` prints the path that it reports, and `typing ANSWER` runs it at a terminal. `guest` describes
 /// a path with the certificate of a confined client. `without_proc` runs a command as in a chroot.
 const FUNCTIONS: &str = r#"
@@ -53,6 +55,7 @@ fn commands_read_paths_on_a_mount_and_report_ambiguous_ones() {
         ("typing n du n; typing n replicas set n 1 --dry-run", "reading n"),
         ("typing n snapshot rollback n s | tee $OUT/said; grep 'nothing was changed' $OUT/said", "reading n as /n"),
         ("c snapshot create // s; touch $M/kept; c snapshot rollback . s && exit 1; ls $M/kept", "write //a or //"),
+        ("cd $M/.snapshots/s/a; c snapshot rollback . s && exit 1; ls $M/kept", "lies in a snapshot"),
         ("! c snapshot rollback ./n s", "write //a/n or //n"),
         ("cd $M; touch n/x; c snapshot rollback ./n s; test ! -e n/x", ""),
         ("typing n snapshot create b s; touch b/x; c snapshot rollback b s; test ! -e b/x", "of /a/b"),
@@ -141,4 +144,6 @@ fn a_mount_of_0_4_0_is_recognized_by_its_directories() {
     let old = OwnMount::of_release(&cluster, "0.4.0");
     check(&cluster, old.point(), &[("p du $PWD; cd a; p du .; p info f", "</>\n</a>\n</a/f>")]);
     check(&other, old.point(), &[("! c du $PWD/a", "does not name its cluster")]);
+    let (code, text) = du_as_user(old.point(), "a");
+    assert!(code == 0 && text.contains("/0.4.0/a: 1 B, 4 inodes\nthis mount is too old to show quotas"), "{text}");
 }

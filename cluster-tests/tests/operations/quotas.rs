@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, run, sync, wait_for, wait_until};
-use serde_json::json;
+use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, said, shell, sync, wait_for, wait_until};
+use serde_json::{Value, json};
 
 use crate::block_locations::attribute;
 
@@ -115,4 +115,49 @@ fn quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata() {
     cluster.restore_metadata(&backup);
     wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
     assert_eq!(cluster.json(&["quota", "list"]), before);
+}
+
+/// Runs `cairnctl du` in a directory, as a user who has no certificate and may be unable to reach the program.
+pub(crate) fn du_as_user(directory: &Path, arguments: &str) -> (i32, String) {
+    let script = format!("setpriv --reuid 1000 --regid 1000 --clear-groups /proc/self/fd/3 du {arguments} 3<$CTL");
+    said(shell(directory, &script).env("CTL", program("cairnctl")))
+}
+
+#[test]
+fn a_user_reads_the_usage_from_a_mount_and_an_administrator_divides_it() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let home = cluster.mount(1).join("home");
+    let script = "umask 022; mkdir -p home/ann home/bob home/closed; cd home; chmod 711 closed
+        head -c 1024 /dev/zero >ann/a; touch ann/b ann/c; head -c 4096 /dev/zero >bob/a; ln bob/a bob/link
+        echo >closed/a; chown -R 1000:50 ann; chown -R 1001:50 bob; sync . */a";
+    run(&mut shell(&cluster.mount(1), script));
+    cluster.administer(&["quota", "set", "/home/ann", "--bytes", "4K"]);
+    wait_until("the owners", BOUND, || {
+        cluster.administer(&["du", "/home", "--by", "group"]).contains("50: 5.0 KiB, 6")
+    });
+    let users =
+        "user 1001: 4.0 KiB, 2 inodes\nuser 1000: 1.0 KiB, 4 inodes\nuser 0: 512 B, 2 inodes\n/home: 5.5 KiB, 8";
+    assert_prints(&cluster, "du /home --by user", users);
+    let owners = cluster.json(&["du", "--by", "group", "--sort", "name"]);
+    assert_eq!(owners["owners"][0], json!({ "id": 0, "used_bytes": 512, "used_inodes": 3 }));
+    assert_prints(&cluster, "du /home --sort inodes", "3 inodes (25% used)\n/home/bob: ");
+
+    let (code, text) = du_as_user(&home, "ann --subdirectories --json");
+    let json: Value = serde_json::from_str(&text).expect(&text);
+    assert_eq!((code, json), (0, cluster.json(&["du", "/home/ann", "--subdirectories"])));
+    let (code, text) = du_as_user(&home, ". --sort size");
+    let expected = "/home/bob: 4.0 KiB, 1 inode\n/home/ann: 1.0 KiB of 4.0 KiB, 3 inodes (25% used)\n\
+        /home/closed: unknown; you lack the permission to read it\n/home: 5.5 KiB, 8 inodes\n";
+    assert!(code == 1 && text.contains(expected), "{text}");
+    cluster.administer(&["snapshot", "create", "/home", "one"]);
+    for (arguments, reason) in [
+        ("closed", "you lack the permission"),
+        ("ann/a", "is not a directory"),
+        (".snapshots/one", "none in snapshots"),
+        ("//home", "only a path on a Cairn mount"),
+        (". --by user", "/etc/cairn"),
+    ] {
+        let (code, text) = du_as_user(&home, arguments);
+        assert!(code == 1 && text.contains(reason), "{arguments}: {text}");
+    }
 }

@@ -10,9 +10,9 @@ use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::holds::HoldError;
-use cairn_proto::protocol::metadata::RenameMode;
+use cairn_proto::protocol::metadata::{RenameMode, XattrMode};
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotStatus};
-use cairn_transfer::watch::{Feed, Options, Position, Store, TemporarySnapshots, WatchError};
+use cairn_transfer::watch::{Exclusion, Feed, Options, Position, Store, TemporarySnapshots, WatchError};
 use cairn_transfer::{Error, Progress, SnapshotAdmin};
 use tokio::time::sleep;
 
@@ -99,6 +99,7 @@ async fn temporary_snapshots_are_shared_follow_only_changes_and_recall_nothing()
     let before = holders();
     assert_eq!(before[1], Some(writer.session));
     assert_eq!(next(&mut feed).await, [">file"]);
+    assert_eq!(site.copier.stored_path(top).await, Ok(Some(b"/top".to_vec())));
     assert_eq!(holders(), before);
     let chosen = cairn_transfer::choose(&site.directory("/top").await, None).await.err();
     assert!(matches!(chosen, Some(Error::NoSnapshots)), "a transfer must not send one: {chosen:?}");
@@ -190,6 +191,7 @@ async fn a_read_only_client_sees_only_its_directory_and_needs_the_user_root() {
         assert_eq!(next(feed).await, [">below/a"]);
     }
     assert_eq!(site.names(&site.directory("/").await).await, ["unrelated"]);
+    assert_eq!(guest.stored_path(below).await, Ok(Some(b"/below".to_vec())));
     assert_eq!(inner.poll().await.expect("poll").expect("a batch").snapshot, b"../.snapshots/two/below");
 
     site.cluster.grant("user", "/volumes/own", true, (5, 5)).await;
@@ -254,4 +256,93 @@ async fn a_certificate_serves_eight_watchers_that_all_lag_differently() {
     let polled =
         Feed::open(&site.copier, Path::new("/top"), None, administered(&site)).await.expect("open").poll().await;
     assert!(matches!(polled, Err(WatchError::Hold(HoldError::TooManyInDirectory { .. }))), "{polled:?}");
+}
+
+/// Writes a file, and waits until the client has stored it.
+async fn store(site: &Site, parent: InodeId, text: &str, seed: u64) -> InodeId {
+    let inode = site.write(parent, text, 0, data(seed, 5)).await;
+    sleep(Duration::from_secs(5)).await;
+    inode
+}
+
+async fn rename(site: &Site, from: (InodeId, &str), to: (InodeId, &str)) {
+    let [from, to] = [from, to].map(|(parent, text)| (parent, name(text)));
+    site.user.names.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+    site.user.writeback.sync_directory(caller()).await.expect("fsync");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pattern_matches_names_at_any_depth_or_paths_from_the_top() {
+    let site = Site::start().await;
+    let top = add(&site, ROOT, "top").await;
+    let src = add(&site, top, "src").await;
+    store(&site, add(&site, top, "out").await, "a.o", 0).await;
+    store(&site, src, "out", 0).await;
+    for (pattern, expected) in [
+        ("out", ">src"),
+        ("out/", ">src >src/out"),
+        ("/out", ">src >src/out"),
+        ("./*/o?t", ">out >out/a.o >src"),
+        ("*.[a-o]", ">out >src >src/out"),
+        ("out/**", ">out >src >src/out"),
+        ("**/src/**/out", ">out >out/a.o >src"),
+        ("ou", ">out >out/a.o >src >src/out"),
+    ] {
+        let excluded = [pattern.parse().expect(pattern)];
+        let options = Options { initial: true, excluded: &excluded, ..administered(&site) };
+        let mut feed = Feed::open(&site.copier, Path::new("/top"), None, options).await.expect("open");
+        assert_eq!(next(&mut feed).await.join(" "), expected, "{pattern}");
+    }
+    for wrong in ["", ".", "/", "../a", "[a", "a**", "!a"] {
+        assert!(wrong.parse::<Exclusion>().is_err(), "{wrong}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn excluded_changes_make_no_batch_and_hide_no_other_change() {
+    let site = Site::start().await;
+    let top = add(&site, ROOT, "top").await;
+    let excluded = ["out", "a/gen"].map(|text| text.parse().expect(text));
+    let mut feed = begin(&site.copier, "/top", Options { excluded: &excluded, ..administered(&site) }).await;
+    let before = feed.position().newest().cloned();
+    let out = add(&site, top, "out").await;
+    let object = store(&site, out, "object", 0).await;
+    site.user.names.link(caller(), object, out, name("link")).await.expect("link");
+    add(&site, add(&site, out, "a").await, "gen").await;
+    assert_eq!(feed.poll().await.expect("poll"), None);
+    assert_ne!(feed.position().newest(), before.as_ref(), "the cursor advances");
+    store(&site, out, "object", 1).await;
+    assert_eq!(feed.poll().await.expect("poll"), None, "all names of the file are excluded");
+
+    site.user.names.link(caller(), object, top, name("visible")).await.expect("link");
+    rename(&site, (out, "a"), (top, "a")).await;
+    assert_eq!(next(&mut feed).await, [">a", ">visible"]);
+    store(&site, out, "object", 2).await;
+    let batch = feed.poll().await.expect("poll").expect("a batch");
+    assert_eq!(Vec::from_iter(batch.differences.into_iter().map(|one| one.new)), [Some(b"visible".to_vec())]);
+    feed.acknowledge().await.expect("acknowledge");
+    for (from, to, expected) in
+        [("a", "b", &["a>b", ">b/gen"][..]), ("b", "c", &["b>c"]), ("c", "a", &["c>a", "c/gen>"])]
+    {
+        rename(&site, (top, from), (top, to)).await;
+        assert_eq!(next(&mut feed).await, expected);
+    }
+    rename(&site, (top, "a"), (out, "a")).await;
+    assert_eq!(next(&mut feed).await, ["a>"]);
+    site.user.updates.set_xattr(caller(), top, "user.a".into(), "b".into(), XattrMode::Any).await.expect("setxattr");
+    assert_eq!(next(&mut feed).await, [""; 0], "the attributes of a directory are more than a trace");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_snapshot_of_a_moved_directory_is_found_from_its_new_place() {
+    let site = Site::start().await;
+    let tree = add(&site, ROOT, "tree").await;
+    let (top, deeper) = (add(&site, tree, "top").await, add(&site, tree, "deeper").await);
+    site.cluster.create_snapshot("/tree", "one").await;
+    let mut feed = begin(&site.copier, "/tree/top", Options::default()).await;
+    rename(&site, (tree, "top"), (deeper, "moved")).await;
+    assert_eq!(feed.poll().await.expect("poll"), None);
+    assert_eq!(site.copier.stored_path(top).await, Ok(Some(b"/tree/deeper/moved".to_vec())));
+    let batch = feed.after_move(None).await.expect("a move").expect("a batch");
+    assert_eq!((&batch.snapshot[..], batch.differences.len()), (&b"../../.snapshots/one/top"[..], 1));
 }

@@ -8,7 +8,7 @@ use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, RenameMode};
 use cairn_testing::size;
-use cairn_transfer::watch::{Batch, Feed, Options};
+use cairn_transfer::watch::{Batch, Exclusion, Feed, Options};
 
 use super::random_changes::RandomChanges;
 use super::site::Site;
@@ -21,18 +21,36 @@ struct Mirror {
     paths: BTreeMap<Vec<u8>, InodeId>,
     inodes: HashMap<InodeId, String>,
     last: Option<Batch>,
+    /// Whether the feed leaves out `EXCLUDED`.
+    is_partial: bool,
 }
 
-fn describe(Attributes { inode, kind, mode, uid, gid, size, mtime, data_version, .. }: Attributes) -> String {
-    format!("{:?}", (inode, kind, mode, uid, gid, size, mtime, (kind == NodeKind::File).then_some(data_version)))
+const EXCLUDED: [&str; 3] = ["ab/", "./a/c", "*/c/**/a"];
+
+fn is_excluded(path: &[u8], kind: NodeKind) -> bool {
+    let names = Vec::from_iter(path.split(|byte| *byte == b'/').map(String::from_utf8_lossy));
+    let directories = &names[..names.len() - usize::from(kind != NodeKind::Directory)];
+    directories.iter().any(|name| name == "ab")
+        || matches!(&names[..], [first, second, rest @ ..]
+            if second == "c" && (first == "a" || rest.iter().any(|name| name == "a")))
 }
 
 impl Mirror {
+    fn describe(
+        &self,
+        Attributes { inode, kind, mode, uid, gid, size, mtime, data_version, .. }: Attributes,
+    ) -> String {
+        // Excluded entries change the size and the time of their directory.
+        let state = (!self.is_partial || kind != NodeKind::Directory).then_some((size, mtime));
+        format!("{:?}", (inode, kind, mode, uid, gid, state, (kind == NodeKind::File).then_some(data_version)))
+    }
+
     fn assert_equals(&self, Walked(mut expected): Walked) {
         expected.retain(|path, _| path != b"." && !path.starts_with(b".cairn-restoring"));
+        expected.retain(|path, found| !(self.is_partial && is_excluded(path, found.attributes.kind)));
         for (path, found) in &expected {
             let mirrored = self.paths.get(path).map(|inode| &self.inodes[inode]);
-            assert_eq!(mirrored, Some(&describe(found.attributes)), "{}", path.escape_ascii());
+            assert_eq!(mirrored, Some(&self.describe(found.attributes)), "{}", path.escape_ascii());
         }
         assert_eq!(self.paths.len(), expected.len());
     }
@@ -64,7 +82,7 @@ impl Mirror {
                     .await
                     .expect("stat");
                 assert_eq!(one.links, one.is_modified.then_some(now.links));
-                self.inodes.insert(one.inode, describe(now));
+                self.inodes.insert(one.inode, self.describe(now));
             }
         }
         self.last = Some(batch);
@@ -73,11 +91,20 @@ impl Mirror {
 
 #[tokio::test(start_paused = true)]
 async fn a_mirror_equals_the_directory_after_random_changes_and_crashes() {
-    let (site, cursor, mut mirror) = (Site::start().await, Cursor::default(), Mirror::default());
+    check(Mirror::default(), &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_with_exclusions_equals_the_rest_of_the_directory() {
+    check(Mirror { is_partial: true, ..Mirror::default() }, &EXCLUDED.map(|text| text.parse().expect(text))).await;
+}
+
+async fn check(mut mirror: Mirror, excluded: &[Exclusion]) {
+    let (site, cursor) = (Site::start().await, Cursor::default());
     let top = site.directory("/top").await;
     let mut changes = RandomChanges { rng: Seed::new("watch_mirror").rng(0), directories: vec![top.inode(); 2] };
     let unwatched = [(InodeId::ROOT, "outside"), (top.inode(), ".cairn-restoring")];
-    let options = Options { store: Some(&cursor), initial: true, ..administered(&site) };
+    let options = Options { store: Some(&cursor), initial: true, excluded, ..administered(&site) };
     let (rounds, operations) = (size(3, 20, 20), size(50, 100, 1000));
     let run = async |mirror: &mut Mirror, crash_in_poll: Option<bool>, crash_at_end: Option<bool>| {
         let mut feed = Feed::open(&site.copier, Path::new("/top"), cursor.load(), options).await.expect("open");
@@ -125,7 +152,7 @@ async fn a_mirror_equals_the_directory_after_random_changes_and_crashes() {
     run(&mut mirror, None, None).await;
     mirror.assert_equals(expected);
     let (paths, crashes) = (mirror.paths.len(), 5 * rounds);
-    assert!(paths > crashes * operations / 20, "only {paths} paths were compared");
+    assert!(paths > crashes * operations / if mirror.is_partial { 60 } else { 20 }, "only {paths} paths were compared");
     tokio::time::sleep(CLEANUP).await;
     assert_eq!(site.names(&top).await.len(), 1, "the crashes have leaked no hold");
     eprintln!("{paths} paths are equal after {} operations and {crashes} crashes", crashes * operations);

@@ -135,6 +135,36 @@ fn changes_are_printed_with_and_without_a_schedule() {
 }
 
 #[test]
+fn a_build_survives_its_failures_and_learns_of_moves() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (top, moved) = (make_top(&cluster), cluster.mount(1).join("moved"));
+    fs::create_dir(top.join("current")).expect("mkdir");
+    write_synced(top.join("current/source"), "one");
+    cluster.assert_refused(&["watch", "/top", "--exclude", "/top/out"], "write ./PATH");
+    cluster.assert_refused(&["watch", "/top", "--keep-going"], "--exec");
+    let script = r#"cat; cd "$CAIRN_DIRECTORY"; cp "$CAIRN_SNAPSHOT/source" out; sync out
+        echo "built $(cat out) in $CAIRN_WATCHED"; false"#;
+    let mut command = cluster.command(&["watch", ".", "--every", "100ms", "--initial", "--exclude", "out"]);
+    command.args(["--keep-going", "--exec", "sh", "--", "-ec", script]).current_dir(top.join("current"));
+    let mut builder = Watcher::start(&cluster, &mut command);
+    let mut command = cluster.command(&["watch", "/top/current", "--every", "0.5s", "--exit-if-moved"]);
+    let mut strict = Watcher::start(&cluster, &mut command);
+    builder.prints("built one in /top/current\nwarning: sh has failed");
+    strict.prints("Watching");
+
+    fs::rename(&top, &moved).expect("rename");
+    strict.ends(3, "has been moved to /moved/current");
+    let text = builder.prints("built one in /moved/current");
+    assert!(text.contains("/top/current has been moved to /moved/current"), "{text}");
+    let described = |line: &Value| json!([line["change"], line["path"], line["watched"], line["moved_from"]]);
+    let expected =
+        json!([["added", "source", "/top/current", null], ["modified", ".", "/moved/current", "/top/current"]]);
+    assert_eq!(Value::from_iter(changes(&text).iter().map(described)), expected);
+    write_synced(moved.join("current/source"), "two");
+    builder.prints("built two in /moved/current");
+}
+
+#[test]
 fn a_feed_outlasts_its_session_and_the_leader_but_not_a_restore_of_the_metadata() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let (top, backup) = (make_top(&cluster), cluster.outside().join("backup"));
@@ -204,4 +234,6 @@ fn servers_of_0_4_0_suffice_with_their_own_snapshots() {
     write_synced(top.join("file"), "");
     cluster.administer(&["snapshot", "create", "/top", "two"]);
     watcher.prints("+ file\n");
+    fs::rename(&top, cluster.mount(1).join("moved")).expect("rename");
+    watcher.prints("/top has been moved to /moved");
 }

@@ -7,6 +7,7 @@ mod batches;
 mod busy;
 mod chunk_control;
 mod collection;
+mod counts;
 mod defrag;
 mod leases;
 mod listings;

@@ -4,11 +4,9 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, SmallDisks, random_bytes, sync, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, SmallDisks, random_bytes, size, sync, wait_until};
 
 const DISK_MIB: u32 = 160;
-/// What other data takes from the start, so that few files fill the rest.
-const OTHER_BYTES: usize = 96 << 20;
 /// Half of the floor.
 const LEFT_BYTES: u64 = 10 << 20;
 const FILE_BYTES: usize = 4000;
@@ -24,8 +22,10 @@ fn a_full_metadata_disk_refuses_new_files_and_lets_the_server_start_and_delete()
     // Declared after the cluster, so it is unmounted before the cluster looks for leftovers.
     let _disk = disk;
     let folder = cluster.data().join("meta1");
+    // Other data takes this much from the start, so that about 2,000 or 4,000 files fill the rest.
+    let other_bytes = size(104, 96, 96) << 20;
     let mut filler = File::create(folder.join("filler")).expect("create");
-    filler.write_all(&vec![7; OTHER_BYTES]).expect("other data");
+    filler.write_all(&vec![7; other_bytes]).expect("other data");
 
     let top = cluster.mount(1).join("small");
     fs::create_dir(&top).expect("mkdir");
@@ -54,7 +54,7 @@ fn a_full_metadata_disk_refuses_new_files_and_lets_the_server_start_and_delete()
         assert!(fs::read(path(number)).expect("read") == contents(number), "file {number} has changed");
     }
     fs::remove_dir_all(&top).expect("removals work");
-    filler.set_len(OTHER_BYTES as u64).expect("truncate");
+    filler.set_len(other_bytes as u64).expect("truncate");
     wait_until("room for new files", BOUND, || fs::create_dir(&top).is_ok());
     drop(filler);
     cluster.down();

@@ -151,9 +151,17 @@ fn section(path: &str, command: &Command, described: &mut Described) -> String {
         text += &format!("Commands: {}\n", links.join(", "));
     } else {
         let usage = command.clone().render_usage().to_string();
-        text += &format!("`{}`\n\n{}", usage.trim_start_matches("Usage: "), argument_list(path, command, described));
+        let usage = usage.trim_start_matches("Usage: ");
+        if usage.trim_end_matches(" [OPTIONS]") != path {
+            text += &format!("`{usage}`\n\n");
+        }
+        text += &argument_list(path, command, described);
     }
-    let examples = example_lines(command);
+    let mut examples = example_lines(command);
+    // The comment of a command's only example would repeat its description.
+    if examples.len() == 2 {
+        examples.remove(0);
+    }
     let adds_to_usage = |line: &str| line.starts_with("cairnctl") && line.trim_end_matches(" --json") != path;
     if examples.iter().map(String::as_str).any(adds_to_usage) {
         text += &format!("\n```sh\n{}\n```\n", examples.join("\n"));

@@ -1,4 +1,7 @@
-"""The failures that docs/design/s3.md lists under "What must not happen". races.py tests the first one."""
+"""Failures that other S3 gateways have had, or that follow from sharing files with mounts.
+
+races.py tests the first one, in which two conditional writers both succeed.
+"""
 
 import os
 import shutil

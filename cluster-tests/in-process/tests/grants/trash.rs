@@ -50,6 +50,7 @@ async fn the_trash_belongs_to_the_grant_in_which_its_directory_lies() {
         TrashRequest::Directories { top: other, after: None },
         TrashRequest::Extents { entry: file.clone(), from: 0 },
         TrashRequest::Xattrs { entry: file.clone(), after: None },
+        TrashRequest::Label(original.clone()),
         TrashRequest::CopySettings { original, copy: directory },
     ] {
         assert_eq!(ask(&guest, request.clone()).await, Err(FsError::Stale), "{request:?}");

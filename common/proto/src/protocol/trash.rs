@@ -219,6 +219,8 @@ pub enum TrashRequest {
     Query(Query),
     /// Searches by time, name, owner or number. The error is `Invalid` for a malformed or overlong pattern.
     Search(Box<TrashSearch>),
+    /// Reads the [label](super::publication) of an entry's inode, which is empty if it has none.
+    Label(TrashKey),
 }
 
 crate::requests! {
@@ -232,6 +234,7 @@ crate::requests! {
     V6 Shown -> ShownPage: { Shown(page) => page }
     V6 Query -> QueryResult: { Answered(answer) => answer }
     V6 Search -> TrashFinds: { Finds(page) => page }
+    V6 Label -> Bytes: { Label(label) => label }
 }
 
 /// The response to a [`TrashRequest`].
@@ -256,6 +259,8 @@ pub enum TrashReply {
     Answered(QueryResult),
     /// A page of the results of a search.
     Finds(TrashFinds),
+    /// A label.
+    Label(Bytes),
 }
 
 /// An administrator's request about the trash. Changes need feature level 8.

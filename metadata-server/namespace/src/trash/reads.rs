@@ -44,6 +44,7 @@ pub fn answer(
         TrashRequest::Directories { top, after } => subtree.directories(*top, *after),
         TrashRequest::Entries { directory, name, after } => subtree.entries(*directory, name.as_ref(), after.as_ref()),
         TrashRequest::Xattrs { entry, after } => subtree.xattrs(entry, after.as_deref()),
+        TrashRequest::Label(entry) => subtree.label(entry),
         TrashRequest::Extents { entry, from } => subtree.extents(entry, *from),
         TrashRequest::Search(wanted) => search::page(view, &mut subtree, wanted).map(TrashReply::Finds),
         TrashRequest::Shown { directory, name, after } => Listing::of(view, &mut subtree, *directory)
@@ -252,6 +253,15 @@ impl<'v> Subtree<'v> {
             ControlFlow::Continue(())
         })?;
         Ok(TrashReply::Extents(page, end))
+    }
+
+    fn label(&mut self, key: &TrashKey) -> Result<TrashReply, Fault> {
+        let (id, trashed) = self.find(key)?.ok_or(FsError::Stale)?;
+        let inode = match trashed.saved {
+            Some(saved) => saved,
+            None => read::requested_inode(self.view, id)?,
+        };
+        Ok(TrashReply::Label(read::label(self.view, &inode.attributes(id))?))
     }
 
     fn xattrs(&mut self, key: &TrashKey, after: Option<&[u8]>) -> Result<TrashReply, Fault> {

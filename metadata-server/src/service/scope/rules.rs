@@ -89,6 +89,7 @@ impl Check<'_> {
                     | TrashRequest::Directories { .. }
                     | TrashRequest::Entries { .. }
                     | TrashRequest::Extents { .. }
+                    | TrashRequest::Label(_)
                     | TrashRequest::Search(_)
                     | TrashRequest::Shown { .. }
                     | TrashRequest::Query(_)

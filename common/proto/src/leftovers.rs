@@ -1,4 +1,4 @@
-//! Recognizes the entries that programs remove by themselves, such as locks and the logs of databases. Their return
+//! Recognizes what programs remove in the course of their work, such as locks and the logs of databases. Their return
 //! would block a program or damage a database. A restore and `.cairn-trash` share these rules.
 
 use std::ffi::OsStr;
@@ -16,13 +16,13 @@ pub const SHORT_LIFE: Duration = Duration::from_secs(60);
 pub const LOG_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 /// The names of locks, of the working files of editors, and of the state of an unfinished Git command, in lower case.
-const SUFFIXES: &str = ".lock -lock _lock .lck .pid .sock .wal .tmp .swp .swo .swx ~";
-const PREFIXES: &str = ".# .~lock. ~$ tmp_obj_ tmp_pack_";
+const SUFFIXES: &str = ".lock -lock _lock .lck .pid .sock .wal .tmp .swp .swo .swx .swpx ~";
+const PREFIXES: &str = ".# .~lock. ~$ .goutputstream- .tmp- tmp_obj_ tmp_pack_ tmp_idx_ tmp_rev_";
 const NAMES: &str = "lock lockfile 4913 auto_merge cherry_pick_head merge_head merge_mode merge_msg rebase_head \
-    revert_head rebase-apply rebase-merge";
+    revert_head squash_msg rebase-apply rebase-merge";
 /// These files list the dependencies of a project, and lock nothing.
-const MANIFESTS: &str = "bun.lock cargo.lock composer.lock flake.lock gemfile.lock mix.lock pipfile.lock podfile.lock \
-    poetry.lock pubspec.lock uv.lock yarn.lock";
+const MANIFESTS: &str = "bun.lock cargo.lock chart.lock composer.lock deno.lock flake.lock gemfile.lock mix.lock \
+    pdm.lock pipfile.lock pixi.lock podfile.lock poetry.lock pubspec.lock renv.lock uv.lock yarn.lock";
 
 /// Returns the time that has passed, or zero if the clock has stepped back.
 pub fn between(earlier: Timestamp, later: Timestamp) -> Duration {

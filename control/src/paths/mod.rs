@@ -41,6 +41,8 @@ pub(crate) enum Reading {
     Described,
     /// A directory.
     LocalDirectory,
+    /// A directory that receives files, which a user may expect on this machine.
+    LocalDestination,
     /// Any inode. A symbolic link at the end is not followed.
     LocalEntry,
 }
@@ -112,8 +114,9 @@ impl ClusterPath {
         changes: bool,
     ) -> Result<(PathBuf, Option<String>), ControlError> {
         let (typed, rooted) = (self.typed(), from_root(&self.0));
-        let prefers_mount = matches!(reading, Reading::LocalDirectory | Reading::LocalEntry);
-        let follows_last = matches!(reading, Reading::Directory | Reading::Destination | Reading::LocalDirectory);
+        let prefers_mount =
+            matches!(reading, Reading::LocalDirectory | Reading::LocalDestination | Reading::LocalEntry);
+        let follows_last = !matches!(reading, Reading::Entry | Reading::Described | Reading::LocalEntry);
         let (may_be_rooted, plain) = match prefers_mount {
             true => (typed.is_absolute(), rooted.clone()),
             false => (true, typed.to_owned()),
@@ -124,7 +127,10 @@ impl ClusterPath {
         };
         let works = match &mounted {
             Ok(Mounted::At(path)) if *path == rooted => return Ok((rooted, None)),
-            Ok(Mounted::Outside) if may_be_rooted => return Ok((plain, None)),
+            Ok(Mounted::Outside) if may_be_rooted => {
+                let is_local = reading == Reading::LocalDestination && !self.is_rooted() && typed.is_dir();
+                return Ok((plain, is_local.then(|| ", not as the directory of this machine".to_owned())));
+            }
             // This affects every path, so the command itself must judge one that does not exist.
             Ok(Mounted::Unknown(_)) if typed.is_absolute() => true,
             _ => may_be_rooted && compat::if_supported(accepts(scope, reading, &plain).await)?.unwrap_or(true),
@@ -180,7 +186,7 @@ async fn accepts(scope: Scope<'_>, reading: Reading, path: &Path) -> Result<bool
     let path = from_root(path);
     let directory = match reading {
         Reading::Entry | Reading::Described => return scope.has(&path).await,
-        Reading::Directory | Reading::LocalDirectory => path.as_path(),
+        Reading::Directory | Reading::LocalDirectory | Reading::LocalDestination => path.as_path(),
         Reading::Destination => path.file_name().and(path.parent()).unwrap_or(&path),
         // The entry may have been removed from its directory.
         Reading::LocalEntry => path.parent().filter(|parent| parent.parent().is_some()).unwrap_or(&path),

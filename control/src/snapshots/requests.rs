@@ -57,7 +57,7 @@ impl<'a> Leader<'a> {
     }
 
     /// Returns all directories that have snapshots, a schedule or old versions, each with its snapshots.
-    pub(super) async fn all(&mut self) -> Result<Vec<(SnapshotDirectory, Vec<SnapshotStatus>)>, ControlError> {
+    pub(crate) async fn all(&mut self) -> Result<Vec<(SnapshotDirectory, Vec<SnapshotStatus>)>, ControlError> {
         let (mut all, mut after) = (Vec::new(), InodeId(0));
         loop {
             let page = self.request(LIST, &typed!(SnapshotRequest::Directories(after))).await?;

@@ -39,8 +39,8 @@ pub(crate) enum TrashCommand {
     List(list::ListArguments),
     /// Bring back the latest removal at or below a path, without copying file data.
     ///
-    /// The command replaces nothing, and can be repeated. It leaves out what programs remove by themselves, such as
-    /// locks, and prints the commands that bring it back. The exit code is 4 if a name was taken, a file may be
+    /// The command replaces nothing, and can be repeated. It leaves out locks and other working files of programs, and
+    /// prints the commands that bring them back. The exit code is 4 if a name was taken, a file may be
     /// incomplete, or a part of the removal has expired or was left out.
     #[command(after_help = examples(&[
         ("Undo the removal of a tree", "cairnctl trash restore /home/ann/thesis"),

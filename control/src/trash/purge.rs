@@ -1,14 +1,17 @@
 //! `cairnctl trash purge`. A client finds the entries, and an administrator destroys them.
 
-use std::path::PathBuf;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
-use cairn_admin::cluster_report::quantity;
+use cairn_admin::cluster_report::{quantity, some_of};
 use cairn_proto::printable::Printable;
+use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::trash::TrashAdminRequest;
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
-use cairn_transfer::trash::select_for_purge;
+use cairn_transfer::trash::{Purge, select_for_purge};
 use clap::Args;
 use serde::Serialize;
 
@@ -48,6 +51,41 @@ struct PurgedView {
     bytes: u64,
     /// The number of files that remain, because they are open or have another existing or removed name.
     remaining_files: u64,
+    /// The number of entries that stay in the directory of a purged file.
+    other_entries: u64,
+    /// The paths of those whose names contain the file's name.
+    similar: Vec<String>,
+    /// The snapshots that may contain the files, as `DIRECTORY/.snapshots/NAME`.
+    snapshots: Vec<String>,
+    /// The number of retained metadata backups that may contain the files.
+    backups: u64,
+}
+
+impl PurgedView {
+    /// Returns a line for each kind of place in which the data may remain.
+    fn remarks(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.remaining_files > 0 {
+            let files = quantity(self.remaining_files, "file is still open or has", "files are still open or have");
+            lines.push(format!("{files} another name, possibly in the trash, so that data remains"));
+        }
+        if self.other_entries > 0 {
+            let mut others = quantity(self.other_entries, "other entry", "other entries");
+            if !self.similar.is_empty() {
+                others += &format!(", including {}", Printable(&some_of(&self.similar)));
+            }
+            lines.push(format!("its directory has {others}; purge the directory to destroy an editor's copies too"));
+        }
+        if !self.snapshots.is_empty() {
+            let snapshots = some_of(&self.snapshots);
+            lines.push(format!("the data may remain in snapshots until you delete them: {}", Printable(&snapshots)));
+        }
+        if self.backups > 0 {
+            let backups = quantity(self.backups, "metadata backup", "metadata backups");
+            lines.push(format!("the data may remain in {backups}; see `cairnctl meta backups`"));
+        }
+        lines
+    }
 }
 
 /// Returns whether no file outlasts the purge.
@@ -62,9 +100,8 @@ pub(super) async fn run(arguments: &PurgeArguments) -> Result<bool, ControlError
         Some(id) => format!("{verb} the removal with the ID {id}: {total}"),
         None => format!("{verb} the trash of {}: {total}", Printable(&view.path)),
     };
-    if view.remaining_files > 0 {
-        let files = quantity(view.remaining_files, "file is still open or has", "files are still open or have");
-        text += &format!("\n{files} another name, possibly in the trash, so that data remains");
+    for line in view.remarks() {
+        text += &format!("\n{line}");
     }
     output::show_as(&view, arguments.options.json, text);
     Ok(view.remaining_files == 0)
@@ -86,8 +123,10 @@ async fn purge(arguments: &PurgeArguments, site: &Site, admin: &AdminClient) -> 
     if entries == 0 {
         return Err(refusal(format!("nothing matches at or below {}; see `cairnctl trash list`", Printable(&path))));
     }
+    let mut leader = Leader::find(admin).await?;
+    let (snapshots, backups) = copies(&mut leader, &selected).await?;
     if !dry_run {
-        let (mut leader, mut progress, mut done) = (Leader::find(admin).await?, Progress::new(), 0);
+        let (mut progress, mut done) = (Progress::new(), 0);
         progress.step("purging");
         for batch in selected.entries.chunks(tunables().leases_per_message) {
             leader.request("purge the trash", &typed!(TrashAdminRequest::Purge(batch.to_vec()))).await?;
@@ -96,7 +135,24 @@ async fn purge(arguments: &PurgeArguments, site: &Site, admin: &AdminClient) -> 
         }
         progress.finish();
     }
-    Ok(PurgedView { dry_run, path, entries, bytes: selected.bytes, remaining_files: selected.remaining_files })
+    let Purge { bytes, remaining_files, neighbors, .. } = selected;
+    let (other_entries, similar) = (neighbors.entries, neighbors.similar.iter().map(text_of).collect());
+    Ok(PurgedView { dry_run, path, entries, bytes, remaining_files, other_entries, similar, snapshots, backups })
+}
+
+/// Returns the snapshots of the files' place and lifetime, and the number of backups, which also contain the trash.
+#[boxed(?Send)]
+async fn copies(leader: &mut Leader<'_>, selected: &Purge) -> Result<(Vec<String>, u64), ControlError> {
+    let ((created, removed), mut names) = (selected.lifetime, Vec::new());
+    for (directory, snapshots) in leader.all().await? {
+        let Some(path) = directory.path.map(|path| Path::new("/").join(OsStr::from_bytes(&path))) else { continue };
+        if selected.top.starts_with(&path) || path.starts_with(&selected.top) {
+            let within = snapshots.iter().filter(|snapshot| (created..=removed).contains(&snapshot.created));
+            names.extend(within.map(|snapshot| text_of(path.join(".snapshots").join(&snapshot.name))));
+        }
+    }
+    let (backups, _) = leader.request("list backups", &typed!(AdminRequest::Backups)).await?;
+    Ok((names, backups.iter().filter(|backup| backup.made >= created).count() as u64))
 }
 
 fn refusal(reason: impl ToString) -> ControlError {

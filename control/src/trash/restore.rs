@@ -34,7 +34,7 @@ pub(crate) struct RestoreArguments {
     /// Restore the removal with this ID from `cairnctl trash list` [default: the latest removal]
     #[arg(long)]
     id: Option<u64>,
-    /// The directory that receives the file, or the contents of the tree [default: the original place]
+    /// The directory in Cairn that receives the file, or the contents of the tree [default: the original place]
     #[arg(long, value_name = "DIR")]
     to: Option<ClusterPath>,
     /// Show what would be restored, and change nothing.
@@ -58,14 +58,16 @@ struct RestoredView {
     present: u64,
     /// The names that other files have now.
     taken: Vec<String>,
-    /// The files that were destroyed, or exist only outside the grant.
+    /// The files that have expired early, were destroyed, or exist only outside the grant.
     unavailable: Vec<String>,
     /// The files that were open for writing when they were removed.
     possibly_incomplete: Vec<String>,
     /// Whether a part of the removal may have expired.
     expired: bool,
     #[serde(skip)]
-    expired_until: Timestamp,
+    expired_until: Option<Timestamp>,
+    /// The directories from which entries of the selected period have expired early.
+    expired_in: Vec<String>,
     /// The time of the earliest selected removal, in seconds since 1970.
     since_s: i64,
     /// The number of names that were removed at other times, and were not selected.
@@ -89,8 +91,9 @@ impl RestoredView {
             taken: texts(&restored.taken),
             unavailable: texts(&restored.unavailable),
             possibly_incomplete: texts(&restored.possibly_incomplete),
-            expired: restored.expired,
-            expired_until: restored.expired_until,
+            expired: restored.expired || !restored.expired_in.is_empty(),
+            expired_until: restored.expired.then_some(restored.expired_until),
+            expired_in: texts(&restored.expired_in),
             since_s: restored.since.seconds,
             unselected: restored.older,
             left_out: Vec::from_iter(restored.left_out.iter().map(LeftOutView::of)),
@@ -115,18 +118,18 @@ impl RestoredView {
         let taken = left_out::unlisted(&self.taken, &self.left_out);
         for (heading, paths) in [
             ("NOT RESTORED, because other files have these names; use --to DIR:", &taken),
-            ("NOT RESTORED, because they were destroyed, or lie outside the client's grant:", &self.unavailable),
+            ("NOT RESTORED, because they expired early, were destroyed, or lie outside the grant:", &self.unavailable),
+            ("FILES MAY BE MISSING, because new files of these directories have expired early:", &self.expired_in),
             ("POSSIBLY INCOMPLETE, because they were removed during or just after a write:", &self.possibly_incomplete),
         ] {
             lines.extend((!paths.is_empty()).then(|| heading.to_owned()));
             lines.extend(paths.iter().map(|path| format!("  {}", Printable(path))));
         }
         lines.extend(left_out::lines(&self.left_out));
-        if self.expired {
+        if let Some(time) = self.expired_until {
             lines.push(format!(
-                "FILES MAY BE MISSING, because removals up to {} have expired; check the result, and take what it \
-                 lacks from a snapshot or a backup",
-                self.expired_until
+                "FILES MAY BE MISSING, because removals up to {time} have expired; check the result, and take what it \
+                 lacks from a snapshot or a backup"
             ));
         }
         lines.join("\n")
@@ -146,7 +149,7 @@ pub(super) async fn run(arguments: &RestoreArguments) -> Result<bool, ControlErr
         };
         let mut options = Options { selection, to: None, dry_run };
         if let Some(to) = &arguments.to {
-            options.to = Some(to.read(scope, Reading::LocalDirectory, !dry_run).await?);
+            options.to = Some(to.read(scope, Reading::LocalDestination, !dry_run).await?);
         }
         let (restored, warnings) = with_progress(async |progress| {
             (trash::restore(&site.client, &path, &options, progress).await, progress.warnings())
@@ -188,10 +191,12 @@ mod tests {
             RestoredView { dry_run: true, ..restored() },
             RestoredView { unavailable: paths(), ..restored() },
             RestoredView { taken: paths(), ..restored() },
+            RestoredView { expired_in: paths(), ..restored() },
             RestoredView { possibly_incomplete: paths(), ..restored() },
         ] {
             assert!(view.text().ends_with("\n  /6"), "{}", view.text());
         }
-        assert!(RestoredView { expired: true, ..restored() }.text().contains("MAY BE MISSING"));
+        let expired = RestoredView { expired_until: Some(Timestamp::default()), ..restored() };
+        assert!(expired.text().contains("MAY BE MISSING"));
     }
 }

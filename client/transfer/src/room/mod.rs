@@ -11,6 +11,7 @@ mod shortage;
 use std::time::Duration;
 
 use cairn_client::api::Client;
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::quotas::Usage;
 use cairn_proto::protocol::restores::{RestoreRequest, Survey};
 use cairn_proto::typed;
@@ -75,6 +76,17 @@ impl Room {
         let (survey, growth) = check_quotas(directory, Some(present), base, Some(&mut incoming)).await?;
         disks::check(directory, &mut incoming, bytes).await?;
         Self::take(directory, survey, growth).await
+    }
+
+    /// Exempts the staging directory of a restore from the trash, whose own inode is no part of the checked result.
+    #[boxed]
+    pub(crate) async fn for_staging(parent: &Directory, staging: InodeId, growth: Usage) -> Result<Self> {
+        if Limits::above(parent).await?.is_empty() {
+            return Ok(Self(None));
+        }
+        // The cluster must know the new directory.
+        parent.client.sync().await?;
+        Self::take(&Directory::of(&parent.client, staging), survey(parent).await?, growth).await
     }
 
     /// Asks for the exemption even if no quota is involved yet, because a directory can return with one.

@@ -1,15 +1,20 @@
 //! Builds the gaps of a plan under temporary names. Only when all are complete and durable do they get their names.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::path::Path;
 
 use bytes::Bytes;
 use cairn_client::api::{Client, Resolved, View};
 use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
+use cairn_proto::leftovers::database_of;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{NewNode, NodeKind, RenameMode};
+use cairn_proto::protocol::publication::{self, Condition, LABEL_XATTR, Publication};
+use cairn_proto::protocol::quotas::Usage;
 use cairn_proto::protocol::trash::TrashRequest;
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 
 use super::contents::{explain, recall, versions};
 use super::plan::{Item, Plan, live_tree};
@@ -20,22 +25,32 @@ use crate::directory::Directory;
 use crate::error::{Error, Result};
 use crate::metadata::Metadata;
 use crate::progress::{Amount, Progress, Stage};
+use crate::room::Room;
 use crate::window::{Window, for_all};
 
-/// Fills the gaps, and returns those that another client has filled first.
-pub(super) async fn fill(staging: &Staging, plan: &mut Plan, progress: &Progress) -> Result<HashSet<usize>> {
+/// Fills the gaps, and returns those that another client has filled first. `needs` is what each directory gains.
+pub(super) async fn fill(
+    staging: &Staging,
+    plan: &mut Plan,
+    needs: &[(InodeId, Usage)],
+    progress: &Progress,
+) -> Result<HashSet<usize>> {
     // The changes have no top, since each gap starts in a staging directory.
-    let mut applier = Applier::new(&Directory::of(&staging.client, InodeId::ROOT), InodeId(0), None);
+    let applier = Applier::new(&Directory::of(&staging.client, InodeId::ROOT), InodeId(0), None);
     let mut builder = Builder { staging, plan, directories: HashMap::new() };
     builder.open_directories(&applier).await?;
-    let linked = builder.link_survivors(&applier).await?;
-    let work = builder.work(linked.clone());
-    progress.begin(Stage::Copying, Some(builder.total(&work)));
-    let pushed = builder.push(work, &mut progress.counting(&mut applier)).await;
-    applier.finish(pushed).await?;
-    builder.mark_changed(&linked).await?;
-    builder.copy_settings().await?;
-    builder.publish().await
+    let room = match needs {
+        [(parent, need)] => {
+            Room::for_staging(&Directory::of(&staging.client, *parent), builder.directories[parent], *need).await?
+        }
+        _ => Room::default(),
+    };
+    let built = builder.build(applier, progress).await;
+    let released = room.release().await;
+    built.and(released)?;
+    let taken = builder.publish().await?;
+    builder.copy_labels(&taken).await?;
+    Ok(taken)
 }
 
 struct Builder<'a> {
@@ -58,6 +73,17 @@ impl Builder<'_> {
     fn temporary(&self, top: usize, number: u64) -> Place {
         let Place { parent, name } = &self.plan.items[top].place;
         Place { parent: self.directories[parent], name: self.staging.name_for(name, number) }
+    }
+
+    #[boxed]
+    async fn build(&mut self, mut applier: Applier, progress: &Progress) -> Result<()> {
+        let linked = self.link_survivors(&applier).await?;
+        let work = self.work(linked.clone());
+        progress.begin(Stage::Copying, Some(self.total(&work)));
+        let pushed = self.push(work, &mut progress.counting(&mut applier)).await;
+        applier.finish(pushed).await?;
+        self.mark_changed(&linked).await?;
+        self.copy_settings().await
     }
 
     async fn open_directories(&mut self, applier: &Applier) -> Result<()> {
@@ -187,8 +213,32 @@ impl Builder<'_> {
         Ok(())
     }
 
+    /// Gives the gaps their names. A log follows its database, and stays out if another client has taken that name.
     async fn publish(&self) -> Result<HashSet<usize>> {
-        let renamed = for_all(self.plan.tops(), |top: usize| {
+        let items = &self.plan.items;
+        let database = |top: &usize| database_of(&items[*top].path, items[*top].entry.as_ref()?);
+        let (logs, others): (Vec<_>, Vec<_>) = self.plan.tops().into_iter().partition(|top| database(top).is_some());
+        let mut taken = self.rename(others).await?;
+        let lost: HashSet<&Path> = taken.iter().map(|top| items[*top].path.as_path()).collect();
+        let (strays, logs): (Vec<_>, Vec<_>) =
+            logs.into_iter().partition(|top| database(top).is_some_and(|path| lost.contains(path.as_path())));
+        taken.extend(strays);
+        taken.extend(self.rename(logs).await?);
+        Ok(taken)
+    }
+
+    /// A label tells S3 that a directory is no object. A rename would end it, so the labels come last.
+    async fn copy_labels(&self, taken: &HashSet<usize>) -> Result<()> {
+        let labeled = self.plan.items.iter().filter(|Item { top, original, .. }| {
+            original.kind == NodeKind::Directory && original.xattrs.may_have(LABEL_XATTR) && !taken.contains(top)
+        });
+        let labeled = Vec::from_iter(labeled.cloned());
+        for_all(labeled, |item: Item| copy_label(self.staging.clone(), item)).await.map(drop)
+    }
+
+    /// Returns the gaps whose names are taken.
+    async fn rename(&self, tops: Vec<usize>) -> Result<HashSet<usize>> {
+        let renamed = for_all(tops, |top: usize| {
             let (from, Item { path, place: to, .. }) = (self.temporary(top, 0), self.plan.items[top].clone());
             let rename =
                 self.staging.client.rename((from.parent, from.name), (to.parent, to.name), RenameMode::NoReplace);
@@ -202,6 +252,36 @@ impl Builder<'_> {
             }
         });
         Ok(renamed.await?.into_iter().flatten().collect())
+    }
+}
+
+/// Does nothing if the leader is too old to tell the label, or if the copy has been moved or labeled in the meantime.
+async fn copy_label(staging: Staging, Item { path, place, original, entry, .. }: Item) -> Result<()> {
+    let (client, Some(entry)) = (&staging.client, entry) else { return Ok(()) };
+    let label = match client.trash(typed!(TrashRequest::Label(entry.key))).await {
+        Err(error) if error.is_unsupported() => return Ok(()),
+        label => label.map_err(explain)?,
+    };
+    if label.is_empty() {
+        return Ok(());
+    }
+    let above = path.parent().unwrap_or(Path::new("/"));
+    let Resolved::Directory(parent) = client.resolve(View::Cached, InodeId::ROOT, above).await? else { return Ok(()) };
+    let publication = Publication {
+        parent,
+        name: place.name,
+        content: publication::Content::Directory,
+        condition: Condition::Labeled(Bytes::new()),
+        mode: original.mode,
+        umask: 0,
+        uid: original.uid,
+        gid: original.gid,
+        xattrs: Vec::new(),
+        label,
+    };
+    match staging.bounded(client.publish(publication)).await {
+        Ok(_) | Err(ClientError::Fs(FsError::NotFound | FsError::Stale | FsError::NotDirectory)) => Ok(()),
+        Err(cause) => Err(Error::Destination { path: Some(path.to_string_lossy().into_owned()), cause }),
     }
 }
 

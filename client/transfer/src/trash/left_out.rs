@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
-use cairn_proto::leftovers::{SHORT_LIFE, between, called_at, database_of, has_temporary_name, life};
+use cairn_proto::leftovers::{database_of, has_temporary_name};
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::contents::{Contents, Found};
-use super::removals::SHORT_PAUSE;
+use super::removals::{SHORT_PAUSE, Span, young_entries};
 
 /// Why an entry has not returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub enum Reason {
     Temporary,
     /// It is a log that is incomplete, or whose database does not return in the matching version.
     Log,
-    /// It existed for less than a minute, so a program may have removed it by itself.
+    /// It existed for less than a minute, so it may be a program's working file.
     Young,
     /// A rename gave its name to another file.
     Replaced,
@@ -62,17 +62,16 @@ impl Choice<'_> {
         let ids: HashSet<u64> = self.selected.iter().map(|found| found.entry.key.id).collect();
         let inodes: HashSet<InodeId> = self.selected.iter().map(|found| found.entry.inode).collect();
         let chosen: HashMap<&Path, &Found> = self.selected.iter().rev().map(|&it| (it.path.as_path(), it)).collect();
-        let mut times = Vec::from_iter(self.selected.iter().map(|found| found.entry.removed));
-        times.sort_unstable();
+        let mut files = self.selected.to_vec();
+        files.retain(|found| database_of(&found.path, &found.entry).is_none());
+        let (span, young) = (Span::of(&files), young_entries(contents));
+        let first = files.last().map_or(u64::MAX, |found| found.entry.key.id);
         // If the restore undoes the removal of its top, a later directory of that name is not its subject.
         let whole = self.selected.iter().find(|found| found.path.starts_with(self.top));
         let whole = whole.filter(|found| found.path == self.top);
         let is_file = whole.is_some_and(|found| found.entry.kind != NodeKind::Directory);
         let base = if is_file { self.top.parent().unwrap_or(self.top) } else { self.top };
-        let mut last_additions = HashMap::new();
-        for Found { entry, .. } in &contents.entries {
-            last_additions.entry(entry.key.parent).or_insert(entry.additions);
-        }
+        let parents: HashSet<InodeId> = contents.entries.iter().map(|found| found.entry.key.parent).collect();
         let (mut all, mut paths, mut hidden) = (Vec::new(), HashSet::<&Path>::new(), HashSet::new());
         for found in &contents.entries {
             let Found { path, entry } = found;
@@ -87,31 +86,29 @@ impl Choice<'_> {
             if hidden.contains(&entry.key.parent) || (is_superseded && refusal.is_none()) {
                 continue;
             }
-            let is_subject = whole.is_none() || is_log_of_top || inodes.contains(&entry.key.parent);
+            let is_in_tree = inodes.contains(&entry.key.parent);
+            let is_subject = whole.is_none() || is_log_of_top || is_in_tree;
             let is_recent = is_subject && entry.removed.plus(self.period.0) >= self.period.1;
-            let reason = refusal.unwrap_or_else(|| reason_for(found, is_recent));
+            let reason = refusal.unwrap_or_else(|| reason_for(found, is_recent && young.contains(&id)));
             if refusal.is_none() && !is_recent && reason != Reason::OtherTime {
                 continue;
             }
             // Nothing tells a program's own removal from a part of the user's removal that happened at the same moment.
-            let next = times.partition_point(|time| time.plus(SHORT_PAUSE) < entry.removed);
-            let is_amid = times.get(next).is_some_and(|time| *time <= entry.removed.plus(SHORT_PAUSE));
-            let has_data =
-                entry.attributes.is_none_or(|known| known.size > 0) || last_additions.contains_key(&entry.inode);
+            let is_amid = span.is_near(entry.removed, SHORT_PAUSE);
+            let has_data = entry.attributes.is_none_or(|known| known.size > 0) || parents.contains(&entry.inode);
             let is_missing = match reason {
-                Reason::Temporary => has_data && is_amid && (refusal.is_some() || !inodes.contains(&entry.inode)),
+                // Git links a temporary file to its final name, so that inode returns anyway.
+                Reason::Temporary if refusal.is_none() && inodes.contains(&entry.inode) => false,
+                Reason::Temporary => (has_data && is_amid) || (is_in_tree && id > first),
                 Reason::Log => {
                     let database = database.and_then(|path| chosen.get(path.as_path()).copied());
-                    has_data && database.map_or(whole.is_some() && is_amid, |it| is_amid || it.entry.key.id < id)
+                    has_data && (is_amid || database.is_some_and(|it| it.entry.key.id < id))
                 }
-                Reason::Young => {
-                    let was_used = entry.attributes.is_none_or(|it| between(it.btime, called_at(entry)) >= SHORT_PAUSE);
-                    is_amid || (was_used && last_additions[&entry.key.parent] == entry.additions)
-                }
+                Reason::Young => is_amid || (has_data && !is_in_tree),
                 Reason::Taken => true,
                 Reason::Replaced | Reason::OtherTime => false,
             };
-            let (to, is_missing) = (self.destination(found, reason, base), is_missing || times.is_empty());
+            let (to, is_missing) = (self.destination(found, reason, base), is_missing || ids.is_empty());
             all.push(LeftOut { path: path.clone(), id, to, reason, is_missing });
         }
         all
@@ -127,14 +124,14 @@ impl Choice<'_> {
     }
 }
 
-fn reason_for(Found { path, entry }: &Found, is_recent: bool) -> Reason {
+fn reason_for(Found { path, entry }: &Found, is_young: bool) -> Reason {
     if database_of(path, entry).is_some() {
         Reason::Log
     } else if has_temporary_name(entry) {
         Reason::Temporary
     } else if entry.replaced {
         Reason::Replaced
-    } else if is_recent && life(entry) < SHORT_LIFE {
+    } else if is_young {
         Reason::Young
     } else {
         Reason::OtherTime

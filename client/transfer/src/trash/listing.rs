@@ -10,6 +10,7 @@ use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::trash::TrashKey;
 
 use super::contents::{Contents, Found};
+use super::neighbors::Neighbors;
 use super::removals::groups;
 use crate::error::Result;
 use crate::tree::pinned_root;
@@ -44,6 +45,12 @@ pub struct Purge {
     pub bytes: u64,
     /// The number of files whose data outlives the purge, because they are open or have other names or entries.
     pub remaining_files: u64,
+    /// The path of the entry with the given ID, or else the given path.
+    pub top: PathBuf,
+    /// The time from the first creation of an entry to the last removal.
+    pub lifetime: (Timestamp, Timestamp),
+    /// What stays beside a single file.
+    pub neighbors: Neighbors,
 }
 
 /// Lists the removals at and below a path that are not older than `since`, oldest first.
@@ -70,7 +77,8 @@ fn describe(members: &[&Found]) -> Removal {
 
 /// Selects every version at and below a path, or only the entry with this ID and all that was ever removed from it.
 pub async fn select_for_purge(client: &Client, path: &Path, id: Option<u64>) -> Result<Purge> {
-    let contents = Contents::read(&pinned_root(client)?, path).await?;
+    let client = pinned_root(client)?;
+    let contents = Contents::read(&client, path).await?;
     let (mut selected, mut inodes) = (Vec::new(), HashSet::new());
     for found in &contents.entries {
         if id.is_none_or(|id| id == found.entry.key.id) || inodes.contains(&found.entry.key.parent) {
@@ -79,7 +87,14 @@ pub async fn select_for_purge(client: &Client, path: &Path, id: Option<u64>) -> 
         }
     }
     let entries = selected.iter().rev().map(|found| found.entry.key.clone()).collect();
-    Ok(Purge { entries, bytes: bytes_of(&selected), remaining_files: count_remaining(&selected) })
+    let top = id.and(selected.first()).map_or(&contents.path, |found| &found.path).clone();
+    let created =
+        selected.iter().map(|found| found.entry.attributes.map(|known| known.btime).unwrap_or_default()).min();
+    let lifetime = created.zip(selected.iter().map(|found| found.entry.removed).max()).unwrap_or_default();
+    let is_one_file = selected.first().is_some_and(|found| found.path == top);
+    let neighbors = if is_one_file { Neighbors::of(&client, &selected).await? } else { Neighbors::default() };
+    let (bytes, remaining_files) = (bytes_of(&selected), count_remaining(&selected));
+    Ok(Purge { entries, bytes, remaining_files, top, lifetime, neighbors })
 }
 
 fn count_remaining(selected: &[&Found]) -> u64 {

@@ -7,8 +7,10 @@
 
 mod builder;
 mod contents;
+mod exposure;
 mod left_out;
 mod listing;
+mod neighbors;
 mod plan;
 mod removals;
 mod restoring;
@@ -16,6 +18,7 @@ mod staging;
 
 pub use left_out::{LeftOut, Reason};
 pub use listing::{Purge, Removal, list, select_for_purge};
+pub use neighbors::Neighbors;
 pub use plan::Restored;
 pub use removals::Selection;
 pub use restoring::{Options, restore};

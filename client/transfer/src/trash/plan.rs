@@ -35,7 +35,7 @@ pub struct Restored {
     pub present: u64,
     /// What has not returned because another file has its name.
     pub taken: Vec<PathBuf>,
-    /// What has not returned because it bypassed the trash, or still exists only outside the client's grant.
+    /// What has not returned because it bypassed the trash, has expired early, or exists only outside the client's grant.
     pub unavailable: Vec<PathBuf>,
     /// The files that were open for writing when they were removed, whether this run or an earlier one restored them.
     pub possibly_incomplete: Vec<PathBuf>,
@@ -43,6 +43,8 @@ pub struct Restored {
     pub expired: bool,
     /// The time of the latest removal that has expired anywhere in the cluster, if `expired` is set.
     pub expired_until: Timestamp,
+    /// The directories that are known to have lost entries of the selected period, whose names are unknown.
+    pub expired_in: Vec<PathBuf>,
     /// The time of the earliest removal that was selected.
     pub since: Timestamp,
     /// The number of other names below the path, which were removed at other times.
@@ -54,7 +56,7 @@ pub struct Restored {
 impl Restored {
     /// Returns whether all that was asked for is known to be back.
     pub fn is_complete(&self) -> bool {
-        let has_gap = self.expired || self.left_out.iter().any(|left| left.is_missing);
+        let has_gap = self.expired || !self.expired_in.is_empty() || self.left_out.iter().any(|left| left.is_missing);
         self.taken.is_empty() && self.unavailable.is_empty() && self.possibly_incomplete.is_empty() && !has_gap
     }
 }

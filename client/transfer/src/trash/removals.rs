@@ -1,8 +1,7 @@
-//! Decides which entries were removed together, and which of them a restore takes. The cluster sees only single calls,
-//! so a removal is traced backwards from its last call until there is a pause.
-//!
-//! What programs seem to have removed by themselves is no part of a removal, and returns only if it is named.
+//! Decides which entries were removed together, and which of them a restore takes. The numbers in the comments are
+//! those of the five rules in `docs/trash.md`.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
@@ -10,14 +9,13 @@ use std::time::Duration;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::leftovers::{SHORT_LIFE, between, database_of, fits, has_temporary_name, life};
-use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::contents::{Contents, Found};
 
 /// The longest pause within a removal. It outlasts a change of the leader, or a prompt of `rm`.
 pub(super) const PAUSE: Duration = Duration::from_secs(60);
-/// An entry does not belong to a removal that later paused for longer than the entry had lived, and longer than this.
+/// The longest pause between calls that count as one step.
 pub(super) const SHORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a restore takes of the entries at and below its path.
@@ -36,60 +34,58 @@ pub enum Selection {
 pub(super) struct Group<'a> {
     /// The entries, newest first. The first one is the top.
     pub(super) members: Vec<&'a Found>,
-    span: Span,
-    /// The longest pause after which the removal of the top may have continued with other entries, if it may have.
-    allowed: Option<Duration>,
+    /// The time of the earliest member.
+    start: Timestamp,
+    longest_pause: Duration,
+    /// The index of the group that contains the top's directory, if that has been removed too.
+    around: Option<usize>,
     /// Whether all its entries are young.
     is_young: bool,
 }
 
-/// The part of a removal that has been traced.
-#[derive(Clone, Copy)]
-struct Span {
-    start: Timestamp,
-    longest_pause: Duration,
-}
-
-impl Span {
-    /// Returns the span with an earlier call, unless it would have a longer pause than that call allows.
-    fn back_to(self, time: Timestamp, allowed: Option<Duration>) -> Option<Self> {
-        let longest_pause = self.longest_pause.max(between(time, self.start));
-        (longest_pause <= allowed?).then_some(Self { start: self.start.min(time), longest_pause })
+/// Returns the IDs of the entries whose names were less than a minute old. A name outlives a replacing rename.
+pub(super) fn young_entries(contents: &Contents) -> HashSet<u64> {
+    let (mut young, mut replaced) = (HashSet::new(), HashMap::<_, (Duration, Timestamp)>::new());
+    for Found { entry, .. } in contents.entries.iter().rev() {
+        let name = (entry.key.parent, &entry.key.name);
+        let inherited = replaced.remove(&name).map(|(age, time)| age.saturating_add(between(time, entry.removed)));
+        let age = life(entry).max(inherited.unwrap_or_default());
+        replaced.extend(entry.replaced.then_some((name, (age, entry.removed))));
+        young.extend((age < SHORT_LIFE).then_some(entry.key.id));
     }
+    young
 }
 
 /// Divides the entries into groups, newest first. The entry with the ID `top` starts its own group.
 pub(super) fn groups(contents: &Contents, top: Option<u64>) -> Vec<Group<'_>> {
     let (mut all, mut group_of) = (Vec::<Group<'_>>::new(), HashMap::<InodeId, usize>::new());
-    let (mut names, mut last_additions) = (HashSet::<(InodeId, &Name)>::new(), HashMap::new());
-    // A document that is saved by a rename is older than its inode.
-    let replaced = contents.entries.iter().filter(|found| found.entry.replaced);
-    let saved: HashSet<_> = replaced.map(|found| (found.entry.key.parent, &found.entry.key.name)).collect();
+    let (young, mut names, mut last_additions) = (young_entries(contents), HashSet::new(), HashMap::new());
     for found in &contents.entries {
-        let (entry, parent, mut allowed) = (&found.entry, found.entry.key.parent, None);
-        let age = if saved.contains(&(parent, &entry.key.name)) { SHORT_LIFE } else { life(entry) };
-        if !entry.replaced && names.insert((parent, &entry.key.name)) {
-            let precedes_addition = *last_additions.entry(parent).or_insert(entry.additions) != entry.additions;
-            allowed = match has_temporary_name(entry) {
-                true => (life(entry) >= SHORT_LIFE && !precedes_addition).then_some(SHORT_PAUSE),
-                false => (age >= SHORT_LIFE || !precedes_addition).then_some(age.clamp(SHORT_PAUSE, PAUSE)),
+        let (entry, parent) = (&found.entry, found.entry.key.parent);
+        let (is_young, around) = (young.contains(&entry.key.id), group_of.get(&parent).copied());
+        // Rule 2.
+        let is_last = !entry.replaced && !entry.is_gap() && names.insert((parent, &entry.key.name));
+        let precedes_addition = is_last && *last_additions.entry(parent).or_insert(entry.additions) != entry.additions;
+        let tree = around.filter(|index| {
+            let pause = all[*index].longest_pause.max(between(entry.removed, all[*index].start));
+            let belongs = match has_temporary_name(entry) {
+                // Rule 3.
+                true => !is_young && pause <= SHORT_PAUSE,
+                // Rules 1 and 5.
+                false => pause <= PAUSE && !(is_young && precedes_addition),
             };
+            belongs && is_last && top != Some(entry.key.id)
+        });
+        let index = tree.unwrap_or(all.len());
+        if tree.is_none() {
+            let (start, longest_pause) = (entry.removed, Duration::ZERO);
+            all.push(Group { members: Vec::new(), start, longest_pause, around, is_young });
         }
-        let around = group_of.get(&parent).copied();
-        let candidate = around.filter(|_| top != Some(entry.key.id));
-        let joined = candidate.and_then(|index| Some((index, all[index].span.back_to(entry.removed, allowed)?)));
-        let (index, span) = joined.unwrap_or((all.len(), Span { start: entry.removed, longest_pause: Duration::ZERO }));
-        if joined.is_none() {
-            all.push(Group {
-                members: Vec::new(),
-                span,
-                allowed: allowed.filter(|_| around.is_none()),
-                is_young: true,
-            });
-        }
-        all[index].members.push(found);
-        all[index].span = span;
-        all[index].is_young &= age < SHORT_LIFE;
+        let group = &mut all[index];
+        group.members.push(found);
+        group.longest_pause = group.longest_pause.max(between(entry.removed, group.start));
+        group.start = group.start.min(entry.removed);
+        group.is_young &= is_young;
         if entry.kind == NodeKind::Directory {
             group_of.insert(entry.inode, index);
         }
@@ -113,37 +109,55 @@ pub(super) fn select(contents: &Contents, selection: Selection) -> Vec<&Found> {
             group.map(|group| group.members).unwrap_or_default()
         }
     };
-    selected.sort_unstable_by_key(|found| std::cmp::Reverse(found.entry.key.id));
+    selected.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
+    // Rule 4.
     let is_named = |found: &Found| found.path == contents.path || selection == Selection::Id(found.entry.key.id);
-    let members: HashSet<u64> = selected.iter().map(|found| found.entry.key.id).collect();
     selected.retain(|found| is_named(found) || database_of(&found.path, &found.entry).is_none());
     let newest: HashMap<&Path, &Found> = selected.iter().rev().map(|&found| (found.path.as_path(), found)).collect();
-    for log in &contents.entries {
+    let span = Span::of(&selected);
+    for log in contents.entries.iter().filter(|found| span.is_near(found.entry.removed, PAUSE)) {
         let database = database_of(&log.path, &log.entry).and_then(|path| newest.get(path.as_path()).copied());
-        let Some(Found { entry: database, .. }) = database else { continue };
-        let distance = between(log.entry.removed, database.removed).max(between(database.removed, log.entry.removed));
-        if fits(&log.entry, database) && (distance <= PAUSE || members.contains(&log.entry.key.id)) {
-            selected.push(log);
-        }
+        selected.extend(database.filter(|database| fits(&log.entry, &database.entry)).map(|_| log));
     }
     selected
 }
 
-/// Returns the groups that may return with a directory, and those of the path itself, newest first.
+/// The times of the first and the last of some entries, if there are any.
+#[derive(Clone, Copy)]
+pub(super) struct Span(Option<(Timestamp, Timestamp)>);
+
+impl Span {
+    pub(super) fn of(entries: &[&Found]) -> Self {
+        let times = || entries.iter().map(|found| found.entry.removed);
+        Self(times().min().zip(times().max()))
+    }
+
+    /// Returns whether a time lies in the span, or at most `margin` outside it.
+    pub(super) fn is_near(self, time: Timestamp, margin: Duration) -> bool {
+        self.0.is_some_and(|(first, last)| between(time, first) <= margin && between(last, time) <= margin)
+    }
+}
+
+/// Returns the groups of the path itself, and those that rules 2 to 4 allow to return separately, newest first.
 fn candidates(contents: &Contents) -> Vec<Group<'_>> {
     let removed = contents.entries.iter().rev().filter(|found| !found.entry.replaced);
     let last: HashMap<&Path, u64> = removed.map(|found| (found.path.as_path(), found.entry.key.id)).collect();
-    let mut all = groups(contents, None);
+    let (mut all, mut allowed) = (groups(contents, None), Vec::<bool>::new());
     all.retain(|group| {
         let Found { path, entry } = group.members[0];
         let is_superseded =
             entry.kind != NodeKind::Directory && last.get(path.as_path()).is_some_and(|id| *id > entry.key.id);
-        *path == contents.path || !(is_superseded || has_temporary_name(entry) || database_of(path, entry).is_some())
+        let is_leftover = has_temporary_name(entry) || database_of(path, entry).is_some();
+        // An entry would bring its removed directory with it.
+        let has_place = group.around.is_none_or(|index| allowed[index]);
+        let is_allowed = *path == contents.path || (has_place && !is_superseded && !is_leftover);
+        allowed.push(is_allowed);
+        is_allowed
     });
     all
 }
 
-/// Drops the young groups, which may be the working files of any program, unless nothing older was removed.
+/// Rule 5: drops the young groups, which may be the working files of any program, unless nothing older was removed.
 fn prefer_old(contents: &Contents, groups: &mut Vec<Group<'_>>) {
     if groups.iter().any(|group| !group.is_young && !group.members[0].entry.replaced) {
         groups.retain(|group| !group.is_young || group.members[0].path == contents.path);
@@ -154,19 +168,17 @@ fn prefer_old(contents: &Contents, groups: &mut Vec<Group<'_>>) {
 fn latest(contents: &Contents) -> Vec<&Found> {
     let is_whole = |group: &Group<'_>| group.members[0].path == contents.path;
     let mut all = candidates(contents);
-    all.retain(|group| is_whole(group) || !group.members[0].entry.replaced);
+    all.retain(|group| is_whole(group) || (group.around.is_none() && !group.members[0].entry.replaced));
     if let Some(index) = all.iter().position(is_whole) {
         all.truncate(index + 1);
     }
     prefer_old(contents, &mut all);
-    let (mut selected, mut span, mut paths) = (Vec::<&Found>::new(), None::<Span>, HashSet::<&Path>::new());
+    let (mut selected, mut start, mut paths) = (Vec::<&Found>::new(), None::<Timestamp>, HashSet::<&Path>::new());
     for group in all {
-        let top = group.members[0];
-        let joined = span.map_or(Some(group.span), |span| span.back_to(top.entry.removed, group.allowed));
-        if let Some(joined) = joined
-            && paths.insert(&top.path)
-        {
-            span = Some(Span { start: joined.start.min(group.span.start), ..joined });
+        // Rules 1 and 5.
+        let (top, pause) = (group.members[0], if group.is_young { SHORT_PAUSE } else { PAUSE });
+        if start.is_none_or(|start| between(top.entry.removed, start) <= pause) && paths.insert(&top.path) {
+            start = Some(start.map_or(group.start, |start| start.min(group.start)));
             selected.extend(group.members);
         }
     }

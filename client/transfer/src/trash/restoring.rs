@@ -1,6 +1,6 @@
 //! The course of a restore: select, plan, check, build, and report what may be missing.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use cairn_runtime::boxed;
 
 use super::builder::fill;
 use super::contents::{Contents, Found};
+use super::exposure::is_more_open;
 use super::left_out::Choice;
 use super::plan::{Item, Plan, Restored};
 use super::removals::{PAUSE, SHORT_PAUSE, Selection, count_others, select};
@@ -45,15 +46,20 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     let client = pinned_root(client)?;
     let mut contents = Contents::read(&client, path).await?;
     contents.add_logs(&client).await?;
+    let gaps = Vec::from_iter(contents.entries.extract_if(.., |found| found.entry.is_gap()));
     let selected = select(&contents, options.selection);
     let Some(since) = selected.iter().map(|found| found.entry.removed).min() else {
-        return without_selection(&contents, options);
+        return without_selection(&contents, &gaps, options);
     };
     let top = if matches!(options.selection, Selection::Id(_)) { &selected[0].path } else { &contents.path };
     let (wanted, to) = (contents.with_ancestors(&selected), options.to.as_deref());
     let mut plan = Plan::make(&client, &wanted, top, to).await.map_err(explain_change)?;
     let period = period_of(&contents, options.selection, since);
     plan.report.left_out = Choice { top, to, selected: &wanted, refused: &plan.refused, period }.left_out(&contents);
+    note_expired(&contents, &gaps, (top, period), &mut plan.report);
+    if let Some(to) = to {
+        warn_of_destination(&client, &wanted, (top, &Path::new("/").join(to)), &plan, progress).await?;
+    }
     if let Some(path) = plan.wider.first() {
         progress.warn(format!("existing directories keep their modes, and {path:?} is more open than the removed one"));
     }
@@ -66,7 +72,7 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     }
     let expired = check_period(&contents, &selected, (top, since), options.selection, progress);
     let taken = if options.dry_run {
-        check(&client, &plan).await.map(|()| HashSet::new())?
+        check(&client, &plan).await.map(|_| HashSet::new())?
     } else {
         carry_out(&client, &mut plan, progress).await.map_err(explain_change)?
     };
@@ -76,8 +82,8 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
 }
 
 /// Reports a restore that has only found entries which do not return unless they are named.
-fn without_selection(contents: &Contents, options: &Options) -> Result<Restored> {
-    let last = contents.entries.first().filter(|_| !matches!(options.selection, Selection::Id(_)));
+fn without_selection(contents: &Contents, gaps: &[Found], options: &Options) -> Result<Restored> {
+    let last = contents.entries.first().or(gaps.first()).filter(|_| !matches!(options.selection, Selection::Id(_)));
     let since = last.ok_or_else(|| nothing_found(contents))?.entry.removed;
     let (top, period) = (&contents.path, period_of(contents, options.selection, since));
     if since.plus(period.0) < period.1 {
@@ -85,10 +91,48 @@ fn without_selection(contents: &Contents, options: &Options) -> Result<Restored>
     }
     let (to, refused) = (options.to.as_deref(), HashMap::new());
     let left_out = Choice { top, to, selected: &[], refused: &refused, period }.left_out(contents);
-    if left_out.is_empty() {
-        return Err(nothing_found(contents));
+    let mut report = Restored { since, older: count_others(contents, top, &[]), left_out, ..Restored::default() };
+    note_expired(contents, gaps, (top, period), &mut report);
+    if report.is_complete() { Err(nothing_found(contents)) } else { Ok(report) }
+}
+
+/// Reports what is known to have expired early. No command brings it back, so it does not count as left out.
+fn note_expired(
+    contents: &Contents,
+    gaps: &[Found],
+    (top, (length, end)): (&PathBuf, (Duration, Timestamp)),
+    report: &mut Restored,
+) {
+    let expired = contents.entries.iter().filter(|found| found.entry.has_expired());
+    let expired: HashSet<u64> = expired.map(|found| found.entry.key.id).collect();
+    let lost = report.left_out.extract_if(.., |left| expired.contains(&left.id));
+    report.unavailable.extend(lost.filter(|left| left.is_missing).map(|left| left.path));
+    let recent = gaps.iter().filter(|gap| gap.entry.removed.plus(length) >= end);
+    let directories = recent.filter_map(|gap| gap.path.parent()).filter(|path| path.starts_with(top));
+    report.expired_in = BTreeSet::from_iter(directories).into_iter().map(Path::to_owned).collect();
+}
+
+/// Warns if the files will not be where, or as private as, a user may expect.
+async fn warn_of_destination(
+    client: &Client,
+    wanted: &[&Found],
+    (top, to): (&PathBuf, &Path),
+    plan: &Plan,
+    progress: &Progress,
+) -> Result<()> {
+    let named = wanted.iter().find(|found| found.path.starts_with(top)).filter(|found| found.path == *top);
+    let is_file = named.is_some_and(|found| found.entry.kind != NodeKind::Directory);
+    if let [directory, file, ..] = plan.items.as_slice()
+        && is_file
+        && directory.path == to
+    {
+        progress.warn(format!("--to names a directory, so the file's path is {:?}", file.path));
     }
-    Ok(Restored { since, older: count_others(contents, top, &[]), left_out, ..Restored::default() })
+    let base = if is_file { top.parent().unwrap_or(top) } else { top.as_path() };
+    if is_more_open(client, wanted, base, to).await? {
+        progress.warn(format!("more users can enter {to:?} than could enter {base:?}, so check its permissions"));
+    }
+    Ok(())
 }
 
 /// Returns a duration and a time. A removal that preceded the time by more than that is no part of the selection.
@@ -102,8 +146,8 @@ async fn carry_out(client: &Client, plan: &mut Plan, progress: &Progress) -> Res
     let names = Vec::from_iter(std::mem::take(&mut plan.names));
     for_all(names, |(parent, names)| staging.clone().clear(parent, names)).await?;
     staging.bounded(client.sync()).await?;
-    check(client, plan).await?;
-    let outcome = fill(&staging, plan, progress).await;
+    let needs = check(client, plan).await?;
+    let outcome = fill(&staging, plan, &needs, progress).await;
     if let Err(error) = for_all(parents, |parent| staging.clone().clear(parent, Vec::new())).await {
         progress.warn(format!("a directory named {STAGING} may remain until the command is repeated: {error}"));
     }
@@ -114,13 +158,12 @@ async fn carry_out(client: &Client, plan: &mut Plan, progress: &Progress) -> Res
 }
 
 /// Refuses a plan that the grant or a quota does not allow. The gaps of different directories are checked separately,
-/// and without extended attributes, so the cluster can still refuse a step.
-async fn check(client: &Client, plan: &Plan) -> Result<()> {
+/// and without extended attributes, so the cluster can still refuse a step. Returns what each directory gains.
+async fn check(client: &Client, plan: &Plan) -> Result<Vec<(InodeId, Usage)>> {
     let (grant, mut seen, mut needs) = (client.grant(), HashSet::new(), BTreeMap::new());
     let mut has_orphans = false;
     for Item { top, original, entry, .. } in &plan.items {
-        // The staging directory needs one inode.
-        let need = needs.entry(plan.items[*top].place.parent).or_insert(Usage { bytes: 0, inodes: 1 });
+        let need: &mut Usage = needs.entry(plan.items[*top].place.parent).or_default();
         let survives = entry.as_ref().is_some_and(|entry| entry.survives);
         // A file that is only kept open cannot be linked.
         has_orphans |= survives && original.links == 0;
@@ -131,11 +174,17 @@ async fn check(client: &Client, plan: &Plan) -> Result<()> {
             *need = Usage { bytes: need.bytes.saturating_add(bytes), inodes: need.inodes + 1 };
         }
     }
-    match for_all(Vec::from_iter(needs), |(parent, need)| check_addition(Directory::of(client, parent), need)).await {
+    // A staging directory needs an inode. A session can exempt one of them from quotas, once that exists.
+    let (is_exempt, needs) = (needs.len() == 1, Vec::from_iter(needs));
+    let checks = for_all(needs.clone(), |(parent, need): (InodeId, Usage)| {
+        let inodes = if is_exempt { need.inodes.max(1) } else { need.inodes + 1 };
+        check_addition(Directory::of(client, parent), Usage { inodes, ..need })
+    });
+    match checks.await {
         Err(Error::NoRoom { reason }) if has_orphans => Err(Error::NoRoom {
             reason: format!("{reason}; or wait, because removed files count while a client may have them open"),
         }),
-        checked => checked.map(drop),
+        checked => checked.map(|_| needs),
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_client::api::Client;
 use cairn_client::filesystem::shutdown::STORE_TIMEOUT;
 use cairn_cluster_tests::harness::Seed;
@@ -12,6 +13,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::metadata::{AttributeChanges, NodeKind, RenameMode, TimeChange};
+use cairn_proto::protocol::publication::{Condition, Content, IMPLICIT_LABEL, Publication};
 use cairn_proto::protocol::quotas::{Quota, QuotaRequest};
 use cairn_proto::protocol::trash::TrashAdminRequest;
 use cairn_proto::tunables::Tunables;
@@ -198,10 +200,10 @@ async fn an_earlier_removal_is_listed_separately_and_returns_only_on_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn temporary_files_do_not_return_with_their_tree() {
+async fn a_new_name_returns_with_its_tree_unless_its_directory_gained_another() {
     // How long the file lives, the pause before the tree follows, and whether a rename lies between them.
     for case @ (life, pause, renames, returns) in
-        [(9, 7, false, true), (9, 11, false, false), (0, 0, false, true), (0, 2, false, false), (9, 0, true, false)]
+        [(9, 11, false, true), (0, 0, false, true), (9, 0, true, false), (55, 7, true, false), (62, 7, true, true)]
     {
         let scene = Scene::new().await;
         scene.file(scene.tree, "a", 1).await;
@@ -340,14 +342,15 @@ async fn a_restore_must_fit_and_brings_the_quota_of_its_directory() {
     let exceeded = Quota { bytes: Some(4096), inodes: None };
     scene.set_quota(TREE, exceeded).await;
     scene.remove(usize::MAX).await;
-    for quota in [exceeded, Quota { bytes: None, inodes: Some(2) }] {
+    for quota in [exceeded, Quota { bytes: None, inodes: Some(1) }] {
         scene.set_quota("/top", quota).await;
         let refused = scene.attempt(TREE, Options::default()).await;
         assert!(matches!(refused, Err(Error::NoRoom { .. })), "{quota:?}: {refused:?}");
         assert!(scene.names("/top").await.is_empty());
     }
-    scene.set_quota("/top", Quota { bytes: None, inodes: Some(3) }).await;
+    scene.set_quota("/top", Quota { bytes: None, inodes: Some(2) }).await;
     scene.restore(TREE, Options::default()).await;
+    assert_eq!(scene.names("/top").await, ["tree"]);
     assert_eq!(scene.user.usage(scene.inode("/top", "tree").await).await.expect("usage").quota, exceeded);
 }
 
@@ -426,6 +429,8 @@ async fn a_purge_selects_every_version_and_nothing_else() {
     assert_eq!(names, ["secret", "secret2", "secret", "tree"].map(name));
     let purge = trash::select_for_purge(client, Path::new("/top/tree/secret"), None).await.expect("select");
     assert_eq!((purge.entries.len(), purge.bytes as usize), (2, 2 * BYTES));
+    assert_eq!((purge.neighbors.entries, whole.neighbors.entries), (1, 0));
+    assert_eq!(Vec::from_iter(purge.neighbors.similar), [Path::new("/top/tree/secret2")]);
     scene.administer(TrashAdminRequest::Purge(purge.entries)).await;
     scene.restore(TREE, Options::default()).await;
     assert_eq!(scene.names(TREE).await, ["secret2"]);
@@ -605,4 +610,46 @@ async fn small_files_that_are_kept_open_return_without_a_commit_each() {
         scene.walk(TREE).await.assert_same(&expected, "restored");
     }
     assert!(requests[1] < requests[0] + count / 2, "requests for closed and for open files: {requests:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_to_another_place_warns_of_wider_access_and_of_a_directory_in_the_place_of_a_file() {
+    let scene = Scene::new().await;
+    scene.file(scene.site.mkdir(scene.site.mkdir(scene.tree, "private", 0o700).await, "d", 0o755).await, "a", 1).await;
+    scene.site.mkdir(InodeId::ROOT, "closed", 0o700).await;
+    scene.site.mkdir(InodeId::ROOT, "group", 0o750).await;
+    scene.remove(usize::MAX).await;
+    for case @ (path, destination, is_wider, is_nested) in [
+        ("private/d", "/open", true, false),
+        ("private/d", "/group/d", true, false),
+        ("private/d", "/closed/d", false, false),
+        ("private", "/copy", false, false),
+        ("private", "/group", true, false),
+        ("private/d/a", "/closed", false, false),
+        ("private/d/a", "/closed/a.old", false, true),
+    ] {
+        let (path, progress) = (Path::new(TREE).join(path), Progress::default());
+        trash::restore(&scene.site.copier, &path, &to(destination), &progress).await.expect("restore");
+        let warned = |text| progress.warnings().concat().contains(text);
+        assert_eq!((warned("more users can enter"), warned("/a.old/a")), (is_wider, is_nested), "{case:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn directories_that_were_no_s3_objects_return_as_such() {
+    let (scene, implicit) = (Scene::new().await, Bytes::from_static(IMPLICIT_LABEL));
+    let publish = |parent, text, condition| {
+        let (content, xattrs, label) = (Content::Directory, Vec::new(), implicit.clone());
+        let (name, mode, umask) = (name(text), 0o777, 0o022);
+        scene.user.publish(Publication { parent, name, content, condition, mode, umask, uid: 0, gid: 0, xattrs, label })
+    };
+    let outer = publish(scene.tree, "outer", Condition::Absent).await.expect("publish").inode;
+    publish(outer, "inner", Condition::Absent).await.expect("publish");
+    scene.site.mkdir(outer, "plain", 0o755).await;
+    scene.remove(3).await;
+    scene.restore("/top/tree/outer", Options::default()).await;
+    let outer = scene.inode(TREE, "outer").await;
+    for (parent, text, has_label) in [(scene.tree, "outer", true), (outer, "inner", true), (outer, "plain", false)] {
+        assert_eq!(publish(parent, text, Condition::Labeled(implicit.clone())).await.is_ok(), has_label, "{text}");
+    }
 }

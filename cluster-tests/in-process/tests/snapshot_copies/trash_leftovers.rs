@@ -1,10 +1,11 @@
-//! A restore leaves out what programs have removed by themselves, and lists it.
+//! A restore leaves out the locks, logs and working files of programs, and lists them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use cairn_cluster_tests::harness::Seed;
-use cairn_proto::protocol::metadata::RenameMode;
+use cairn_proto::protocol::metadata::{NewNode, RenameMode};
 use cairn_runtime::boxed;
 use cairn_transfer::trash::{LeftOut, Options, Reason, Restored, Selection};
 use rand::Rng;
@@ -63,12 +64,14 @@ async fn locks_and_logs_neither_return_into_a_live_directory_nor_hide_the_remova
         scene.unlink(scene.tree, text).await;
     }
     for options in [Options::default(), since(600)] {
-        let restored = scene.restore(TREE, options).await;
+        let restored = scene.attempt(TREE, options).await.expect("restore");
         assert_eq!(scene.names(TREE).await, ["Cargo.lock", "db", "notes"]);
         let (lock, pid) = (("index.lock", Reason::Temporary), ("server.pid", Reason::Temporary));
         assert_eq!(left_out(&restored), [("db-wal", Reason::Log), lock, pid, ("unknown", Reason::Young)]);
+        let unknown = restored.left_out.iter().find(|left| left.reason == Reason::Young);
+        assert!(unknown.is_some_and(|left| left.is_missing), "it may be the file that the user wants");
     }
-    for left in &scene.restore(TREE, Options::default()).await.left_out {
+    for left in &scene.attempt(TREE, Options::default()).await.expect("restore").left_out {
         scene.fetch(left).await;
     }
     assert_eq!(scene.names(TREE).await.len(), 7);
@@ -142,7 +145,48 @@ async fn a_removed_tree_brings_no_lock_or_log_into_its_successor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_file_that_went_before_a_pause_is_missing_and_a_saved_one_returns() {
+async fn a_lock_returns_with_its_tree_only_if_it_is_old_and_no_pause_followed() {
+    // A lock that went after another file of the tree is a part of the removal, so the result lacks it.
+    for case @ (age, pause_ms, is_first, returns, is_complete) in [
+        (60, 800, true, true, true),
+        (60, 1200, true, false, true),
+        (60, 1200, false, false, false),
+        (50, 0, true, false, false),
+    ] {
+        let scene = Scene::new().await;
+        scene.old_files(&["a", "b"]).await;
+        scene.file(scene.tree, "index.lock", 1).await;
+        pass(age).await;
+        if !is_first {
+            scene.unlink(scene.tree, "a").await;
+        }
+        scene.unlink(scene.tree, "index.lock").await;
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        scene.remove(usize::MAX).await;
+        let restored = scene.attempt(TREE, Options::default()).await.expect("restore");
+        let found = (scene.names(TREE).await.len() == 3, left_out(&restored).is_empty(), restored.is_complete());
+        assert_eq!(found, (returns, returns, is_complete), "{case:?}: {restored:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tree_lacks_an_empty_lock_only_if_that_went_after_another_file() {
+    for order in [["index.lock", "a"], ["a", "index.lock"]] {
+        let scene = Scene::new().await;
+        scene.old_files(&["a"]).await;
+        scene.user.make_node(scene.tree, name("index.lock"), NewNode::File, 0o644).await.expect("create");
+        for text in order {
+            scene.unlink(scene.tree, text).await;
+        }
+        scene.remove(usize::MAX).await;
+        let restored = scene.attempt(TREE, Options::default()).await.expect("restore");
+        assert_eq!(left_out(&restored), [("index.lock", Reason::Temporary)]);
+        assert_eq!(restored.is_complete(), order[1] == "a", "{order:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_and_saved_files_return_with_their_tree_in_spite_of_pauses() {
     let scene = Scene::new().await;
     scene.old_files(&["old", "saved"]).await;
     scene.file(scene.tree, "new", 2).await;
@@ -153,9 +197,32 @@ async fn a_new_file_that_went_before_a_pause_is_missing_and_a_saved_one_returns(
     scene.unlink(scene.tree, "saved").await;
     pass(8).await;
     scene.remove(usize::MAX).await;
-    let restored = scene.attempt(TREE, Options::default()).await.expect("restore");
-    assert_eq!((left_out(&restored), restored.is_complete()), (vec![("new", Reason::Young)], false));
-    assert!(scene.has_data(TREE, "saved", 3).await);
+    scene.restore(TREE, Options::default()).await;
+    assert!(scene.has_data(TREE, "new", 2).await && scene.has_data(TREE, "saved", 3).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_names_return_into_a_live_directory_only_without_older_ones_and_without_a_pause() {
+    // The file `saved` is as old as the one that it has replaced.
+    for case @ (age, pause_ms, expected) in [
+        (0, 800, &["new", "saved"][..]),
+        (0, 1200, &["new"][..]),
+        (50, 0, &["new", "saved"][..]),
+        (60, 0, &["saved"][..]),
+    ] {
+        let scene = Scene::new().await;
+        scene.file(scene.tree, "saved", 1).await;
+        pass(age).await;
+        scene.file(scene.tree, "draft", 2).await;
+        scene.rename("draft", "saved").await;
+        scene.file(scene.tree, "new", 3).await;
+        scene.unlink(scene.tree, "saved").await;
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        scene.unlink(scene.tree, "new").await;
+        let restored = scene.attempt(TREE, Options::default()).await.expect("restore");
+        assert_eq!(scene.names(TREE).await, expected, "{case:?}");
+        assert_eq!(restored.is_complete(), expected.len() == 2, "{case:?}: {restored:?}");
+    }
 }
 
 /// Makes the calls of Git, SQLite or an editor. `files` has the seeds of the contents of the files that should exist.

@@ -126,6 +126,31 @@ fn a_restore_spares_a_live_database_and_prints_commands_for_the_rest() {
 }
 
 #[test]
+fn a_restore_and_a_purge_say_where_the_data_is() {
+    let cluster = with_trash(Shape::of(1));
+    let mount = cluster.mount(1);
+    run(&mut shell(&mount, "mkdir keys other; sync ."));
+    cluster.administer(&["snapshot", "create", "/keys", "before"]);
+    run(&mut shell(&mount, "echo one >keys/key; mv keys/key keys/key~; echo two >keys/key; sync ."));
+    cluster.administer(&["snapshot", "create", "/keys", "during"]);
+    cluster.administer(&["snapshot", "create", "/other", "elsewhere"]);
+    run(&mut shell(&mount, "rm keys/key~ keys/key"));
+    settle(&cluster, &mount);
+    cluster.administer(&["snapshot", "create", "/keys", "after"]);
+
+    for (destination, is_ambiguous) in [("/tmp", true), ("//tmp", false), ("/no-local-directory", false)] {
+        let text = cluster.administer(&["trash", "restore", "/keys/key", "--to", destination, "--dry-run"]);
+        assert_eq!(text.contains("in the cluster, not as the directory of this machine"), is_ambiguous, "{text}");
+    }
+    assert_eq!(cluster.json(&["trash", "purge", "/keys/key", "--dry-run"])["backups"], 0);
+    cluster.administer(&["meta", "backup", cluster.outside().join("backup").to_str().expect("UTF-8")]);
+    let text = cluster.administer(&["trash", "purge", "/keys/key"]);
+    for part in ["1 other entry, including /keys/key~;", "them: /keys/.snapshots/during\n", "in 1 metadata backup;"] {
+        assert!(text.contains(part), "{text}");
+    }
+}
+
+#[test]
 fn excluded_directories_and_the_work_of_a_rollback_leave_no_entries() {
     let cluster = with_trash(Shape::of(1));
     let mount = cluster.mount(1);

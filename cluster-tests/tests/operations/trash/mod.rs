@@ -3,5 +3,6 @@
 mod browsing;
 mod commands;
 mod failures;
+mod programs;
 mod speed;
 pub(crate) mod support;

@@ -122,6 +122,20 @@ groups:
           summary: The disks are full, or too few of them report. Writes are slow and may fail with ENOSPC.
           action: Delete files, or add disks or chunk servers.
 
+      - alert: CairnTrashAtRisk
+        expr: max by (cluster, reason, subject) (cairn_trash_at_risk) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Removed files may leave the trash before their time, because of {{ $labels.subject }} ({{ $labels.reason }})."
+          action: Add space, or run `cairnctl trash exclude` on the directory that `cairnctl status` names.
+
+      - alert: CairnTrashExpiredEarly
+        expr: sum by (cluster) (increase(cairn_trash_expired_early_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Removed files have left the trash before their time, and cannot be restored.
+          action: "`cairnctl status` gives the reason."
+
       - alert: CairnQuotaNearlyFull
         expr: max by (cluster) (cairn_quotas_nearly_full - cairn_quotas_full) > 0
         for: 15m

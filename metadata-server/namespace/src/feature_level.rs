@@ -101,7 +101,8 @@ pub enum Feature {
     CheckedContents,
     /// Removed names and their inodes may be kept in the trash.
     Trash,
-    /// The last version of a name stays in the trash for the whole retention time, however short its life was.
+    /// The last version of a name stays in the trash for the whole retention time, however short its life was. Under
+    /// pressure, the leader chooses the entries that expire.
     LastVersions,
     /// The state records when directories have moved, when grants have begun, and when permissions have changed, in
     /// relation to the entries of the trash. Mounts may show `.cairn-trash`.

@@ -79,7 +79,7 @@ pub enum Outcome {
     Holds(Result<(), HoldError>),
     /// A step of expiry has ended.
     TrashExpired {
-        /// The number of destroyed entries.
+        /// The number of destroyed or evicted entries.
         entries: u64,
         /// The allocated bytes of the destroyed files.
         bytes: u64,

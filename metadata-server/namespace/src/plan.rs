@@ -150,7 +150,7 @@ impl Plan<'_> {
             }
             Mutation::CopyFromTrash { source, inode, .. } => {
                 self.change(*inode, false)?;
-                if let Some(entry) = index::entry(self.view, source)?
+                if let Some(entry) = index::with_inode(self.view, source)?
                     && entry.inode != *inode
                     && !index::holds(self.view, entry.inode)?
                 {

@@ -42,4 +42,13 @@ pub enum TrashChange {
         /// Whether they do.
         on: bool,
     },
+    /// Lets entries expire early, out of the order of their age. The outcome is `NotApplicable` below feature level 9.
+    Evict {
+        /// As in `Expire`.
+        now: Timestamp,
+        /// The entries. Those that are gone, or that other entries depend on, are ignored.
+        entries: Vec<TrashKey>,
+        /// For space, a file keeps its entry and loses its data. For their number, entries merge into a gap.
+        pressure: TrashPressure,
+    },
 }

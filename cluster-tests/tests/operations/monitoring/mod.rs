@@ -42,6 +42,8 @@ const HEALTHY: &[Series] = &[
     ("cairn_chunk_disk_capacity_bytes", "1000+0x120"),
     ("cairn_write_reserve_budget_bytes{name='meta1'}", "1000+0x120"),
     ("cairn_write_reserve_budget_bytes{name='meta2'}", "0+0x120"),
+    ("cairn_trash_at_risk{reason='space',subject='disk 1 of chunk1'}", "0+0x120"),
+    ("cairn_trash_expired_early_total", "0+0x120"),
     ("cairn_quotas_nearly_full", "0+0x120"),
     ("cairn_quotas_full", "0+0x120"),
     ("cairn_snapshot_schedules_overdue", "0+0x120"),
@@ -95,6 +97,9 @@ const CASES: &[(&[&str], &[Series])] = &[
     (&["CairnSlowDisk"], &[("cairn_slow_disks", "1+0x120")]),
     (&["CairnDiskNearlyFull"], &[("cairn_chunk_disk_free_bytes", "90+0x120")]),
     (&["CairnDisksFull"], &[("cairn_write_reserve_budget_bytes{name='meta1'}", "0+0x120")]),
+    (&["CairnTrashAtRisk"], &[("cairn_trash_at_risk{reason='space',subject='disk 1 of chunk1'}", "0+0x99 1+0x21")]),
+    (&["CairnTrashExpiredEarly"], &[("cairn_trash_expired_early_total", ONCE)]),
+    (&[], &[("cairn_trash_expired_early_total", "0+0x10 1+0x110")]),
     (&["CairnQuotaNearlyFull"], &[("cairn_quotas_nearly_full", "1+0x120")]),
     (&["CairnQuotaFull"], &[("cairn_quotas_nearly_full", "1+0x120"), ("cairn_quotas_full", "1+0x120")]),
     (

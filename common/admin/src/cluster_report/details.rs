@@ -28,6 +28,7 @@ use cairn_proto::protocol::snapshot_health::SnapshotHealth;
 use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotSummary};
 use cairn_proto::protocol::stops::StoppedMount;
 use cairn_proto::protocol::trash::{TrashAdminRequest, TrashSummary};
+use cairn_proto::protocol::trash_risk::TrashRisk;
 use cairn_proto::protocol::waiting_work::WaitingWork;
 use cairn_proto::protocol::weights::WeightStatus;
 use cairn_proto::protocol::workers::FailingWorker;
@@ -80,6 +81,8 @@ pub struct Details {
     pub trash: Option<TrashSummary>,
     /// Whether mounts show `.cairn-trash`.
     pub is_trash_browsable: Option<bool>,
+    /// What makes entries of the trash expire early.
+    pub trash_risk: Option<TrashRisk>,
     /// The quotas of directories.
     pub quotas: Option<QuotaSummary>,
     /// The S3 gateways and the size of their catalog.
@@ -129,6 +132,7 @@ impl Details {
             fetch(&asker, typed!(QuotaRequest::Summary), &mut all.quotas),
             fetch(&asker, typed!(TrashAdminRequest::Summary), &mut all.trash),
             fetch(&asker, typed!(TrashAdminRequest::Browsable), &mut all.is_trash_browsable),
+            fetch(&asker, typed!(AdminRequest::TrashRisk), &mut all.trash_risk),
             fetch(&asker, typed!(CatalogRequest::Summary), &mut all.catalog),
             fetch(&asker, typed!(AdminRequest::Losses), &mut all.losses),
             fetch(&asker, typed!(AdminRequest::SharedMappings), &mut all.shared_mappings),

@@ -40,7 +40,7 @@ use crate::cluster_report::space::SpaceView;
 use crate::cluster_report::stops::{self, StoppedView};
 use crate::cluster_report::stored_data::StoredDataView;
 use crate::cluster_report::text::bytes;
-use crate::cluster_report::trash::TrashView;
+use crate::cluster_report::trash::{RiskView, TrashView};
 use crate::cluster_report::waiting_work::WaitingView;
 
 /// The state of a cluster. An unknown value is shown as null in JSON and as "?" in text.
@@ -105,6 +105,8 @@ pub struct Report {
     pub failing_workers: Option<Vec<FailingWorker>>,
     /// The trash, or null if the leader is too old to report it.
     pub trash: Option<TrashView>,
+    /// What makes its entries expire early, now or soon, or null if the leader is too old to report it.
+    pub trash_risk: Option<RiskView>,
     /// The quotas of directories, or null if the leader is too old to report them.
     pub quotas: Option<QuotasView>,
     /// The S3 gateways, or null if the leader is too old to report them.
@@ -342,6 +344,7 @@ impl Report {
             snapshots: details.snapshots.map(SnapshotsView::of),
             snapshot_health: details.snapshot_health.as_ref().map(SnapshotHealthView::of),
             failing_workers: details.failing_workers.clone(),
+            trash_risk: details.trash_risk.as_ref().map(RiskView::of),
             trash: details.trash.as_ref().map(|trash| TrashView::of(trash).browsable(details.is_trash_browsable)),
             quotas: details.quotas.as_ref().map(QuotasView::of),
             s3: details.catalog.as_ref().map(GatewaysView::of),

@@ -5,6 +5,7 @@ use std::fmt;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::protocol::trash::{TrashPressure, TrashSummary};
+use cairn_proto::protocol::trash_risk::{ShortDisk, TrashRisk, TrashSource};
 use serde::Serialize;
 
 use crate::cluster_report::text::{bytes, counted, quantity};
@@ -50,6 +51,40 @@ impl TrashView {
                 TrashPressure::Entries => "entries",
                 TrashPressure::Space => "space",
             }),
+        }
+    }
+}
+
+/// What makes entries expire early, now or soon. [`TrashRisk`] explains the fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RiskView {
+    pub(super) disks: Vec<ShortDisk>,
+    pub(super) most_blocks: Option<SourceView>,
+    pub(super) entry_limit: Option<u64>,
+    pub(super) most_entries: Option<SourceView>,
+}
+
+/// A directory, and its part of a sample.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct SourceView {
+    pub(super) path: String,
+    pub(super) count: u32,
+    pub(super) sampled: u32,
+}
+
+impl RiskView {
+    /// Converts the leader's warning.
+    pub fn of(risk: &TrashRisk) -> Self {
+        let view = |TrashSource { path, count, sampled }: &TrashSource| SourceView {
+            path: String::from_utf8_lossy(path).into_owned(),
+            count: *count,
+            sampled: *sampled,
+        };
+        Self {
+            disks: risk.disks.clone(),
+            most_blocks: risk.most_blocks.as_ref().map(view),
+            entry_limit: risk.entry_limit,
+            most_entries: risk.most_entries.as_ref().map(view),
         }
     }
 }

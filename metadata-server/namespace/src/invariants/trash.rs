@@ -53,7 +53,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         findings.expect(!is_garbage, || format!("inode {id} is in the trash but has a garbage record"));
         files::check_inode(view, findings, id, &inode)
     })?;
-    for id in names.keys() {
+    for id in names.keys().filter(|id| **id != keys::NO_INODE) {
         findings.expect(false, || format!("the trash has entries for inode {id} but lacks its record"));
     }
     findings.expect((entries, queued, bytes) == (totals.entries, totals.entries, totals.bytes), || {

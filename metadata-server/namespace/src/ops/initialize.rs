@@ -41,7 +41,7 @@ pub(crate) fn initialize(
 }
 
 /// Returns a new inode without a directory entry or content.
-pub(super) fn new_inode(kind: NodeKind, mode: u32, uid: u32, gid: u32, time: Timestamp) -> Inode {
+pub(crate) fn new_inode(kind: NodeKind, mode: u32, uid: u32, gid: u32, time: Timestamp) -> Inode {
     Inode {
         kind,
         mode: mode & 0o7777,

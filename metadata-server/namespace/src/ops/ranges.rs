@@ -121,7 +121,7 @@ pub(super) fn copy_from_snapshot(
 
 /// Does the same as [`copy`] for the file of an entry in the trash, with the same offset in both files.
 pub(super) fn copy_from_trash(state: &mut State<'_, '_>, key: &TrashKey, to: Range) -> Result<MutationResult, Fault> {
-    let entry = index::entry(state.view(), key)?.ok_or(FsError::Stale)?;
+    let entry = index::with_inode(state.view(), key)?.ok_or(FsError::Stale)?;
     let Some(saved) = index::inode_of(state.view(), &entry)?.0.saved else {
         return copy(state, entry.inode, to.offset, to);
     };

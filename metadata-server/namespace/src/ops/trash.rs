@@ -3,19 +3,18 @@
 use std::ops::ControlFlow;
 
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::trash::{TrashKey, TrashPressure};
 
-use super::{stamps, trashing};
+use super::trash_release::{release, unlist};
+use super::{stamps, trash_eviction, trashing};
 use crate::command::{Outcome, TrashChange};
-use crate::fault::corrupt;
 use crate::feature_level::{Feature, Features};
-use crate::keys::{self, KeyFields, Table, VOLUME};
-use crate::records::{Cluster, Marker, Number, TrashTotals, TrashedInode, TrashedName};
+use crate::keys::{self, Table, VOLUME};
+use crate::read;
+use crate::records::{Cluster, Marker, TrashTotals, TrashedName};
 use crate::state::State;
 use crate::storage::StorageError;
 use crate::trash::index;
-use crate::{read, removal};
 
 /// A step may remove this many extents for each entry of its limit. The value affects the replicated state.
 const EXTENTS_PER_ENTRY: usize = 4;
@@ -27,6 +26,10 @@ pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<
     };
     let (mut keep_s, mut totals) = (cluster.trash_keep_s.unwrap_or(0), index::totals(state.view())?);
     let (before, mut outcome) = (totals, Outcome::Done);
+    let expired = |entries: u64, after: &TrashTotals| Outcome::TrashExpired {
+        entries,
+        bytes: u64::try_from(before.bytes - after.bytes).unwrap_or(u64::MAX),
+    };
     match change {
         TrashChange::Set { keep_s: new } => {
             if keep_s == 0 && *new > 0 {
@@ -53,8 +56,19 @@ pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<
         }
         TrashChange::Expire { now, limit, early } => {
             Step::begin(state, &mut totals, *limit, true).expire(state, *now, *early)?;
-            let bytes = u64::try_from(before.bytes - totals.bytes).unwrap_or(u64::MAX);
-            outcome = Outcome::TrashExpired { entries: before.entries - totals.entries, bytes };
+            outcome = expired(before.entries - totals.entries, &totals);
+        }
+        TrashChange::Evict { .. } if !state.features()?.has(Feature::LastVersions) => {
+            return Ok(Outcome::NotApplicable);
+        }
+        TrashChange::Evict { now, entries, pressure } => {
+            let mut evicted = 0;
+            for key in entries {
+                if trash_eviction::evict(state, &mut totals, key, *pressure)? {
+                    (evicted, totals.early_expiry) = (evicted + 1, Some((*now, *pressure)));
+                }
+            }
+            outcome = expired(evicted, &totals);
         }
     }
     state.put(keys::trash_totals(), &totals);
@@ -147,11 +161,8 @@ impl<'t> Step<'t> {
         key: &TrashKey,
         entry: &TrashedName,
     ) -> Result<ControlFlow<()>, StorageError> {
-        let (id, totals) = (entry.inode, &mut *self.totals);
-        let too_small = || corrupt("the trash is larger than its recorded size");
-        state.delete(keys::trash_entry(key));
-        state.delete(index::order_key(key, entry));
-        totals.entries = totals.entries.checked_sub(1).ok_or_else(too_small)?;
+        let totals = &mut *self.totals;
+        unlist(state, totals, key, entry)?;
         // No restore of a removal lacks a version that a later one has superseded.
         let is_dispensable = entry.is_short_lived
             && state.features()?.has(Feature::LastVersions)
@@ -161,37 +172,6 @@ impl<'t> Step<'t> {
             // A time from a clock that was ahead would make all later removals seem expired.
             *expired = Some(entry.removed).max(*expired).min(Some(state.time));
         }
-        let (trashed, _) = index::inode_of(state.view(), entry)?;
-        if trashed.entries > 1 {
-            state.put(keys::trash_inode(id), &TrashedInode { entries: trashed.entries - 1, ..trashed });
-            return Ok(ControlFlow::Continue(()));
-        }
-        state.delete(keys::trash_inode(id));
-        if let Some(inode) = trashed.saved {
-            totals.bytes = totals.bytes.checked_sub(inode.allocated.into()).ok_or_else(too_small)?;
-            removal::remove_contents(state, id, inode)?;
-            if read::raw(state.view(), &keys::garbage(id))?.is_some() {
-                return Ok(ControlFlow::Break(()));
-            }
-            forget_departures(state, id)?;
-        }
-        Ok(ControlFlow::Continue(()))
+        release(state, totals, entry)
     }
-}
-
-/// Removes the departures of an inode that has no records left. Otherwise an old snapshot would retain two records for
-/// every file that was created and removed since.
-fn forget_departures(state: &mut State<'_, '_>, id: InodeId) -> Result<(), StorageError> {
-    if state.coverage(id)?.is_empty() {
-        return Ok(());
-    }
-    for key in read::keys_of(state.view(), keys::former_directories(id))? {
-        let mut fields = KeyFields::of(&key);
-        fields.u64()?;
-        if let Some(Number(end)) = read::plain(state.view(), &key)? {
-            state.delete(keys::history_by_end(InodeId(fields.u64()?), end, &key));
-        }
-        state.delete(key);
-    }
-    Ok(())
 }

@@ -77,7 +77,7 @@ pub(super) fn name_removed(
     Ok(())
 }
 
-fn store(state: &mut State<'_, '_>, key: &TrashKey, entry: &TrashedName) {
+pub(super) fn store(state: &mut State<'_, '_>, key: &TrashKey, entry: &TrashedName) {
     state.put(index::order_key(key, entry), &Opaque(keys::trash_entry(key).into()));
     state.put(keys::trash_entry(key), entry);
 }
@@ -92,6 +92,7 @@ pub(super) fn requeue(state: &mut State<'_, '_>, key: &TrashKey, entry: &Trashed
 fn supersede(state: &mut State<'_, '_>, parent: InodeId, name: &Name) -> Result<(), StorageError> {
     if let Some((key, entry)) = index::last_version(state.view(), parent, name)?
         && !entry.is_short_lived
+        && entry.inode != keys::NO_INODE
         && index::is_short_lived(&index::inode_of(state.view(), &entry)?.1, entry.removed)
     {
         requeue(state, &key, &entry);

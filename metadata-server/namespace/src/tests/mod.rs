@@ -52,6 +52,7 @@ mod strict_quotas;
 mod transaction_scan;
 mod transfers;
 mod trash;
+mod trash_pressure;
 mod tree;
 mod uploads;
 mod usage;

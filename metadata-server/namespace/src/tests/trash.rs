@@ -46,7 +46,7 @@ fn list_for(files: &Files, granted: InodeId, directory: InodeId) -> Result<Vec<T
     }
 }
 
-fn list(files: &Files, directory: InodeId) -> Vec<TrashEntry> {
+pub(super) fn list(files: &Files, directory: InodeId) -> Vec<TrashEntry> {
     list_for(files, ROOT, directory).unwrap()
 }
 

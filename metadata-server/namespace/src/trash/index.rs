@@ -6,10 +6,12 @@ use std::time::Duration;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::trash::{TrashKey, TrashPeriod, TrashSummary};
 
 use crate::fault::corrupt;
-use crate::keys::{self, KeyFields};
+use crate::keys::{self, KeyFields, NO_INODE};
+use crate::ops::new_inode;
 use crate::read::{self, Direction};
 use crate::records::{self, Cluster, Inode, Opaque, Removal, TrashTotals, TrashedInode, TrashedName};
 use crate::storage::{ReadView, StorageError};
@@ -21,12 +23,26 @@ pub const SHORT_LIFE_S: u64 = 60;
 /// `Feature::LastVersions`, it applies to every short-lived file. The value affects the replicated state.
 pub const SHORT_KEEP_S: u64 = 3600;
 
+fn is_young(inode: &Inode, removed: Timestamp) -> bool {
+    (inode.btime..inode.btime.plus(Duration::from_secs(SHORT_LIFE_S))).contains(&removed)
+}
+
 pub(crate) fn is_short_lived(inode: &Inode, removed: Timestamp) -> bool {
-    !inode.is_directory() && (inode.btime..inode.btime.plus(Duration::from_secs(SHORT_LIFE_S))).contains(&removed)
+    !inode.is_directory() && is_young(inode, removed)
+}
+
+/// Returns whether an entry has a short-lived inode, or a directory that was as young.
+pub(super) fn was_young(view: &dyn ReadView, entry: &TrashedName) -> Result<bool, StorageError> {
+    Ok(entry.inode != NO_INODE && is_young(&inode_of(view, entry)?.1, entry.removed))
 }
 
 pub(crate) fn entry(view: &dyn ReadView, key: &TrashKey) -> Result<Option<TrashedName>, StorageError> {
     read::plain(view, &keys::trash_entry(key))
+}
+
+/// Returns an entry unless it has expired early.
+pub(crate) fn with_inode(view: &dyn ReadView, key: &TrashKey) -> Result<Option<TrashedName>, StorageError> {
+    Ok(entry(view, key)?.filter(|entry| entry.inode != NO_INODE))
 }
 
 /// Returns whether the trash has an entry.
@@ -86,9 +102,19 @@ pub fn holds(view: &dyn ReadView, id: InodeId) -> Result<bool, StorageError> {
     Ok(trashed(view, id)?.is_some_and(|trashed| trashed.saved.is_some()))
 }
 
-/// Returns what the trash records about the inode of an entry, and the saved or the surviving inode.
+/// Returns what the trash records about the inode of an entry, and the saved or the surviving inode. An empty file
+/// stands in for one that has expired early.
 pub(crate) fn inode_of(view: &dyn ReadView, entry: &TrashedName) -> Result<(TrashedInode, Inode), StorageError> {
     let id = entry.inode;
+    if id == NO_INODE {
+        let inode = new_inode(NodeKind::File, 0, 0, 0, Timestamp::default());
+        let (was_excluded, settings, stamps) = Default::default();
+        let (complete, saved) = (Some(inode.data_version), Some(inode.clone()));
+        return Ok((
+            TrashedInode { entries: 1, last_parent: id, complete, was_excluded, settings, saved, stamps },
+            inode,
+        ));
+    }
     record_and_inode(view, id)?.ok_or_else(|| corrupt(format!("the trash lacks the record of inode {id}")))
 }
 

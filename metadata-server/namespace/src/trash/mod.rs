@@ -8,6 +8,8 @@ mod reads;
 mod search;
 mod shown;
 mod small_tree;
+pub mod sources;
+pub mod victims;
 mod viewer;
 
 pub use exclusion::exclusions;

@@ -20,7 +20,7 @@ pub(super) type Batch = (Vec<(Position, TrashKey)>, Option<Position>);
 const QUEUES: [bool; 2] = [false, true];
 
 /// Returns up to `limit` entries of one queue, from a position until just before the second `end_s`.
-fn read_queue(
+pub(super) fn read_queue(
     view: &dyn ReadView,
     queue: bool,
     (from, end_s): (Position, u64),
@@ -42,7 +42,7 @@ fn read_queue(
     Ok(found)
 }
 
-fn merged(view: &dyn ReadView, range: (Position, u64), limit: usize) -> Result<Batch, StorageError> {
+pub(super) fn merged(view: &dyn ReadView, range: (Position, u64), limit: usize) -> Result<Batch, StorageError> {
     let mut found = Vec::new();
     for queue in QUEUES {
         found.extend(read_queue(view, queue, range, Direction::Forward, limit + 1)?);
@@ -51,6 +51,16 @@ fn merged(view: &dyn ReadView, range: (Position, u64), limit: usize) -> Result<B
     let next = found.get(limit).map(|(position, _)| *position);
     found.truncate(limit);
     Ok((found, next))
+}
+
+/// Returns up to `limit` of the latest entries.
+pub(super) fn latest(view: &dyn ReadView, limit: usize) -> Result<Vec<TrashKey>, StorageError> {
+    let mut found = Vec::new();
+    for queue in QUEUES {
+        found.extend(read_queue(view, queue, ((0, 0), u64::MAX), Direction::Reverse, limit)?);
+    }
+    found.sort_unstable();
+    Ok(Vec::from_iter(found.into_iter().rev().take(limit).map(|(_, key)| key)))
 }
 
 /// Returns a page of the entries from a position until just before the second `end_s`.

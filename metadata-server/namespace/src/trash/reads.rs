@@ -115,6 +115,9 @@ impl<'v> Subtree<'v> {
     /// Returns whether an inode has a name in the subtree, or has lost its last name there. Otherwise it may contain
     /// what was written through a hard link after the subtree had lost the inode.
     pub(super) fn owns(&mut self, id: InodeId, trashed: &TrashedInode, inode: &Inode) -> Result<bool, StorageError> {
+        if id == keys::NO_INODE {
+            return Ok(false);
+        }
         if has_name(trashed, inode) {
             return ancestry::lies_within(self.view, id, self.top);
         }

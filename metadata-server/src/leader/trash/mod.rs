@@ -2,3 +2,5 @@
 
 pub(crate) mod expiry;
 mod pressure;
+mod search;
+mod warning;

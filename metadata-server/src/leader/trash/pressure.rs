@@ -1,8 +1,8 @@
 //! Decides how much of the trash must expire early. The disks report freed space only seconds later, so expiring until
 //! they do would destroy the whole trash. The leader instead estimates the amount, and subtracts what it has released
-//! recently. If that frees too little, as when snapshots share the blocks, a further round follows.
+//! recently. If that frees too little, as when files share some blocks, a further round follows.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use cairn_proto::background_space::floor;
@@ -18,6 +18,10 @@ const ENTRY_ROUND: Duration = Duration::from_secs(2);
 const FREE_PERCENT: u64 = 15;
 /// A round frees this much more, so that rounds are rare.
 const MARGIN_PERCENT: u64 = 2;
+/// The warning begins while a disk has this share more free than the trash leaves.
+const WARNING_PERCENT: u64 = 5;
+/// The warning begins at this share of the limit of entries.
+const WARNING_ENTRIES_PERCENT: u64 = 80;
 /// A trash of this share of one disk frees too little to be worth losing, until the disk is nearly at its floor.
 const SMALL_PERCENT: u64 = 1;
 /// A disk also keeps free what it receives in this time, but at most half of its capacity.
@@ -34,6 +38,12 @@ pub(super) struct EntryLimit {
 }
 
 impl EntryLimit {
+    /// Returns the limit if the entries are near it.
+    pub(super) fn if_near(entries: u64, available: Option<u64>) -> Option<u64> {
+        let limit = available.map_or(MAX_ENTRIES, |bytes| MAX_ENTRIES.min(bytes / ENTRY_BYTES));
+        (entries.saturating_mul(100) >= limit * WARNING_ENTRIES_PERCENT).then_some(limit)
+    }
+
     /// Returns the number of entries above the limit, given the bytes that the metadata has above its floor.
     pub(super) fn excess(&mut self, entries: u64, available: Option<u64>, now: Duration) -> u32 {
         let fitting = available.map_or(u64::MAX, |bytes| bytes / ENTRY_BYTES);
@@ -67,6 +77,11 @@ impl Disk {
     fn critical(&self) -> u64 {
         floor(self.capacity) + floor(0).max(self.percent(MARGIN_PERCENT))
     }
+
+    /// Returns the free space that a trash which is not small leaves.
+    fn needed(&self, inflow: u64) -> u64 {
+        self.percent(FREE_PERCENT).max(self.critical()).max(inflow)
+    }
 }
 
 #[derive(Default)]
@@ -97,8 +112,27 @@ impl Pressure {
     /// Returns the disks that have too little free space, each with the bytes that a round frees on it.
     fn shortages(&self) -> impl Iterator<Item = (&Disk, u64)> {
         self.disks.values().filter_map(|(disk, inflow)| {
-            let needed = disk.percent(FREE_PERCENT).max(disk.critical()).max(*inflow);
+            let needed = disk.needed(*inflow);
             (disk.free < needed).then(|| (disk, needed - disk.free + disk.percent(MARGIN_PERCENT)))
+        })
+    }
+
+    pub(super) fn short_disks(&self) -> BTreeSet<DiskId> {
+        self.shortages().map(|(disk, _)| disk.id).collect()
+    }
+
+    /// Returns the disks for which the `held` bytes of the trash will soon expire, or for which the cluster's `stored`
+    /// bytes would expire if they were removed now. Each comes with the free space below which that happens.
+    pub(super) fn risks(&self, held: u64, stored: u64) -> impl Iterator<Item = (&Disk, u64)> {
+        self.disks.values().filter_map(move |(disk, inflow)| {
+            let needed = |bytes: u64| match bytes {
+                0 => None,
+                _ if bytes <= disk.percent(SMALL_PERCENT) => Some(disk.critical()),
+                _ => Some(disk.needed(*inflow)),
+            };
+            let at_once = needed(stored.max(held)).filter(|needed| disk.free < *needed);
+            let soon = needed(held).filter(|needed| disk.free < needed + disk.percent(WARNING_PERCENT));
+            Some((disk, at_once.or(soon)?))
         })
     }
 
@@ -186,6 +220,27 @@ mod tests {
     fn a_small_trash_stays_until_repairs_need_its_space() {
         assert_eq!([GB, GB + 1].map(|held| with_free(7).wanted_bytes(held, 3)), [0, 1]);
         assert_eq!([0, GB].map(|held| with_free(6).wanted_bytes(held, 3)), [0, GB]);
+    }
+
+    #[test]
+    fn the_warning_comes_before_the_first_entry_can_expire() {
+        let needed_gb = |free, held, stored| with_free(free).risks(held, stored).next().map(|(_, needed)| needed / GB);
+        assert_eq!([20, 19].map(|free| needed_gb(free, GB + 1, 0)), [None, Some(15)], "a large trash");
+        assert_eq!([12, 11].map(|free| needed_gb(free, GB, 0)), [None, Some(7)], "a small trash");
+        assert_eq!([15, 14].map(|free| needed_gb(free, 0, GB + 1)), [None, Some(15)], "much could be removed");
+        assert_eq!([7, 6].map(|free| needed_gb(free, 0, GB)), [None, Some(7)], "little could be removed");
+        assert_eq!(needed_gb(0, 0, 0), None, "nothing could be removed");
+        for (free, held) in (0..25).flat_map(|free| [1, GB, GB + 1].map(|held| (free, held))) {
+            assert!(with_free(free).wanted_bytes(held, 3) == 0 || needed_gb(free + 4, held, 0).is_some(), "{free}");
+        }
+    }
+
+    #[test]
+    fn the_warning_begins_at_four_fifths_of_the_entries() {
+        for (available, limit) in [(None, MAX_ENTRIES), (Some(100 * GB), MAX_ENTRIES), (Some(500 * ENTRY_BYTES), 500)] {
+            let near = [limit / 5 * 4 - 1, limit / 5 * 4].map(|entries| EntryLimit::if_near(entries, available));
+            assert_eq!(near, [None, Some(limit)]);
+        }
     }
 
     #[test]

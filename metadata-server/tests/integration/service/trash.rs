@@ -10,6 +10,7 @@ use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, Query, QueryRes
 use cairn_proto::protocol::trash::{
     MAX_KEEP_S, TrashAdminRequest, TrashKey, TrashPressure, TrashReply, TrashRequest, TrashSummary,
 };
+use cairn_proto::protocol::trash_risk::TrashRisk;
 use cairn_proto::protocol::{FsError, Role, ServiceError};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
@@ -152,5 +153,45 @@ async fn the_trash_counts_as_free_and_is_repaired_until_a_disk_nears_its_floor()
     until("the deletion of the block", || async { is_gone().then_some(()) }).await;
     let found = summary(&admin).await;
     assert_eq!((found.bytes, found.early_expiry.map(|(_, cause)| cause)), (0, Some(TrashPressure::Space)));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_disk_is_named_first_and_then_takes_only_the_files_that_free_its_space() {
+    let (mut cluster, mount, servers) = with_three_servers(patient()).await;
+    let admin = keep(&cluster, 3600).await;
+    cluster.raise_to(Feature::LastVersions.level()).await;
+    create_and_remove(&mount, 1).await;
+    for (file, number) in [("shared", 0), ("alone", 1), ("live", 0)] {
+        let inode = mount.create(file, None).await;
+        for server in &servers {
+            server.replicas.blocks.lock().insert(block(number), Generation(1));
+        }
+        mount.mutate(stored(commit(inode, 0, block(number), vec![]), 1)).await.unwrap();
+    }
+    for file in ["shared", "alone"] {
+        mount.mutate(Mutation::Unlink { parent: ROOT, name: name(file) }).await.unwrap();
+    }
+    mount.client.get(typed!(MetadataRequest::CloseSession { session: mount.session, epoch: mount.epoch })).await;
+    until("the files' bytes to enter the trash", || async { (summary(&admin).await.bytes == 8192).then_some(()) })
+        .await;
+    let risk = || admin.report(typed!(AdminRequest::TrashRisk));
+    assert_eq!(risk().await, TrashRisk::default());
+
+    // A small trash expires below 72 MiB, and the warning begins 51 MiB earlier.
+    servers[2].replicas.free_bytes.store(120 << 20, SeqCst);
+    let warning = until("the warning", || async { Some(risk().await).filter(|risk| !risk.disks.is_empty()) }).await;
+    assert_eq!(Vec::from_iter(warning.disks.iter().map(|disk| disk.free_bytes)), [120 << 20]);
+    assert_eq!(warning.most_blocks.map(|source| (source.path, source.count)), Some(("/".into(), 1)));
+    assert_eq!(summary(&admin).await.early_expiry, None);
+
+    servers[2].replicas.free_bytes.store(60 << 20, SeqCst);
+    let is_gone = || servers.iter().all(|server| !server.replicas.blocks.lock().contains_key(&block(1)));
+    until("the deletion of the block", || async { is_gone().then_some(()) }).await;
+    let found = summary(&admin).await;
+    assert_eq!((found.entries, found.bytes, found.period.expired), (3, 4096, None));
+
+    servers[2].replicas.free_bytes.store(500 << 20, SeqCst);
+    until("the end of the warning", || async { (risk().await == TrashRisk::default()).then_some(()) }).await;
     cluster.stop().await;
 }

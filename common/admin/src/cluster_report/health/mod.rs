@@ -18,6 +18,7 @@ mod refusals;
 mod servers;
 mod stopped_work;
 mod stops;
+mod trash;
 
 use std::fmt;
 
@@ -61,6 +62,7 @@ pub fn assess(report: &Report) -> Health {
     members::add_certificates(report, &mut findings);
     members::add_mounts(report, &mut findings);
     data::add_full_disks(report, &mut findings);
+    trash::add(report, &mut findings);
     stopped_work::add_schedules(report, &mut findings);
     stopped_work::add_transfers(report, &mut findings);
     stopped_work::add_workers(report, &mut findings);

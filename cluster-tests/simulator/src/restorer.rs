@@ -15,7 +15,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::protocol::trash::{TrashPeriod, TrashRequest};
 use cairn_proto::typed;
-use cairn_transfer::trash::{Options, Selection, restore};
+use cairn_transfer::trash::{Moment, Options, Selection, restore};
 use cairn_transfer::{Error, Progress};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
@@ -73,7 +73,8 @@ impl Restorer {
         }
         let top = format!("t{:x}", self.dice.next_u64());
         let files = self.store_and_remove(&top).await?;
-        let options = Options { selection: Selection::Since(Duration::from_secs(1 << 30)), ..Options::default() };
+        let options =
+            Options { selection: Selection::Since(Moment::Ago(Duration::from_secs(1 << 30))), ..Options::default() };
         while self.workload.phase() == Phase::Work {
             self.pause(3000).await;
             let (client, progress) = (self.client().await?, Progress::default());

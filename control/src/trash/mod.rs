@@ -3,6 +3,7 @@
 
 mod left_out;
 mod list;
+mod moment;
 mod purge;
 mod restore;
 mod settings;
@@ -34,8 +35,11 @@ pub(crate) enum TrashCommand {
     /// Make removals below a directory final, or list such directories.
     #[command(after_help = examples(&[("Keep temporary files out of the trash", "cairnctl trash exclude /scratch")]))]
     Exclude(settings::ExcludeArguments),
-    /// List removed files and trees, oldest first. A tree takes one line.
-    #[command(after_help = examples(&[("Show the removals of the last hour", "cairnctl trash list /home --since 1h")]))]
+    /// List removed files and trees, oldest first. A tree takes one line, unless you search inside it.
+    #[command(after_help = examples(&[
+        ("Show the removals of the last hour", "cairnctl trash list /home --since 1h"),
+        ("Find a file in a removed tree", "cairnctl trash list /home --name 'budget*'"),
+    ]))]
     List(list::ListArguments),
     /// Bring back the latest removal at or below a path, without copying file data.
     ///
@@ -44,6 +48,7 @@ pub(crate) enum TrashCommand {
     /// incomplete, or a part of the removal has expired or was left out.
     #[command(after_help = examples(&[
         ("Undo the removal of a tree", "cairnctl trash restore /home/ann/thesis"),
+        ("Get the files as they were 20 minutes ago", "cairnctl trash restore /home/ann --before 20m --to /earlier"),
         ("Restore a line of the list elsewhere", "cairnctl trash restore --id 4711 --to /recovered"),
     ]))]
     Restore(restore::RestoreArguments),

@@ -1,18 +1,18 @@
 //! `cairnctl trash restore`.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use cairn_admin::cluster_report::{quantity, some_of};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::printable::Printable;
 use cairn_runtime::boxed;
 use cairn_transfer::Error;
-use cairn_transfer::trash::{self, Options, Restored, Selection};
+use cairn_transfer::trash::{self, Moment, Options, Restored, Selection};
 use clap::Args;
 use serde::Serialize;
 
 use super::left_out::{self, LeftOutView};
+use super::moment;
 use super::text::{amount, text_of};
 use crate::error::ControlError;
 use crate::output;
@@ -20,17 +20,23 @@ use crate::paths::{ClusterPath, Reading, Scope};
 use crate::snapshots::copies::configs::ClientOptions;
 use crate::snapshots::copies::display::with_progress;
 use crate::snapshots::copies::site::Site;
-use crate::snapshots::interval;
+
+const FAILURE: &str = "cannot restore from the trash";
 
 /// `cairnctl trash restore`
 #[derive(Args)]
 pub(crate) struct RestoreArguments {
-    /// An existing or a removed path, on a mount or from the client's root. Required unless `--id` is given.
+    /// Existing or removed paths, on a mount or from the client's root. Each gets its own report. Required unless `--id`
+    /// is given.
     #[arg(required_unless_present = "id")]
-    path: Option<ClusterPath>,
-    /// Restore all removals within this time, such as 20m [default: the latest removal]
-    #[arg(long, value_name = "TIME", value_parser = interval::parse, conflicts_with = "id")]
-    since: Option<u64>,
+    path: Vec<ClusterPath>,
+    /// Restore all removals since this time, such as 20m or "2026-11-05 07:08:09 UTC" [default: the latest removal]
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, conflicts_with = "id")]
+    since: Option<Moment>,
+    /// Restore the files that existed just before this time, and were removed or replaced since [default: the latest
+    /// removal]
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, conflicts_with_all = ["id", "since"])]
+    before: Option<Moment>,
     /// Restore the removal with this ID from `cairnctl trash list` [default: the latest removal]
     #[arg(long)]
     id: Option<u64>,
@@ -139,29 +145,43 @@ impl RestoredView {
 /// Returns whether the result is known to be complete.
 #[boxed(?Send)]
 pub(super) async fn run(arguments: &RestoreArguments) -> Result<bool, ControlError> {
-    let since = arguments.since.map(|seconds| Selection::Since(Duration::from_secs(seconds)));
-    let (selection, dry_run) = (arguments.id.map(Selection::Id).or(since).unwrap_or_default(), arguments.dry_run);
-    let view = Site::with(arguments.options.load()?, None, async |site| {
-        let scope = Scope::Client(&site.client);
-        let path = match &arguments.path {
-            Some(path) => path.read(scope, Reading::LocalEntry, !dry_run).await?,
-            None => PathBuf::from("/"),
-        };
+    let period = arguments.since.map(Selection::Since).or(arguments.before.map(Selection::Before));
+    let (selection, dry_run) = (arguments.id.map(Selection::Id).or(period).unwrap_or_default(), arguments.dry_run);
+    Site::with(arguments.options.load()?, None, async |site| {
+        let (scope, mut paths) = (Scope::Client(&site.client), Vec::new());
+        for path in &arguments.path {
+            paths.push(path.read(scope, Reading::LocalEntry, !dry_run).await?);
+        }
+        if paths.is_empty() {
+            paths.push(PathBuf::from("/"));
+        }
         let mut options = Options { selection, to: None, dry_run };
         if let Some(to) = &arguments.to {
             options.to = Some(to.read(scope, Reading::LocalDestination, !dry_run).await?);
         }
-        let (restored, warnings) = with_progress(async |progress| {
-            (trash::restore(&site.client, &path, &options, progress).await, progress.warnings())
-        })
-        .await;
-        let restored = restored.map_err(|error| explain(error, &options))?;
-        Ok(RestoredView::of(&restored, dry_run, warnings))
+        let (mut is_complete, mut failure) = (true, None);
+        for path in &paths {
+            let (restored, warnings) = with_progress(async |progress| {
+                (trash::restore(&site.client, path, &options, progress).await, progress.warnings())
+            })
+            .await;
+            match restored {
+                Ok(restored) => {
+                    let view = RestoredView::of(&restored, dry_run, warnings);
+                    output::show_as(&view, arguments.options.json, view.text());
+                    is_complete &= view.complete;
+                }
+                Err(error) => {
+                    if let Some(earlier) = failure.replace(explain(error, &options)) {
+                        output::remark(format!("cairnctl: {FAILURE}: {earlier}"));
+                    }
+                }
+            }
+        }
+        failure.map_or(Ok(is_complete), Err)
     })
     .await
-    .map_err(|error| ControlError::failed("cannot restore from the trash", error))?;
-    output::show_as(&view, arguments.options.json, view.text());
-    Ok(view.complete)
+    .map_err(|error| ControlError::failed(FAILURE, error))
 }
 
 /// Relates an error to the argument that has caused it.

@@ -23,13 +23,38 @@ use crate::error::{Error, Result};
 use crate::tree::no_directory;
 use crate::window::for_all;
 
+/// A request counts as this many entries towards a [`Limit`].
+const REQUEST_COST: usize = 8;
+
+/// How much a read of the entries below a path may cost.
+#[derive(Clone, Copy)]
+pub(super) struct Limit {
+    /// It gives up after this many entries.
+    pub(super) entries: usize,
+    /// It keeps the contents of small files up to this total.
+    pub(super) inline_bytes: usize,
+}
+
+impl Limit {
+    /// Reads all entries, but keeps no contents of files.
+    pub(super) const NAMES: Self = Self { entries: usize::MAX, inline_bytes: 0 };
+
+    /// Reads as many entries as this many pages hold.
+    pub(super) fn pages(count: usize) -> Self {
+        let entries = count.saturating_mul(tunables().server_page_entries as usize);
+        Self { entries, inline_bytes: tunables().cached_inline_bytes }
+    }
+}
+
 /// An entry with its path.
+#[derive(Clone)]
 pub(super) struct Found {
     pub(super) path: PathBuf,
     pub(super) entry: TrashEntry,
 }
 
 /// What the trash holds for a path.
+#[derive(Default)]
 pub(super) struct Contents {
     pub(super) path: PathBuf,
     /// The entries at and below the path, newest first. A directory thus comes before its contents.
@@ -39,19 +64,27 @@ pub(super) struct Contents {
     /// It was read last, so it shows whether anything has expired during the search.
     pub(super) period: TrashPeriod,
     pub(super) is_excluded: bool,
+    /// Whether the path is that of an existing file.
+    pub(super) is_file: bool,
 }
 
 impl Contents {
-    #[boxed]
     pub(super) async fn read(client: &Client, wanted: &Path) -> Result<Self> {
+        Ok(Self::read_within(client, wanted, Limit::pages(usize::MAX)).await?.0)
+    }
+
+    /// Also returns whether the limit has sufficed. Otherwise, any entries below the path may be missing.
+    #[boxed]
+    pub(super) async fn read_within(client: &Client, wanted: &Path, mut limit: Limit) -> Result<(Self, bool)> {
         let (mut path, mut live, mut nearest) = (PathBuf::from("/"), Some(InodeId::ROOT), InodeId::ROOT);
-        let (mut entries, mut above) = (Vec::<Found>::new(), Vec::new());
-        for part in parts_of(wanted) {
-            let name = Name::new(part).map_err(|_| no_directory(wanted))?;
+        let (mut entries, mut above, mut is_file) = (Vec::<Found>::new(), Vec::new(), false);
+        for name in names_of(wanted)? {
+            is_file = false;
             let parents = Vec::from_iter(entries.iter().filter_map(directory_of).map(|(inode, _)| inode).chain(live));
             // The lookup comes first, because it makes a client with a delegation send its removals.
             if let Some(parent) = live {
                 let found = look_up(client.clone(), parent, name.clone()).await?;
+                is_file = found.is_some_and(|found| found.kind == NodeKind::File);
                 live = found.filter(|found| found.kind == NodeKind::Directory).map(|found| found.inode);
             }
             (path, nearest) = (join(&path, &name), live.unwrap_or(nearest));
@@ -62,8 +95,13 @@ impl Contents {
         let mut directories = Vec::from_iter(entries.iter().filter_map(directory_of));
         recall(client.clone(), nearest).await?;
         let mut after = None;
-        while let Some(top) = live {
+        while let Some(top) = live.filter(|_| limit.entries > 0) {
             let (page, next) = client.trash(typed!(TrashRequest::Directories { top, after })).await.map_err(explain)?;
+            let cost = if next.is_some() { Limit::pages(1).entries } else { 0 };
+            limit.entries = limit.entries.saturating_sub(cost);
+            if page.len() * REQUEST_COST > limit.entries {
+                break;
+            }
             let inodes = Vec::from_iter(page.iter().map(|found| found.directory));
             for_all(inodes, |inode| recall(client.clone(), inode)).await?;
             for found in page {
@@ -72,10 +110,30 @@ impl Contents {
             }
             (live, after) = (next.and(live), next);
         }
-        descend(client, directories, &mut entries).await?;
+        let is_whole = live.is_none() && descend(client, directories, &mut entries, limit).await?;
         entries.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
         let (period, is_excluded) = client.trash(typed!(TrashRequest::Period(nearest))).await.map_err(explain)?;
-        Ok(Self { path, entries, above, period, is_excluded })
+        Ok((Self { path, entries, above, period, is_excluded, is_file }, is_whole))
+    }
+
+    /// Reads a removed directory and all that was ever removed from it, without the contents of files.
+    #[boxed]
+    pub(super) async fn of_tree(client: &Client, top: Found) -> Result<Self> {
+        let (path, directories, mut entries) = (top.path.clone(), Vec::from_iter(directory_of(&top)), vec![top]);
+        descend(client, directories, &mut entries, Limit::NAMES).await?;
+        entries.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
+        Ok(Self { path, entries, ..Self::default() })
+    }
+
+    /// Replaces the entries below the path by these, and by all that was ever removed from the directories among them.
+    pub(super) async fn replace_entries(&mut self, client: &Client, mut tops: Vec<Found>) -> Result<()> {
+        let directories = Vec::from_iter(tops.iter().filter_map(directory_of));
+        descend(client, directories, &mut tops, Limit::pages(usize::MAX)).await?;
+        self.entries.retain(|found| found.path == self.path);
+        self.entries.append(&mut tops);
+        self.entries.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
+        self.entries.dedup_by_key(|found| found.entry.key.id);
+        Ok(())
     }
 
     /// If the path names removed files, adds the entries beside them that would be their logs if they were databases.
@@ -114,19 +172,31 @@ impl Contents {
     }
 }
 
-/// Adds the entries of these directories, and of all removed directories below them.
-async fn descend(client: &Client, directories: Vec<(InodeId, PathBuf)>, entries: &mut Vec<Found>) -> Result<()> {
+/// Adds the entries of these directories, and of all removed directories below them. Returns whether the limit has
+/// sufficed.
+async fn descend(
+    client: &Client,
+    directories: Vec<(InodeId, PathBuf)>,
+    entries: &mut Vec<Found>,
+    mut limit: Limit,
+) -> Result<bool> {
     // A directory that is removed during the search can be found twice.
     let mut seen: HashSet<InodeId> = directories.iter().map(|(inode, _)| *inode).collect();
     let mut pending = Vec::from_iter(directories.into_iter().map(|(inode, path)| (inode, path, None)));
     let mut inline_bytes = 0;
     while !pending.is_empty() {
-        let batch = pending.split_off(pending.len().saturating_sub(tunables().session_slots.into()));
+        if pending.len() * REQUEST_COST > limit.entries {
+            return Ok(false);
+        }
+        // Each request can return a full page.
+        let requests = limit.entries.div_ceil(Limit::pages(1).entries).min(tunables().session_slots.into());
+        let batch = pending.split_off(pending.len().saturating_sub(requests));
         let pages = for_all(batch.clone(), |(inode, _, after)| page(client.clone(), inode, None, after)).await?;
         for ((inode, path, _), (listed, next)) in batch.into_iter().zip(pages) {
+            limit.entries = limit.entries.saturating_sub(REQUEST_COST + listed.len());
             for mut entry in listed {
                 inline_bytes += entry.contents.as_ref().map_or(0, |bytes| bytes.len());
-                if entry.kind == NodeKind::File && inline_bytes > tunables().cached_inline_bytes {
+                if entry.kind == NodeKind::File && inline_bytes > limit.inline_bytes {
                     entry.contents = None;
                 }
                 let path = join(&path, &entry.key.name);
@@ -140,7 +210,7 @@ async fn descend(client: &Client, directories: Vec<(InodeId, PathBuf)>, entries:
             }
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Returns the entries of one name.
@@ -192,6 +262,10 @@ pub(super) fn explain(error: ClientError) -> Error {
         error if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => Error::NoTrash,
         error => error.into(),
     }
+}
+
+pub(super) fn names_of(path: &Path) -> Result<Vec<Name>> {
+    parts_of(path).into_iter().map(|part| Name::new(part).map_err(|_| no_directory(path))).collect()
 }
 
 fn directory_of(found: &Found) -> Option<(InodeId, PathBuf)> {

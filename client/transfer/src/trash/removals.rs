@@ -12,6 +12,7 @@ use cairn_proto::leftovers::{SHORT_LIFE, between, database_of, fits, has_tempora
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::contents::{Contents, Found};
+use super::search::Moment;
 
 /// The longest pause within a removal. It outlasts a change of the leader, or a prompt of `rm`.
 pub(super) const PAUSE: Duration = Duration::from_secs(60);
@@ -24,8 +25,10 @@ pub enum Selection {
     /// The last removal.
     #[default]
     Latest,
-    /// The newest version of each name that was removed within this time, by the leader's clock.
-    Since(Duration),
+    /// The newest version of each name that was removed since this moment.
+    Since(Moment),
+    /// The version that each name had just before this moment, if it has been removed or replaced since.
+    Before(Moment),
     /// The removal with this ID.
     Id(u64),
 }
@@ -97,8 +100,9 @@ pub(super) fn groups(contents: &Contents, top: Option<u64>) -> Vec<Group<'_>> {
 pub(super) fn select(contents: &Contents, selection: Selection) -> Vec<&Found> {
     let mut selected = match selection {
         Selection::Latest => latest(contents),
-        Selection::Since(age) => {
-            let is_recent = |found: &Found| found.entry.removed.plus(age) >= contents.period.now;
+        // `period::turn_back` has dropped the later versions.
+        Selection::Since(start) | Selection::Before(start) => {
+            let is_recent = |found: &Found| found.entry.removed >= start.time(contents.period.now);
             let mut recent = candidates(contents);
             recent.retain(|group| is_recent(group.members[0]));
             prefer_old(contents, &mut recent);

@@ -18,6 +18,7 @@ use super::builder::fill;
 use super::contents::{Contents, Found};
 use super::exposure::is_more_open;
 use super::left_out::Choice;
+use super::period;
 use super::plan::{Item, Plan, Restored};
 use super::removals::{PAUSE, SHORT_PAUSE, Selection, count_others, select};
 use super::staging::{STAGING, Staging};
@@ -44,12 +45,16 @@ pub struct Options {
 #[boxed]
 pub async fn restore(client: &Client, path: &Path, options: &Options, progress: &Progress) -> Result<Restored> {
     let client = pinned_root(client)?;
-    let mut contents = Contents::read(&client, path).await?;
+    let mut contents = period::read(&client, path, options.selection, progress).await?;
     contents.add_logs(&client).await?;
     let gaps = Vec::from_iter(contents.entries.extract_if(.., |found| found.entry.is_gap()));
+    let lost = period::turn_back(&mut contents, options.selection);
     let selected = select(&contents, options.selection);
     let Some(since) = selected.iter().map(|found| found.entry.removed).min() else {
-        return without_selection(&contents, &gaps, options);
+        return match without_selection(&contents, &gaps, options) {
+            Err(_) if !lost.is_empty() => Ok(Restored { unavailable: lost, ..Restored::default() }),
+            report => report.map(|it| Restored { unavailable: [it.unavailable, lost].concat(), ..it }),
+        };
     };
     let top = if matches!(options.selection, Selection::Id(_)) { &selected[0].path } else { &contents.path };
     let (wanted, to) = (contents.with_ancestors(&selected), options.to.as_deref());
@@ -57,6 +62,7 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     let period = period_of(&contents, options.selection, since);
     plan.report.left_out = Choice { top, to, selected: &wanted, refused: &plan.refused, period }.left_out(&contents);
     note_expired(&contents, &gaps, (top, period), &mut plan.report);
+    plan.report.unavailable.extend(lost);
     if let Some(to) = to {
         warn_of_destination(&client, &wanted, (top, &Path::new("/").join(to)), &plan, progress).await?;
     }
@@ -137,7 +143,10 @@ async fn warn_of_destination(
 
 /// Returns a duration and a time. A removal that preceded the time by more than that is no part of the selection.
 fn period_of(contents: &Contents, selection: Selection, since: Timestamp) -> (Duration, Timestamp) {
-    if let Selection::Since(age) = selection { (age, contents.period.now) } else { (PAUSE, since) }
+    match selection {
+        Selection::Since(start) | Selection::Before(start) => (Duration::ZERO, start.time(contents.period.now)),
+        Selection::Latest | Selection::Id(_) => (PAUSE, since),
+    }
 }
 
 async fn carry_out(client: &Client, plan: &mut Plan, progress: &Progress) -> Result<HashSet<usize>> {
@@ -210,7 +219,7 @@ fn check_period(
     let has_older =
         |time: Timestamp| selected.iter().filter_map(|found| found.entry.attributes).any(|it| it.btime < time);
     let is_late = |enabled: &Timestamp| match selection {
-        Selection::Since(_) => is_within(enabled),
+        Selection::Since(_) | Selection::Before(_) => is_within(enabled),
         Selection::Latest | Selection::Id(_) => enabled.plus(SHORT_PAUSE) >= since && has_older(*enabled),
     };
     if let Some(enabled) = period.enabled.filter(is_late) {
@@ -220,7 +229,7 @@ fn check_period(
         progress.warn(format!("{path:?} was excluded from the trash, so its contents and its exclusion do not return"));
     }
     // A period can also cover an earlier tree with the same path, which may have expired completely.
-    let is_one_tree = selected[0].path == *top && !matches!(selection, Selection::Since(_));
+    let is_one_tree = selected[0].path == *top && matches!(selection, Selection::Latest | Selection::Id(_));
     let expired = period.expired.max(period.short_lived_expired);
     expired.is_some_and(|time| is_within(&time) && !(is_one_tree && is_created_after(selected, time)))
 }
@@ -233,7 +242,10 @@ fn is_created_after(tree: &[&Found], time: Timestamp) -> bool {
 }
 
 fn nothing_found(contents: &Contents) -> Error {
-    let reason = if !contents.entries.is_empty() {
+    let reason = if contents.is_file && contents.entries.is_empty() {
+        "the file exists, and the trash keeps nothing that was truncated or overwritten in place; look in \
+         .snapshots, or see `cairnctl snapshot list`"
+    } else if !contents.entries.is_empty() {
         "no removal matches; `cairnctl trash list` shows the times and IDs"
     } else if contents.period.keep_s == 0 {
         "the trash is off; `cairnctl trash set --keep 24h` protects later removals"
@@ -285,7 +297,7 @@ mod tests {
             let (short_lived_expired, progress) = (Some(at(seconds)), Progress::default());
             let period =
                 TrashPeriod { now: at(4000), keep_s: 86_400, enabled: None, expired: None, short_lived_expired };
-            let contents = Contents { path: path.clone(), entries: vec![], above: vec![], period, is_excluded: false };
+            let contents = Contents { path: path.clone(), period, ..Contents::default() };
             assert!(!check_period(&contents, &[&found], (&path, at(100)), selection, &progress));
             assert_eq!(progress.warnings().len(), warnings, "{seconds} s, {selection:?}");
         }

@@ -99,6 +99,8 @@ pub struct MemoryCluster {
     pub speaks_only_v2: AtomicBool,
     /// Requests about restores fail, as they do with a leader of release 0.3.0.
     pub lacks_restores: AtomicBool,
+    /// Whether the leader cannot search the trash, like one of 0.5.0.
+    pub lacks_trash_search: AtomicBool,
     /// The disk space that programs are shown as used.
     pub used_disk_bytes: AtomicU64,
     /// Blocks that were put.
@@ -155,6 +157,7 @@ impl MemoryCluster {
             no_leases: AtomicBool::new(false),
             speaks_only_v2: AtomicBool::new(false),
             lacks_restores: AtomicBool::new(false),
+            lacks_trash_search: AtomicBool::new(false),
             used_disk_bytes: AtomicU64::new(0),
             puts: AtomicU32::new(0),
             gets: AtomicU64::new(0),

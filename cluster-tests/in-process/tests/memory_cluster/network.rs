@@ -85,6 +85,10 @@ impl Network {
         if matches!(message, MetadataRequest::Restore { .. }) && cluster.lacks_restores.load(Ordering::SeqCst) {
             return Err(TransportError::TooOld { address, speaks: WireVersion::V3, needs });
         }
+        let is_new = needs > WireVersion::V5 && matches!(message, MetadataRequest::Trash { .. });
+        if is_new && cluster.lacks_trash_search.load(Ordering::SeqCst) {
+            return Err(TransportError::TooOld { address, speaks: WireVersion::V5, needs });
+        }
         let session = message.session();
         cluster.delay().await;
         if cluster.traffic.loses(session) || self.is_dead.load(Ordering::SeqCst) {

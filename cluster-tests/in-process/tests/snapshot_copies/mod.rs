@@ -11,6 +11,7 @@ mod scattered;
 mod site;
 mod trash;
 mod trash_leftovers;
+mod trash_search;
 mod walk;
 mod watch;
 mod watch_mirror;

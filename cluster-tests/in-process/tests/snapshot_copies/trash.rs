@@ -44,7 +44,7 @@ pub(super) async fn pass(seconds: u64) {
 }
 
 pub(super) fn since(seconds: u64) -> Options {
-    Options { selection: Selection::Since(Duration::from_secs(seconds)), ..Options::default() }
+    Options { selection: Selection::Since(trash::Moment::Ago(Duration::from_secs(seconds))), ..Options::default() }
 }
 
 pub(super) fn to(path: &str) -> Options {
@@ -127,7 +127,7 @@ impl Scene {
     }
 
     async fn list(&self) -> Vec<Removal> {
-        trash::list(&self.site.copier, Path::new("/"), None).await.expect("list")
+        super::trash_search::lines(&self.site.copier, "/", &trash::Filter::default()).await
     }
 
     #[boxed]

@@ -4,5 +4,6 @@ mod browsing;
 mod commands;
 mod failures;
 mod programs;
+mod search;
 mod speed;
 pub(crate) mod support;

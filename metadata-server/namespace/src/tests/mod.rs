@@ -53,6 +53,7 @@ mod transaction_scan;
 mod transfers;
 mod trash;
 mod trash_pressure;
+mod trash_search;
 mod tree;
 mod uploads;
 mod usage;

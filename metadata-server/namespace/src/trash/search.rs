@@ -22,7 +22,10 @@ use crate::read::{self, Direction};
 use crate::records::{self, TrashedName};
 use crate::storage::{ReadView, StorageError};
 
-/// Returns a page of a search by a client that is confined to `granted`.
+/// The search for the name of a removed directory counts as this many entries of a page.
+const BISECTION_COST: usize = 4;
+
+/// Returns a page of a search by a client that may see `granted`.
 pub(super) fn page(view: &dyn ReadView, granted: &mut Subtree<'_>, wanted: &TrashSearch) -> Result<TrashFinds, Fault> {
     granted.require(wanted.top)?;
     read::requested_inode(view, wanted.top)?;
@@ -42,8 +45,7 @@ pub(super) fn page(view: &dyn ReadView, granted: &mut Subtree<'_>, wanted: &Tras
         }
         let name = String::from_utf8_lossy(key.name.as_bytes());
         if pattern.as_ref().is_none_or(|pattern| pattern.matches(&name))
-            && below.has(key.parent)?
-            && places.add(view, &below, key.parent, &wanted.path)?
+            && places.add(view, &mut below, key.parent, &wanted.path)?
         {
             candidates.push((position, key));
         }
@@ -91,21 +93,32 @@ type Place<'p> = (InodeId, Vec<(InodeId, &'p TrashKey)>);
 struct Places {
     /// The paths of existing directories, from the top of the search.
     existing: BTreeMap<InodeId, Vec<Name>>,
+    /// The existing directories that lie elsewhere.
+    outside: BTreeSet<InodeId>,
     /// The parent of each removed directory, and whether the wanted path may lead to it.
     parents: BTreeMap<InodeId, (InodeId, bool)>,
     /// The entries of those removed directories to which it may lead.
     entries: BTreeMap<InodeId, TrashKey>,
-    /// The number of directories that have been visited.
+    /// What the visits of these directories cost, in entries of a page.
     work: usize,
 }
 
 impl Places {
-    /// Traces a directory of the subtree to an existing one, and returns whether the wanted path may lead to its entries.
-    fn add(&mut self, view: &dyn ReadView, below: &Subtree<'_>, mut at: InodeId, path: &[Name]) -> Result<bool, Fault> {
+    /// Traces a directory to an existing one, and returns whether the wanted path may lead to its entries.
+    fn add(
+        &mut self,
+        view: &dyn ReadView,
+        below: &mut Subtree<'_>,
+        mut at: InodeId,
+        path: &[Name],
+    ) -> Result<bool, Fault> {
         let mut chain = Vec::new();
         let may_match = loop {
             if let Some((_, may_match)) = self.parents.get(&at) {
                 break *may_match;
+            }
+            if self.outside.contains(&at) {
+                break false;
             }
             if let Some(names) = self.existing.get(&at) {
                 break names.iter().zip(path).all(|(name, wanted)| name == wanted);
@@ -115,22 +128,30 @@ impl Places {
                 self.parents.insert(at, (saved.parent, false));
                 chain.push((at, saved.parent));
                 at = saved.parent;
+            } else if !below.has(at)? {
+                self.outside.insert(at);
             } else {
                 let names = below.path(at)?;
                 self.work += 1 + names.len();
                 self.existing.insert(at, names);
             }
         };
-        self.work += chain.len();
+        self.work += chain.len() * BISECTION_COST;
         self.parents.extend(chain.into_iter().map(|(directory, parent)| (directory, (parent, may_match))));
         Ok(may_match)
     }
 
-    /// Finds the entries of the removed directories, in one pass over those of each parent.
+    /// Finds the entries of the removed directories by their numbers. Those from below feature level 9 do not record
+    /// them, and take one pass over the entries of their parent.
     fn name_removed(&mut self, view: &dyn ReadView) -> Result<(), StorageError> {
         let mut missing = BTreeMap::<InodeId, BTreeSet<InodeId>>::new();
         for (directory, (parent, _)) in self.parents.iter().filter(|(_, (_, may_match))| *may_match) {
-            missing.entry(*parent).or_default().insert(*directory);
+            let stamps = index::trashed(view, *directory)?.and_then(|trashed| trashed.stamps);
+            if let Some((_, key)) = stamps.map_or(Ok(None), |stamps| queues::bisect(view, stamps.last.id))? {
+                self.entries.insert(*directory, key);
+            } else {
+                missing.entry(*parent).or_default().insert(*directory);
+            }
         }
         for (parent, mut directories) in missing {
             read::scan(view, keys::trash_entries(parent), Direction::Forward, &mut |key, value| {

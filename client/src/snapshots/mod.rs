@@ -19,5 +19,4 @@ pub use file::SnapshotFile;
 pub use listing::SnapshotEntry;
 pub use reader::SnapshotReader;
 pub use tags::{Node, is_tagged, owner_of_snapshots};
-pub use trash::TRASH_DIRECTORY;
 pub use tree::{Access, Located, RESERVED_NAMES, SnapshotTree, is_reserved};

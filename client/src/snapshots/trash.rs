@@ -6,8 +6,7 @@ use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, XattrPresence};
-pub use cairn_proto::protocol::trash::TRASH_DIRECTORY;
-use cairn_proto::protocol::trash::{ShownPage, TrashRequest};
+use cairn_proto::protocol::trash::{ShownPage, TRASH_DIRECTORY, TrashRequest};
 use cairn_proto::typed;
 
 use super::reader::SnapshotReader;

@@ -12,13 +12,14 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, XattrPresence};
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
+use cairn_proto::protocol::trash::TRASH_DIRECTORY;
 use parking_lot::Mutex;
 
 use super::file::SnapshotFile;
 use super::listing::{Listing, SnapshotEntry};
 use super::reader::SnapshotReader;
 use super::tags::{Node, Tags, is_made_up, is_tagged, owner_of_snapshots, snapshots_of};
-use super::trash::{TRASH_DIRECTORY, WITHHELD_INODE, withheld};
+use super::trash::{WITHHELD_INODE, withheld};
 use crate::cluster::{ClientError, MetadataClient};
 use crate::handover::{Entry, Journal, JournalLink, Key, SavedSnapshots};
 

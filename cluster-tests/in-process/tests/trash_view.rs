@@ -18,6 +18,8 @@ use cairn_proto::tunables::Tunables;
 
 const ROOT: InodeId = InodeId::ROOT;
 const REQUEST: RequestId = RequestId(1);
+/// A file of this age is never taken for a working file.
+const LONG_LIFE: Duration = Duration::from_secs(61);
 const STALE: ClientError = ClientError::Fs(FsError::Stale);
 
 /// A client that stores its log only when it has to, and its view of the trash.
@@ -63,12 +65,12 @@ impl Viewer {
         entries.into_iter().skip(2).unzip()
     }
 
-    /// Creates files, waits until they are released, and removes them.
-    async fn remove_new(&self, directory: InodeId, names: &[&str]) {
+    /// Creates files, waits, and removes them.
+    async fn remove_new(&self, directory: InodeId, names: &[&str], life: Duration) {
         for text in names {
             store_file(&self.core, directory, text, 0o644, text.as_bytes()).await;
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        tokio::time::sleep(life).await;
         for text in names {
             self.core.names.unlink(caller(), directory, name(text)).await.expect("unlink");
         }
@@ -91,7 +93,7 @@ async fn a_buffered_chmod_of_an_ancestor_withholds_a_file() {
         let top = own_directory(&viewer.core, top, 0o755).await;
         let private = make_directory(&viewer.core, top, "private", 0o700).await;
         let inner = make_directory(&viewer.core, private, "inner", 0o755).await;
-        viewer.remove_new(inner, &["secret"]).await;
+        viewer.remove_new(inner, &["secret"], Duration::from_millis(200)).await;
         let trash = viewer.trash(inner).await.expect("the trash");
         let file = viewer.find(trash, "secret").await.expect("lookup");
         assert_eq!(viewer.tree.check_handle(viewer.core.snapshots(), REQUEST, file).await, Err(STALE));
@@ -110,7 +112,7 @@ async fn a_listing_continues_across_pages_and_handles_or_fails() {
     for limits in [Tunables { server_page_entries: 2, ..Tunables::PRODUCTION }, Tunables::PRODUCTION] {
         limits.install();
         let viewer = Viewer::new(&browsable_cluster().await).await;
-        viewer.remove_new(ROOT, &["b", "c", "d", "e", "f"]).await;
+        viewer.remove_new(ROOT, &["b", "c", "d", "e", "f"], LONG_LIFE).await;
         let trash = viewer.trash(ROOT).await.expect("the trash");
         let (names, cookies) = viewer.list(trash).await;
         assert_eq!(names, ["b", "c", "d", "e", "f"]);
@@ -121,7 +123,7 @@ async fn a_listing_continues_across_pages_and_handles_or_fails() {
         for (index, cookie) in cookies.iter().enumerate() {
             assert_eq!(resume(*cookie).await.expect("list").map(|entry| entry.0).as_ref(), names.get(index + 1));
         }
-        viewer.remove_new(ROOT, &["a", "WITHHELD"]).await;
+        viewer.remove_new(ROOT, &["a", "WITHHELD"], LONG_LIFE).await;
         assert_eq!(resume(cookies[2]).await, Err(STALE), "the names have shifted");
 
         assert_eq!(viewer.list(trash).await.0, ["a", "b", "c", "d", "e", "f", "WITHHELD"]);

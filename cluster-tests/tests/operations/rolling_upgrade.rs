@@ -274,6 +274,16 @@ fn a_cluster_is_updated_from_0_5_0_while_it_is_used() {
     cluster.check_restored_text();
 }
 
+#[test]
+fn servers_of_0_5_0_show_a_new_client_no_trash() {
+    let cluster = Upgraded::start("0.5.0");
+    cluster.update("mount1");
+    let trash = cluster.path("mount1/.cairn-trash");
+    assert_eq!(fs::metadata(&trash).map_err(|error| error.kind()).err(), Some(ErrorKind::NotFound));
+    fs::create_dir(&trash).expect("mkdir");
+    cluster.now(&["trash", "set", "--keep", "1h"]);
+}
+
 /// Updates a release that has erasure codes and holds.
 fn update_with_shards_and_holds(cluster: &Upgraded, release: &str) {
     cluster.create_coded_directory();

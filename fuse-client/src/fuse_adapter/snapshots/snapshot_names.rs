@@ -6,11 +6,12 @@ use std::ffi::OsStr;
 use cairn_client::calls::errno::errno;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, Filesystem};
-use cairn_client::snapshots::{Node, SnapshotTree, TRASH_DIRECTORY, is_reserved, is_tagged, owner_of_snapshots};
+use cairn_client::snapshots::{Node, SnapshotTree, is_reserved, is_tagged, owner_of_snapshots};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
+use cairn_proto::protocol::trash::TRASH_DIRECTORY;
 use fuser::{Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyEntry, ReplyOpen};
 
 use crate::fuse_adapter::FuseAdapter;

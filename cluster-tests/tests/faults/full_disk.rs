@@ -188,6 +188,9 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
 fn overflow_the_trash(disk_mib: u32, file_mib: usize, files: usize, pace: impl Fn(&Path)) {
     let cluster = DevCluster::with_shape(Shape { replicas: 1, disk_mib: Some(disk_mib), ..Shape::of(1) });
     cluster.administer(&["trash", "set", "--keep", "1h"]);
+    let note = cluster.mount(1).join("note");
+    write_synced(&note, b"frees no block");
+    fs::remove_file(&note).expect("rm");
     let mut data = random_bytes(&mut Seed::new("full trash").rng(0), file_mib << 20);
     for number in 0..files {
         // Equal blocks would be stored only once.
@@ -200,6 +203,10 @@ fn overflow_the_trash(disk_mib: u32, file_mib: usize, files: usize, pace: impl F
     let early = cluster.counter("meta1", "cairn_trash_expired_early_total", "");
     eprintln!("wrote and removed {} MiB on a disk of {disk_mib} MiB; {early} files expired early", files * file_mib);
     assert!(early > 0.0, "the files did not pass through the trash");
+    let is_warning = |line: &str| line.starts_with("cairn_trash_at_risk") && line.contains(" of chunk1");
+    assert!(cluster.metrics("meta1").lines().any(is_warning), "no series has named the disk");
+    cluster.administer(&["trash", "restore", "//note"]);
+    assert_eq!(fs::read(&note).expect("the oldest entry has stayed"), b"frees no block");
 }
 
 #[test]

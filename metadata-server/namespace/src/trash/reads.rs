@@ -150,7 +150,10 @@ impl<'v> Subtree<'v> {
                 return Ok(TrashReply::Directories(page, None));
             };
             (after, examined) = (Some(directory), examined + 1);
-            if read::inode(self.view, directory)?.is_some() && below.has(directory)? && self.has_entries(directory)? {
+            if read::inode(self.view, directory)?.is_some()
+                && below.has(directory)?
+                && self.first(keys::trash_entries(directory))?.is_some()
+            {
                 let path = below.path(directory)?;
                 examined += path.len();
                 bytes += path.iter().map(|name| name.as_bytes().len()).sum::<usize>();
@@ -160,13 +163,15 @@ impl<'v> Subtree<'v> {
         Ok(TrashReply::Directories(page, after))
     }
 
-    fn has_entries(&mut self, directory: InodeId) -> Result<bool, StorageError> {
-        let mut is_found = false;
-        read::scan(self.view, keys::trash_entries(directory), Direction::Forward, &mut |key, value| {
-            is_found = self.admits(&KeyFields::of(key).trash_entry()?, &records::decode(value)?)?;
-            Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    /// Returns the first entry in a range of which the client may know.
+    pub(super) fn first(&mut self, range: (Vec<u8>, Vec<u8>)) -> Result<Option<TrashKey>, StorageError> {
+        let mut found = None;
+        read::scan(self.view, range, Direction::Forward, &mut |key, value| {
+            let key = KeyFields::of(key).trash_entry()?;
+            found = self.admits(&key, &records::decode(value)?)?.then_some(key);
+            Ok(if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        Ok(is_found)
+        Ok(found)
     }
 
     /// Returns the names that lead from the top to an existing directory of the subtree.

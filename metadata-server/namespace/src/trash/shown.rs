@@ -14,8 +14,8 @@ use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query};
 use cairn_proto::protocol::trash::{ShownPage, TrashEntry, TrashKey, TrashReply};
 
 use super::exclusion::is_full;
-use super::index;
 use super::reads::Subtree;
+use super::{index, queues};
 use crate::ancestry::{self, Step};
 use crate::fault::{Fault, corrupt};
 use crate::keys::{self, KeyFields, Table};
@@ -23,8 +23,9 @@ use crate::records::{self, Baseline, Cluster, Inode, Removal, Stamp, TrashedInod
 use crate::storage::{ReadView, StorageError, Visit};
 use crate::{queries, read};
 
-/// A file that has lived this long in a directory that still exists may be a document that had just been saved.
-const FLEETING_LIFE: Duration = Duration::from_secs(1);
+/// A file that has lived this long in a directory that still exists may be a document that had just been saved. A lock
+/// that was removed longer than this before its directory was no part of that removal.
+const MOMENT: Duration = Duration::from_secs(1);
 
 /// Returns since when `.cairn-trash` exists.
 fn switched_on(view: &dyn ReadView) -> Result<Option<Stamp>, StorageError> {
@@ -104,6 +105,15 @@ fn database_of(log: &TrashEntry) -> Option<Name> {
     Name::new(Bytes::copy_from_slice(database_name(log)?)).ok()
 }
 
+/// Returns whether a log has gone with this version of its database, no matter whether it is complete.
+fn belongs_to(log: &TrashEntry, database: &TrashEntry) -> bool {
+    let is_current = match log.attributes {
+        Some(_) => fits(&TrashEntry { may_be_incomplete: false, ..log.clone() }, database),
+        None => log.additions == database.additions,
+    };
+    is_current && between(log.removed, database.removed).max(between(database.removed, log.removed)) <= SHORT_LIFE
+}
+
 /// The last version of a name.
 struct Version {
     entry: TrashEntry,
@@ -152,25 +162,36 @@ impl<'l, 'v> Listing<'l, 'v> {
         Ok(page)
     }
 
-    /// Lists the names that follow `after`. A page ends only at a listed name, because its position reveals that name.
+    /// Lists the names that follow `after`. A page ends only at a name that the grant covers, because its position
+    /// reveals that name to the client.
     pub(super) fn page(&mut self, mut after: Option<Name>) -> Result<ShownPage, Fault> {
         after.as_ref().map(Name::check).transpose()?;
-        let (mut page, (start, end)) = (ShownPage::default(), keys::trash_entries(self.directory));
-        loop {
+        let mut page = ShownPage { withholds: self.may_lack_entries()?, ..ShownPage::default() };
+        let ((start, end), mut examined) = (keys::trash_entries(self.directory), 0);
+        while !is_full(examined, 0) {
             let from = after.map_or_else(|| start.clone(), |name| keys::trash_versions(self.directory, &name).1);
-            let Some((TrashKey { name, .. }, _)) = index::first(self.view, (from, end.clone()))? else {
-                return Ok(page);
-            };
+            let Some(TrashKey { name, .. }) = self.granted.first((from, end.clone()))? else { return Ok(page) };
             match self.last_version(&name)? {
-                Some(version) if self.is_leftover(&version.entry)? => page.withholds |= self.is_lone(&version.entry)?,
+                Some(version) if self.is_leftover(&version.entry)? => {
+                    page.withholds |= self.is_missed(&version.entry)?
+                }
                 Some(version) => self.add(&mut page, version)?,
                 None => {}
             }
-            if !page.entries.is_empty() && is_full(page.entries.len(), 0) {
-                return Ok(ShownPage { next: Some(name), ..page });
-            }
-            after = Some(name);
+            (after, examined) = (Some(name), examined + 1);
         }
+        Ok(ShownPage { next: after, ..page })
+    }
+
+    /// Returns whether the contents of a removed directory have bypassed the trash, or may have begun to expire.
+    fn may_lack_entries(&self) -> Result<bool, StorageError> {
+        let (Some(removed), Some((trashed, inode))) =
+            (self.removed, index::record_and_inode(self.view, self.directory)?)
+        else {
+            return Ok(false);
+        };
+        let expired = index::totals(self.view)?.expired.filter(|expired| *expired >= inode.btime);
+        Ok(trashed.was_excluded || expired.is_some_and(|expired| between(expired, removed) <= SHORT_LIFE))
     }
 
     fn last_version(&mut self, name: &Name) -> Result<Option<Version>, StorageError> {
@@ -206,38 +227,60 @@ impl<'l, 'v> Listing<'l, 'v> {
         }
         let precedes_addition = entry.additions != self.additions;
         if has_temporary_name(entry) {
-            let went_with_tree = self.removed.is_some_and(|removed| between(entry.removed, removed) <= SHORT_LIFE);
-            return Ok(!went_with_tree || precedes_addition || life(entry) < SHORT_LIFE);
+            let went_with_tree = self.removed.is_some_and(|removed| between(entry.removed, removed) <= MOMENT);
+            // A `cp` creates a directory before it lists the original, so only a directory with entries is another one.
+            return Ok(!went_with_tree
+                || precedes_addition
+                || life(entry) < SHORT_LIFE
+                || self.meets(|view, live| Ok(read::named_inode(view, live)?.size > 0))?);
         }
         if entry.replaced {
             return Ok(self.removed.is_some());
         }
         let (Some(attributes), true) = (entry.attributes, precedes_addition) else { return Ok(false) };
-        let limit = if self.removed.is_some() { SHORT_LIFE } else { FLEETING_LIFE };
+        let limit = if self.removed.is_some() { SHORT_LIFE } else { MOMENT };
         let is_young = entry.kind != NodeKind::Directory && between(attributes.btime, called_at(entry)) < limit;
         Ok(is_young && !self.was_saved(&entry.key)?)
     }
 
-    /// Returns whether a log belongs to the listed version of its database. If it is incomplete, it is withheld.
+    /// Returns whether a log is listed beside its database. If it is incomplete, it is then withheld.
     fn returns_with(&mut self, log: &TrashEntry, name: &Name) -> Result<bool, Fault> {
         let Some(database) = self.last_version(name)? else { return Ok(false) };
-        let distance = between(log.removed, database.entry.removed).max(between(database.entry.removed, log.removed));
-        let is_needed = match log.attributes {
-            Some(_) => fits(&TrashEntry { may_be_incomplete: false, ..log.clone() }, &database.entry),
-            None => log.additions == database.entry.additions,
-        };
-        // A copy that replaces nothing would put the log beside another database.
-        Ok(is_needed
-            && distance <= SHORT_LIFE
-            && read::entry(self.view, self.directory, name.as_bytes())?.is_none()
+        Ok(belongs_to(log, &database.entry)
+            && !self.meets(|view, live| Ok(read::entry(view, live, name.as_bytes())?.is_some()))?
             && self.attributes(&database)?.is_some()
             && !self.is_leftover(&database.entry)?)
     }
 
-    /// Returns whether a recent entry has the name of a log, but no sign of a database. It may be a document.
-    fn is_lone(&mut self, entry: &TrashEntry) -> Result<bool, StorageError> {
-        let Some(name) = database_of(entry).filter(|_| entry.additions == self.additions) else { return Ok(false) };
-        Ok(self.last_version(&name)?.is_none() && read::entry(self.view, self.directory, name.as_bytes())?.is_none())
+    /// Returns whether `cp -an .cairn-trash/. .` would merge the listing into an existing directory that passes a test.
+    /// In doubt, it does.
+    fn meets(&self, test: impl Fn(&dyn ReadView, InodeId) -> Result<bool, StorageError>) -> Result<bool, StorageError> {
+        let (mut at, mut names) = (self.directory, Vec::new());
+        while let Some((inode, Some(removal))) = index::directory(self.view, at)? {
+            let Some((_, key)) = queues::bisect(self.view, removal.id)? else { return Ok(true) };
+            names.push(key.name);
+            at = inode.parent;
+        }
+        for name in names.iter().rev() {
+            let Some(live) = read::entry(self.view, at, name.as_bytes())? else { return Ok(false) };
+            at = live.inode;
+        }
+        test(self.view, at)
+    }
+
+    /// Returns whether a copy of the listing may be incomplete without a leftover.
+    fn is_missed(&mut self, entry: &TrashEntry) -> Result<bool, StorageError> {
+        let has_data = entry.kind == NodeKind::Directory || entry.attributes.is_none_or(|known| known.size > 0);
+        let is_recent = has_data && !entry.replaced && entry.additions == self.additions;
+        let Some(name) = database_of(entry) else { return Ok(is_recent && self.removed.is_some()) };
+        Ok(match self.last_version(&name)? {
+            Some(Version { entry: database, .. }) => {
+                let has_outlasted = entry.additions == database.additions && entry.key.id > database.key.id;
+                has_data && (has_outlasted || belongs_to(entry, &database))
+            }
+            // Without any sign of a database, it may be a document.
+            None => is_recent && read::entry(self.view, self.directory, name.as_bytes())?.is_none(),
+        })
     }
 
     /// Returns whether a rename had given the name to this inode. Such a document is older than its inode.

@@ -19,7 +19,7 @@ use glob::Pattern;
 use serde::Serialize;
 
 use super::moment;
-use super::text::text_of;
+use super::text::{remark_on_grant, text_of};
 use crate::error::ControlError;
 use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
@@ -219,6 +219,7 @@ pub(super) async fn run(arguments: &ListArguments) -> Result<(), ControlError> {
         let hint = if printer.shown == 0 { why_empty(&site.client, &path).await? } else { "" };
         let (wanted, path) = (wanted(&filter), text_of(&path));
         printer.finish(&format!("the trash holds no {wanted} at or below {}{hint}", Printable(&path)));
+        remark_on_grant(&site.client);
         Ok(())
     })
     .await

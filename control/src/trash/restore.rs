@@ -178,6 +178,9 @@ pub(super) async fn run(arguments: &RestoreArguments) -> Result<bool, ControlErr
                 }
             }
         }
+        if failure.is_some() || !is_complete {
+            super::text::remark_on_grant(&site.client);
+        }
         failure.map_or(Ok(is_complete), Err)
     })
     .await

@@ -406,8 +406,8 @@ async fn a_confined_client_restores_only_what_belongs_to_its_directory() {
     let outside = scene.file(InodeId::ROOT, "outside", 1).await;
     scene.user.link(outside, scene.tree, name("link")).await.expect("link");
     scene.file(scene.tree, "a", 2).await;
-    scene.remove(usize::MAX).await;
     scene.site.cluster.grant("tenant", "/top", false, (0, u32::MAX)).await;
+    scene.remove(usize::MAX).await;
     let tenant = Client::of(mount_under(&scene.site.cluster, "tenant", impatient(true)).await.filesystem);
     let restored = trash::restore(&tenant, Path::new("/tree"), &Options::default(), &Progress::default()).await;
     let restored = restored.expect("restore");

@@ -300,7 +300,7 @@ fn stamps_are_what_they_were() {
 
     const STAMP: &str = "0000000000000001 0000000000000002 00000003";
     let stamp = Some(Stamp { last_id: 1, time: time(2, 3) });
-    let stamps = DirectoryStamps { changed: stamp, moves: vec![(stamp.unwrap(), InodeId(4))] };
+    let stamps = DirectoryStamps { changed: stamp, moves: Vec::from_iter(stamp.zip(Some(InodeId(4)))) };
     let directory = Inode { stamps: Some(Box::new(stamps)), xattr_bytes: 6, ..inode(NodeKind::Directory) };
     let fields = "0000000000000000 0000000000000000 00 0000000000000006";
     plain(&directory, &format!("05 02 {INODE} {fields} 01 {STAMP} 01 {STAMP} 0000000000000004"));

@@ -208,7 +208,7 @@ pub(super) async fn run(arguments: &ListArguments) -> Result<(), ControlError> {
         };
         let mut printer = Printer { json: options.json, ..Printer::default() };
         let show = |removal: Removal| {
-            // Whoever names a file wants to see all its versions.
+            // A user who names a file wants to see all its versions.
             if removal.is_short_lived && !*all && !options.json && removal.path != Path::new("/").join(&path) {
                 printer.hidden += 1;
                 return ControlFlow::Continue(());

@@ -14,7 +14,7 @@ use cairn_proto::leftovers::LOG_SUFFIXES;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query};
-use cairn_proto::protocol::trash::{TrashEntry, TrashKey, TrashPeriod, TrashRequest};
+use cairn_proto::protocol::trash::{GAP, TrashEntry, TrashKey, TrashPeriod, TrashRequest};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
@@ -183,7 +183,7 @@ async fn descend(
     // A directory that is removed during the search can be found twice.
     let mut seen: HashSet<InodeId> = directories.iter().map(|(inode, _)| *inode).collect();
     let mut pending = Vec::from_iter(directories.into_iter().map(|(inode, path)| (inode, path, None)));
-    let mut inline_bytes = 0;
+    let (mut inline_bytes, mut vanished, mut has_gap) = (0, HashSet::new(), HashSet::new());
     while !pending.is_empty() {
         if pending.len() * REQUEST_COST > limit.entries {
             return Ok(false);
@@ -192,7 +192,16 @@ async fn descend(
         let requests = limit.entries.div_ceil(Limit::pages(1).entries).min(tunables().session_slots.into());
         let batch = pending.split_off(pending.len().saturating_sub(requests));
         let pages = for_all(batch.clone(), |(inode, _, after)| page(client.clone(), inode, None, after)).await?;
-        for ((inode, path, _), (listed, next)) in batch.into_iter().zip(pages) {
+        for ((inode, path, after), page) in batch.into_iter().zip(pages) {
+            vanished.extend(page.is_none().then_some(inode));
+            let (mut listed, next) = page.unwrap_or_default();
+            has_gap.extend(listed.iter().any(TrashEntry::is_gap).then_some(inode));
+            // Entries of later pages may have expired in the meantime, and left a gap on an earlier one.
+            if after.is_some() && next.is_none() && !has_gap.contains(&inode) {
+                let gap =
+                    versions(client.clone(), inode, Name::new(GAP).expect("the constant is a valid name")).await?;
+                listed.extend(gap.into_iter().filter(TrashEntry::is_gap));
+            }
             limit.entries = limit.entries.saturating_sub(REQUEST_COST + listed.len());
             for mut entry in listed {
                 inline_bytes += entry.contents.as_ref().map_or(0, |bytes| bytes.len());
@@ -210,6 +219,10 @@ async fn descend(
             }
         }
     }
+    // Such a directory must not return as if it had been empty.
+    for found in entries.iter_mut().filter(|found| vanished.contains(&found.entry.inode)) {
+        found.entry.attributes = None;
+    }
     Ok(true)
 }
 
@@ -217,7 +230,7 @@ async fn descend(
 pub(super) async fn versions(client: Client, directory: InodeId, name: Name) -> Result<Vec<TrashEntry>> {
     let (mut all, mut after) = (Vec::new(), None);
     loop {
-        let (listed, next) = page(client.clone(), directory, Some(name.clone()), after).await?;
+        let (listed, next) = page(client.clone(), directory, Some(name.clone()), after).await?.unwrap_or_default();
         all.extend(listed);
         if next.is_none() {
             return Ok(all);
@@ -226,16 +239,16 @@ pub(super) async fn versions(client: Client, directory: InodeId, name: Name) -> 
     }
 }
 
+/// Returns `None` if the directory has just left the trash, with its contents.
 async fn page(
     client: Client,
     directory: InodeId,
     name: Option<Name>,
     after: Option<TrashKey>,
-) -> Result<(Vec<TrashEntry>, Option<TrashKey>)> {
+) -> Result<Option<(Vec<TrashEntry>, Option<TrashKey>)>> {
     match client.trash(typed!(TrashRequest::Entries { directory, name, after })).await {
-        // The directory has just left the trash, with its contents.
-        Err(ClientError::Fs(FsError::Stale)) => Ok((Vec::new(), None)),
-        listed => listed.map_err(explain),
+        Err(ClientError::Fs(FsError::Stale)) => Ok(None),
+        listed => listed.map(Some).map_err(explain),
     }
 }
 

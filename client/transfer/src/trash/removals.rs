@@ -163,7 +163,8 @@ fn candidates(contents: &Contents) -> Vec<Group<'_>> {
 
 /// Rule 5: drops the young groups, which may be the working files of any program, unless nothing older was removed.
 fn prefer_old(contents: &Contents, groups: &mut Vec<Group<'_>>) {
-    if groups.iter().any(|group| !group.is_young && !group.members[0].entry.replaced) {
+    let can_return = |top: &Found| !top.entry.replaced && !top.entry.has_expired();
+    if groups.iter().any(|group| !group.is_young && can_return(group.members[0])) {
         groups.retain(|group| !group.is_young || group.members[0].path == contents.path);
     }
 }

@@ -16,7 +16,7 @@ use cairn_net::transport::fake::FakeTransport;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::clock::Clock;
 use cairn_proto::codec;
-use cairn_proto::ids::ClusterId;
+use cairn_proto::ids::{ClusterId, RequestId};
 use cairn_proto::protocol::programs::DataRoom;
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use cairn_proto::tunables::tunables;
@@ -194,6 +194,11 @@ impl MetadataServer {
         let room = self.room.clone();
         let directory = DataDirectory::measured_by(move || *room.lock());
         self.running.lock().as_ref().expect("it runs").server.service.report_free_space(directory);
+    }
+
+    pub(super) async fn propose(&self, action: Action) {
+        let group = self.running.lock().as_ref().expect("it runs").server.group.clone();
+        group.propose(RequestId::random(), action).await.expect("the command is applied");
     }
 
     pub(super) fn last_log_index(&self) -> u64 {

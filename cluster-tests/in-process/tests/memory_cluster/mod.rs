@@ -178,6 +178,12 @@ impl MemoryCluster {
         self.server.set_room(room);
     }
 
+    /// Applies a command that only the leader's background work would propose.
+    #[boxed]
+    pub async fn propose(&self, action: namespace::command::Action) {
+        self.server.propose(action).await;
+    }
+
     /// The session's messages are lost from here on, or arrive again.
     pub fn cut_off(&self, session: SessionId, silent: bool) {
         self.traffic.cut_off(session, silent);

@@ -5,9 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::Seed;
+use cairn_meta::namespace::command::{Action, TrashChange};
+use cairn_proto::clock::Timestamp;
 use cairn_proto::protocol::metadata::{NewNode, RenameMode};
+use cairn_proto::protocol::trash::TrashPressure;
 use cairn_runtime::boxed;
-use cairn_transfer::trash::{LeftOut, Options, Reason, Restored, Selection};
+use cairn_transfer::trash::{LeftOut, Options, Reason, Restored, Selection, select_for_purge};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -222,6 +225,36 @@ async fn new_names_return_into_a_live_directory_only_without_older_ones_and_with
         let restored = scene.attempt(TREE, Options::default()).await.expect("restore");
         assert_eq!(scene.names(TREE).await, expected, "{case:?}");
         assert_eq!(restored.is_complete(), expected.len() == 2, "{case:?}: {restored:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_knows_what_has_expired_early_and_takes_no_earlier_version_for_it() {
+    // The removal includes the directory itself if it takes three names.
+    for case @ (pressure, count) in
+        [(TrashPressure::Space, 3), (TrashPressure::Space, 2), (TrashPressure::Entries, 3), (TrashPressure::Entries, 2)]
+    {
+        let (scene, lost) = (Scene::new().await, Path::new("/top/tree/lost"));
+        let (other, is_named) = (scene.site.mkdir(scene.top, "other", 0o755).await, pressure == TrashPressure::Space);
+        if is_named {
+            scene.old_files(&["lost"]).await;
+            scene.unlink(scene.tree, "lost").await;
+        }
+        for (parent, text) in [(scene.tree, "kept"), (scene.tree, "lost"), (other, "a")] {
+            scene.file(parent, text, 2).await;
+        }
+        scene.unlink(other, "a").await;
+        scene.remove(count).await;
+        let mut versions = select_for_purge(&scene.site.copier, lost, None).await.expect("select").entries;
+        let (entries, now) = (Vec::from_iter(versions.pop()), Timestamp::default());
+        scene.site.cluster.propose(Action::ChangeTrash(TrashChange::Evict { now, entries, pressure })).await;
+
+        let restored = scene.attempt(TREE, Options::default()).await.expect("restore");
+        assert_eq!(scene.names(TREE).await, ["kept"], "{case:?}: {restored:?}");
+        let is_reported =
+            if is_named { restored.unavailable == [lost] } else { restored.expired_in == [Path::new(TREE)] };
+        assert!(is_reported && !restored.is_complete() && restored.left_out.is_empty(), "{case:?}: {restored:?}");
+        scene.restore("/top/other", Options::default()).await;
     }
 }
 

@@ -1,7 +1,7 @@
 //! A linearizability checker (Herlihy and Wing) for simulated and real mounts. It decides whether a history of
 //! concurrent calls could have happened one call at a time. A program records its clients' calls and replies in a
-//! [`History`] and passes them to [`check`]. A history is linearizable if the history of each object is, so each object
-//! is checked separately. The whole namespace is one object, and so is each file's data.
+//! [`History`] and passes them to [`check()`]. A history is linearizable if the history of each object is, so each
+//! object is checked separately. The whole namespace is one object, and so is each file's data.
 //!
 //! The models expect a history to be recorded as follows:
 //!

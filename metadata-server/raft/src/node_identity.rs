@@ -1,5 +1,5 @@
 //! The identity of this server. In the data directory, `identity.toml` contains the cluster ID, the node ID and the
-//! incarnation, and `members.toml` lists the initial members. [`format`] writes both files once. A server refuses to
+//! incarnation, and `members.toml` lists the initial members. [`format()`] writes both files once. A server refuses to
 //! start without these files, because a server that has lost its Raft log must not vote under its old ID.
 
 use std::net::SocketAddr;

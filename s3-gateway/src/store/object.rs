@@ -114,7 +114,7 @@ enum Source {
 }
 
 /// Reads one version of a file. Once the file's data has changed, every call fails with [`contended`], except for the
-/// reads that [`Self::hold`] has prepared.
+/// reads that [`Self::keep_readable`] has prepared.
 pub(crate) struct Reader {
     files: Files,
     source: Source,

@@ -156,7 +156,7 @@ impl Candidates {
 
 impl DelegationPolicy {
     /// Submits a removal or rename, which the client performs locally if it has or can acquire the necessary leases.
-    /// `expected_dentries` is explained at [`Router::route`].
+    /// `expected_dentries` is explained at [`crate::filesystem::router::Router::route`].
     pub(crate) async fn submit_expecting(
         &self,
         request: RequestId,

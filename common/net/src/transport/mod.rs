@@ -31,8 +31,8 @@ pub struct Call {
     pub service: Service,
     /// The ID that traces the request back to the FUSE call that caused it.
     pub request: RequestId,
-    /// The timeout, which is extended while data is being transferred ([`time_limit`]). The server may also abandon the
-    /// request after this time.
+    /// The timeout, which is extended while data is being transferred ([`transfer_timeout`]). The server may also
+    /// abandon the request after this time.
     pub timeout: Duration,
     /// The encoded message.
     pub header: Bytes,

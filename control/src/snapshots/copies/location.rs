@@ -30,7 +30,7 @@ impl<'a> Location<'a> {
         Self { cluster, typed, resolved: OnceCell::new() }
     }
 
-    /// Interprets an argument of the form [CLUSTER:]DIR.
+    /// Interprets an argument of the form `[CLUSTER:]DIR`.
     pub(super) fn parse(argument: &'a Path) -> Result<Self, ControlError> {
         Self::split(argument, &is_cluster).map_err(|reason| ControlError::unusable(argument, reason))
     }

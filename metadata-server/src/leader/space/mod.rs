@@ -1,6 +1,6 @@
 //! The one account of the cluster's space, which `statfs`, `cairnctl df` and the status all show.
 //!
-//! The room for new data follows from the reports of the [`disks`] and the [`layout`] of the partitions. A [`survey`]
+//! The room for new data follows from the reports of the [`disks`] and the [`Layout`] of the partitions. A [`Survey`]
 //! of the blocks shows what takes the rest, and what the trash can free. Both are computed only on request, and are
 //! reused for a multiple of the time that they took.
 

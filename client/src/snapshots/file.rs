@@ -37,7 +37,7 @@ pub struct SnapshotFile {
     snapshot: SnapshotId,
     inode: InodeId,
     size: u64,
-    version: DataVersion,
+    pub(super) version: DataVersion,
     extents: Mutex<ExtentMap>,
     streams: Streams,
     /// When the leader was last asked about the file.

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::ids::{DataVersion, InodeId, SnapshotId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use cairn_proto::tunables::tunables;
@@ -76,6 +76,8 @@ struct Table {
     /// The tags without users. The tag of the oldest snapshot is reused first, because that snapshot is the most likely
     /// to have been deleted.
     unused: BTreeSet<(SnapshotId, u16)>,
+    /// For each file of the trash that the kernel knows, the data version at its last lookup, and its lookup count.
+    removed_files: HashMap<InodeId, (DataVersion, u64)>,
     journal: JournalLink,
     /// The number of uses of all tags so far.
     uses: u64,
@@ -196,7 +198,20 @@ impl Tags {
 
     /// Records that the kernel has dropped `lookups` references to an inode.
     pub(super) fn forget(&self, number: InodeId, lookups: u64) {
-        self.0.lock().release(split(number).0, lookups);
+        let mut table = self.0.lock();
+        table.release(split(number).0, lookups);
+        match table.removed_files.get_mut(&number) {
+            Some((_, count)) if *count > lookups => *count -= lookups,
+            Some(_) => _ = table.removed_files.remove(&number),
+            None => {}
+        }
+    }
+
+    /// Fails with `Stale` if a file has entered the trash again with other bytes since the kernel looked it up. Only a
+    /// new lookup passes the permissions of the place where it has been removed this time.
+    pub(super) fn check_version(&self, number: InodeId, version: DataVersion) -> Result<(), FsError> {
+        let has_changed = self.0.lock().removed_files.get(&number).is_some_and(|(known, _)| *known != version);
+        if has_changed { Err(FsError::Stale) } else { Ok(()) }
     }
 }
 
@@ -324,8 +339,12 @@ impl Node {
 
     /// Records that the kernel is about to receive this node and to increment its lookup count.
     pub fn count_lookup(&self) {
-        if let Some(tag) = &self.tag {
-            tag.tags.0.lock().acquire(tag.value);
+        let Some(tag) = &self.tag else { return };
+        let (mut table, Attributes { inode, kind, data_version, .. }) = (tag.tags.0.lock(), self.attributes);
+        table.acquire(tag.value);
+        if tag.is_trash() && kind == NodeKind::File {
+            let count = table.removed_files.get(&inode).map_or(0, |(_, count)| *count);
+            table.removed_files.insert(inode, (data_version, count + 1));
         }
     }
 }

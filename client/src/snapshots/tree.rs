@@ -147,7 +147,9 @@ impl SnapshotTree {
         if tag.is_trash() && inode == WITHHELD_INODE {
             return Ok(tag.node(withheld()));
         }
-        Ok(tag.node(reader.attributes(request, tag.source(inode), inode).await?))
+        let attributes = reader.attributes(request, tag.source(inode), inode).await?;
+        self.tags.check_version(number, attributes.data_version)?;
+        Ok(tag.node(attributes))
     }
 
     /// Fails with `Stale` if the number in a file handle names an inode that its `.snapshots` directory does not show.
@@ -258,6 +260,7 @@ impl SnapshotTree {
             Access::Read | Access::Execute => {}
         }
         let file = SnapshotFile::open(reader, request, tag.snapshot, inode).await?;
+        self.tags.check_version(number, file.version)?;
         Ok(self.add(Handle::File(Arc::new(file))))
     }
 

@@ -130,6 +130,10 @@ async fn a_listing_continues_across_pages_and_handles_or_fails() {
         let marker = viewer.find(trash, "WITHHELD").await.expect("lookup");
         let opened = viewer.tree.open(viewer.core.snapshots(), REQUEST, marker, Access::Read).await;
         assert_eq!(opened, Err(FsError::AccessDenied.into()));
+
+        // Locks leave whole pages empty, and what the first page withholds must still be reported.
+        viewer.remove_new(ROOT, &["b1.lock", "b2.lock", "b3.lock", "b4.lock"], LONG_LIFE).await;
+        assert_eq!(viewer.list(trash).await.0, ["a", "b", "c", "d", "e", "f", "WITHHELD"]);
     }
 }
 

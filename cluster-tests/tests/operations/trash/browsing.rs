@@ -1,6 +1,7 @@
 //! Ordinary users recover their files from `.cairn-trash` with `ls` and `cp`, and get nothing else from it.
 
 use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
@@ -152,6 +153,16 @@ fn a_copy_of_all_removed_files_spares_a_live_database() {
     site.prepare("cp other.db app/app.db; ann touch app/index.lock");
     site.run("cd app; ann rm notes index.lock; cd $TWO/app; ann cp -an .cairn-trash/. .; prints 'app.db notes' ls");
     assert_eq!(insert("app/app.db"), "3\n");
+
+    // The copy merges a removed tree into the directory that has taken its place.
+    site.prepare("ann sh -ec 'mkdir -p home/app; cd home/app; echo old >app.db; echo old >app.db-wal'");
+    site.run(
+        "cd home; ann rm -r app
+        prints 'app.db app.db-wal' ann ls .cairn-trash/app
+        ann sh -ec 'mkdir app; echo new >app/app.db'
+        refused WITHHELD ann cp -an .cairn-trash/. .
+        prints app.db ls app",
+    );
 }
 
 #[test]
@@ -271,6 +282,19 @@ fn what_has_changed_is_withheld_and_nothing_removed_grants_privileges() {
         for name in setuid setgid capable; do refused 'Permission denied' bob ./$name; done
         refused 'No such file' bob head -c 1 zero"#,
     );
+
+    site.prepare("mkdir -p build/scratch; touch build/scratch/file; echo old >again; ln again private/again");
+    site.0.administer(&["trash", "exclude", "/build/scratch"]);
+    site.run("rm -r again build; refused WITHHELD cp -a .cairn-trash/build .");
+
+    // The file enters the trash a second time, with other bytes and in a private directory.
+    let held = File::open(site.0.mount(2).join(".cairn-trash/again")).expect("open");
+    let purge = site.0.output(&["trash", "purge", "/again"]);
+    assert_eq!(purge.status.code(), Some(4), "it has another name: {purge:?}");
+    site.prepare("echo new >private/again");
+    site.run("rm private/again; prints new cat private/.cairn-trash/again");
+    assert_eq!(errno(File::open(format!("/proc/self/fd/{}", held.as_raw_fd()))), Some(libc::ESTALE));
+    assert_eq!(errno(held.read_at(&mut [0], 0)), Some(libc::ESTALE));
 
     let (file, mut start) = (File::open(site.0.mount(2).join(".cairn-trash/purged")).expect("open"), [0; 4]);
     file.read_exact_at(&mut start, 0).expect("read");

@@ -162,6 +162,14 @@ fn a_search_is_bounded_and_continues_where_it_has_stopped() {
 }
 
 #[test]
+fn the_link_of_a_file_that_may_still_grow_is_examined_again() {
+    let mut files = at_level_9();
+    let file = files.make(ROOT, "a", NewNode::File);
+    files.batch(vec![link(file, ROOT, "b"), unlink(ROOT, "b")]);
+    assert!(search(&files, Position::default(), 1, 9).may_change);
+}
+
+#[test]
 fn short_lived_entries_expire_for_their_number_and_leave_one_gap_in_their_directory() {
     let mut files = at_level_9();
     let [quiet, busy] = ["quiet", "busy"].map(|name| files.directory(ROOT, name));

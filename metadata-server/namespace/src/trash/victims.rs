@@ -61,10 +61,10 @@ pub fn for_space(
         let Some(entry) = index::entry(view, &key)? else { continue };
         let (trashed, inode) = index::inode_of(view, &entry)?;
         let has_name = trashed.saved.is_none() && inode.links > 0;
-        // A client may still store the data of a file that it keeps open.
-        found.may_change |= trashed.saved.is_none() && inode.links == 0;
+        // A file that still exists may gain blocks, and lose its last name.
+        found.may_change |= trashed.saved.is_none();
         let (mut frees, mut rest, before) = (false, None, extents_left);
-        if inode.allocated > 0 {
+        if inode.allocated > 0 && !has_name {
             let start = if position == from.entry { from.offset } else { 0 };
             blocks_of(view, entry.inode, start, &mut |offset, block| {
                 if extents_left == 0 {
@@ -73,9 +73,9 @@ pub fn for_space(
                 }
                 extents_left -= 1;
                 let Some(block) = block else { return Ok(ControlFlow::Continue(())) };
-                frees = !has_name && is_scarce(block) && block_holders::may_leave_with(view, &block, entry.inode)?;
+                frees = is_scarce(block) && block_holders::may_leave_with(view, &block, entry.inode)?;
                 found.may_change |= !frees;
-                Ok(if frees || has_name { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+                Ok(if frees { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
         }
         if frees {

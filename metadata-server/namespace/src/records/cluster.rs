@@ -4,8 +4,7 @@ use cairn_proto::ids::ClusterId;
 
 use super::Record;
 use super::stamps::Stamp;
-use super::trash::{optional, write_optional};
-use super::wire::{Reader, Writer};
+use super::wire::{Reader, Writer, optional, write_optional};
 
 /// The parameters and the feature level of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

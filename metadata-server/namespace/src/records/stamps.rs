@@ -3,8 +3,7 @@
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
 
-use super::trash::{optional, write_optional};
-use super::wire::{Reader, Writer};
+use super::wire::{Reader, Writer, optional, write_optional};
 
 /// When a name was removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The records of the trash. An optional field is `{0 u8}`, or `{1 u8}` followed by its value.
+//! The records of the trash.
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
@@ -8,7 +8,7 @@ use super::Record;
 use super::inode::Inode;
 use super::restore::DirectorySettings;
 use super::stamps::{InodeStamps, Removal};
-use super::wire::{Reader, Writer};
+use super::wire::{Reader, Writer, flag, optional, write_optional};
 
 /// A removed name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,24 +60,6 @@ pub(crate) struct TrashTotals {
     pub(crate) expired: Option<Timestamp>,
     pub(crate) short_lived_expired: Option<Timestamp>,
     pub(crate) early_expiry: Option<(Timestamp, TrashPressure)>,
-}
-
-pub(super) fn write_optional<T>(out: &mut Writer, value: Option<T>, write: impl FnOnce(&mut Writer, T)) {
-    out.u8(u8::from(value.is_some()));
-    if let Some(value) = value {
-        write(out, value);
-    }
-}
-
-fn flag(input: &mut Reader<'_>) -> Option<bool> {
-    input.u8().filter(|byte| *byte <= 1).map(|byte| byte == 1)
-}
-
-pub(super) fn optional<'v, T>(
-    input: &mut Reader<'v>,
-    read: impl FnOnce(&mut Reader<'v>) -> Option<T>,
-) -> Option<Option<T>> {
-    if flag(input)? { read(input).map(Some) } else { Some(None) }
 }
 
 /// Writes another record with its record version.

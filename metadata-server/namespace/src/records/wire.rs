@@ -158,3 +158,22 @@ impl<'v> Reader<'v> {
         }
     }
 }
+
+/// An optional field is `{0 u8}`, or `{1 u8}` followed by its value.
+pub(super) fn write_optional<T>(out: &mut Writer, value: Option<T>, write: impl FnOnce(&mut Writer, T)) {
+    out.u8(u8::from(value.is_some()));
+    if let Some(value) = value {
+        write(out, value);
+    }
+}
+
+pub(super) fn flag(input: &mut Reader<'_>) -> Option<bool> {
+    input.u8().filter(|byte| *byte <= 1).map(|byte| byte == 1)
+}
+
+pub(super) fn optional<'v, T>(
+    input: &mut Reader<'v>,
+    read: impl FnOnce(&mut Reader<'v>) -> Option<T>,
+) -> Option<Option<T>> {
+    if flag(input)? { read(input).map(Some) } else { Some(None) }
+}

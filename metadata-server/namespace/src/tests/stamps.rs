@@ -198,7 +198,7 @@ fn the_view_begins_with_its_switch_and_grants_with_the_feature_level() {
 }
 
 #[test]
-fn a_listing_lacks_what_programs_remove_by_themselves() {
+fn a_listing_lacks_the_working_files_of_programs() {
     let mut files = browsable();
     let top = files.directory(ROOT, "top");
     make_old(&mut files, top, "app.db app.db-wal live.db live.db-wal index.lock .-wal");

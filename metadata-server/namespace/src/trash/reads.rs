@@ -12,51 +12,19 @@ use cairn_proto::inode_flags::is_hidden_xattr;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::NodeKind;
-use cairn_proto::protocol::trash::{TrashDirectory, TrashEntry, TrashKey, TrashReply, TrashRequest};
+use cairn_proto::protocol::trash::{TrashDirectory, TrashEntry, TrashKey, TrashReply};
 use cairn_proto::tunables::tunables;
 
 use super::exclusion::{self, ExclusionSearches, is_full};
-use super::shown::{self, Listing};
 use super::viewer::{Past, Viewer};
-use super::{index, search, small_tree};
+use super::{index, small_tree};
 use crate::ancestry::{self, Step};
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::{Feature, Features};
 use crate::file_map;
 use crate::keys::{self, KeyFields};
 use crate::read::{self, Direction};
 use crate::records::{self, DirectorySettings, Inode, Opaque, StoredExtent, TrashedInode, TrashedName};
 use crate::storage::{ReadView, StorageError};
-
-/// Answers a request that changes nothing.
-pub fn answer(
-    view: &dyn ReadView,
-    viewer: Viewer,
-    now: Timestamp,
-    request: &TrashRequest,
-) -> Result<Result<TrashReply, FsError>, StorageError> {
-    if !Features::read(view)?.has(Feature::Trash) {
-        return Ok(Err(FsError::NotSupported));
-    }
-    let mut subtree = Subtree::seen_by(view, viewer);
-    Fault::split(match request {
-        TrashRequest::Period(directory) => subtree.period(*directory, now),
-        TrashRequest::Directories { top, after } => subtree.directories(*top, *after),
-        TrashRequest::Entries { directory, name, after } => subtree.entries(*directory, name.as_ref(), after.as_ref()),
-        TrashRequest::Xattrs { entry, after } => subtree.xattrs(entry, after.as_deref()),
-        TrashRequest::Label(entry) => subtree.label(entry),
-        TrashRequest::Extents { entry, from } => subtree.extents(entry, *from),
-        TrashRequest::Search(wanted) => search::page(view, &mut subtree, wanted).map(TrashReply::Finds),
-        TrashRequest::Shown { directory, name, after } => Listing::of(view, &mut subtree, *directory)
-            .and_then(|mut listing| match name {
-                Some(name) => listing.look_up(name),
-                None => listing.page(after.clone()),
-            })
-            .map(TrashReply::Shown),
-        TrashRequest::Query(query) => shown::query(view, &mut subtree, query),
-        TrashRequest::CopySettings { .. } => Err(FsError::Invalid.into()),
-    })
-}
 
 /// Returns whether an entry exists, and a client may read its inode.
 pub fn may_read(view: &dyn ReadView, viewer: Viewer, key: &TrashKey) -> Result<bool, StorageError> {
@@ -85,7 +53,7 @@ impl<'v> Subtree<'v> {
         Self::seen_by(view, Viewer::within(top))
     }
 
-    fn seen_by(view: &'v dyn ReadView, viewer: Viewer) -> Self {
+    pub(super) fn seen_by(view: &'v dyn ReadView, viewer: Viewer) -> Self {
         Self { view, top: viewer.folder, known: BTreeMap::new(), past: Past::of(view, viewer) }
     }
 
@@ -132,14 +100,14 @@ impl<'v> Subtree<'v> {
         Ok((self.admits(key, &entry)? && self.owns(entry.inode, &trashed, &inode)?).then_some((entry.inode, trashed)))
     }
 
-    fn period(&mut self, directory: InodeId, now: Timestamp) -> Result<TrashReply, Fault> {
+    pub(super) fn period(&mut self, directory: InodeId, now: Timestamp) -> Result<TrashReply, Fault> {
         self.require(directory)?;
         read::requested_inode(self.view, directory)?;
         let is_excluded = exclusion::covers(self.view, directory, &mut ExclusionSearches::default())?;
         Ok(TrashReply::Period(index::summary(self.view, now)?.period, is_excluded))
     }
 
-    fn directories(&mut self, top: InodeId, mut after: Option<InodeId>) -> Result<TrashReply, Fault> {
+    pub(super) fn directories(&mut self, top: InodeId, mut after: Option<InodeId>) -> Result<TrashReply, Fault> {
         self.require(top)?;
         read::requested_inode(self.view, top)?;
         let mut below = Self::of(self.view, top);
@@ -190,7 +158,12 @@ impl<'v> Subtree<'v> {
         Ok(names)
     }
 
-    fn entries(&mut self, parent: InodeId, name: Option<&Name>, after: Option<&TrashKey>) -> Result<TrashReply, Fault> {
+    pub(super) fn entries(
+        &mut self,
+        parent: InodeId,
+        name: Option<&Name>,
+        after: Option<&TrashKey>,
+    ) -> Result<TrashReply, Fault> {
         self.require(parent)?;
         name.map(Name::check).transpose()?;
         let range = name.map_or_else(|| keys::trash_entries(parent), |name| keys::trash_versions(parent, name));
@@ -242,7 +215,7 @@ impl<'v> Subtree<'v> {
         }))
     }
 
-    fn extents(&mut self, key: &TrashKey, from: u64) -> Result<TrashReply, Fault> {
+    pub(super) fn extents(&mut self, key: &TrashKey, from: u64) -> Result<TrashReply, Fault> {
         let (id, trashed) = self.find(key)?.ok_or(FsError::Stale)?;
         let inode = match trashed.saved {
             Some(saved) => read::regular(saved)?,
@@ -263,7 +236,7 @@ impl<'v> Subtree<'v> {
         Ok(TrashReply::Extents(page, end))
     }
 
-    fn label(&mut self, key: &TrashKey) -> Result<TrashReply, Fault> {
+    pub(super) fn label(&mut self, key: &TrashKey) -> Result<TrashReply, Fault> {
         let (id, trashed) = self.find(key)?.ok_or(FsError::Stale)?;
         let inode = match trashed.saved {
             Some(saved) => saved,
@@ -272,7 +245,7 @@ impl<'v> Subtree<'v> {
         Ok(TrashReply::Label(read::label(self.view, &inode.attributes(id))?))
     }
 
-    fn xattrs(&mut self, key: &TrashKey, after: Option<&[u8]>) -> Result<TrashReply, Fault> {
+    pub(super) fn xattrs(&mut self, key: &TrashKey, after: Option<&[u8]>) -> Result<TrashReply, Fault> {
         let (id, _) = self.find(key)?.ok_or(FsError::Stale)?;
         let range = rest_of(keys::xattrs(id), after.map(|name| keys::xattr(id, name)));
         let (mut page, mut bytes, mut has_more) = (Vec::new(), 0, false);

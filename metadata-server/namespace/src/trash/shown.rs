@@ -220,7 +220,7 @@ impl<'l, 'v> Listing<'l, 'v> {
         Ok(is_intact.then(|| as_shown(found).attributes(entry.inode)))
     }
 
-    /// Returns whether a program seems to have removed an entry by itself, so that a copy of the listing must lack it.
+    /// Returns whether an entry seems to be the working file of a program, which a copy of the listing must lack.
     fn is_leftover(&mut self, entry: &TrashEntry) -> Result<bool, Fault> {
         if let Some(database) = database_of(entry) {
             return Ok(!self.returns_with(entry, &database)?);

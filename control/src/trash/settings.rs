@@ -23,7 +23,7 @@ use crate::{compat, confirmation, output};
 /// `cairnctl trash set`
 #[derive(Args)]
 pub(crate) struct SetArguments {
-    /// The retention time, such as 24h or 7d, or `off`.
+    /// The retention time, such as 24h or 7d, or `off`. Required unless `--browse` is given.
     #[arg(long, value_name = "TIME", value_parser = parse_retention, required_unless_present = "browse")]
     keep: Option<u64>,
     /// Whether users can copy their removed files from `.cairn-trash`, which shows only later removals.

@@ -44,6 +44,10 @@ async fn read_since(client: &Client, path: &Path, start: Moment, progress: &Prog
     if !add_tops(client, TrashSearch { since: Some(start), ..search.clone() }, &contents.path, &mut tops).await? {
         return Contents::read(client, path).await;
     }
+    if tops.is_empty() {
+        let reason = "no removal matches; `cairnctl trash list` shows the times and IDs";
+        return Err(Error::NotInTrash { path: contents.path.to_string_lossy().into_owned(), reason });
+    }
     let files = tops.values().filter(|found| found.entry.kind != NodeKind::Directory);
     // Earlier versions tell how old a name is, and whether it existed at the start.
     let new = files.filter(|found| life(&found.entry) < SHORT_LIFE || !existed(&found.entry, start));
@@ -53,14 +57,12 @@ async fn read_since(client: &Client, path: &Path, start: Moment, progress: &Prog
     for (path, entries) in names.values().zip(earlier) {
         tops.extend(entries.into_iter().map(|entry| (entry.key.id, Found { path: path.clone(), entry })));
     }
-    if !tops.is_empty() {
-        for suffix in LOG_SUFFIXES {
-            let (since, before) = (Some(Moment::Ago(PAUSE).time(start)), Some(start));
-            let logs = TrashSearch { since, before, pattern: Some(format!("*{suffix}")), ..search.clone() };
-            add_tops(client, logs, &contents.path, &mut tops).await?;
-        }
-        progress.warn("the path has many entries, so those before the period are not all counted or listed".to_owned());
+    for suffix in LOG_SUFFIXES {
+        let (since, before) = (Some(Moment::Ago(PAUSE).time(start)), Some(start));
+        let logs = TrashSearch { since, before, pattern: Some(format!("*{suffix}")), ..search.clone() };
+        add_tops(client, logs, &contents.path, &mut tops).await?;
     }
+    progress.warn("the path has many entries, so those before the period are not all counted or listed".to_owned());
     contents.replace_entries(client, tops.into_values().collect()).await?;
     let (period, _) = client.trash(typed!(TrashRequest::Period(InodeId::ROOT))).await.map_err(explain)?;
     contents.period = TrashPeriod { now: contents.period.now, ..period };

@@ -8,7 +8,9 @@ use std::time::Duration;
 use cairn_client::api::Client;
 use cairn_cluster_tests::harness::Seed;
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode};
+use cairn_proto::protocol::trash::TrashAdminRequest;
 use cairn_proto::tunables::Tunables;
 use cairn_runtime::boxed;
 use cairn_transfer::trash::{self, Filter, Moment, Options, Removal, Selection};
@@ -195,14 +197,32 @@ async fn before_selects_the_versions_of_that_time() {
         scene.restore("/", Options { selection: Selection::Id(listed[0].id), ..to("/first") }).await;
         assert!(scene.has_data("/first", "a", 1).await);
 
-        // The version between the two runs was short-lived, and no other may take its place when it has expired.
+        // The version between the two runs can expire first, and no other may take its place.
         let between = Selection::Before(Moment::At(listed[3].removed));
         save(&scene, "a", 6).await;
-        pass(3700).await;
+        let gone = trash::select_for_purge(&scene.site.copier, Path::new("/"), Some(listed[4].id)).await.unwrap();
+        let purge = AdminRequest::Trash(TrashAdminRequest::Purge(gone.entries));
+        scene.site.cluster.administer(&purge).await.expect("purge");
         let late = scene.attempt(TREE, Options { selection: between, ..to("/between") }).await.expect("restore");
         assert_eq!(late.unavailable, [Path::new("/top/tree/a")]);
         assert_eq!(scene.names("/between").await, ["b", "removed"]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_period_in_a_large_trash_includes_a_log_that_went_just_before_it() {
+    let scene = with_pages_of(2).await;
+    scene.file(scene.tree, "db", 1).await;
+    scene.file(scene.tree, "db-wal", 2).await;
+    pass(60).await;
+    for text in ["db-wal", "db"] {
+        scene.unlink(scene.tree, text).await;
+        pass(10).await;
+    }
+    let error = scene.attempt(TREE, since(5)).await.expect_err("nothing is so recent").to_string();
+    assert!(error.contains("no removal matches"), "{error}");
+    scene.restore(TREE, since(15)).await;
+    assert_eq!(scene.names(TREE).await, ["db", "db-wal"]);
 }
 
 #[tokio::test(start_paused = true)]

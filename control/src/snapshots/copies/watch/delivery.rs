@@ -6,6 +6,7 @@ use std::io::{self, BufWriter, Seek, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
+use std::process::ExitStatus;
 
 use cairn_proto::printable::PrintableJson;
 use cairn_transfer::watch::Batch;
@@ -80,11 +81,9 @@ impl Delivery<'_> {
         };
         let status = command.stdin(input).status().await;
         cursor.map_or(Ok(()), Cursor::remove_batch_file)?;
-        // These signals usually end the watcher, too, which must not skip the batch in its last moment.
-        let stops = [Signal::INT, Signal::TERM, Signal::HUP].map(|signal| Some(signal.as_raw()));
         let reason = match status {
             Ok(status) if status.success() => return Ok(()),
-            Ok(status) if keeps_going && !stops.contains(&status.signal()) => {
+            Ok(status) if keeps_going && !was_stopped(status) => {
                 output::remark(format!("warning: {program} has failed ({status}); waiting for the next change"));
                 return Ok(());
             }
@@ -103,5 +102,24 @@ impl Delivery<'_> {
         self.lines(true).try_for_each(|line| writeln!(writer, "{line}"))?;
         writer.rewind()?;
         Ok(writer.into_inner()?)
+    }
+}
+
+/// Returns whether a signal has ended a program that usually ends the watcher too, which must not skip the batch in its
+/// last moment. A program that handles a signal exits with 128 plus its number.
+fn was_stopped(status: ExitStatus) -> bool {
+    let signal = status.signal().or(status.code().map(|code| code - 128));
+    [Signal::INT, Signal::TERM, Signal::HUP].iter().any(|stop| signal == Some(stop.as_raw()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handled_signal_is_a_stop_too() {
+        let signals = [Signal::INT, Signal::SEGV].map(|signal| was_stopped(ExitStatus::from_raw(signal.as_raw())));
+        let codes = [130, 143, 2, 139].map(|code| was_stopped(ExitStatus::from_raw(code << 8)));
+        assert_eq!((signals, codes), ([true, false], [true, true, false, false]));
     }
 }

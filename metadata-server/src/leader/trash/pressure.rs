@@ -26,6 +26,8 @@ const WARNING_ENTRIES_PERCENT: u64 = 80;
 const SMALL_PERCENT: u64 = 1;
 /// A disk also keeps free what it receives in this time, but at most half of its capacity.
 const LEAD_TIME: Duration = Duration::from_secs(8);
+/// For this long, the warning expects a burst of writes to be repeated.
+const BURST_MEMORY: Duration = Duration::from_secs(3600);
 /// The longest wait for a backlog of garbage collection, which other work may never let end.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
@@ -88,6 +90,8 @@ impl Disk {
 pub(super) struct Pressure {
     /// Each disk, with about the bytes that it has received in the last `LEAD_TIME`.
     disks: BTreeMap<DiskId, (Disk, u64)>,
+    /// The highest recent value of those bytes for each disk, and its time.
+    bursts: BTreeMap<DiskId, (u64, Duration)>,
     observed: Duration,
     /// When bytes expired whose space the reports may not show yet.
     released: VecDeque<(Duration, u64)>,
@@ -105,6 +109,11 @@ impl Pressure {
                 Some((*inflow as f64 * kept) as u64 + disk.written?.saturating_sub(last.written?))
             });
             self.disks.insert(disk.id, (disk, inflow.unwrap_or(0).min(disk.capacity / 2)));
+        }
+        self.bursts.retain(|_, (_, at)| now < *at + BURST_MEMORY);
+        for (id, (_, inflow)) in &self.disks {
+            let burst = self.bursts.entry(*id).or_default();
+            *burst = (*burst).max((*inflow, now));
         }
         self.observed = now;
     }
@@ -125,13 +134,14 @@ impl Pressure {
     /// bytes would expire if they were removed now. Each comes with the free space below which that happens.
     pub(super) fn risks(&self, held: u64, stored: u64) -> impl Iterator<Item = (&Disk, u64)> {
         self.disks.values().filter_map(move |(disk, inflow)| {
-            let needed = |bytes: u64| match bytes {
+            let needed = |bytes: u64, inflow| match bytes {
                 0 => None,
                 _ if bytes <= disk.percent(SMALL_PERCENT) => Some(disk.critical()),
-                _ => Some(disk.needed(*inflow)),
+                _ => Some(disk.needed(inflow)),
             };
-            let at_once = needed(stored.max(held)).filter(|needed| disk.free < *needed);
-            let soon = needed(held).filter(|needed| disk.free < needed + disk.percent(WARNING_PERCENT));
+            let burst = self.bursts.get(&disk.id).map_or(*inflow, |(bytes, _)| *bytes);
+            let at_once = needed(stored.max(held), *inflow).filter(|needed| disk.free < *needed);
+            let soon = needed(held, burst).filter(|needed| disk.free < needed + disk.percent(WARNING_PERCENT));
             Some((disk, at_once.or(soon)?))
         })
     }
@@ -232,6 +242,16 @@ mod tests {
         assert_eq!(needed_gb(0, 0, 0), None, "nothing could be removed");
         for (free, held) in (0..25).flat_map(|free| [1, GB, GB + 1].map(|held| (free, held))) {
             assert!(with_free(free).wanted_bytes(held, 3) == 0 || needed_gb(free + 4, held, 0).is_some(), "{free}");
+        }
+    }
+
+    #[test]
+    fn the_warning_outlasts_a_burst_of_writes_by_an_hour_unless_another_one_fits() {
+        for (free, second, is_at_risk) in [(34, 3600, true), (34, 3601, false), (35, 3600, false)] {
+            let mut pressure = with_free(60);
+            pressure.observe(disks(30, 530), Duration::from_secs(1));
+            pressure.observe(disks(free, 530), Duration::from_secs(second));
+            assert_eq!(pressure.risks(50 * GB, 0).count(), usize::from(is_at_risk), "{free} GB free at {second} s");
         }
     }
 

@@ -50,7 +50,9 @@ pub(super) fn evict(
     let _ = release(state, totals, &entry)?;
     if let Some(key) = trace {
         totals.entries += 1;
-        trashing::store(state, &key, &TrashedName { inode: NO_INODE, is_short_lived: false, ..entry });
+        // A gap also stands for entries that were not replaced.
+        let replaced = entry.replaced && pressure == TrashPressure::Space;
+        trashing::store(state, &key, &TrashedName { inode: NO_INODE, is_short_lived: false, replaced, ..entry });
     }
     Ok(true)
 }

@@ -13,7 +13,7 @@ use super::tree::Files;
 use crate::block_holders::REFERENCES_MAX;
 use crate::command::{Action, Outcome, TrashChange};
 use crate::feature_level::Feature;
-use crate::test_kit::builders::{ROOT, allocation, copy, inline_extent, link, remove_directory, unlink};
+use crate::test_kit::builders::{ROOT, allocation, copy, inline_extent, link, remove_directory, rename_in, unlink};
 use crate::trash::victims::{self, Position, Victims};
 use crate::trash::{SHORT_LIFE_S, sources};
 
@@ -195,6 +195,18 @@ fn short_lived_entries_expire_for_their_number_and_leave_one_gap_in_their_direct
     let found = summary(&files);
     assert_eq!((found.entries, found.period.expired, found.period.short_lived_expired), (2, None, None));
     empty(&mut files);
+}
+
+#[test]
+fn a_gap_never_passes_for_a_replaced_version() {
+    let mut files = at_level_9();
+    ["a", "b"].into_iter().for_each(|name| _ = files.file(ROOT, name));
+    files.mutate(rename_in(ROOT, "b", "a"));
+    free_entries(&mut files, 1);
+    assert_eq!(
+        Vec::from_iter(list(&files, ROOT).iter().map(|entry| (entry.is_gap(), entry.replaced))),
+        [(true, false)]
+    );
 }
 
 #[test]

@@ -25,7 +25,11 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
         let mut subjects = Vec::from_iter(disks.iter().map(|short| short.server.clone()));
         subjects.dedup();
         subjects.extend(most_blocks.iter().map(|source| source.path.clone()));
-        let action = format!("free up space on these disks or add capacity, or {exclude}");
+        let action = format!(
+            "free up space on these disks or add capacity, or {exclude}. What snapshots or backups share stays in the \
+             trash until {}",
+            report.command("trash purge DIR")
+        );
         findings.push(Finding::new("trash-lacks-space", Severity::Degraded, subjects, text, action));
     }
     if let Some(limit) = entry_limit {

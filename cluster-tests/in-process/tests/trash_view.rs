@@ -18,8 +18,8 @@ use cairn_proto::tunables::Tunables;
 
 const ROOT: InodeId = InodeId::ROOT;
 const REQUEST: RequestId = RequestId(1);
-/// A file of this age is never taken for a working file.
-const LONG_LIFE: Duration = Duration::from_secs(61);
+/// In a live directory, a file of this age is not taken for a working file.
+const LONG_LIFE: Duration = Duration::from_secs(2);
 const STALE: ClientError = ClientError::Fs(FsError::Stale);
 
 /// A client that stores its log only when it has to, and its view of the trash.

@@ -326,7 +326,8 @@ impl MetadataClient {
     ) -> Result<Option<T>, ClientError> {
         let message = typed!(MetadataRequest::Trash { session: self.session.id, request: read.message });
         match Box::pin(self.request(request, "read the trash", message)).await {
-            Ok(Err(FsError::NotSupported)) | Err(ClientError::TooOld { .. }) => Ok(None),
+            Ok(Err(FsError::NotSupported)) => Ok(None),
+            Err(error) if error.is_unsupported() => Ok(None),
             reply => Ok(Some(read.expected.of(reply??)?)),
         }
     }

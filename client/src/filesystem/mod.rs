@@ -94,7 +94,7 @@ use crate::handover::{HandoverError, Journal};
 use crate::kernel::kernel_caches::KernelCaches;
 use crate::open_files::data_reader::DataReader;
 use crate::settings::MountSettings;
-use crate::snapshots::{SnapshotReader, SnapshotTree};
+use crate::snapshots::{SnapshotReader, SnapshotTree, StoreLog};
 
 /// A mounted file system for the duration of one session. Variables and methods that refer to this structure are named
 /// `core`.
@@ -173,7 +173,12 @@ impl Filesystem {
         let shared = Shared::new(backend, settings, is_paused);
         let cache = MetadataCache::new(&shared);
         let delegations = Delegations::new(&shared, &cache);
-        let snapshots = SnapshotReader::new(shared.backend.clone(), delegations.clone(), data.clone());
+        let log = delegations.clone();
+        let store_log: StoreLog = Box::new(move || {
+            let log = log.clone();
+            Box::pin(async move { log.store_whole_log().await })
+        });
+        let snapshots = SnapshotReader::new(shared.backend.clone(), store_log, data.clone());
         let router = Router::new(&shared, &cache, &delegations);
         let access_times = AccessTimes::new(&shared, &router);
         let lookups = Lookups::new(&shared, &cache, &router, &access_times);

@@ -18,5 +18,6 @@ mod xattr_kinds;
 pub use file::SnapshotFile;
 pub use listing::SnapshotEntry;
 pub use reader::SnapshotReader;
+pub(crate) use reader::StoreLog;
 pub use tags::{Node, is_tagged, owner_of_snapshots};
 pub use tree::{Access, Located, RESERVED_NAMES, SnapshotTree, is_reserved};

@@ -13,16 +13,19 @@ use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::xattr_kinds::XattrKinds;
 use crate::backend::Backend;
 use crate::cluster::{ClientError, MetadataClient};
-use crate::filesystem::delegations::Delegations;
 use crate::open_files::data_reader::DataReader;
 use crate::xattrs::xattr_names::{check_name, flags_in, join_names};
 
 type Result<T> = std::result::Result<T, ClientError>;
+
+/// Waits until the cluster has stored the client's whole operation log.
+pub(crate) type StoreLog = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 /// Linux honors the setgid bit of a program only if this bit is set too.
 const GROUP_EXECUTE: u32 = 0o010;
@@ -32,14 +35,14 @@ const GROUP_EXECUTE: u32 = 0o010;
 /// The functions whose snapshot is optional read a live inode without one, and take no lease on it.
 pub struct SnapshotReader {
     pub(super) backend: Arc<dyn Backend>,
-    pub(super) delegations: Arc<Delegations>,
+    pub(super) store_log: StoreLog,
     pub(super) data: DataReader,
     xattr_kinds: Mutex<XattrKinds>,
 }
 
 impl SnapshotReader {
-    pub(crate) fn new(backend: Arc<dyn Backend>, delegations: Arc<Delegations>, data: DataReader) -> Self {
-        Self { backend, delegations, data, xattr_kinds: Mutex::default() }
+    pub(crate) fn new(backend: Arc<dyn Backend>, store_log: StoreLog, data: DataReader) -> Self {
+        Self { backend, store_log, data, xattr_kinds: Mutex::default() }
     }
 
     /// Returns the snapshots that a directory shows, oldest first, or only the one with the given name.
@@ -97,7 +100,7 @@ impl SnapshotReader {
         let result = match snapshot {
             Some(snapshot) => self.backend.query_at(request, snapshot, query.message).await?,
             None => {
-                self.delegations.store_whole_log().await?;
+                (self.store_log)().await?;
                 self.backend.query(request, query.message, false).await?.result?
             }
         };

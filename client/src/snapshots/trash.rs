@@ -78,7 +78,7 @@ impl SnapshotReader {
         (name, after): (Option<Name>, Option<Name>),
     ) -> Result<Option<ShownPage>> {
         // The kernel may have honored a `chmod` of which the leader does not know yet.
-        self.delegations.store_whole_log().await?;
+        (self.store_log)().await?;
         self.backend.metadata().browse(request, typed!(TrashRequest::Shown { directory, name, after })).await
     }
 

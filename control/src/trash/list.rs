@@ -35,16 +35,16 @@ pub(crate) struct ListArguments {
     /// An existing or a removed path, on a mount or from the client's root [default: the client's root]
     path: Option<ClusterPath>,
     /// List only the removals since this time, such as 20m or "2026-11-05 07:08:09 UTC" [default: all]
-    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, help_heading = "Filters")]
     since: Option<Moment>,
     /// List only the removals before this time [default: all]
-    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, help_heading = "Filters")]
     before: Option<Moment>,
     /// List only the names that match this pattern, such as '*.ods', also inside trees [default: all]
-    #[arg(long, value_name = "PATTERN", value_parser = pattern)]
+    #[arg(long, value_name = "PATTERN", value_parser = pattern, help_heading = "Filters")]
     name: Option<Pattern>,
     /// List only what this user owned, also inside trees [default: all]
-    #[arg(long, value_name = "USER", value_parser = user)]
+    #[arg(long, value_name = "USER", value_parser = user, help_heading = "Filters")]
     owner: Option<u32>,
     /// List every name inside the removed trees.
     #[arg(long, short)]

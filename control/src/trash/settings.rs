@@ -26,7 +26,8 @@ pub(crate) struct SetArguments {
     /// The retention time, such as 24h or 7d, or `off`. Required unless `--browse` is given.
     #[arg(long, value_name = "TIME", value_parser = parse_retention, required_unless_present = "browse")]
     keep: Option<u64>,
-    /// Whether users can copy their removed files from `.cairn-trash`, which shows only later removals.
+    /// Whether users can copy their removed files from `.cairn-trash`, which shows only later removals [default:
+    /// unchanged]
     #[arg(long, value_name = "on|off", value_parser = parse_switch)]
     browse: Option<bool>,
     /// Show what the time would destroy, and change nothing.

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cairn_client::api::Client;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
-use cairn_proto::leftovers::{LOG_SUFFIXES, SHORT_LIFE, database_name, life};
+use cairn_proto::leftovers::{LOG_SUFFIXES, SHORT_LIFE, database_name, has_temporary_name, life};
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::trash::{TrashEntry, TrashPeriod, TrashRequest, TrashSearch};
 use cairn_proto::typed;
@@ -18,6 +19,9 @@ use super::search::{Moment, Pages, narrow};
 use crate::error::{Error, Result};
 use crate::progress::Progress;
 use crate::window::for_all;
+
+/// A short-lived version that has a successor expires after this time, and leaves no trace.
+const SHORT_KEEP: Duration = Duration::from_secs(3600);
 
 /// Returns the entries that a selection depends on.
 #[boxed]
@@ -92,11 +96,12 @@ fn existed(entry: &TrashEntry, time: Timestamp) -> bool {
 pub(super) fn turn_back(contents: &mut Contents, selection: Selection) -> Vec<PathBuf> {
     let Selection::Before(moment) = selection else { return Vec::new() };
     let (time, mut kept, mut lost) = (moment.time(contents.period.now), Vec::new(), Vec::new());
-    let (mut was_replaced, mut decided, mut parents) = (HashMap::new(), HashSet::new(), HashSet::new());
+    let (mut previous, mut decided, mut parents) =
+        (HashMap::<_, (bool, Timestamp)>::new(), HashSet::new(), HashSet::new());
     for found in std::mem::take(&mut contents.entries).into_iter().rev() {
         let Found { path, entry } = &found;
         if entry.removed < time {
-            was_replaced.insert(path.clone(), entry.replaced);
+            previous.insert(path.clone(), (entry.replaced, entry.removed));
         } else if database_name(entry).is_some() && *path != contents.path {
             // A database returns as it was at its removal, so it needs the log of that time.
         } else if entry.kind == NodeKind::Directory {
@@ -109,7 +114,10 @@ pub(super) fn turn_back(contents: &mut Contents, selection: Selection) -> Vec<Pa
         } else if existed(entry, time) {
             parents.insert(entry.key.parent);
         } else {
-            lost.extend((was_replaced.get(path) == Some(&true)).then(|| path.clone()));
+            let is_lost = previous.get(path).zip(entry.attributes).is_some_and(|((replaced, removed), next)| {
+                *replaced || may_have_expired((*removed, next.btime), time, contents.period.now)
+            });
+            lost.extend((is_lost && !has_temporary_name(entry)).then(|| path.clone()));
             continue;
         }
         kept.push(found);
@@ -117,4 +125,25 @@ pub(super) fn turn_back(contents: &mut Contents, selection: Selection) -> Vec<Pa
     kept.reverse();
     contents.entries = kept;
     lost
+}
+
+/// Returns whether a short-lived version of `time` may have expired between a removal and the next known creation. Git
+/// and `tar` remove a file before they create its successor.
+fn may_have_expired((removed, created): (Timestamp, Timestamp), time: Timestamp, now: Timestamp) -> bool {
+    time < removed.plus(SHORT_LIFE) && created < time.plus(SHORT_LIFE) && time.plus(SHORT_KEEP) < now
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_may_have_expired_if_it_lay_close_to_two_others_and_an_hour_has_passed() {
+        let at = |seconds| Timestamp { seconds, nanos: 0 };
+        for case @ (removed, created, now, expected) in
+            [(41, 159, 3701, true), (40, 159, 3701, false), (41, 160, 3701, false), (41, 159, 3700, false)]
+        {
+            assert_eq!(may_have_expired((at(removed), at(created)), at(100), at(now)), expected, "{case:?}");
+        }
+    }
 }

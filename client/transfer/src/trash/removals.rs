@@ -105,7 +105,11 @@ pub(super) fn select(contents: &Contents, selection: Selection) -> Vec<&Found> {
             let is_recent = |found: &Found| found.entry.removed >= start.time(contents.period.now);
             let mut recent = candidates(contents);
             recent.retain(|group| is_recent(group.members[0]));
+            // A version that a rename has replaced belongs to an earlier state, however young it was.
+            let is_state = matches!(selection, Selection::Before(_));
+            let replaced = Vec::from_iter(recent.extract_if(.., |group| is_state && group.members[0].entry.replaced));
             prefer_old(contents, &mut recent);
+            recent.extend(replaced);
             recent.into_iter().flat_map(|group| group.members).filter(|found| is_recent(found)).collect()
         }
         Selection::Id(id) => {

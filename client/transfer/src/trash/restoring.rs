@@ -17,7 +17,7 @@ use cairn_runtime::boxed;
 use super::builder::fill;
 use super::contents::{Contents, Found};
 use super::exposure::is_more_open;
-use super::left_out::Choice;
+use super::left_out::{Choice, Reason};
 use super::period;
 use super::plan::{Item, Plan, Restored};
 use super::removals::{PAUSE, SHORT_PAUSE, Selection, count_others, select};
@@ -61,6 +61,9 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     let mut plan = Plan::make(&client, &wanted, top, to).await.map_err(explain_change)?;
     let period = period_of(&contents, options.selection, since);
     plan.report.left_out = Choice { top, to, selected: &wanted, refused: &plan.refused, period }.left_out(&contents);
+    if matches!(options.selection, Selection::Before(_)) {
+        plan.report.left_out.iter_mut().for_each(|left| left.is_missing |= left.reason == Reason::Young);
+    }
     note_expired(&contents, &gaps, (top, period), &mut plan.report);
     plan.report.unavailable.extend(lost);
     if let Some(to) = to {

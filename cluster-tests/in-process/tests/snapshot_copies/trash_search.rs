@@ -210,6 +210,25 @@ async fn before_selects_the_versions_of_that_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_young_file_of_an_earlier_state_returns_or_counts_as_missing() {
+    let scene = Scene::new().await;
+    scene.file(scene.tree, "old", 1).await;
+    pass(60).await;
+    scene.file(scene.tree, "saved", 1).await;
+    scene.file(scene.tree, "young", 1).await;
+    pass(5).await;
+    scene.unlink(scene.tree, "young").await;
+    save(&scene, "saved", 2).await;
+    pass(5).await;
+    scene.unlink(scene.tree, "old").await;
+    let time = lines(&scene.site.copier, TREE, &Filter::default()).await[0].removed;
+    let options = Options { selection: Selection::Before(Moment::At(time)), ..to("/then") };
+    let restored = scene.attempt(TREE, options).await.expect("restore");
+    assert_eq!(scene.names("/then").await, ["old", "saved"]);
+    assert!(restored.left_out.iter().any(|left| left.is_missing && left.path.ends_with("young")), "{restored:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_period_in_a_large_trash_includes_a_log_that_went_just_before_it() {
     let scene = with_pages_of(2).await;
     scene.file(scene.tree, "db", 1).await;

@@ -156,6 +156,22 @@ fn the_directories_of_a_subtree_are_found_whether_it_is_small_or_not() {
 }
 
 #[test]
+fn the_pages_of_a_confined_client_do_not_depend_on_the_names_of_others() {
+    let mut files = start();
+    let [own, other] = ["own", "other"].map(|name| files.directory(ROOT, name));
+    for _ in 0..PAGE {
+        let gone = files.directory(other, "gone");
+        make_and_remove(&mut files, gone, "secret");
+        files.mutate(remove_directory(other, "gone"));
+    }
+    let [hit, miss] = ["s*", "x*"].map(|pattern| {
+        let wanted = TrashSearch { top: own, pattern: Some(pattern.into()), ..all() };
+        ask(&files, own, &TrashRequest::Search(Box::new(wanted))).0
+    });
+    assert!(hit.is_ok() && hit == miss, "{hit:?} {miss:?}");
+}
+
+#[test]
 fn a_search_stays_within_its_path_and_its_grant() {
     let mut files = start();
     let [own, other] = ["own", "other"].map(|name| files.directory(ROOT, name));

@@ -44,9 +44,12 @@ pub(super) fn page(view: &dyn ReadView, granted: &mut Subtree<'_>, wanted: &Tras
             break;
         }
         let name = String::from_utf8_lossy(key.name.as_bytes());
-        if pattern.as_ref().is_none_or(|pattern| pattern.matches(&name))
-            && places.add(view, &mut below, key.parent, &wanted.path)?
-        {
+        let has_name = pattern.as_ref().is_none_or(|pattern| pattern.matches(&name));
+        // The end of a page must not tell a confined client whether the names of others match.
+        if !has_name && wanted.top == InodeId::ROOT {
+            continue;
+        }
+        if places.add(view, &mut below, key.parent, &wanted.path)? && has_name {
             candidates.push((position, key));
         }
     }

@@ -29,11 +29,13 @@ pub(super) struct LeftOutView {
 }
 
 impl LeftOutView {
-    pub(super) fn of(left: &LeftOut) -> Self {
+    /// `suffix` selects the cluster.
+    pub(super) fn of(left: &LeftOut, suffix: &str) -> Self {
         let mut command = format!("cairnctl trash restore {} --id {}", ShellPath(&from_root(&left.path)), left.id);
         if let Some(to) = &left.to {
             command += &format!(" --to {}", ShellPath(&from_root(to)));
         }
+        command += suffix;
         Self { path: text_of(&left.path), id: left.id, reason: words(left.reason).0, missing: left.is_missing, command }
     }
 }
@@ -89,7 +91,10 @@ mod tests {
     #[test]
     fn each_entry_has_its_command_and_only_other_removals_are_cut_short() {
         let left = |reason, to: Option<&str>| {
-            LeftOutView::of(&LeftOut { path: "/a b".into(), id: 7, to: to.map(Into::into), reason, is_missing: false })
+            LeftOutView::of(
+                &LeftOut { path: "/a b".into(), id: 7, to: to.map(Into::into), reason, is_missing: false },
+                "",
+            )
         };
         assert_eq!(left(Reason::Replaced, Some("/c")).command, "cairnctl trash restore '//a b' --id 7 --to //c");
         for (reason, count, commands) in [

@@ -85,7 +85,7 @@ struct RestoredView {
 }
 
 impl RestoredView {
-    fn of(restored: &Restored, dry_run: bool, warnings: Vec<String>) -> Self {
+    fn of(restored: &Restored, dry_run: bool, warnings: Vec<String>, suffix: &str) -> Self {
         let texts = |paths: &[PathBuf]| Vec::from_iter(paths.iter().map(text_of));
         Self {
             dry_run,
@@ -102,7 +102,7 @@ impl RestoredView {
             expired_in: texts(&restored.expired_in),
             since_s: restored.since.seconds,
             unselected: restored.older,
-            left_out: Vec::from_iter(restored.left_out.iter().map(LeftOutView::of)),
+            left_out: Vec::from_iter(restored.left_out.iter().map(|left| LeftOutView::of(left, suffix))),
             warnings,
         }
     }
@@ -167,7 +167,7 @@ pub(super) async fn run(arguments: &RestoreArguments) -> Result<bool, ControlErr
             .await;
             match restored {
                 Ok(restored) => {
-                    let view = RestoredView::of(&restored, dry_run, warnings);
+                    let view = RestoredView::of(&restored, dry_run, warnings, &arguments.options.suffix());
                     output::show_as(&view, arguments.options.json, view.text());
                     is_complete &= view.complete;
                 }

@@ -29,7 +29,7 @@ pub(super) async fn read(client: &Client, path: &Path, selection: Selection, pro
     match selection {
         Selection::Latest => Contents::read(client, path).await,
         Selection::Id(id) => {
-            let reason = "no entry has this ID, so it may have expired; `cairnctl trash list` shows the IDs";
+            let reason = "no entry at or below it has this ID; `cairnctl trash list` shows the IDs and paths";
             let unknown = || Error::NotInTrash { path: path.to_string_lossy().into_owned(), reason };
             Contents::read(client, &narrow(client, path, Some(id)).await?.ok_or_else(unknown)?).await
         }

@@ -134,6 +134,8 @@ async fn warn_of_destination(
     if let [directory, file, ..] = plan.items.as_slice()
         && is_file
         && directory.path == to
+        // The printed commands choose such a directory on purpose.
+        && named.is_some_and(|found| !to.ends_with(format!("restored-{}", found.entry.key.id)))
     {
         progress.warn(format!("--to names a directory, so the file's path is {:?}", file.path));
     }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Shape, names, open, program, require_sqlite, run, said, shell, sync, wait_until,
+    DevCluster, OwnMount, Shape, cairnctl, names, open, program, require_sqlite, run, said, shell, sync, wait_until,
 };
 use serde_json::{Value, json};
 
@@ -121,7 +121,8 @@ fn a_restore_spares_a_live_database_and_prints_commands_for_the_rest() {
     assert_eq!(names(&mount.join("app")), ["app.db", "notes", "saved"]);
     assert_eq!(insert("app/app.db").trim(), "3");
     let command = text.lines().find(|line| line.contains("//app/saved --id")).expect("the replaced file is listed");
-    cluster.administer(&Vec::from_iter(command.split_whitespace().skip(1)));
+    let (code, text) = said(&mut cairnctl(&Vec::from_iter(command.split_whitespace().skip(1))));
+    assert!(code == 0 && !text.contains("warning"), "{command}: {text}");
     assert_eq!(run(&mut shell(&mount, "cat app/saved app/restored-*/saved")), "new\nold\n");
 }
 

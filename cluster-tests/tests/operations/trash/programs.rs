@@ -155,7 +155,7 @@ impl Project {
             let named = named.unwrap_or_else(|| panic!("{file} is neither back nor named: {:#?}", self.history));
             assert!(named["reason"] == "other_time" || report["complete"] == false, "{file}: {:#?}", self.history);
             let command = named["command"].as_str().expect("a command");
-            cluster.output(&Vec::from_iter(command.split_whitespace().skip(1)));
+            cairnctl(&Vec::from_iter(command.split_whitespace().skip(1))).output().expect("cairnctl starts");
         }
     }
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_net::identity::Identity;
 use cairn_proto::ids::ClusterId;
+use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config::{self, NodeConfig};
 use clap::Args;
@@ -40,6 +41,12 @@ pub(crate) struct Configs {
 }
 
 impl ClientOptions {
+    /// Returns what a printed command needs at its end to select the same cluster and certificate.
+    pub(crate) fn suffix(&self) -> String {
+        let options = [("--client-config", &self.client_config), ("--config", &self.config), ("--data", &self.data)];
+        options.iter().filter_map(|(flag, path)| Some(format!(" {flag} {}", ShellPath(path.as_deref()?)))).collect()
+    }
+
     pub(crate) fn load(&self) -> Result<Configs, ControlError> {
         let (admin, directory) = match (&self.config, &self.data) {
             (Some(file), _) => (Some(file.clone()), directory_of(file)),

@@ -254,7 +254,7 @@ impl Run {
 #[test]
 fn nobody_sees_a_removed_file_who_could_not_before() {
     let mut counts = [0; 4];
-    for seed in 0..4 * cairn_testing::scale() as u32 {
+    for seed in 0..12 * cairn_testing::scale() as u32 {
         eprintln!("seed {seed}");
         let (mut files, mut rng) = (browsable(), StdRng::seed_from_u64(seed.into()));
         let folder = files.directory(ROOT, "granted");

@@ -148,7 +148,7 @@ enum Command {
         ("Find out what fills the cluster", "cairnctl df"),
     ]))]
     Df(target::Listing),
-    /// Show the bytes and the inodes below a directory.
+    /// Show the allocated bytes and the inodes below a directory.
     ///
     /// The cluster keeps these totals, so the command takes the same time for any number of files. The totals do not
     /// include snapshots, replicas, or changes that clients have not stored yet. Without an administrator's

@@ -85,8 +85,8 @@ fn usage_of(directory: &Path) -> io::Result<(Usage, Option<Quota>)> {
 fn why(error: &io::Error) -> String {
     match Errno::from_io_error(error) {
         Some(Errno::ACCESS) => "you lack the permission to read it".to_owned(),
-        Some(Errno::NODATA | Errno::OPNOTSUPP) => "the mount shows none in snapshots and the trash, before release \
-            0.3.0, and while the cluster counts its files after an upgrade"
+        Some(Errno::NODATA | Errno::OPNOTSUPP) => "the mount does not show it. That applies to snapshots and the \
+            trash, to mounts older than 0.3.0, and while the cluster counts its files after an upgrade"
             .to_owned(),
         _ => error.to_string(),
     }

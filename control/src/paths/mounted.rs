@@ -93,7 +93,10 @@ pub(super) async fn find(scope: Scope<'_>, typed: &Path, follows_last: bool) -> 
     }
     let reason = match found {
         Some(found) => return Ok(Mounted::At(found.iter().chain(&rest).collect())),
-        None if is_own => "it lies in a snapshot, or this command's certificate cannot reach it",
+        None if is_own => {
+            "it lies in a snapshot or in .cairn-trash (give its original path), or this command's certificate cannot \
+             reach it"
+        }
         None => "a mount of release 0.4.0 or earlier does not name its cluster, so update its client",
     };
     Err(ControlError::failed("its place in the cluster is unknown", reason))

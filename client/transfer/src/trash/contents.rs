@@ -61,6 +61,8 @@ pub(super) struct Contents {
     pub(super) entries: Vec<Found>,
     /// The entries of the path's ancestors, from the root downwards.
     pub(super) above: Vec<Found>,
+    /// The directories above the path whose early expiry can have taken a later copy of it, or the log of a database.
+    pub(super) doubtful: Vec<(InodeId, PathBuf)>,
     /// It was read last, so it shows whether anything has expired during the search.
     pub(super) period: TrashPeriod,
     pub(super) is_excluded: bool,
@@ -78,8 +80,10 @@ impl Contents {
     pub(super) async fn read_within(client: &Client, wanted: &Path, mut limit: Limit) -> Result<(Self, bool)> {
         let (mut path, mut live, mut nearest) = (PathBuf::from("/"), Some(InodeId::ROOT), InodeId::ROOT);
         let (mut entries, mut above, mut is_file) = (Vec::<Found>::new(), Vec::new(), false);
+        let mut doubtful = Vec::new();
         for name in names_of(wanted)? {
             is_file = false;
+            let (outer, live_parent) = (path.clone(), live);
             let parents = Vec::from_iter(entries.iter().filter_map(directory_of).map(|(inode, _)| inode).chain(live));
             // The lookup comes first, because it makes a client with a delegation send its removals.
             if let Some(parent) = live {
@@ -89,7 +93,13 @@ impl Contents {
             }
             (path, nearest) = (join(&path, &name), live.unwrap_or(nearest));
             above.append(&mut entries);
-            let named = for_all(parents, |parent| versions(client.clone(), parent, name.clone())).await?;
+            let named = for_all(parents.clone(), |parent| versions(client.clone(), parent, name.clone())).await?;
+            for (parent, listed) in parents.into_iter().zip(&named) {
+                // The last version of a name expires after all others.
+                let leads_on = !listed.is_empty() || (live.is_some() && live_parent == Some(parent));
+                let has_file = listed.iter().any(|entry| entry.kind == NodeKind::File);
+                doubtful.extend((has_file || !leads_on).then(|| (parent, outer.clone())));
+            }
             entries.extend(named.into_iter().flatten().map(|entry| Found { path: path.clone(), entry }));
         }
         let mut directories = Vec::from_iter(entries.iter().filter_map(directory_of));
@@ -113,7 +123,7 @@ impl Contents {
         let is_whole = live.is_none() && descend(client, directories, &mut entries, limit).await?;
         entries.sort_unstable_by_key(|found| Reverse(found.entry.key.id));
         let (period, is_excluded) = client.trash(typed!(TrashRequest::Period(nearest))).await.map_err(explain)?;
-        Ok((Self { path, entries, above, period, is_excluded, is_file }, is_whole))
+        Ok((Self { path, entries, above, doubtful, period, is_excluded, is_file }, is_whole))
     }
 
     /// Reads a removed directory and all that was ever removed from it, without the contents of files.
@@ -157,6 +167,17 @@ impl Contents {
         Ok(())
     }
 
+    /// Takes the gaps out of the entries, and adds those of the doubtful directories above the path.
+    #[boxed]
+    pub(super) async fn take_gaps(&mut self, client: &Client) -> Result<Vec<Found>> {
+        let mut gaps = Vec::from_iter(self.entries.extract_if(.., |found| found.entry.is_gap()));
+        let above = for_all(self.doubtful.clone(), |(inode, _)| gap_of(client.clone(), inode)).await?;
+        for ((_, path), gap) in self.doubtful.iter().zip(above) {
+            gaps.extend(gap.map(|entry| Found { path: path.join(GAP), entry }));
+        }
+        Ok(gaps)
+    }
+
     /// Returns these entries and those of the removed directories that contained them, newest first.
     pub(super) fn with_ancestors<'a>(&'a self, selected: &[&'a Found]) -> Vec<&'a Found> {
         let ids: HashSet<u64> = selected.iter().map(|found| found.entry.key.id).collect();
@@ -198,9 +219,7 @@ async fn descend(
             has_gap.extend(listed.iter().any(TrashEntry::is_gap).then_some(inode));
             // Entries of later pages may have expired in the meantime, and left a gap on an earlier one.
             if after.is_some() && next.is_none() && !has_gap.contains(&inode) {
-                let gap =
-                    versions(client.clone(), inode, Name::new(GAP).expect("the constant is a valid name")).await?;
-                listed.extend(gap.into_iter().filter(TrashEntry::is_gap));
+                listed.extend(gap_of(client.clone(), inode).await?);
             }
             limit.entries = limit.entries.saturating_sub(REQUEST_COST + listed.len());
             for mut entry in listed {
@@ -224,6 +243,11 @@ async fn descend(
         found.entry.attributes = None;
     }
     Ok(true)
+}
+
+async fn gap_of(client: Client, directory: InodeId) -> Result<Option<TrashEntry>> {
+    let named = versions(client, directory, Name::new(GAP).expect("the constant is a valid name")).await?;
+    Ok(named.into_iter().find(TrashEntry::is_gap))
 }
 
 /// Returns the entries of one name.

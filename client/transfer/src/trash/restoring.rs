@@ -47,7 +47,7 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     let client = pinned_root(client)?;
     let mut contents = period::read(&client, path, options.selection, progress).await?;
     contents.add_logs(&client).await?;
-    let gaps = Vec::from_iter(contents.entries.extract_if(.., |found| found.entry.is_gap()));
+    let gaps = contents.take_gaps(&client).await?;
     let lost = period::turn_back(&mut contents, options.selection);
     let selected = select(&contents, options.selection);
     let Some(since) = selected.iter().map(|found| found.entry.removed).min() else {
@@ -64,7 +64,7 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     if matches!(options.selection, Selection::Before(_)) {
         plan.report.left_out.iter_mut().for_each(|left| left.is_missing |= left.reason == Reason::Young);
     }
-    note_expired(&contents, &gaps, (top, period), &mut plan.report);
+    note_expired(&contents, &gaps, period, &mut plan.report);
     plan.report.unavailable.extend(lost);
     if let Some(to) = to {
         warn_of_destination(&client, &wanted, (top, &Path::new("/").join(to)), &plan, progress).await?;
@@ -92,7 +92,8 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
 
 /// Reports a restore that has only found entries which do not return unless they are named.
 fn without_selection(contents: &Contents, gaps: &[Found], options: &Options) -> Result<Restored> {
-    let last = contents.entries.first().or(gaps.first()).filter(|_| !matches!(options.selection, Selection::Id(_)));
+    let gap = gaps.iter().find(|gap| gap.path.starts_with(&contents.path));
+    let last = contents.entries.first().or(gap).filter(|_| !matches!(options.selection, Selection::Id(_)));
     let since = last.ok_or_else(|| nothing_found(contents))?.entry.removed;
     let (top, period) = (&contents.path, period_of(contents, options.selection, since));
     if since.plus(period.0) < period.1 {
@@ -101,23 +102,18 @@ fn without_selection(contents: &Contents, gaps: &[Found], options: &Options) -> 
     let (to, refused) = (options.to.as_deref(), HashMap::new());
     let left_out = Choice { top, to, selected: &[], refused: &refused, period }.left_out(contents);
     let mut report = Restored { since, older: count_others(contents, top, &[]), left_out, ..Restored::default() };
-    note_expired(contents, gaps, (top, period), &mut report);
+    note_expired(contents, gaps, period, &mut report);
     if report.is_complete() { Err(nothing_found(contents)) } else { Ok(report) }
 }
 
 /// Reports what is known to have expired early. No command brings it back, so it does not count as left out.
-fn note_expired(
-    contents: &Contents,
-    gaps: &[Found],
-    (top, (length, end)): (&PathBuf, (Duration, Timestamp)),
-    report: &mut Restored,
-) {
+fn note_expired(contents: &Contents, gaps: &[Found], (length, end): (Duration, Timestamp), report: &mut Restored) {
     let expired = contents.entries.iter().filter(|found| found.entry.has_expired());
     let expired: HashSet<u64> = expired.map(|found| found.entry.key.id).collect();
     let lost = report.left_out.extract_if(.., |left| expired.contains(&left.id));
     report.unavailable.extend(lost.filter(|left| left.is_missing).map(|left| left.path));
     let recent = gaps.iter().filter(|gap| gap.entry.removed.plus(length) >= end);
-    let directories = recent.filter_map(|gap| gap.path.parent()).filter(|path| path.starts_with(top));
+    let directories = recent.filter_map(|gap| gap.path.parent());
     report.expired_in = BTreeSet::from_iter(directories).into_iter().map(Path::to_owned).collect();
 }
 

@@ -258,6 +258,30 @@ async fn a_restore_knows_what_has_expired_early_and_takes_no_earlier_version_for
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_restore_of_one_file_knows_that_its_log_or_a_later_copy_may_have_expired_early() {
+    for (wanted, lost) in [("db", "db-wal"), ("notes", "notes")] {
+        let scene = Scene::new().await;
+        scene.old_files(&["notes"]).await;
+        scene.remove(usize::MAX).await;
+        let (tree, other) =
+            (scene.site.mkdir(scene.top, "tree", 0o751).await, scene.site.mkdir(scene.top, "other", 0o755).await);
+        for (parent, text) in [(tree, "db"), (tree, lost), (other, "a")] {
+            scene.file(parent, text, 2).await;
+        }
+        scene.unlink(other, "a").await;
+        scene.remove(usize::MAX).await;
+        let versions = select_for_purge(&scene.site.copier, &Path::new(TREE).join(lost), None).await.expect("select");
+        let entries = Vec::from_iter(versions.entries.into_iter().max_by_key(|key| key.id));
+        let (now, pressure) = (Timestamp::default(), TrashPressure::Entries);
+        scene.site.cluster.propose(Action::ChangeTrash(TrashChange::Evict { now, entries, pressure })).await;
+
+        let restored = scene.attempt(&format!("{TREE}/{wanted}"), Options::default()).await.expect("restore");
+        assert!(restored.expired_in == [Path::new(TREE)] && !restored.is_complete(), "{wanted}: {restored:?}");
+        scene.restore("/top/other/a", Options::default()).await;
+    }
+}
+
 /// Makes the calls of Git, SQLite or an editor. `files` has the seeds of the contents of the files that should exist.
 #[boxed]
 async fn run_a_program(scene: &Scene, rng: &mut StdRng, files: &mut BTreeMap<&'static str, u64>) {

@@ -153,7 +153,7 @@ fn a_user_reads_the_usage_from_a_mount_and_an_administrator_divides_it() {
     for (arguments, reason) in [
         ("closed", "you lack the permission"),
         ("ann/a", "is not a directory"),
-        (".snapshots/one", "none in snapshots"),
+        (".snapshots/one", "applies to snapshots"),
         ("//home", "only a path on a Cairn mount"),
         (". --by user", "/etc/cairn"),
     ] {

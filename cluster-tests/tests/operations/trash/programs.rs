@@ -108,7 +108,7 @@ impl Project {
         let mut command = shell(&self.directory, script);
         command.envs([("SQLITE", SQLITE), ("GIT_CONFIG_GLOBAL", "/dev/null"), ("GIT_CONFIG_NOSYSTEM", "1")]);
         command.envs([("GIT_AUTHOR_NAME", "Ann"), ("GIT_COMMITTER_NAME", "Ann"), ("EMAIL", "ann@example.invalid")]);
-        // Git would otherwise go on working in the background.
+        // Git would otherwise continue to work in the background.
         command.envs([
             ("GIT_CONFIG_COUNT", "1"),
             ("GIT_CONFIG_KEY_0", "maintenance.auto"),

@@ -262,3 +262,22 @@ fn the_source_is_the_deepest_directory_with_most_of_a_sample() {
     }
     assert_eq!(sources::of_blocks(&files.machine.base).unwrap(), blame("/top/one", 1, 1));
 }
+
+#[test]
+fn a_source_is_traced_through_only_so_many_directories() {
+    for case @ (depth, is_removed, is_traced) in
+        [(64, false, true), (65, false, false), (63, true, true), (65, true, false)]
+    {
+        let (mut files, mut parents) = (at_level_9(), Vec::new());
+        let deepest = (0..depth).fold(ROOT, |parent, _| {
+            parents.push(parent);
+            files.directory(parent, "d")
+        });
+        lived(&mut files, deepest, "a", 1);
+        for parent in parents.into_iter().rev().filter(|_| is_removed) {
+            files.mutate(remove_directory(parent, "d"));
+        }
+        let source = sources::of_entries(&files.machine.base).unwrap();
+        assert_eq!(source.is_some_and(|source| source.count == source.sampled), is_traced, "{case:?}");
+    }
+}

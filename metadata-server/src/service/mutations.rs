@@ -91,6 +91,7 @@ pub(super) async fn mutate(
     let mut fence =
         MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent, turn))?;
     loop {
+        turns::end_unless_needed(wait_limit, &sent.mutation, &affected);
         let inodes =
             if sent.is_batch() { Vec::new() } else { to_suspend(context, &fence, &affected, &sent).map_err(broken)? };
         if !inodes.is_empty() {
@@ -132,7 +133,7 @@ pub(super) async fn mutate(
                 leader.locks.changed(context, session, &sent.mutation, &result);
                 leader.defrag.count_commits(&sent.mutation);
                 let stored = if sent.may_be_buffered() { changed.clone() } else { Vec::new() };
-                let may_lease = !remembered && !wait_limit.is_queued();
+                let may_lease = !remembered && !wait_limit.has_rivals();
                 let reply = answer(context, fence, &sent, result, changed, may_lease).map_err(broken)?;
                 return withdrawal::before_response(context, leader, session, stored).await.map(|()| reply);
             }
@@ -338,7 +339,7 @@ async fn await_outcome(context: &Context, leader: &Leader, fence: MutationFence)
 /// Builds the response. The function first grants the sending client leases on the changed inodes, and then reads these
 /// inodes. `may_lease` is false in two cases. A retry that received the stored result of the first attempt gets no
 /// leases, because other clients may have changed the inodes, and especially their directory entries, since that attempt.
-/// A write that has waited for its turn gets none, because the next writer would have to recall them.
+/// A mutation that takes turns with others gets none, because the next one would have to recall them.
 fn answer(
     context: &Context,
     mut fence: MutationFence,

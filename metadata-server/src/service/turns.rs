@@ -1,5 +1,5 @@
-//! Decides which mutations wait for a turn with a file's exclusive lease. These are the requests for that lease, and the
-//! writes and lock requests of clients that do not hold it.
+//! Decides which mutations wait for a turn. For a file's exclusive lease, these are the requests for that lease, and the
+//! writes and lock requests of clients that do not hold it. Mutations that name a directory entry take turns with it.
 
 use std::sync::Arc;
 
@@ -11,7 +11,9 @@ use cairn_proto::protocol::metadata::{Mutation, NodeKind, Query, QueryResult};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::WaitLimit;
+use crate::leader::sessions::turn_queues::Subject;
 use crate::lease::{LeaseTable, MutationId};
+use crate::namespace::plan::AffectedInode;
 use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError};
 
@@ -34,7 +36,7 @@ impl Turn {
     }
 }
 
-/// Waits until a mutation is the first in its file's queue, if it has to queue. A request that calls this function again
+/// Waits until a mutation is the first in its queue, if it has to queue. A request that calls this function again
 /// keeps its place.
 pub(super) async fn wait(
     context: &Context,
@@ -48,14 +50,14 @@ pub(super) async fn wait(
         Mutation::CommitStored { inode, .. }
         | Mutation::CommitMerged { inode, .. }
         | Mutation::SetLock { lock: LockRequest { inode, .. }, .. } => (inode, false),
-        _ => return Ok(Turn::None),
+        _ => return wait_for_entries(context, leader, wait_limit, session, mutation).await.map(|()| Turn::None),
     };
     let holder = || cluster::exclusive_holder(&*context.group.view(), inode).map_err(broken);
     let mut held_by = holder()?;
     if wants_lease || held_by.is_some() {
         let may_queue =
             held_by != Some(session) && may_queue(&*context.group.view(), session, inode).map_err(broken)?;
-        if !may_queue || !wait_limit.queue(context, leader, session, inode).await? {
+        if !may_queue || !wait_limit.queue(context, leader, session, vec![Subject::File(inode)]).await? {
             return Ok(Turn::None);
         }
         held_by = holder()?;
@@ -65,8 +67,33 @@ pub(super) async fn wait(
         wait_limit.leave_queue();
         return Ok(Turn::Short);
     }
-    let is_alone = !leader.turns.has_several(inode) && !leader.locks.has_several(inode);
+    let is_alone = !leader.turns.has_several(&Subject::File(inode)) && !leader.locks.has_several(inode);
     Ok(if is_alone { Turn::Long } else { Turn::Short })
+}
+
+/// Waits for the earlier mutations of the same directory entries. If this one overtook them, they would have recalled
+/// the leases on the wrong inode, and a client that keeps replacing a name could make them start again for ever. No
+/// release of a lease waits for such a mutation, unless its session has claims.
+async fn wait_for_entries(
+    context: &Context,
+    leader: &Arc<Leader>,
+    wait_limit: &WaitLimit,
+    session: SessionId,
+    mutation: &Mutation,
+) -> Result<(), ServiceError> {
+    let entries = Vec::from_iter(mutation.entries().map(|(directory, name)| Subject::Entry(directory, name.clone())));
+    if !entries.is_empty() && !claims::has_any(&*context.group.view(), session).map_err(broken)? {
+        wait_limit.queue(context, leader, session, entries).await?;
+    }
+    Ok(())
+}
+
+/// Ends the turn of a mutation that will leave its directory entries as they are. When many clients create the same
+/// name, all but the first can then share a commit.
+pub(super) fn end_unless_needed(wait_limit: &WaitLimit, mutation: &Mutation, affected: &[AffectedInode]) {
+    if mutation.entries().next().is_some() && !affected.iter().any(|known| known.change) {
+        wait_limit.leave_queue();
+    }
 }
 
 /// Turns on a directory would delay every path lookup through it. A session with claims stores what it has buffered,

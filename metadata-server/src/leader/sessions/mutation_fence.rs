@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::parked::Key;
-use super::turn_queues::QueuePlace;
+use super::turn_queues::{QueuePlace, Subject};
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -24,7 +24,7 @@ use crate::namespace::feature_level::Feature;
 use crate::storage::ReadView;
 
 /// A request is parked when the exclusive recall that it waits for has reached this age, or when it has waited this long
-/// behind other writers. Most recalls are faster.
+/// in a queue. Most recalls are faster.
 const PARK_AFTER: Duration = Duration::from_millis(200);
 /// The time that a client has to repeat a parked request before its fence is removed. The time starts with the wake, or
 /// when the client stops waiting for one.
@@ -39,7 +39,7 @@ pub(crate) struct WaitLimit {
     /// The key under which the request may be parked, if its client understands the response `Busy`.
     key: Option<Key>,
     is_parked: AtomicBool,
-    /// The request's place among the writers of a file.
+    /// The request's place among those that take turns with it.
     place: Mutex<Option<Arc<QueuePlace>>>,
 }
 
@@ -60,28 +60,31 @@ impl WaitLimit {
         self.is_parked.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the request has joined the writers that wait for a file.
-    pub(crate) fn is_queued(&self) -> bool {
-        self.place.lock().is_some()
+    /// Returns whether the request takes turns with others, which would recall its leases at once.
+    pub(crate) fn has_rivals(&self) -> bool {
+        self.place.lock().as_ref().is_some_and(|place| place.has_rivals())
     }
 
     /// Returns whether the request is the first among the writers that wait for this file.
     pub(crate) fn is_next_writer(&self, inode: InodeId) -> bool {
-        self.place.lock().as_ref().is_some_and(|place| place.inode == inode && place.is_first())
+        self.place.lock().as_ref().is_some_and(|place| place.subjects == [Subject::File(inode)] && place.is_first())
     }
 
-    /// Joins the writers that wait for a file, unless the request is among them already, and waits until it is the first.
+    /// Joins the queues of the subjects, unless the request is in them already, and waits until it is the first.
     /// Returns false if the request has waited too long for that. Fails at the deadline, and when the request is parked.
     pub(crate) async fn queue(
         &self,
         context: &Context,
         leader: &Arc<Leader>,
         session: SessionId,
-        inode: InodeId,
+        subjects: Vec<Subject>,
     ) -> Result<bool, ServiceError> {
-        let kept = self.place.lock().take().filter(|place| place.inode == inode);
-        let place = kept.unwrap_or_else(|| Arc::new(leader.turns.join(inode)));
+        let kept = self.place.lock().take().filter(|place| place.subjects == subjects);
+        let place = kept.unwrap_or_else(|| Arc::new(leader.turns.join(subjects)));
         *self.place.lock() = Some(place.clone());
+        if place.is_first() {
+            return Ok(true);
+        }
         let key = self.parking_key(context)?;
         let until = if key.is_some() { self.deadline.min(Instant::now() + PARK_AFTER) } else { self.deadline };
         if let Ok(is_first) = tokio::time::timeout_at(until, place.reach_front()).await {
@@ -94,7 +97,7 @@ impl WaitLimit {
         Err(deadline_missed())
     }
 
-    /// Lets the next writer continue before this request has ended.
+    /// Lets the next request continue before this request has ended.
     pub(crate) fn leave_queue(&self) {
         *self.place.lock() = None;
     }

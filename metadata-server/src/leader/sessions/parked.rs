@@ -1,5 +1,5 @@
-//! The requests that the leader has answered with `Busy`. Each keeps its mutation fence and its place among the
-//! writers until the client repeats it, or until a short time has passed. The client is woken through its event poll.
+//! The requests that the leader has answered with `Busy`. Each keeps its mutation fence and its place in a
+//! queue until the client repeats it, or until a short time has passed. The client is woken through its event poll.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl ParkedRequests {
     }
 
     /// Removes the fence of a request that is being repeated. The request would otherwise yield to its own fence.
-    /// Returns the request's place among the writers.
+    /// Returns the request's place in a queue.
     pub(crate) fn take_over(&self, leases: &Leases, key: Key) -> Option<Arc<QueuePlace>> {
         let (fence, place) = self.0.lock().requests.get(&key).map(|parked| (parked.fence, parked.place.clone()))?;
         self.remove(key, fence);

@@ -9,6 +9,7 @@ mod chunk_control;
 mod collection;
 mod counts;
 mod defrag;
+mod entry_order;
 mod leases;
 mod listings;
 mod loss_reports;

@@ -15,6 +15,8 @@ pub enum KernelWait {
     Releases,
     /// A thread applies the response to its lookup.
     Lookup,
+    /// A call that has a directory's lock gets its response, so that the kernel can invalidate entries there.
+    Directory,
     /// A thread applies the response to its truncation.
     Truncation,
     /// A thread receives and applies the size for its read.
@@ -33,6 +35,7 @@ impl KernelWait {
             Self::WrittenPages => "written_pages",
             Self::Releases => "releases",
             Self::Lookup => "lookup",
+            Self::Directory => "directory",
             Self::Truncation => "truncation",
             Self::Size => "size",
             Self::OwnCall => "own_call",

@@ -8,7 +8,7 @@ from tally import Tally, Violation
 NAME_WAITS = "cairn_mount_name_waits_total"
 KERNEL_TIMEOUTS = "cairn_mount_kernel_timeouts_total"
 # A busy machine alone can cause these timeouts.
-UNDER_LOAD = [f'wait="{wait}"' for wait in ("pages", "written_pages", "releases", "lookup")]
+UNDER_LOAD = [f'wait="{wait}"' for wait in ("pages", "written_pages", "releases", "lookup", "size", "directory")]
 
 
 class Waits:

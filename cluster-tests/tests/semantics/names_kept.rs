@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Running, Shape, size, wait_until};
@@ -41,6 +42,12 @@ fn change_a_name_beside(round: usize, here: &Path, there: &Path) {
             .expect("rename on the other mount"),
         _ => fs::remove_file(there.join(format!("beside-{}", round - 1))).expect("unlink on the other mount"),
     }
+}
+
+/// Returns how often the expiry of entries has ended a wait on the first mount: for a TTL, and for a slow call.
+fn waits(cluster: &DevCluster) -> [f64; 2] {
+    [("cairn_mount_name_waits_total", ""), ("cairn_mount_kernel_timeouts_total", r#"wait="directory""#)]
+        .map(|(metric, label)| cluster.counter("mount1", metric, label))
 }
 
 #[test]
@@ -81,5 +88,32 @@ fn what_lies_on_a_name_stays_while_others_change() {
         let open = fs::read_link(&path_of_open).expect("readlink");
         assert_eq!(open, here.join("image/file"), "round {round}: the path of an open file");
     }
-    assert_eq!(cluster.counter("mount1", "cairn_mount_name_waits_total", ""), 0.0, "nobody held a directory for long");
+    assert_eq!(waits(&cluster), [0.0; 2], "nobody held a directory for long");
+}
+
+/// A lookup waits for a stopped client, and has the directory's lock meanwhile. That blocks the invalidation of a name
+/// beside it. A round shows nothing if a lease or a TTL happens to end first.
+#[test]
+fn a_path_that_waits_behind_a_slow_call_is_current_and_counts_as_no_wait_for_a_ttl() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (here, there, holder) = (cluster.mount(1), cluster.add_mount(), cluster.add_mount());
+    let has_waited = || waits(&cluster) != [0.0; 2];
+    for name in (0..4).map(|round| round.to_string()).take_while(|_| !has_waited()) {
+        let (seen, changed, held) = (here.join(&name), there.join(&name), format!("held-{name}"));
+        fs::create_dir_all(changed.join("old")).expect("mkdir");
+        fs::write(there.join(&held), "").expect("write");
+        fs::hard_link(there.join(&held), changed.join("slow")).expect("link");
+        assert!(seen.exists());
+        fs::write(holder.join(&held), "buffered").expect("write");
+        thread::scope(|scope| {
+            let _stopped = cluster.freeze("mount3");
+            scope.spawn(|| assert!(seen.join("slow").exists()));
+            thread::sleep(Duration::from_millis(100));
+            assert!(seen.join("old").exists());
+            fs::remove_dir(changed.join("old")).expect("rmdir");
+            let look = scope.spawn(|| assert!(!seen.join("old").exists(), "a removed name"));
+            wait_until("the end of the wait", Duration::from_secs(60), || look.is_finished() || has_waited());
+        });
+    }
+    assert_eq!(waits(&cluster)[0], 0.0);
 }

@@ -31,7 +31,7 @@ use super::overdue_pages::OverduePages;
 use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::truncations::Truncations;
-use crate::fuse_adapter::callers::kernel_stack::checks_a_change;
+use crate::fuse_adapter::callers::kernel_stack::{self, Purpose};
 use crate::fuse_adapter::callers::openers;
 use crate::fuse_adapter::locking::background_requests::BackgroundRequests;
 use crate::fuse_adapter::mounting::abilities::Agreement;
@@ -298,20 +298,23 @@ impl Kernel {
     /// Waits until a thread may get the attributes of a directory, which let it use the cached entries. A thread that is
     /// about to change the directory never waits: it uses no more entries, and has the lock that the invalidation needs.
     pub(crate) async fn until_usable(&self, thread: u32, directory: InodeId) {
-        let is_blind = AtomicBool::new(false);
+        let known = OnceLock::new();
         let usable = async {
             if let Some(names) = self.names.get()
                 && !names.until_forgotten(directory).await
             {
-                // If the client cannot recognize the thread with the lock, the next directory would stall, too.
-                self.waited_for_ttl(directory, is_blind.load(Ordering::Relaxed));
+                match known.get() {
+                    // Without a result, the machine is so busy that the thread has not even gone to sleep.
+                    Some(Purpose::Look) | None => self.waited_for_call(directory),
+                    // If the client cannot recognize the thread with the lock, the next directory would stall, too.
+                    Some(purpose) => self.waited_for_ttl(directory, *purpose == Purpose::Hidden),
+                }
             }
             self.follow_moves(thread, directory).await;
         };
         let has_lock = async {
-            let checks = checks_a_change(thread).await;
-            is_blind.store(checks.is_none(), Ordering::Relaxed);
-            checks == Some(true)
+            let purpose = kernel_stack::purpose(thread).await;
+            *known.get_or_init(|| purpose) == Purpose::Change
         };
         tokio::select! {
             biased;
@@ -325,8 +328,19 @@ impl Kernel {
     pub(crate) fn waited_for_ttl(&self, directory: InodeId, everywhere: bool) {
         tracing::debug!(%directory, everywhere, "a request waits until directory entries expire");
         metrics::counter!(MOUNT_NAME_WAITS).increment(1);
+        self.distrust((!everywhere).then_some(directory));
+    }
+
+    /// Records that a request has waited for a call, which was so slow that the directory's entries expired first. They
+    /// get no TTL for a while, so that the next slow call delays no other.
+    pub(crate) fn waited_for_call(&self, directory: InodeId) {
+        KernelWait::Directory.timed_out(Some(directory));
+        self.distrust(Some(directory));
+    }
+
+    fn distrust(&self, directory: Option<InodeId>) {
         if let Some(names) = self.names.get() {
-            names.distrust((!everywhere).then_some(directory));
+            names.distrust(directory);
         }
     }
 

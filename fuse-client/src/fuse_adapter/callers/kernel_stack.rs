@@ -39,10 +39,24 @@ const CHANGES: [&str; 20] = [
     "__vfs_removexattr_locked",
     "vfs_tmpfile",
 ];
+/// The functions that resolve a path, open a directory, or serve `stat` and `access`. No directory is locked meanwhile.
+const LOOKS: [&str; 6] = ["link_path_walk", "may_open", "vfs_statx", "do_statx_fd", "vfs_fstat", "do_faccessat"];
 
-/// Returns whether a thread waits for the check that precedes a change, or `None` if its stack cannot be read, which
-/// needs CAP_SYS_ADMIN. The result means nothing once the thread's request has been answered.
-pub(crate) async fn checks_a_change(thread: u32) -> Option<bool> {
+/// Why a thread asks for the attributes of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It has the directory's lock, and is about to change the directory.
+    Change,
+    /// It does not have the lock.
+    Look,
+    /// Its stack shows neither.
+    Unknown,
+    /// Its stack cannot be read, which needs CAP_SYS_ADMIN.
+    Hidden,
+}
+
+/// Returns why a thread waits. The result means nothing once the thread's request has been answered.
+pub(crate) async fn purpose(thread: u32) -> Purpose {
     let mut pauses = POLL_INTERVALS;
     loop {
         // The stack of a running thread may be that of an earlier call. Once it sleeps, it stays in this one.
@@ -50,45 +64,54 @@ pub(crate) async fn checks_a_change(thread: u32) -> Option<bool> {
             "R" => Some(String::new()),
             _ => procfs::read(thread, "stack").ok(),
         };
-        let stack = blocking::run(read).await.ok()??;
+        let Ok(Some(stack)) = blocking::run(read).await else { return Purpose::Hidden };
         if stack.contains("fuse_") {
-            return Some(is_change(&stack));
+            return parse(&stack);
         }
         tokio::time::sleep(pauses.next_delay()).await;
     }
 }
 
 /// Parses /proc/TID/stack, which begins with the innermost function.
-fn is_change(stack: &str) -> bool {
-    let functions = stack.lines().map(|line| line.split([' ', '+', '.']).nth(1).unwrap_or_default());
-    let mut callers = functions.skip_while(|function| *function != "fuse_permission").skip(1);
-    callers.find(|function| !WRAPPERS.contains(function)).is_some_and(|function| CHANGES.contains(&function))
+fn parse(stack: &str) -> Purpose {
+    let mut functions = stack.lines().map(|line| line.split([' ', '+', '.']).nth(1).unwrap_or_default());
+    let mut callers = functions.clone().skip_while(|function| *function != "fuse_permission").skip(1);
+    if callers.find(|function| !WRAPPERS.contains(function)).is_some_and(|function| CHANGES.contains(&function)) {
+        Purpose::Change
+    } else if functions.any(|function| LOOKS.contains(&function)) {
+        Purpose::Look
+    } else {
+        Purpose::Unknown
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn below(callers: &[&str]) -> bool {
+    fn below(callers: &[&str]) -> Purpose {
         let fuse = ["request_wait_answer", "fuse_do_getattr", "fuse_permission"];
         let fuse = fuse.iter().map(|function| format!("[<0>] {function}+0x5d/0xd0 [fuse]\n"));
-        is_change(&String::from_iter(fuse.chain(callers.iter().map(|function| format!("[<0>] {function}+0x1/0x2\n")))))
+        parse(&String::from_iter(fuse.chain(callers.iter().map(|function| format!("[<0>] {function}+0x1/0x2\n")))))
     }
 
     #[test]
     fn only_the_direct_caller_of_the_check_shows_a_change() {
-        assert!(below(&["inode_permission", "vfs_mkdir", "do_mkdirat"]));
-        assert!(below(&["inode_permission", "lookup_open.isra.0", "path_openat"]));
-        assert!(below(&["may_delete_dentry", "vfs_rename"]));
-        assert!(!below(&["inode_permission", "link_path_walk.part.0", "path_parentat", "do_mkdirat"]));
-        assert!(!below(&["inode_permission", "lookup_one", "ovl_create_upper", "vfs_mkdir"]), "an entry is used next");
-        assert!(!below(&["inode_permission", "path_openat"]), "a path walk could be inlined there");
-        assert!(!below(&["inode_permission"]));
-        assert!(!is_change("[<0>] fuse_do_getattr+0x1/0x2\n[<0>] vfs_mkdir+0x1/0x2\n") && !is_change(""));
+        use Purpose::{Change, Look, Unknown};
+        assert_eq!(below(&["inode_permission", "vfs_mkdir", "do_mkdirat"]), Change);
+        assert_eq!(below(&["inode_permission", "lookup_open.isra.0", "path_openat"]), Change);
+        assert_eq!(below(&["may_delete_dentry", "vfs_rename"]), Change);
+        assert_eq!(below(&["inode_permission", "link_path_walk.part.0", "path_parentat", "do_mkdirat"]), Look);
+        let overlay = ["inode_permission", "lookup_one", "ovl_create_upper", "vfs_mkdir"];
+        assert_eq!(below(&overlay), Unknown, "an entry is used next");
+        assert_eq!(below(&["inode_permission", "path_openat"]), Unknown, "a path walk could be inlined there");
+        assert_eq!(below(&["inode_permission"]), Unknown);
+        assert_eq!(parse("[<0>] fuse_do_getattr+0x1/0x2\n[<0>] vfs_statx+0x1/0x2\n"), Look);
+        assert_eq!([parse("[<0>] fuse_do_getattr+0x1/0x2\n[<0>] vfs_mkdir+0x1/0x2\n"), parse("")], [Unknown; 2]);
     }
 
     #[tokio::test]
     async fn a_thread_that_cannot_be_seen_has_no_stack() {
-        assert_eq!(checks_a_change(0).await, None);
+        assert_eq!(purpose(0).await, Purpose::Hidden);
     }
 }

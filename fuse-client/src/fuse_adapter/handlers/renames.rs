@@ -139,12 +139,13 @@ impl Uncovered {
         // The lookup runs in its own task, because the lookup may send the operation log, and sending must not be
         // canceled halfway.
         let found = cairn_runtime::task::spawn(async move { core.lookups.lookup(caller, directory, name).await });
-        if let Ok(Ok(Ok(found))) = timeout_at(until, found).await
-            && cached.stands_for == Some(found.inode)
-        {
-            return;
+        match timeout_at(until, found).await {
+            Ok(Ok(Ok(found))) if cached.stands_for == Some(found.inode) => {}
+            Ok(_) => {
+                ttls.kernel.waited_for_ttl(from, false);
+                sleep_until(until).await;
+            }
+            Err(_) => ttls.kernel.waited_for_call(from),
         }
-        ttls.kernel.waited_for_ttl(from, false);
-        sleep_until(until).await;
     }
 }

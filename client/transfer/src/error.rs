@@ -149,6 +149,9 @@ pub enum Error {
         /// The cause and the remedy.
         reason: &'static str,
     },
+    /// The period of a search ends before it begins.
+    #[error("the time of `--since` is later than that of `--before`, so nothing can match; swap them")]
+    ReversedPeriod,
     /// Something that a restore needs has disappeared.
     #[error("an entry has just left the trash, or another program has changed the directory; run the command again")]
     TrashChanged,

@@ -155,7 +155,7 @@ pub(super) async fn run(arguments: &RestoreArguments) -> Result<bool, ControlErr
         if paths.is_empty() {
             paths.push(PathBuf::from("/"));
         }
-        let mut options = Options { selection, to: None, dry_run };
+        let mut options = Options { selection, to: None, dry_run, counts_all: arguments.options.json };
         if let Some(to) = &arguments.to {
             options.to = Some(to.read(scope, Reading::LocalDestination, !dry_run).await?);
         }

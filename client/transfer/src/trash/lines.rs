@@ -16,7 +16,7 @@ use super::contents::{Contents, Found, Limit, names_of};
 use super::listing::bytes_of;
 use super::removals::groups;
 use super::search::{Moment, Page, Pages};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::tree::pinned_root;
 use crate::window::for_all;
 
@@ -104,6 +104,9 @@ pub async fn list(
     let limit = Limit { inline_bytes: 0, ..Limit::pages(pages) };
     let (mut contents, is_whole) = Contents::read_within(&client, path, limit).await?;
     let [since, before] = [filter.since, filter.before].map(|moment| moment.map(|it| it.time(contents.period.now)));
+    if since.zip(before).is_some_and(|(since, before)| since > before) {
+        return Err(Error::ReversedPeriod);
+    }
     let pattern = filter.name.as_ref().map(|pattern| pattern.as_str().to_owned());
     let search = TrashSearch { since, before, pattern, uid: filter.uid, ..TrashSearch::at(names) };
     let is_recursive = filter.recursive || filter.name.is_some() || filter.uid.is_some();

@@ -39,13 +39,15 @@ pub struct Options {
     pub to: Option<PathBuf>,
     /// Whether to change nothing, and only to report.
     pub dry_run: bool,
+    /// Whether to read the entries before the selected period even if they are many, so that the report counts all.
+    pub counts_all: bool,
 }
 
 /// Restores what is missing at and below a path. It replaces nothing, leaves the trash as it is, and can be repeated.
 #[boxed]
 pub async fn restore(client: &Client, path: &Path, options: &Options, progress: &Progress) -> Result<Restored> {
     let client = pinned_root(client)?;
-    let mut contents = period::read(&client, path, options.selection, progress).await?;
+    let mut contents = period::read(&client, path, options, progress).await?;
     contents.add_logs(&client).await?;
     let gaps = contents.take_gaps(&client).await?;
     let lost = period::turn_back(&mut contents, options.selection);

@@ -48,7 +48,7 @@ impl Scene {
     /// Does what the printed command does.
     #[boxed]
     async fn fetch(&self, left: &LeftOut) {
-        let options = Options { selection: Selection::Id(left.id), to: left.to.clone(), dry_run: false };
+        let options = Options { selection: Selection::Id(left.id), to: left.to.clone(), ..Options::default() };
         self.restore(left.path.to_str().expect("UTF-8"), options).await;
     }
 }

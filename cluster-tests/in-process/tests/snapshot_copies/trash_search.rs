@@ -164,6 +164,30 @@ async fn requests_follow_the_answer_and_not_the_size_of_the_trash() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restore_of_a_period_counts_all_earlier_removals_on_request() {
+    let scene = with_pages_of(4).await;
+    add_unrelated(&scene, "earlier", 20).await;
+    scene.file(scene.tree, "recent", 1).await;
+    pass(100).await;
+    scene.unlink(scene.tree, "recent").await;
+    scene.settle().await;
+    for (counts_all, expected) in [(true, 20), (false, 0)] {
+        let restored = scene.restore("/", Options { dry_run: true, counts_all, ..since(10) }).await;
+        assert_eq!((restored.entries, restored.older), (1, expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_period_that_ends_before_it_begins_is_refused() {
+    let scene = Scene::new().await;
+    for (since, is_refused) in [(60, false), (59, true)] {
+        let filter = Filter { since: ago(since), before: ago(60), ..Filter::default() };
+        let listed = trash::list(&scene.site.copier, Path::new("/"), &filter, |_| ControlFlow::Continue(())).await;
+        assert_eq!(listed.err().map(|error| error.to_string().contains("swap them")), is_refused.then_some(true));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn before_selects_the_versions_of_that_time() {
     // With small pages, the restore reads only the period, unless the leader cannot search.
     for (page, lacks_search) in [(4096, false), (2, false), (2, true)] {
@@ -189,7 +213,8 @@ async fn before_selects_the_versions_of_that_time() {
         let listed = lines(&scene.site.copier, TREE, &Filter::default()).await;
         let before = Selection::Before(Moment::At(listed[2].removed));
 
-        let in_place = scene.attempt(TREE, Options { selection: before, dry_run: true, to: None }).await.unwrap();
+        let in_place =
+            scene.attempt(TREE, Options { selection: before, dry_run: true, ..Options::default() }).await.unwrap();
         assert_eq!(in_place.taken, [Path::new("/top/tree/a"), Path::new("/top/tree/b")]);
         scene.restore(TREE, Options { selection: before, ..to("/then") }).await;
         assert_eq!(scene.names("/then").await, ["a", "b", "removed"]);

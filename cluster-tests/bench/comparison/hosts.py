@@ -11,8 +11,6 @@ from pathlib import Path
 from readbench.cluster import run
 from readbench.network import CLONE_NEWNET, DEVICE, Port, call_libc, enter_new_namespace
 
-MTU = 1500
-
 
 class Namespace:
     """A new network namespace, which lasts until the stack is closed."""
@@ -45,13 +43,13 @@ class Host(Port):
             namespace.run("tc", "qdisc", action, "dev", device, "root", *discipline)
 
 
-def connected_hosts(stack: ExitStack, names: list[str]) -> list[Host]:
+def connected_hosts(stack: ExitStack, names: list[str], mtu: int) -> list[Host]:
     switch, hosts = Namespace(stack), []
     switch.run("ip", "link", "add", "name", "switch", "up", "type", "bridge")
     for number, name in enumerate(names, start=1):
         host = Host(name, f"10.78.0.{number}", Namespace(stack), switch)
-        far_end = ("peer", "name", DEVICE, "mtu", str(MTU), "netns", host.namespace.path)
-        switch.run("ip", "link", "add", "name", name, "mtu", str(MTU), "type", "veth", *far_end)
+        far_end = ("peer", "name", DEVICE, "mtu", str(mtu), "netns", host.namespace.path)
+        switch.run("ip", "link", "add", "name", name, "mtu", str(mtu), "type", "veth", *far_end)
         switch.run("ip", "link", "set", "dev", name, "master", "switch", "up")
         host.namespace.run("ip", "address", "add", f"{host.address}/24", "dev", DEVICE)
         host.namespace.run("ip", "link", "set", "dev", DEVICE, "up")

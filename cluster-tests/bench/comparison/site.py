@@ -14,6 +14,7 @@ from readbench.cluster import STOP_SIGNALS, run, temporary_directory
 from .hosts import Host, connected_hosts
 
 SERVERS = 3
+MTU = 1500
 START_SECONDS = 120
 LOG_LINES = 15
 
@@ -43,11 +44,11 @@ class Site:
     clients work on the same file.
     """
 
-    def __init__(self, stack: ExitStack, clients: int) -> None:
+    def __init__(self, stack: ExitStack, clients: int, mtu: int) -> None:
         self.stack = stack
         self.directory = stack.enter_context(temporary_directory()).resolve()
         names = [f"server{number + 1}" for number in range(SERVERS)]
-        hosts = connected_hosts(stack, names + [f"client{number + 1}" for number in range(clients)])
+        hosts = connected_hosts(stack, names + [f"client{number + 1}" for number in range(clients)], mtu)
         self.servers, self.clients = hosts[:SERVERS], hosts[SERVERS:]
         self.mounts: list[Path] = []
         self.sharing_mounts: list[Path] = []
@@ -109,10 +110,10 @@ class Site:
 
 
 @contextmanager
-def new_site(clients: int) -> Iterator[Site]:
+def new_site(clients: int, mtu: int = MTU) -> Iterator[Site]:
     stack = ExitStack()
     try:
-        yield Site(stack, clients)
+        yield Site(stack, clients, mtu)
     finally:
         # A signal must not interrupt a step of the clean-up. It takes effect afterwards.
         previous = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)

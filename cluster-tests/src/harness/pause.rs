@@ -42,11 +42,16 @@ impl fmt::Display for Pauses {
 impl PauseMeter {
     /// Begins, in a folder of its own made at `folder`.
     pub fn start(folder: &Path) -> Self {
+        Self::with_files_of(10_000, folder)
+    }
+
+    /// Does the same with files of this many bytes. Small files do not reach the chunk servers.
+    pub fn with_files_of(bytes: usize, folder: &Path) -> Self {
         fs::create_dir_all(folder).expect("folder of the pause meter");
         let (stop, folder) = (Arc::new(AtomicBool::new(false)), folder.to_owned());
         let operations = Arc::new(AtomicU64::new(0));
         let (stopped, counted) = (stop.clone(), operations.clone());
-        let thread = std::thread::spawn(move || measure(&folder, &stopped, &counted));
+        let thread = std::thread::spawn(move || measure(&folder, bytes, &stopped, &counted));
         Self { stop, operations, thread }
     }
 
@@ -72,39 +77,40 @@ impl PauseMeter {
     }
 }
 
-/// One kind of operation on a file.
-type Operation = (&'static str, fn(&Path) -> io::Result<()>);
+/// One kind of operation on a file with the given contents.
+type Operation = (&'static str, fn(&Path, &[u8]) -> io::Result<()>);
 
 const OPERATIONS: &[Operation] = &[
-    ("create and write", |path| fs::write(path, b"0123456789".repeat(1_000))),
-    ("stat", |path| fs::metadata(path).map(|_| ())),
-    ("read", |path| {
-        let right = fs::read(path)? == b"0123456789".repeat(1_000);
+    ("create and write", |path, contents| fs::write(path, contents)),
+    ("stat", |path, _| fs::metadata(path).map(|_| ())),
+    ("read", |path, contents| {
+        let right = fs::read(path)? == contents;
         if right { Ok(()) } else { Err(io::Error::other("other bytes than written")) }
     }),
-    ("append and fsync", |path| {
+    ("append and fsync", |path, _| {
         let mut file = fs::File::options().append(true).open(path)?;
         file.write_all(b"more")?;
         file.sync_all()
     }),
-    ("rename", |path| fs::rename(path, other(path))),
-    ("unlink", |path| fs::remove_file(other(path))),
+    ("rename", |path, _| fs::rename(path, other(path))),
+    ("unlink", |path, _| fs::remove_file(other(path))),
 ];
 
 fn other(path: &Path) -> PathBuf {
     path.with_extension("renamed")
 }
 
-fn measure(folder: &Path, stop: &AtomicBool, operations: &AtomicU64) -> Result<Pauses, String> {
+fn measure(folder: &Path, bytes: usize, stop: &AtomicBool, operations: &AtomicU64) -> Result<Pauses, String> {
     let mut pauses = Pauses::default();
     for round in 0_u64.. {
         let path = folder.join(format!("pause{}", round % 50));
+        let contents = format!("{round:010}").repeat(bytes / 10);
         for (what, operation) in OPERATIONS {
             if stop.load(Ordering::Relaxed) && *what == "create and write" {
                 return Ok(pauses);
             }
             let start = Instant::now();
-            operation(&path).map_err(|error| format!("{what} of {}: {error}", path.display()))?;
+            operation(&path, contents.as_bytes()).map_err(|error| format!("{what} of {}: {error}", path.display()))?;
             let took = start.elapsed();
             pauses.operations = operations.fetch_add(1, Ordering::Relaxed) + 1;
             if took > pauses.longest {

@@ -29,6 +29,9 @@ const PARK_AFTER: Duration = Duration::from_millis(200);
 /// The time that a client has to repeat a parked request before its fence is removed. The time starts with the wake, or
 /// when the client stops waiting for one.
 const REPEAT_WITHIN: Duration = Duration::from_millis(500);
+/// The number of wakes within that time. A wake is lost if it goes to a poll that the client has given up, and the
+/// request would then wait for the client's timer.
+const WAKES: u32 = 4;
 /// The maximum number of leases that are recalled while the lock of the lease table is held once.
 pub(crate) const RECALLS_PER_LOCK: usize = 256;
 
@@ -240,8 +243,10 @@ impl MutationFence {
                     place.reach_front().await;
                 }
                 if fence.wait(&*clock, Instant::now() + ATTEMPT_TIMEOUT + REPEAT_WITHIN, false).await.is_ok() {
-                    parked.wake(leases, key);
-                    tokio::time::sleep(REPEAT_WITHIN).await;
+                    for _ in 0..WAKES {
+                        parked.wake(leases, key);
+                        tokio::time::sleep(REPEAT_WITHIN / WAKES).await;
+                    }
                 }
             };
             tokio::select! {

@@ -33,6 +33,22 @@ async fn a_query_keeps_its_place_and_is_woken_by_the_release() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wake_is_sent_again_until_the_request_loses_its_place() {
+    let (_cluster, [holder, reader]) = Cluster::with_mounts(1, quick(), ["holder", "reader"]).await;
+    let _alive = (holder.beat(), reader.beat());
+    let inode = holder.create("file", Some(OpenMode::Write)).await;
+    let query = MetadataRequest::Query { session: reader.session, query: Query::Attributes { inode }, lease: true };
+    let request = RequestId::random();
+    assert_eq!(reader.client.attempt(request, &query).await, Ok(MetadataReply::Busy));
+    let _obeys = holder.obey(false);
+    for _ in 0..4 {
+        assert_eq!(reader.events().await, [SessionEvent::Wake(wake_ticket(request))]);
+    }
+    assert_eq!(reader.events().await, []);
+    assert!(holder.acquires(inode).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_withdrawn_mutation_is_never_applied_and_its_fence_goes_away() {
     let (_cluster, [holder, writer]) = Cluster::with_mounts(1, quick(), ["holder", "writer"]).await;
     let _alive = (holder.beat(), writer.beat());

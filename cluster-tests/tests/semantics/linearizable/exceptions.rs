@@ -14,6 +14,7 @@ const MARGIN: usize = 20;
 
 /// Removes or relaxes the observations to which an exception applies. An exceeded limit is recorded as a fault.
 pub(super) fn apply(seen: &mut Seen) {
+    entry_race::take_opens(&mut seen.path_lookups, &mut seen.operations);
     let facts = |is: fn(&Call) -> bool| seen.operations.iter().filter(|Operation { call, .. }| is(call)).count();
     let calls = |kind: &str| seen.kinds.get(kind).map_or(0, |kind| kind.done as usize);
     let (sizes, stats) =

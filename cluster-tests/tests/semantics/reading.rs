@@ -1,7 +1,7 @@
 //! Calls that use the kernel's pages without asking the client catch up with other clients, and fetch little.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
@@ -188,4 +188,29 @@ fn cached_pages(file: &File, pages: usize) -> usize {
         munmap(start, pages * PAGE).expect("munmap");
     }
     present.iter().filter(|page| *page & 1 == 1).count()
+}
+
+/// The client waits only for a limited time until the writer's thread has set the size. No record crosses a page, so
+/// Linux sends each in one request.
+#[test]
+fn the_size_that_stat_shows_beside_a_writer_on_its_mount_is_readable_in_time() {
+    const RECORD: usize = 128;
+    let cluster = DevCluster::shared();
+    let path = cluster.mount(1).join("records");
+    let mut written = File::create(&path).expect("create");
+    written.write_all(&[1; RECORD]).expect("write");
+    let read = File::open(&path).expect("open");
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(move || {
+            for _ in 0..20_000 {
+                written.write_all(&[1; RECORD]).expect("write");
+                std::thread::sleep(Duration::from_micros(100));
+            }
+        });
+        while !writer.is_finished() {
+            let (size, mut last) = (read.metadata().expect("fstat").len(), [0; RECORD]);
+            let count = read.read_at(&mut last, size - RECORD as u64).expect("read");
+            assert_eq!((count, last), (RECORD, [1; RECORD]), "the last record of {size} bytes");
+        }
+    });
 }

@@ -71,6 +71,8 @@ pub(crate) struct Kernel {
     pub(crate) found: FoundNames,
     pub(crate) truncations: Truncations,
     pub(crate) late_sizes: LateSizes,
+    /// The writes through the page cache that extend their files.
+    pub(crate) extensions: LateSizes,
     pub(crate) page_locks: PageLocks,
     pub(crate) overdue_pages: OverduePages,
     pub(crate) recent_replies: RecentReplies,

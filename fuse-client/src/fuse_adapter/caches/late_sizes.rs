@@ -3,8 +3,12 @@
 //! Before a read through its pages, Linux requests the attributes. It discards the response if a notification arrives
 //! before the thread has applied it, and the read then ends at the old size. A recall therefore lets such threads go
 //! first. The change waits for the recall, so the kernel then has the current size, and needs no further response.
+//!
+//! The response to a WRITE that extends a file also brings a size, which only the writer's thread applies. A `stat` lets
+//! that thread go first, because a read would otherwise end below the size that the application has just seen.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,10 +21,10 @@ use super::late_lookups::{APPLIED_AFTER, POLL_INTERVAL, progress};
 use super::name_ttls::prune;
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
-/// The longest delay of a recall. Together with the wait for the pages, it is shorter than a shared lease.
+/// The longest delay of a recall or a `stat`. Together with the wait for the pages, it is shorter than a shared lease.
 const LONGEST_WAIT: Duration = Duration::from_millis(100);
 
-/// The latest request of each thread that reads a file.
+/// The latest request of each thread that will get the size of a file.
 #[derive(Debug, Default)]
 pub(crate) struct LateSizes(Mutex<HashMap<InodeId, Vec<Arc<Request>>>>);
 
@@ -30,7 +34,7 @@ struct Request {
     answered: OnceLock<Instant>,
 }
 
-/// A request for the attributes before a read. Drop it after the response, which wakes the thread.
+/// A request whose response brings a size. Drop it after the response, which wakes the thread.
 #[derive(Debug)]
 pub(crate) struct SizeRequest(Arc<Request>);
 
@@ -59,7 +63,23 @@ impl LateSizes {
         SizeRequest(request)
     }
 
-    /// Waits until the threads that read a file have applied its size, but at most for [`LONGEST_WAIT`].
+    /// Returns whether a thread other than this one may not have applied the size of a file yet.
+    pub(crate) fn awaits_other(&self, inode: InodeId, thread: u32) -> bool {
+        let is_other = |request: &Arc<Request>| request.thread != thread && request.is_recent();
+        self.0.lock().get(&inode).is_some_and(|requests| requests.iter().any(is_other))
+    }
+
+    /// Records that a thread has closed a file, and has thus applied its size.
+    pub(crate) fn closed(&self, inode: InodeId, thread: u32) {
+        if let Entry::Occupied(mut requests) = self.0.lock().entry(inode) {
+            requests.get_mut().retain(|request| request.thread != thread);
+            if requests.get().is_empty() {
+                requests.remove();
+            }
+        }
+    }
+
+    /// Waits until the threads have applied the size of a file, but at most for [`LONGEST_WAIT`].
     pub(crate) async fn until_applied(&self, inode: InodeId) {
         if !self.until_applied_by(inode, progress).await {
             KernelWait::Size.timed_out(Some(inode));
@@ -104,6 +124,17 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn only_another_thread_of_the_same_file_is_awaited_and_only_until_it_closes_the_file() {
+        let (sizes, file) = (LateSizes::default(), InodeId(3));
+        let _request = sizes.begin(file, 10);
+        assert!(sizes.awaits_other(file, 11) && !sizes.awaits_other(file, 10) && !sizes.awaits_other(InodeId(4), 11));
+        sizes.closed(file, 11);
+        assert!(sizes.awaits_other(file, 11));
+        sizes.closed(file, 10);
+        assert!(sizes.0.lock().is_empty());
+    }
 
     const FILE: InodeId = InodeId(5);
     const ASLEEP: Option<(bool, Duration)> = Some((false, Duration::ZERO));

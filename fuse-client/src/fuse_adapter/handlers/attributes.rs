@@ -80,6 +80,7 @@ impl FuseAdapter {
             && !self.kernel.must_see_requests(inode(ino))
             && !self.core().is_growing(inode(ino))
             && !self.kernel.truncations.delays(inode(ino), End::InAttributes(attributes.size))
+            && (reads || !self.kernel.extensions.awaits_other(inode(ino), call.thread))
         {
             call.served(true);
             let ttl = ttl.unwrap_or_else(|| self.core().cache.ttl_before_read(&attributes));
@@ -108,6 +109,9 @@ impl FuseAdapter {
             let Some(guard) = guard else {
                 let attributes = attributes.await?;
                 kernel.truncations.until_applied(inode(ino), End::InAttributes(attributes.size)).await;
+                if !reads && kernel.extensions.awaits_other(inode(ino), pid) {
+                    kernel.extensions.until_applied(inode(ino)).await;
+                }
                 return Ok(attributes);
             };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;

@@ -142,6 +142,12 @@ impl FuseAdapter {
         // mapping. An invalidation must be sent before the system call that caused it returns, but such a writeback
         // does not belong to any system call.
         let change = (!write.stores_mapping).then(|| self.kernel.begin_change(write.inode));
+        let end = write.offset.saturating_add(data.len() as u64);
+        let extends =
+            !write.stores_mapping && !write.past_pages && core.last_size(write.inode).is_none_or(|size| size < end);
+        let (kernel, file, thread) = (extends.then(|| self.kernel.clone()), write.inode, call.thread);
+        let begin_extension = move || kernel.as_ref().map(|kernel| kernel.extensions.begin(file, thread));
+        let extension = begin_extension();
         // If the write fits into the buffer, it is handled here without a handoff to the runtime.
         let is_delayed = self.limit_write(&mut call, &write, data.len() as u32) || !call.request.is_first();
         if !is_delayed
@@ -152,6 +158,12 @@ impl FuseAdapter {
             call.served(true);
             return reply(Ok(data.len() as u32));
         }
+        // No `stat` waits while this write waits for the cluster.
+        drop(extension);
+        let reply = move |result| {
+            let _extension = begin_extension();
+            reply(result);
+        };
         let data = Bytes::copy_from_slice(data);
         let delayed = if is_delayed { core.kernel_writes.delay_write(&write, &data) } else { None };
         let page_lock = (!write.past_pages).then(|| self.kernel.page_locks.begin(write.inode));
@@ -181,6 +193,7 @@ impl FuseAdapter {
     }
 
     pub(crate) fn flush(&self, call: Call, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        self.kernel.extensions.closed(inode(ino), call.thread);
         let (has_locks, request) = (call.request.wait == Wait::Release, call.caller.request);
         let handle = self.core().handles.handle(fh.0).inspect(|handle| handle.note_close());
         if !has_locks && handle.is_ok_and(|handle| !handle.writable) {

@@ -28,10 +28,12 @@ const LONGEST_WAIT: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct LateSizes(Mutex<HashMap<InodeId, Vec<Arc<Request>>>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Request {
     thread: u32,
     answered: OnceLock<Instant>,
+    /// The thread's CPU time when it was first observed after the response.
+    first_cpu_time: OnceLock<Duration>,
 }
 
 /// A request whose response brings a size. Drop it after the response, which wakes the thread.
@@ -45,6 +47,13 @@ impl Drop for SizeRequest {
 }
 
 impl Request {
+    fn may_be_pending(&self, observe: impl Fn(u32) -> Option<(bool, Duration)>) -> bool {
+        self.answered.get().is_none()
+            || observe(self.thread).is_some_and(|(runs, time)| {
+                runs && time.saturating_sub(*self.first_cpu_time.get_or_init(|| time)) < APPLIED_AFTER
+            })
+    }
+
     fn is_recent(&self) -> bool {
         self.answered.get().is_none_or(|at| at.elapsed() < TAKES_EFFECT_WITHIN)
     }
@@ -53,7 +62,7 @@ impl Request {
 impl LateSizes {
     /// Records a request, which also shows that its thread has applied the previous response.
     pub(crate) fn begin(&self, inode: InodeId, thread: u32) -> SizeRequest {
-        let (request, mut files) = (Arc::new(Request { thread, answered: OnceLock::new() }), self.0.lock());
+        let (request, mut files) = (Arc::new(Request { thread, ..Request::default() }), self.0.lock());
         if !files.contains_key(&inode) {
             prune(&mut files, |_, requests| requests.iter().any(|request| request.is_recent()));
         }
@@ -79,9 +88,16 @@ impl LateSizes {
         }
     }
 
-    /// Waits until the threads have applied the size of a file, but at most for [`LONGEST_WAIT`].
+    /// Waits until the threads that read a file have applied its size, but at most for [`LONGEST_WAIT`].
     pub(crate) async fn until_applied(&self, inode: InodeId) {
         if !self.until_applied_by(inode, progress).await {
+            KernelWait::Size.timed_out(Some(inode));
+        }
+    }
+
+    /// Does the same for the requests that other threads have sent so far.
+    pub(crate) async fn until_applied_by_others(&self, inode: InodeId, thread: u32) {
+        if !self.pass(inode, Some(thread), Instant::now() + LONGEST_WAIT, &progress).await {
             KernelWait::Size.timed_out(Some(inode));
         }
     }
@@ -90,27 +106,32 @@ impl LateSizes {
     async fn until_applied_by(&self, inode: InodeId, observe: impl Fn(u32) -> Option<(bool, Duration)>) -> bool {
         let deadline = Instant::now() + LONGEST_WAIT;
         // A response from before the recall may have an older size, so a request that follows it is awaited too.
-        for _ in 0..2 {
-            let requests = self.0.lock().get(&inode).cloned().unwrap_or_default();
-            for request in requests {
-                let mut first_cpu_time = None;
-                let mut is_applying = || {
-                    observe(request.thread).is_some_and(|(runs, time)| {
-                        runs && time.saturating_sub(*first_cpu_time.get_or_insert(time)) < APPLIED_AFTER
-                    })
-                };
-                while self.is_latest(inode, &request) && (request.answered.get().is_none() || is_applying()) {
-                    if Instant::now() >= deadline {
-                        return false;
-                    }
-                    tokio::time::sleep(POLL_INTERVAL).await;
+        self.pass(inode, None, deadline, &observe).await && self.pass(inode, None, deadline, &observe).await
+    }
+
+    /// Waits for the current requests of all threads but `except`, and forgets them.
+    async fn pass(
+        &self,
+        inode: InodeId,
+        except: Option<u32>,
+        deadline: Instant,
+        observe: &impl Fn(u32) -> Option<(bool, Duration)>,
+    ) -> bool {
+        let mut awaited = self.0.lock().get(&inode).cloned().unwrap_or_default();
+        awaited.retain(|request| Some(request.thread) != except);
+        loop {
+            awaited.retain(|request| {
+                let is_awaited = self.is_latest(inode, request) && request.may_be_pending(observe);
+                if !is_awaited && let Some(requests) = self.0.lock().get_mut(&inode) {
+                    requests.retain(|other| !Arc::ptr_eq(other, request));
                 }
-                if let Some(requests) = self.0.lock().get_mut(&inode) {
-                    requests.retain(|other| !Arc::ptr_eq(other, &request));
-                }
+                is_awaited
+            });
+            if awaited.is_empty() || Instant::now() >= deadline {
+                return awaited.is_empty();
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        true
     }
 
     fn is_latest(&self, inode: InodeId, request: &Arc<Request>) -> bool {

@@ -109,8 +109,8 @@ impl FuseAdapter {
             let Some(guard) = guard else {
                 let attributes = attributes.await?;
                 kernel.truncations.until_applied(inode(ino), End::InAttributes(attributes.size)).await;
-                if !reads && kernel.extensions.awaits_other(inode(ino), pid) {
-                    kernel.extensions.until_applied(inode(ino)).await;
+                if !reads {
+                    kernel.extensions.until_applied_by_others(inode(ino), pid).await;
                 }
                 return Ok(attributes);
             };

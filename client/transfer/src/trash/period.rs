@@ -15,7 +15,6 @@ use cairn_runtime::boxed;
 
 use super::contents::{Contents, Found, Limit, explain, names_of, versions};
 use super::removals::{PAUSE, Selection};
-use super::restoring::Options;
 use super::search::{Moment, Pages, narrow};
 use crate::error::{Error, Result};
 use crate::progress::Progress;
@@ -26,10 +25,9 @@ const SHORT_KEEP: Duration = Duration::from_secs(3600);
 
 /// Returns the entries that a selection depends on.
 #[boxed]
-pub(super) async fn read(client: &Client, path: &Path, options: &Options, progress: &Progress) -> Result<Contents> {
-    match options.selection {
+pub(super) async fn read(client: &Client, path: &Path, selection: Selection, progress: &Progress) -> Result<Contents> {
+    match selection {
         Selection::Latest => Contents::read(client, path).await,
-        Selection::Since(_) if options.counts_all => Contents::read(client, path).await,
         Selection::Id(id) => {
             let reason = "no entry at or below it has this ID; `cairnctl trash list` shows the IDs and paths";
             let unknown = || Error::NotInTrash { path: path.to_string_lossy().into_owned(), reason };

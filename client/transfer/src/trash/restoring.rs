@@ -47,7 +47,10 @@ pub struct Options {
 #[boxed]
 pub async fn restore(client: &Client, path: &Path, options: &Options, progress: &Progress) -> Result<Restored> {
     let client = pinned_root(client)?;
-    let mut contents = period::read(&client, path, options, progress).await?;
+    let mut contents = match options.selection {
+        Selection::Since(_) if options.counts_all => Contents::read(&client, path).await?,
+        selection => period::read(&client, path, selection, progress).await?,
+    };
     contents.add_logs(&client).await?;
     let gaps = contents.take_gaps(&client).await?;
     let lost = period::turn_back(&mut contents, options.selection);

@@ -19,7 +19,7 @@ pub enum KernelWait {
     Directory,
     /// A thread applies the response to its truncation.
     Truncation,
-    /// A thread receives and applies the size for its read.
+    /// A thread applies the size that it has asked for before a read, or that its write has extended.
     Size,
     /// A call of the client through its own mount returns.
     OwnCall,

@@ -221,10 +221,9 @@ impl HybridClock {
     /// the wall clock is ahead of the agreed time.
     ///
     /// If the number of clocks is even, the time that was previously agreed with other members breaks the tie. If there
-    /// is no such time, the method normally chooses the earlier of the two middle clocks. The earlier clock is safer,
-    /// because the hybrid clock returns increasing timestamps even if the agreed time is in the past. There is an
-    /// exception for machines that boot with their clock set to 1970. If only the earlier clock is behind the newest
-    /// known timestamp, the method chooses the later clock.
+    /// is no such time, the method chooses the middle clock that is closer to the newest known timestamp. A clock that
+    /// is far behind that timestamp, as after a boot in 1970, loses to one that is not. A few seconds prove nothing,
+    /// because the timestamp may come from a clock that was slightly ahead.
     pub fn agree(&self, others: &[i128]) -> i128 {
         let mut state = self.state.lock();
         let (wall, at) = (self.clock.wall().as_nanos(), self.clock.monotonic());
@@ -236,8 +235,10 @@ impl HybridClock {
         }
         ahead.sort_unstable();
         let (earlier, later) = (ahead[(ahead.len() - 1) / 2], ahead[ahead.len() / 2]);
-        let is_past = |ahead: i128| wall + ahead + TOLERANCE_NANOS < state.last.as_nanos();
-        let middle = if is_past(earlier) && !is_past(later) { later } else { earlier };
+        let middle = std::cmp::min_by_key(earlier, later, |ahead| {
+            let time = Timestamp::from_nanos(wall + ahead);
+            (is_led_ahead(state.last, time), time.as_nanos().abs_diff(state.last.as_nanos()))
+        });
         let correction = if middle.abs() <= TOLERANCE_NANOS { 0 } else { middle };
         let alike = |ahead: &&i128| (**ahead - middle).abs() <= TOLERANCE_NANOS;
         state.confirmed = others.iter().chain([&0]).filter(alike).count() > 1;
@@ -392,7 +393,35 @@ mod tests {
         assert_eq!(clock.agree(&[YEAR]), 0);
     }
 
+    #[test]
+    fn a_clock_loses_only_if_it_is_far_behind_the_log() {
+        let chosen = |log_ahead: i128, other: i128| {
+            let clock = HybridClock::new(ManualClocks::at(0));
+            clock.observe(Timestamp::from_nanos(log_ahead));
+            -clock.agree(&[other])
+        };
+        assert_eq!([LED_AHEAD_NANOS, LED_AHEAD_NANOS + 1].map(|log_ahead| chosen(log_ahead, YEAR)), [0, YEAR]);
+        // Both are far behind.
+        assert_eq!(chosen(2 * YEAR, YEAR), YEAR);
+    }
+
     proptest! {
+        /// The log can be a few seconds ahead of a right clock, because its leader's or a client's clock was.
+        #[test]
+        fn of_two_clocks_the_one_near_the_log_is_right(
+            log_ahead in -60 * SECOND..=LED_AHEAD_NANOS,
+            error in prop_oneof![-50 * YEAR..-200 * SECOND, 200 * SECOND..YEAR],
+            is_own_wrong: bool,
+        ) {
+            let truth = 1_800_000_000 * SECOND;
+            let (own, other) = if is_own_wrong { (error, 0) } else { (0, error) };
+            let hands = Arc::new(ManualClocks(Mutex::new((Timestamp::from_nanos(truth + own), Duration::ZERO))));
+            let clock = HybridClock::new(hands);
+            clock.observe(Timestamp::from_nanos(truth + log_ahead));
+            clock.agree(&[other - own]);
+            prop_assert_eq!(clock.truth().as_nanos(), truth);
+        }
+
         /// The time is correct as long as more clocks are right than wrong.
         #[test]
         fn the_majority_is_right(

@@ -109,7 +109,7 @@ fn an_upgraded_release_refuses_the_drain_of_its_servers_and_loses_no_data() {
     node.await_rollout(&["sts/cairn-meta", "sts/cairn-chunk", "ds/cairn-node", "ds/cairn-mounts"]);
     assert_eq!(node.run("kubectl get jobs -o name"), "");
     let priorities = node.run("kubectl get pod/cairn-meta-0 pod/cairn-chunk-0 -o jsonpath={.items[*].spec.priority}");
-    assert_eq!(priorities, "2000000000 2000000000", "the kubelet evicts every pod of a lower priority");
+    assert_eq!(priorities, "2000001000 2000001000", "the kubelet evicts every pod of a lower priority");
     let lines = || node.exec("writer", "wc -l </data/log").parse::<u64>().expect("a number");
     let written = lines() + 10;
     wait_until("more lines after the upgrade", BOUND, || lines() >= written);

@@ -1,8 +1,8 @@
 //! Reproduces the exceptions to P1 in `docs/guarantees.md` on a FUSE server that has no Cairn code and always responds
 //! correctly. Delayed responses force the order of events. Mounting needs root.
 //!
-//! On the Linux release that the documentation describes, each anomaly must occur. Other releases may give the correct
-//! result instead. On all of them, no third result is accepted, and the anomaly must end when the racing call returns.
+//! Each anomaly must occur on the Linux releases that its test names. Other releases may give the correct result
+//! instead. On all of them, no third result is accepted, and the anomaly must end when the racing call returns.
 
 mod mount;
 
@@ -22,8 +22,10 @@ use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use crate::support_kernel::{HOUR, SOON};
 use mount::{BYTE, Mount, NAME};
 
-/// The release on which the anomalies were observed.
+/// The release on which most anomalies were observed.
 const DOCUMENTED_RELEASE: &str = "7.3.";
+/// The releases that have the anomalies which Linux 7.3 can lack. `old_kernels` runs their tests there.
+const OLDER_RELEASES: &[&str] = &["6.1.", "6.12."];
 const CACHED: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE;
 const DIRECT: FopenFlags = FopenFlags::FOPEN_DIRECT_IO;
 /// The size that the kernel has seen last when a race begins.
@@ -33,9 +35,14 @@ const READ_BYTES: u64 = 1000;
 
 #[track_caller]
 fn assert_anomaly<T: PartialEq + Debug>(seen: T, anomaly: T, correct: &[T]) {
+    assert_anomaly_of(&[DOCUMENTED_RELEASE], seen, anomaly, correct);
+}
+
+#[track_caller]
+fn assert_anomaly_of<T: PartialEq + Debug>(releases: &[&str], seen: T, anomaly: T, correct: &[T]) {
     assert!(!correct.contains(&anomaly));
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    if release.starts_with(DOCUMENTED_RELEASE) {
+    if releases.iter().any(|prefix| release.starts_with(prefix)) {
         assert_eq!(seen, anomaly, "Linux {release} does not behave as docs/guarantees.md says");
     } else {
         assert!(seen == anomaly || correct.contains(&seen), "{seen:?} is neither {anomaly:?} nor one of {correct:?}");
@@ -161,7 +168,7 @@ fn direct_read_during_a_truncate_is_correct() {
 }
 
 /// This is no exception to P1, because a server can prevent it. Cairn does so in
-/// `fuse_adapter/caches/attribute_changes.rs`.
+/// `fuse_adapter/caches/attribute_changes.rs`. Linux 7.3 can instead make the first `stat` wait for the write.
 #[test]
 fn size_goes_back_during_a_write_unless_the_server_invalidates_it() {
     let two_stats = |invalidates: bool| {
@@ -176,7 +183,7 @@ fn size_goes_back_during_a_write_unless_the_server_invalidates_it() {
         seen
     };
     let ordered = [[OLD, OLD], [OLD, 300], [300, 300]];
-    assert_anomaly(two_stats(false), [300, OLD], &ordered);
+    assert_anomaly_of(OLDER_RELEASES, two_stats(false), [300, OLD], &ordered);
     let seen = two_stats(true);
     assert!(ordered.contains(&seen), "{seen:?}");
 }
@@ -265,7 +272,7 @@ fn a_stat_that_wakes_after_an_append_zeroes_the_appended_bytes() {
     read_beside_a_late_stat();
     let seen = read_beside_a_late_stat();
     schedule(libc::SCHED_OTHER, 0);
-    assert_anomaly(seen, 0, &[BYTE]);
+    assert_anomaly_of(OLDER_RELEASES, seen, 0, &[BYTE]);
 }
 
 /// Returns the appended byte.
@@ -330,7 +337,9 @@ mod old_kernels {
     fn the_limits_of_each_version_are_as_documented() {
         let tests = [
             "kernel_races::a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12",
+            "kernel_races::a_stat_that_wakes_after_an_append_zeroes_the_appended_bytes",
             "kernel_races::munmap_waits_for_its_pages_only_from_linux_6_16",
+            "kernel_races::size_goes_back_during_a_write_unless_the_server_invalidates_it",
         ];
         for kernel in ["5.10", "6.1", "6.12"] {
             super::pass_in_guest(kernel, 0, &tests);

@@ -37,6 +37,14 @@ def wait_until(what, condition):
         time.sleep(0.05)
 
 
+def has_processes(group):
+    try:
+        os.killpg(group, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
 def block(title):
     """Returns the code block of the page that starts with this comment."""
     (text,) = re.findall(rf"^```\w+\n# {re.escape(title)}\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
@@ -108,6 +116,8 @@ class FileServer:
         process = self.processes.pop(name)
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+        # Its children can take longer to end, and keep their ports until then.
+        wait_until(f"the end of {name}", lambda: not has_processes(process.pid))
 
     def start(self):
         options = block("/etc/cairn/NAME-mount.env").removeprefix("OPTIONS=").split()

@@ -136,7 +136,7 @@ impl Checksum {
         Scheme { algorithm: self.algorithm, is_composite: self.value.contains('-') }
     }
 
-    /// Returns the checksum as the five fields that the types of `s3s` have.
+    /// Returns the checksum in the field that the types of `s3s` have for its algorithm.
     pub(crate) fn to_dto(checksum: Option<&Self>) -> dto::Checksum {
         let value = |algorithm| checksum.filter(|sum| sum.algorithm == algorithm).map(|sum| sum.value.clone());
         dto::Checksum {
@@ -146,11 +146,12 @@ impl Checksum {
             checksum_sha1: value(Algorithm::Sha1),
             checksum_sha256: value(Algorithm::Sha256),
             checksum_type: checksum.map(|sum| sum.scheme().kind()),
+            ..Default::default()
         }
     }
 }
 
-/// Builds a structure of `s3s` that has the five checksum fields, from an `Option<&Checksum>` and further fields.
+/// Builds a structure of `s3s` that has the checksum fields, from an `Option<&Checksum>` and further fields.
 macro_rules! with_checksum {
     ($checksum:expr, $structure:ident { $($fields:tt)* }) => {{
         let sums = $crate::checksum::Checksum::to_dto($checksum);
@@ -160,6 +161,11 @@ macro_rules! with_checksum {
             checksum_crc64nvme: sums.checksum_crc64nvme,
             checksum_sha1: sums.checksum_sha1,
             checksum_sha256: sums.checksum_sha256,
+            checksum_sha512: None,
+            checksum_md5: None,
+            checksum_xxhash64: None,
+            checksum_xxhash3: None,
+            checksum_xxhash128: None,
             $($fields)*
         }
     }};

@@ -6,6 +6,8 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
+use crate::request::xml::{is_forbidden, printable};
+
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -40,43 +42,51 @@ impl From<S3Error> for Failure {
 
 impl From<Failure> for S3Error {
     fn from(failure: Failure) -> Self {
-        let error = match failure {
-            Failure::Refusal(error) => return error,
-            Failure::Client(error) => error,
+        let mut error = match failure {
+            Failure::Refusal(error) => error,
+            Failure::Client(error) => of_client(error),
         };
-        match error {
-            ClientError::Fs(FsError::QuotaExceeded) => custom(
-                "QuotaExceeded",
-                StatusCode::FORBIDDEN,
-                "A quota is exhausted. Delete objects, or raise the quota with `cairnctl quota`.".into(),
-            ),
-            ClientError::NoSpace { .. } | ClientError::Fs(FsError::NoSpace) => custom(
-                "InsufficientStorage",
-                StatusCode::INSUFFICIENT_STORAGE,
-                "The cluster is full. Delete objects, or add disks.".into(),
-            ),
-            ClientError::Refused { .. } | ClientError::ReadOnly | ClientError::Fs(FsError::AccessDenied) => {
-                s3_error!(AccessDenied, "The grant of the gateway's certificate does not allow this: {error}.")
-            }
-            ClientError::Fs(FsError::NotPermitted) => s3_error!(
-                AccessDenied,
-                "The file or its directory is immutable or append-only, or the name is reserved. See `lsattr` on a mount."
-            ),
-            ClientError::Fs(FsError::Stale | FsError::NotFound | FsError::Exists) => contended(),
-            ClientError::Fs(FsError::TooBig) => {
-                s3_error!(MetadataTooLarge, "The metadata exceeds 64 KiB when it is stored. Send less.")
-            }
-            ClientError::TimedOut { .. } | ClientError::SessionEnded { .. } => {
-                tracing::warn!(%error, "the cluster did not serve an S3 request");
-                s3_error!(ServiceUnavailable, "The cluster did not respond ({error}). Try again.")
-            }
-            _ if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => {
-                s3_error!(NotImplemented, "The cluster does not support this ({error}). Complete its upgrade.")
-            }
-            _ => {
-                tracing::error!(%error, "an S3 request failed");
-                s3_error!(InternalError, "The cluster reported an error ({error}). See `cairnctl status`.")
-            }
+        // A message may quote a key or an argument, and `s3s` cannot send an error that has a control character.
+        if let Some(message) = error.message().filter(|message| message.contains(is_forbidden)).map(printable) {
+            error.set_message(message);
+        }
+        error
+    }
+}
+
+fn of_client(error: ClientError) -> S3Error {
+    match error {
+        ClientError::Fs(FsError::QuotaExceeded) => custom(
+            "QuotaExceeded",
+            StatusCode::FORBIDDEN,
+            "A quota is exhausted. Delete objects, or raise the quota with `cairnctl quota`.".into(),
+        ),
+        ClientError::NoSpace { .. } | ClientError::Fs(FsError::NoSpace) => custom(
+            "InsufficientStorage",
+            StatusCode::INSUFFICIENT_STORAGE,
+            "The cluster is full. Delete objects, or add disks.".into(),
+        ),
+        ClientError::Refused { .. } | ClientError::ReadOnly | ClientError::Fs(FsError::AccessDenied) => {
+            s3_error!(AccessDenied, "The grant of the gateway's certificate does not allow this: {error}.")
+        }
+        ClientError::Fs(FsError::NotPermitted) => s3_error!(
+            AccessDenied,
+            "The file or its directory is immutable or append-only, or the name is reserved. See `lsattr` on a mount."
+        ),
+        ClientError::Fs(FsError::Stale | FsError::NotFound | FsError::Exists) => contended(),
+        ClientError::Fs(FsError::TooBig) => {
+            s3_error!(MetadataTooLarge, "The metadata exceeds 64 KiB when it is stored. Send less.")
+        }
+        ClientError::TimedOut { .. } | ClientError::SessionEnded { .. } => {
+            tracing::warn!(%error, "the cluster did not serve an S3 request");
+            s3_error!(ServiceUnavailable, "The cluster did not respond ({error}). Try again.")
+        }
+        _ if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => {
+            s3_error!(NotImplemented, "The cluster does not support this ({error}). Complete its upgrade.")
+        }
+        _ => {
+            tracing::error!(%error, "an S3 request failed");
+            s3_error!(InternalError, "The cluster reported an error ({error}). See `cairnctl status`.")
         }
     }
 }

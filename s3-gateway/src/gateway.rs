@@ -20,7 +20,7 @@ use crate::cors::{self, CrossOrigin};
 use crate::failure::{Result, refuse};
 use crate::limits::DOCUMENT_BYTES;
 use crate::operations::Operations;
-use crate::operations::completions::with_one_declaration;
+use crate::operations::completions::without_trailers;
 use crate::request::access::{Admission, Routed};
 use crate::request::body::WatchedBody;
 use crate::request::form::{self, Form};
@@ -80,11 +80,9 @@ pub struct Gateway {
 impl Gateway {
     /// Creates a gateway on a session that has the settings of [`mount_settings`].
     pub fn new(client: &Client, catalog: Arc<dyn Catalog>, settings: Settings) -> Self {
-        let mut config = S3Config::default();
-        config.xml_max_body_size = DOCUMENT_BYTES;
         let admission = Admission { client: client.clone(), catalog: catalog.clone() };
         let mut builder = S3ServiceBuilder::new(Operations { catalog: catalog.clone() });
-        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(library_config()))));
         // `s3s` gets no signatures, but it asks for admission only if it has a list of keys.
         builder.set_auth(SimpleAuth::new());
         builder.set_access(admission);
@@ -195,16 +193,15 @@ impl Gateway {
         head.extensions.insert(routed.clone());
         let response = self.service.call(Request::from_parts(head, content)).await;
         let mut response = response.map_err(|error| s3_error!(InternalError, "The response has failed: {error:?}"))?;
+        xml::insert_document(&mut response);
         routed.finish(&*self.catalog, &mut response).await;
         match response.status() {
-            StatusCode::NOT_MODIFIED => *response.body_mut() = Body::empty(),
             // `s3s` sets this status only for GET.
             StatusCode::OK if response.headers().contains_key(header::CONTENT_RANGE) => {
                 *response.status_mut() = StatusCode::PARTIAL_CONTENT;
             }
-            StatusCode::OK if routed.0.get() == Some(&"GetObjectAttributes") => unquote_etag(response.body_mut()),
             StatusCode::OK if is_completion && response.body().bytes().is_none() => {
-                *response.body_mut() = with_one_declaration(std::mem::take(response.body_mut()));
+                *response.body_mut() = without_trailers(std::mem::take(response.body_mut()));
             }
             // Host names are compared with the cached buckets, which must include the new one.
             StatusCode::OK if routed.0.get() == Some(&"CreateBucket") => {
@@ -240,6 +237,17 @@ impl Gateway {
     }
 }
 
+fn library_config() -> S3Config {
+    let mut config = S3Config::default();
+    config.xml_max_body_size = DOCUMENT_BYTES;
+    // `request/payload.rs` limits the size of a body, and refuses a request that does not state its length.
+    config.put_object_max_size = None;
+    config.normalize_content_length = false;
+    // The gateway decides how to treat a body before the request is routed, so `x-id` must not select the operation.
+    config.operation_id_routing = false;
+    config
+}
+
 fn preflight(headers: &HeaderMap, is_allowed: bool) -> Result<Response<Body>> {
     if !headers.contains_key(header::ORIGIN) || !headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
         refuse!(InvalidRequest, "OPTIONS is a CORS preflight request. Send Origin and Access-Control-Request-Method.");
@@ -248,13 +256,6 @@ fn preflight(headers: &HeaderMap, is_allowed: bool) -> Result<Response<Body>> {
         refuse!(AccessDenied, "No CORS rule of the bucket allows this request. Add one with PutBucketCors.");
     }
     Ok(Response::new(Body::empty()))
-}
-
-/// GetObjectAttributes is the only call whose ETag has no quotation marks, which `s3s` always adds.
-fn unquote_etag(body: &mut Body) {
-    if let Some(document) = body.bytes() {
-        *body = String::from_utf8_lossy(&document).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>").into();
-    }
 }
 
 fn error_response(error: S3Error) -> Response<Body> {
@@ -268,13 +269,11 @@ fn error_response(error: S3Error) -> Response<Body> {
 /// Gives a response an ID, which the log also has if the gateway or the cluster has failed.
 fn add_request_id(response: &mut Response<Body>) {
     let (id, status) = (format!("{:016X}", rand::random::<u64>()), response.status());
-    if !status.is_success()
-        && let Some(document) = response.body().bytes()
-        && let Some(start) = document.strip_suffix(b"</Error>")
-    {
-        if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
-            tracing::warn!(id, response = %String::from_utf8_lossy(&document), "an S3 request has failed");
-        }
+    let document = if status.is_success() { None } else { response.body().bytes() }.unwrap_or_default();
+    if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
+        tracing::warn!(id, response = %String::from_utf8_lossy(&document), "an S3 request has failed");
+    }
+    if let Some(start) = document.strip_suffix(b"</Error>") {
         *response.body_mut() = [start, b"<RequestId>", id.as_bytes(), b"</RequestId></Error>"].concat().into();
     }
     response.headers_mut().insert("x-amz-request-id", HeaderValue::try_from(id).expect("digits are a valid header"));

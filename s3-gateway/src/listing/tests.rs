@@ -12,7 +12,7 @@ use cairn_proto::protocol::publication::ScannedEntry;
 use futures::executor::block_on;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 use super::tree::Tree;

@@ -18,6 +18,7 @@ use super::output::owner;
 use crate::accounts::Catalog;
 use crate::failure::{Result, contended, no_such_bucket, refuse};
 use crate::request::payload::Declared;
+use crate::request::xml;
 use crate::store::bucket::{self, OpenBucket, is_reachable};
 use crate::store::files::Files;
 use crate::store::key::{UPLOADS_DIRECTORY, name};
@@ -49,7 +50,7 @@ pub(super) async fn create_bucket(
         Some(existing) => require_own(files, existing).await?,
         None => add(files, catalog, &bucket, region).await?,
     }
-    Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")) }))
+    Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")), bucket_arn: None }))
 }
 
 /// Creating a bucket again succeeds for its owner.
@@ -187,11 +188,11 @@ pub(super) async fn list_buckets(
                 break;
             }
             let creation_date = Some(date(bucket.created).into());
-            listed.push(dto::Bucket { name: Some(bucket.name), creation_date, bucket_region: None });
+            listed.push(dto::Bucket { name: Some(bucket.name), creation_date, bucket_region: None, bucket_arn: None });
         }
     }
     let (buckets, owner) = (Some(listed), Some(owner(files.user.uid)));
-    Ok(S3Response::new(ListBucketsOutput { buckets, continuation_token, owner, prefix: input.prefix }))
+    xml::response(&ListBucketsOutput { buckets, continuation_token, owner, prefix: input.prefix })
 }
 
 async fn region(bucket: &OpenBucket) -> Result<Option<String>> {

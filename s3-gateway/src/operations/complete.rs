@@ -9,16 +9,18 @@ use cairn_proto::charge;
 use cairn_proto::protocol::FsError;
 use data_encoding::HEXLOWER;
 use futures::future::BoxFuture;
-use futures::{FutureExt, TryStreamExt};
+use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use s3s::dto::{CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart};
-use s3s::{S3ErrorCode, S3Request};
+use s3s::{S3ErrorCode, S3Request, S3Response};
 
 use super::completions::{Identity, Running};
 use super::output::url_encode;
+use crate::accounts::Catalog;
 use crate::checksum::{Checksum, Digester, Scheme, with_checksum};
 use crate::failure::{Failure, Result, contended, refuse};
 use crate::limits::{CALLS_AT_ONCE, PART_MIN_BYTES};
 use crate::request::payload::{Declared, checksum_in};
+use crate::request::xml;
 use crate::store::bucket::OpenBucket;
 use crate::store::conditions::Conditions;
 use crate::store::files::Files;
@@ -52,21 +54,28 @@ struct Completion {
 
 pub(super) async fn complete(
     mut request: S3Request<CompleteMultipartUploadInput>,
-    bucket: &OpenBucket,
-) -> Result<CompleteMultipartUploadOutput> {
+    files: &Files,
+    catalog: &dyn Catalog,
+) -> Result<S3Response<CompleteMultipartUploadOutput>> {
+    let bucket = OpenBucket::open(files, catalog, &request.input.bucket).await?;
     Declared::md5_of(&request)?.verify_document(&request)?;
     let listed = in_order(request.input.multipart_upload.take().and_then(|upload| upload.parts).unwrap_or_default())?;
     let (input, expected) = (request.input, checksum_in(&request.headers)?);
     let (key, conditions) = (Key::parse(&input.key)?, Conditions::from_headers(&request.headers, "")?);
     let names = (input.bucket.clone(), input.key.clone());
-    let completion = Completion { input, listed, expected, bucket: bucket.clone(), key, conditions };
+    let completion = Completion { input, listed, expected, bucket, key, conditions };
     let mut running = Running::start_or_join(completion.identity(), completion.perform().boxed());
     let is_prompt = running.is_prompt().await;
     let result = async move { running.result().await.map(|label| output(names, &label)) };
     if is_prompt {
-        return Ok(result.await?);
+        return xml::response(&result.await?);
     }
-    Ok(CompleteMultipartUploadOutput { future: Some(Box::pin(result)), ..Default::default() })
+    // `s3s` writes a late result itself, and would break off at a control character. The location still has the key.
+    let result = result.map_ok(|mut output| {
+        output.key.take_if(|key| key.contains(xml::is_forbidden));
+        output
+    });
+    Ok(S3Response::new(CompleteMultipartUploadOutput { future: Some(Box::pin(result)), ..Default::default() }))
 }
 
 fn output((bucket, key): (String, String), label: &Label) -> CompleteMultipartUploadOutput {
@@ -91,10 +100,29 @@ fn in_order(parts: Vec<CompletedPart>) -> Result<Vec<CompletedPart>> {
             "The list of parts is incomplete. Send at least one part, each with its number and its ETag."
         );
     }
+    if parts.iter().any(has_unstored_checksum) {
+        refuse!(
+            MalformedXML,
+            "A part is listed with a kind of checksum that is not stored. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."
+        );
+    }
     if !parts.is_sorted_by(|earlier, later| earlier.part_number < later.part_number) {
         refuse!(InvalidPartOrder, "The parts are not in ascending order. Sort them, and list each number once.");
     }
     Ok(parts)
+}
+
+/// Returns whether a part is listed with a checksum that [`is_listed_as`] cannot compare.
+fn has_unstored_checksum(part: &CompletedPart) -> bool {
+    [
+        &part.checksum_sha512,
+        &part.checksum_md5,
+        &part.checksum_xxhash64,
+        &part.checksum_xxhash3,
+        &part.checksum_xxhash128,
+    ]
+    .iter()
+    .any(|checksum| checksum.is_some())
 }
 
 impl Completion {

@@ -6,8 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::StreamExt;
+use futures::TryStreamExt;
 use parking_lot::Mutex;
 use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, s3_error};
@@ -89,23 +88,18 @@ impl Running {
     }
 }
 
-/// Repairs the body of a slow completion. `s3s` begins it with an XML declaration, and adds a second one to an error,
-/// which clients then cannot parse.
-pub(crate) fn with_one_declaration(body: Body) -> Body {
-    let repair = |(index, piece): (usize, Result<Bytes, s3s::StdError>)| {
-        let piece = piece.map_err(io::Error::other)?;
-        let is_repeated = index > 0 && piece.starts_with(b"<?xml");
-        let start = piece.iter().position(|byte| *byte == b'>').filter(|_| is_repeated).map_or(0, |end| end + 1);
-        io::Result::Ok(piece.slice(start..))
-    };
-    StreamingBlob::wrap(body.enumerate().map(repair)).into()
+/// Keeps only the data of a slow completion's body. `s3s` ends it with trailers that the response has not announced.
+pub(crate) fn without_trailers(body: Body) -> Body {
+    StreamingBlob::wrap(body.map_err(io::Error::other)).into()
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    use futures::{TryStreamExt, stream};
+    use s3s::dto::{CompleteMultipartUploadInput, CompleteMultipartUploadOutput};
+    use s3s::service::S3ServiceBuilder;
+    use s3s::{S3, S3Request, S3Response, S3Result};
     use tokio::time::{Instant, sleep};
 
     use super::*;
@@ -159,10 +153,31 @@ mod tests {
         assert!(start(20, &Arc::default(), MOMENT, MOMENT).result().await.is_ok());
     }
 
-    #[tokio::test]
+    /// Fails every completion after its response has begun.
+    struct Late;
+
+    #[async_trait::async_trait]
+    impl S3 for Late {
+        async fn complete_multipart_upload(
+            &self,
+            _: S3Request<CompleteMultipartUploadInput>,
+        ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
+            let result = async {
+                sleep(PATIENCE).await;
+                Err(s3_error!(InvalidPart, "Late."))
+            };
+            Ok(S3Response::new(CompleteMultipartUploadOutput { future: Some(Box::pin(result)), ..Default::default() }))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_late_error_is_one_document() {
-        let pieces = ["<?xml a?>", " ", "<?xml a?><Error/>"].map(|piece| io::Result::Ok(Bytes::from(piece)));
-        let body = with_one_declaration(StreamingBlob::wrap(stream::iter(pieces)).into());
-        assert_eq!(body.try_collect::<Vec<_>>().await.unwrap().concat(), b"<?xml a?> <Error/>");
+        let parts = Body::from("<CompleteMultipartUpload/>".to_owned());
+        let request = hyper::Request::post("/bucket/key?uploadId=1").body(parts).unwrap();
+        let body = without_trailers(S3ServiceBuilder::new(Late).build().call(request).await.unwrap().into_body());
+        let document = String::from_utf8(body.try_collect::<Vec<_>>().await.unwrap().concat()).unwrap();
+        let (declaration, rest) = document.split_once("?> ").unwrap();
+        assert_eq!(declaration, r#"<?xml version="1.0" encoding="UTF-8""#);
+        assert_eq!(rest.trim_start(), "<Error><Code>InvalidPart</Code><Message>Late.</Message></Error>");
     }
 }

@@ -13,7 +13,7 @@ use crate::accounts::Catalog;
 use crate::failure::{Result, no_such_bucket, refuse};
 use crate::lifecycle::{document, rules};
 use crate::request::payload::Declared;
-use crate::request::xml::Document;
+use crate::request::xml::{self, Document};
 use crate::store::bucket::OpenBucket;
 use crate::store::files::Files;
 use crate::store::permissions::{READ, require, require_xattr_change};
@@ -36,7 +36,7 @@ pub(super) async fn get(
         refuse!(NotImplemented, "A later release has stored the rules. Upgrade this gateway.");
     };
     let rules = Some(rules.iter().map(document::describe).collect());
-    Ok(S3Response::new(GetBucketLifecycleConfigurationOutput { rules, ..Default::default() }))
+    xml::response(&GetBucketLifecycleConfigurationOutput { rules, ..Default::default() })
 }
 
 pub(super) async fn put(

@@ -1,18 +1,21 @@
 //! Implements CreateMultipartUpload, UploadPart, ListParts and AbortMultipartUpload.
 
 use futures::{StreamExt, TryStreamExt};
-use s3s::S3Request;
 use s3s::dto::{
     AbortMultipartUploadInput, CreateMultipartUploadInput, CreateMultipartUploadOutput, ListPartsInput,
     ListPartsOutput, Part, StorageClass, UploadPartInput, UploadPartOutput,
 };
+use s3s::{S3Request, S3Response};
 
 use super::output::{initiator, owner, page_size};
+use crate::accounts::Catalog;
 use crate::checksum::{Algorithm, Scheme, with_checksum};
 use crate::failure::{Result, refuse};
 use crate::request::payload::{Declared, data};
+use crate::request::xml;
 use crate::store::bucket::OpenBucket;
 use crate::store::conditions::Conditions;
+use crate::store::files::Files;
 use crate::store::key::Key;
 use crate::store::label::Label;
 use crate::store::metadata::Metadata;
@@ -23,8 +26,10 @@ use crate::store::uploads::{Upload, part_name};
 
 pub(super) async fn create(
     request: S3Request<CreateMultipartUploadInput>,
-    bucket: &OpenBucket,
-) -> Result<CreateMultipartUploadOutput> {
+    files: &Files,
+    catalog: &dyn Catalog,
+) -> Result<S3Response<CreateMultipartUploadOutput>> {
+    let bucket = &OpenBucket::open(files, catalog, &request.input.bucket).await?;
     let (input, metadata) = (request.input, Metadata::from_request(&request.headers)?);
     let key = Key::parse(&input.key)?;
     let scheme = match (&input.checksum_algorithm, input.checksum_type.as_ref().map(|kind| kind.as_str())) {
@@ -35,14 +40,16 @@ pub(super) async fn create(
         (None, None) => None,
     };
     Destination { bucket, key: &key, conditions: &Conditions::default() }.check().await?;
-    Ok(CreateMultipartUploadOutput {
+    let mut response = xml::response(&CreateMultipartUploadOutput {
         upload_id: Some(Upload::create(bucket, &input.key, scheme, &metadata).await?),
         bucket: Some(input.bucket),
         key: Some(input.key),
-        checksum_algorithm: scheme.map(|scheme| scheme.algorithm.to_dto()),
-        checksum_type: scheme.map(Scheme::kind),
         ..Default::default()
-    })
+    })?;
+    // These fields become headers.
+    response.output.checksum_algorithm = scheme.map(|scheme| scheme.algorithm.to_dto());
+    response.output.checksum_type = scheme.map(Scheme::kind);
+    Ok(response)
 }
 
 pub(super) async fn upload_part(

@@ -166,7 +166,7 @@ mod tests {
     use aws_lc_rs::hmac;
     use data_encoding::HEXLOWER;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::request::signing::Credential;

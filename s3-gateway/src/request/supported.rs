@@ -213,7 +213,9 @@ fn is_harmless_parameter(operation: &str, name: &str, value: &str) -> bool {
     let is_word =
         !is_download && name.starts_with(|first: char| first.is_ascii_alphabetic()) && !name.starts_with("x-");
     let selects = SELECTORS.contains(&name) || (is_word && value.is_empty() && !name.starts_with("response-"));
-    !selects && !name.to_ascii_lowercase().starts_with("x-amz-")
+    // MinIO's clients ask for a stream of notifications in this way, and must not get a listing instead.
+    let listens = operation == "ListObjects" && name == "events";
+    !selects && !listens && !name.to_ascii_lowercase().starts_with("x-amz-")
 }
 
 /// Parses a value of `--ignore-header`. No header can be ignored on which the data or the outcome of a call depends.
@@ -241,6 +243,16 @@ pub(crate) fn check_value(name: &str, value: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_for_notifications_is_not_a_listing() {
+        let check = |name: &str| {
+            let parameters = Parameters([(name.to_owned(), "s3:ObjectCreated:*".to_owned())].into());
+            Supported::find("ListObjects").unwrap().check(&HeaderMap::new(), &parameters)
+        };
+        assert!(check("events").unwrap_err().has_code(&s3s::S3ErrorCode::NotImplemented));
+        assert!(check("other").is_ok());
+    }
 
     #[test]
     fn only_headers_that_do_not_decide_about_data_can_be_ignored() {

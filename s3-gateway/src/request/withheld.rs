@@ -13,6 +13,7 @@ use time::format_description::well_known::{Rfc2822, Rfc3339};
 use super::host::Target;
 use super::signature::{Parameters, text};
 use super::signing::encode;
+use super::xml::printable;
 use crate::failure::{Result, refuse};
 use crate::store::metadata::{CONTENT_HEADERS, USER_PREFIX};
 
@@ -25,6 +26,9 @@ const DATES: [&str; 4] = [
     "x-amz-copy-source-if-modified-since",
     "x-amz-copy-source-if-unmodified-since",
 ];
+/// The parameters that are not text. `s3s` quotes an invalid value in its error, and cannot send a control character.
+const PARSED: [&str; 7] =
+    ["fetch-owner", "max-buckets", "max-keys", "max-parts", "max-uploads", "part-number-marker", "partNumber"];
 const SPACE: &AsciiSet = &CONTROLS.add(b' ');
 
 /// An extension of a request with what `s3s` has not seen.
@@ -75,7 +79,8 @@ fn header_value(bytes: Vec<u8>) -> Result<HeaderValue> {
 fn uri(target: &Target, query: &Parameters, keeps: impl Fn(&str) -> bool) -> Result<Uri> {
     let mut text = target.path.clone();
     for (index, (name, value)) in query.0.iter().filter(|(name, _)| keeps(name)).enumerate() {
-        text.extend([if index == 0 { "?" } else { "&" }, encode(name).as_str(), "=", encode(value).as_str()]);
+        let value = if PARSED.contains(&name.as_str()) { encode(&printable(value)) } else { encode(value) };
+        text.extend([if index == 0 { "?" } else { "&" }, encode(name).as_str(), "=", value.as_str()]);
     }
     match Uri::try_from(text) {
         Ok(uri) => Ok(uri),

@@ -1,9 +1,10 @@
 //! Makes keys survive XML in both directions. The parser of `s3s` drops CDATA sections and refuses some references to
-//! characters, and its writer leaves a carriage return as it is, which clients then read as a line feed.
+//! characters, and `s3s` fails instead of sending a response that contains a control character.
 
 use bytes::Bytes;
-use hyper::{HeaderMap, Method};
-use s3s::Body;
+use hyper::{HeaderMap, Method, Response};
+use s3s::xml::{Serialize, Serializer};
+use s3s::{Body, S3Error, S3Response};
 
 use super::body::WatchedBody;
 use super::host::Target;
@@ -70,6 +71,46 @@ pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
+/// An extension of a response with its XML body, which `s3s` has not seen.
+#[derive(Clone)]
+struct Written(Bytes);
+
+/// Returns the response for an output that may contain control characters, and has no fields that become headers.
+/// `s3s` gets an empty output, whose document [`insert_document`] replaces.
+pub(crate) fn response<T: Serialize + Default>(output: &T) -> Result<S3Response<T>> {
+    let mut document = Vec::new();
+    let mut serializer = Serializer::new(&mut document);
+    serializer.decl().map_err(S3Error::internal_error)?;
+    output.serialize(&mut serializer).map_err(S3Error::internal_error)?;
+    let mut response = S3Response::new(T::default());
+    response.extensions.insert(Written(document.into()));
+    Ok(response)
+}
+
+/// Gives a response the document that [`response`] has written for it, if there is one.
+pub(crate) fn insert_document(response: &mut Response<Body>) {
+    if let Some(Written(document)) = response.extensions_mut().remove() {
+        *response.body_mut() = document.into();
+    }
+}
+
+/// Returns whether a character is one of the control characters that XML 1.0 and `s3s` do not allow.
+pub(crate) fn is_forbidden(character: char) -> bool {
+    character < ' ' && !matches!(character, '\t' | '\n' | '\r')
+}
+
+/// Spells out the forbidden characters of a text, as in `\u{1}`, so that the message of an error can quote it.
+pub(crate) fn printable(text: &str) -> String {
+    let mut printable = String::with_capacity(text.len());
+    for character in text.chars() {
+        match is_forbidden(character) {
+            true => printable.extend(character.escape_unicode()),
+            false => printable.push(character),
+        }
+    }
+    printable
+}
+
 /// Writes the control characters of an XML response as references, as Amazon S3 does.
 pub(crate) fn escape_controls(body: &mut Body) {
     let is_control = |byte: &u8| *byte < b' ' && !b"\n\t".contains(byte);
@@ -88,11 +129,47 @@ pub(crate) fn escape_controls(body: &mut Body) {
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
-    use s3s::dto::Tagging;
+    use rand::{RngExt, SeedableRng};
+    use s3s::dto::{ListObjectsInput, ListObjectsOutput, Tagging};
+    use s3s::service::S3ServiceBuilder;
     use s3s::xml::{Deserialize, Deserializer};
+    use s3s::{S3, S3Request, S3Result};
 
     use super::*;
+    use crate::request::supported::check_value;
+    use crate::request::withheld::withhold;
+
+    /// Repeats the prefix of a listing, and quotes an unknown encoding in an error.
+    struct Echo;
+
+    #[async_trait::async_trait]
+    impl S3 for Echo {
+        async fn list_objects(&self, request: S3Request<ListObjectsInput>) -> S3Result<S3Response<ListObjectsOutput>> {
+            let ListObjectsInput { prefix, encoding_type, .. } = request.input;
+            check_value("encoding-type", encoding_type.as_ref().map_or("", |encoding| encoding.as_str()))?;
+            Ok(response(&ListObjectsOutput { prefix, ..Default::default() })?)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_control_character_does_not_make_a_response_fail() {
+        for (query, status, expected) in [
+            ("prefix=a%01%0A%3C", 200, "<Prefix>a&#x1;\n&lt;</Prefix>"),
+            ("encoding-type=a%01", 501, r"The value a\u{1} of"),
+            ("max-keys=%01", 400, "<Code>InvalidArgument</Code>"),
+        ] {
+            let (mut head, ()) = hyper::Request::get(format!("/bucket?{query}")).body(()).unwrap().into_parts();
+            let parameters = Parameters::of(&head.uri).unwrap();
+            withhold(&mut head, &Target::at("/bucket".into()), &parameters).unwrap();
+            let request = hyper::Request::from_parts(head, Body::empty());
+            let mut response = S3ServiceBuilder::new(Echo).build().call(request).await.unwrap();
+            insert_document(&mut response);
+            escape_controls(response.body_mut());
+            let document = String::from_utf8(response.body().bytes().unwrap().into()).unwrap();
+            assert_eq!(response.status().as_u16(), status, "{document}");
+            assert!(document.starts_with("<?xml") && document.contains(expected), "{document}");
+        }
+    }
 
     #[test]
     fn text_arrives_unchanged_however_it_is_written() {

@@ -1,5 +1,5 @@
 //! Uploads from HTML forms. A form that meets its signed policy becomes a PutObject of the key that has signed it, so
-//! both have the same permissions and limits. `s3s` never sees a form, because it would keep the whole file in memory.
+//! both have the same permissions and limits. `s3s` never sees a form, because it may keep the whole file in memory.
 
 mod policy;
 mod reader;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use s3s::S3ErrorCode;
 use time::OffsetDateTime;
 

@@ -13,7 +13,7 @@ BIN=$CARGO_TARGET_DIR/release
 COPY=$CARGO_TARGET_DIR/source
 BUILD=$CARGO_TARGET_DIR/build
 ALL_PROGRAMS=(cairn-meta cairn-chunk cairn-mount cairnctl cairn-s3 cairn-csi)
-MIN_RUST=1.95
+MIN_RUST=1.100
 # The space that a first build needs, with a margin.
 MIN_FREE_GIB=6
 

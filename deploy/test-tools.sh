@@ -6,16 +6,17 @@ TOOLS=$CARGO_TARGET_DIR/tools
 export PATH=$TOOLS/bin:$PATH
 NEXTEST_VERSION=0.9.132
 DENY_VERSION=0.19.0
-RUFF_VERSION=0.17.8
+RUFF_VERSION=0.17.9
 MYPY_VERSION=2.5.0
 MDBOOK_VERSION=0.5.2
 # These two are test suites for POSIX file systems.
 PJDFSTEST_VERSION=0.2.2
 FSX_VERSION=0.3.2
 # The S3 clients with which the gateway is tested.
-S3_CLIENTS=(boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0)
-S3_DATA_CLIENTS=(pyarrow==27.0.0 deltalake==1.7.0)
-S3_JAVASCRIPT_SDK_VERSION=3.1184.0
+S3_CLIENTS=(boto3==1.45.15 awscli==1.46.3 s3cmd==2.4.0)
+S3_DATA_CLIENTS=(pyarrow==27.0.0 deltalake==1.8.0)
+S3_JAVASCRIPT_SDK_VERSION=3.1203.0
+MIN_NODE=26
 S3_PROGRAMS=(rclone=1.73.3 s3fs-fuse=1.97 s5cmd=2.3.0)
 export CAIRN_S3_CLIENTS=${CAIRN_S3_CLIENTS:-$TOOLS/s3}
 PYSPARK_VERSION=4.3.0
@@ -25,7 +26,7 @@ KUBERNETES_VERSION=1.34.3
 HELM_VERSION=4.2.0
 # The servers of docs/nfs-and-smb.md, and the clients with which they are tested.
 FILE_SERVER_PACKAGES=(libnfs-utils nfs-ganesha nfs-ganesha-vfs rpcbind samba samba-vfs-modules smbclient)
-SMBPROTOCOL_VERSION=1.17.0
+SMBPROTOCOL_VERSION=1.18.0
 export CAIRN_FILE_SERVERS=$TOOLS/file-servers
 # The servers that must survive a failover and crashes of the client, and MongoDB's driver.
 DATABASE_SERVERS=(mongodb=8.3.7 pymongo=4.18.2 redis-server=7.2.11)
@@ -85,7 +86,8 @@ install_s3_clients() {
 
 install_javascript_sdk() {
     local directory=$CAIRN_S3_CLIENTS/javascript
-    command -v npm >/dev/null || packages nodejs npm
+    node -e "process.exit(parseInt(process.versions.node) < $MIN_NODE ? 1 : 0)" 2>/dev/null ||
+        refuse "the test of the JavaScript SDK needs Node.js $MIN_NODE or newer" "Install it from https://nodejs.org."
     [ "$(cat "$directory/installed" 2>/dev/null)" != $S3_JAVASCRIPT_SDK_VERSION ] || return 0
     rm -rf "$directory"
     mkdir -p "$directory"

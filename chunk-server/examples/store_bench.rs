@@ -13,7 +13,7 @@ use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptio
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{DiskUuid, PoolId};
 use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
-use rand::RngCore;
+use rand::Rng;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);

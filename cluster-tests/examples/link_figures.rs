@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use cairn_cluster_tests::harness::{
     DevCluster, FarMachine, Link, NEAR, OwnMount, Running, Seed, Shape, own_network, run, size, wait_for,
 };
-use rand::RngCore;
+use rand::Rng;
 
 const PORT: u16 = 2222;
 

@@ -1,6 +1,5 @@
 //! The command line of `cairn-csi`.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -182,7 +181,7 @@ pub struct MountsArguments {
     pub cache: CacheArguments,
 }
 
-fn socket_path(text: &str) -> Result<PathBuf, Infallible> {
+fn socket_path(text: &str) -> Result<PathBuf, !> {
     Ok(text.strip_prefix("unix://").unwrap_or(text).into())
 }
 

@@ -290,8 +290,8 @@ fn encode_state(position: &Position, counters: &Counters) -> [u8; 41] {
     let mut bytes = [0; 41];
     bytes[0] = FORMAT_VERSION;
     let fields = [position.segment.0, position.offset, position.batch, counters.blocks, counters.damaged];
-    for (place, field) in bytes[1..].chunks_exact_mut(8).zip(fields) {
-        place.copy_from_slice(&field.to_le_bytes());
+    for (place, field) in bytes[1..].as_chunks_mut().0.iter_mut().zip(fields) {
+        *place = field.to_le_bytes();
     }
     bytes
 }

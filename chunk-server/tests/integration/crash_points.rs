@@ -13,7 +13,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::protocol::chunk::PutOutcome;
 use futures::future::join_all;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Small segments, so that rolling over is crossed often.
 fn options() -> StoreOptions {

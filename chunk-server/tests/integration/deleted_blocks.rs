@@ -16,7 +16,7 @@ use cairn_proto::ids::Generation;
 use cairn_proto::protocol::chunk::PutOutcome;
 use futures::FutureExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Small segments, and everything on the thread of the test: each seed is one sequence of operations.
 fn options() -> StoreOptions {

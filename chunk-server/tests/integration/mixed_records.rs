@@ -12,7 +12,7 @@ use cairn_proto::ids::{Generation, PoolId};
 use cairn_proto::pools::Code;
 use cairn_proto::protocol::chunk::PutOutcome;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::support::{bytes, is_found, name_of, open_in_memory, quiet, read, read_whole};
 

@@ -11,7 +11,7 @@ use cairn_chunk::block_store::in_memory::{FaultyDisk, ForgetfulIndex};
 use cairn_chunk::block_store::{DiskStore, Progress, StoreError, StoreOptions};
 use cairn_proto::protocol::chunk::PutOutcome;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The index is made durable whenever it may be.
 fn options() -> StoreOptions {

@@ -1,6 +1,5 @@
 //! Sends the requests of a session to the current leader, with the inode numbers translated for the client's root.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -122,7 +121,7 @@ impl Channel {
     /// calls to that address. Without this search, the client would notice a dead server only when an attempt times
     /// out. That delay matters because a new leader applies no mutations until every client has contacted it. `message`
     /// must be safe to process twice.
-    pub(super) async fn search_for_leader(&self, message: &MetadataRequest) -> Infallible {
+    pub(super) async fn search_for_leader(&self, message: &MetadataRequest) -> ! {
         tokio::time::sleep(SLOW_LEADER_THRESHOLD).await;
         loop {
             for address in self.route().others() {

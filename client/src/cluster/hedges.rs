@@ -38,7 +38,7 @@ impl Hedges {
 
     /// Records that a read of `bytes` bytes completed in the given time.
     pub(super) fn answered(&self, bytes: u64, took: Duration) {
-        let _ = self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| {
+        let _ = self.room.try_update(Ordering::Relaxed, Ordering::Relaxed, |room| {
             Some((room + bytes as i64 / SHARE).min(BUDGET_BYTES.1))
         });
         if bytes >= MIN_SAMPLE_BYTES {
@@ -53,7 +53,7 @@ impl Hedges {
     /// Deducts `bytes` from the hedging budget. Returns false, and deducts nothing, if the budget is too small.
     pub(super) fn take(&self, bytes: u32) -> bool {
         let take = |room: i64| (room >= i64::from(bytes)).then(|| room - i64::from(bytes));
-        self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.room.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

@@ -192,7 +192,7 @@ impl Session {
         let deadline = Instant::now() + limits::SHARED_LEASE;
         let result = tokio::select! {
             answer = self.ask_until("renew the session", RequestId::random(), typed, deadline) => answer,
-            never = self.channel.search_for_leader(&typed.message) => match never {},
+            never = self.channel.search_for_leader(&typed.message) => never,
         };
         self.is_refused.store(matches!(result, Err(ClientError::Refused { .. })), Ordering::Relaxed);
         result

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_proto::limits::MAX_BLOCK_BYTES;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::disk::{Capacity, Disk, Listed, Name, SUBDIRECTORIES};
 use super::entry::{Entry, Found, missing_bytes};

@@ -129,7 +129,7 @@ impl Buffered {
                 WRITE if inode & REFUSED != 0 => {
                     offset.checked_add(bytes.len() as u64)?;
                     let file = InodeId(inode & !(REFUSED | RETURNED));
-                    buffered.returned.extend(Some(file).filter(|_| inode & RETURNED != 0));
+                    buffered.returned.extend((inode & RETURNED != 0).then_some(file));
                     buffered.refused.entry((file, None)).or_default().push((offset, bytes.into()));
                 }
                 WRITE => {

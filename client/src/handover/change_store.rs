@@ -227,7 +227,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rustix::fs::{MemfdFlags, memfd_create};
 
     use super::*;
@@ -250,7 +250,8 @@ mod tests {
         let (mut dice, mut model) = (StdRng::seed_from_u64(55), Vec::new());
         for step in 0..4000 {
             if dice.random_bool(if step % 400 < 200 { 0.7 } else { 0.2 }) || model.is_empty() {
-                let length = dice.random_range(0..1 << dice.clone().random_range(1..13));
+                let bits = dice.random_range(1..13);
+                let length = dice.random_range(0..1 << bits);
                 let bytes: Vec<u8> = (0..length).map(|_| dice.random()).collect();
                 model.push((store.add([step, 1, 2], &bytes, true).unwrap(), ([step, 1, 2], bytes)));
             } else {

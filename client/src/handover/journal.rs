@@ -449,7 +449,7 @@ mod tests {
     use cairn_proto::ids::{DataVersion, SnapshotId};
     use cairn_proto::name::Name;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rustix::fs::{MemfdFlags, memfd_create};
 
     use super::super::Remains;

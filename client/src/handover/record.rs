@@ -166,7 +166,7 @@ mod tests {
     use cairn_proto::protocol::locks::LockKind;
     use cairn_proto::protocol::metadata::NodeKind;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::super::saved::{KernelPages, SavedDirectory, SavedHandle, SavedSnapshotFile, SavedTag};
     use super::*;

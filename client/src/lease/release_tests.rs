@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, LeaseGeneration};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::LeaseEvent::{Announced, Begin, Created, End, Granted, StopBuffering};
 use super::ReleasePhase::{Sending, TurnOver, WritesWait};

@@ -256,7 +256,7 @@ impl LockTable {
 
     fn recount(&self, fewer: usize, more: usize) {
         let count = |count: usize| Some(count + more - fewer);
-        let _ = self.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+        let _ = self.spans.try_update(Ordering::Relaxed, Ordering::Relaxed, count);
     }
 
     /// Returns a new number (a ticket) that identifies one wait for a lock in the leader's queue.
@@ -310,7 +310,7 @@ impl Using {
         let add = |count: usize| {
             (spans == 0 || (count + spans) as u64 <= tunables().locks_per_session).then_some(count + spans)
         };
-        self.table.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| FsError::NoLocks)?;
+        self.table.spans.try_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| FsError::NoLocks)?;
         Ok(Reservation { table: &self.table, spans })
     }
 

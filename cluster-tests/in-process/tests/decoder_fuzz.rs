@@ -14,7 +14,7 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::protocol::{admin, chunk, chunk_control, metadata};
 use mimalloc::MiMalloc;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

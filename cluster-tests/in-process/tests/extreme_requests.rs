@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::memory_cluster::{Kernel, one_mount};
 use cairn_cluster_tests::harness::{Seed, size};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

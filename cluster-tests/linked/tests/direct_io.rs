@@ -14,7 +14,7 @@ use cairn_chunk::block_store::file_disk::FileDisk;
 use cairn_cluster_tests::harness::{
     EncryptedDisk, FileSystem, LoopDisk, Policy, PowerLossHost, Raise, Seed, SmallDisks, random_bytes, run,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 

@@ -16,7 +16,7 @@ use cairn_net::transport::fake::FakeTransport;
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId};
 use cairn_proto::protocol::admin::MetadataMember;
-use rand::Rng;
+use rand::RngExt;
 
 const DATA: &str = "CAIRN_TEST_GROUP";
 const WRITES: &str = "CAIRN_TEST_WRITES";

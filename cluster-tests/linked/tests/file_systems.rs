@@ -17,7 +17,7 @@ use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{DiskUuid, Generation, PoolId};
 use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
 use futures::FutureExt;
-use rand::Rng;
+use rand::RngExt;
 
 const MIB: u64 = 1 << 20;
 const BOUND: Duration = Duration::from_secs(120);

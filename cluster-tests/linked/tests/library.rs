@@ -16,7 +16,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode, RenameMode};
 use cairn_runtime::config;
-use rand::RngCore;
+use rand::Rng;
 
 fn name(text: &str) -> Name {
     Name::new(text.as_bytes().to_vec()).expect("a valid name")

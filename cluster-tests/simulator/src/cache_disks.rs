@@ -8,7 +8,7 @@ use cairn_client::disk_cache::{DiskCache, DiskState, MemoryDisk};
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::checker::Life;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::workload::Workload;
 

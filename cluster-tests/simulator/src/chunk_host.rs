@@ -19,7 +19,7 @@ use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler, Trans
 use cairn_proto::ids::{DiskUuid, Incarnation};
 use cairn_proto::protocol::ServiceError;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::invariants::old_copies::OldCopies;

@@ -11,7 +11,7 @@ use cairn_cluster_tests::checker::{Life, ROOT};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::contest::{Round, Stage, Update};

@@ -9,7 +9,7 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::Record;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_proto::limits::SHARED_LEASE;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

@@ -20,7 +20,7 @@ use cairn_proto::limits::{EXCLUSIVE_LEASE, SESSION_TIMEOUT};
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_proto::protocol::programs::DataRoom;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::clock::MachineClock;

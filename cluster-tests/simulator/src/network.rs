@@ -14,7 +14,7 @@ use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler,
 use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::{Service, ServiceError};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;

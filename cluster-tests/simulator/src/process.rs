@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 
 use libc::{c_int, c_uint, c_void, clockid_t, size_t, ssize_t, timespec};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
 /// Wall-clock time at which simulations begin, in seconds since 1970.

@@ -11,7 +11,7 @@ use cairn_cluster_tests::checker::Life;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::programs::Mount;
 use crate::worker::FILE_NAMES;

@@ -18,7 +18,7 @@ use cairn_proto::typed;
 use cairn_transfer::trash::{Moment, Options, Selection, restore};
 use cairn_transfer::{Error, Progress};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::layout::WORKERS;

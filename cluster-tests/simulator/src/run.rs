@@ -10,7 +10,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::codec;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, ClusterStatus};
 use cairn_proto::protocol::{Role, Service};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot::error::TryRecvError;
 

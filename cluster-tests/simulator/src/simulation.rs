@@ -8,7 +8,7 @@ use cairn_cluster_tests::checker::{Operation, check};
 use cairn_meta::namespace::{condemned, invariants};
 use cairn_meta::service::ServiceTimings;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::client_host::Flaws;
 use crate::faults::plan;

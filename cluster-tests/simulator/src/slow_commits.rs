@@ -11,7 +11,7 @@ use cairn_proto::protocol::Service;
 use cairn_proto::protocol::metadata::MetadataRequest;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::commits::has_commits;
 use crate::workload::Workload;

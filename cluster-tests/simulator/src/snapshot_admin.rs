@@ -12,7 +12,7 @@ use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, Snapshots
 use cairn_proto::protocol::{Role, Service};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::layout::CLUSTER;

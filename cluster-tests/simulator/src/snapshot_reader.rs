@@ -15,7 +15,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::programs::Mount;
 use crate::worker::FILE_NAMES;

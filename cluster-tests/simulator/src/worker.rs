@@ -14,7 +14,7 @@ use cairn_proto::protocol::metadata::AttributeChanges;
 use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::process;
 use crate::programs::{Mount, Mounted};

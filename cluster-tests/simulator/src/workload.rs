@@ -13,7 +13,7 @@ use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

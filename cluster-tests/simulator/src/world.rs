@@ -15,7 +15,7 @@ use cairn_net::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
 use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::chunk_host::{self, ChunkHost};
 use crate::client_host::{self, Flaws};

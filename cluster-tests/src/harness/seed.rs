@@ -1,7 +1,7 @@
 //! The one source of chance in a test: printed, and replayed with `CAIRN_SEED`.
 
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 /// A seed, from `CAIRN_SEED` or by chance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::slots::{SLOT_BYTES, Slot};
@@ -244,7 +244,7 @@ fn check_slotted(path: &Path, file: u64, state: &mut Slotted, faults: &mut Vec<S
         faults.push(format!("{}: {found} slots, {} were written", path.display(), state.slots.len()));
     }
     let mut versions = Vec::new();
-    for (index, bytes) in bytes.chunks_exact(SLOT_BYTES).enumerate().take(state.slots.len()) {
+    for (index, bytes) in bytes.as_chunks::<SLOT_BYTES>().0.iter().enumerate().take(state.slots.len()) {
         let history = &state.slots[index];
         match Slot::decode(bytes) {
             Ok(slot) if slot.file != file || slot.index != index as u64 => {

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 /// The file sizes in bytes that every tree contains. They lie around the size limits of inline data, pages,
 /// verification groups and blocks.

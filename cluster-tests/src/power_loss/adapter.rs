@@ -11,10 +11,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, Notifier, OpenFlags, Owner, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
-    Session, TimeOrNow, WriteFlags,
+    BackgroundSession, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, Mode, MountOption, Notifier, OpenFlags, Owner,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs,
+    ReplyWrite, Request, SecurityContext, Session, SetAttr, TimeOrNow, WriteFlags,
 };
 use parking_lot::RwLock;
 
@@ -109,6 +109,10 @@ impl Adapter {
     }
 }
 
+fn bits(mode: Mode) -> u32 {
+    mode.bits().into()
+}
+
 fn entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
     match result {
         Ok(stat) => reply.entry_with_ttls(&ATTRIBUTE_TTL, &NAME_TTL, &stat, Generation(0)),
@@ -129,6 +133,8 @@ impl Filesystem for Adapter {
         let _ = config.set_max_write(1 << 20);
         let _ = config.set_max_background(64);
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
+        // The parts of one direct write then arrive in order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         Ok(())
     }
 
@@ -143,30 +149,13 @@ impl Filesystem for Adapter {
         }
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
-        _: bool,
-        reply: ReplyAttr,
-    ) {
+    fn setattr(&self, _: &Request, ino: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
+        let SetAttr { mode, uid, gid, size, mtime, .. } = changes;
         let modified = mtime.map(|time| match time {
             TimeOrNow::SpecificTime(time) => time,
             TimeOrNow::Now => SystemTime::now(),
         });
-        match self.layer.change(ino.0, mode, (uid, gid), size, modified) {
+        match self.layer.change(ino.0, mode.map(bits), (uid, gid), size, modified) {
             Ok(stat) => reply.attr(&ATTRIBUTE_TTL, &stat),
             Err(error) => reply.error(error.into()),
         }
@@ -184,16 +173,18 @@ impl Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         _: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        if mode & libc::S_IFMT != libc::S_IFREG {
+        if kind != FileType::RegularFile {
             return reply.error(Errno::EPERM);
         }
-        entry(self.make_file(parent, name, mode & !umask, owner), reply);
+        entry(self.make_file(parent, name, bits(mode - umask), owner), reply);
     }
 
     fn mkdir(
@@ -201,13 +192,17 @@ impl Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let kind = Kind::Directory(Directory::default());
-        entry(self.layer.make(parent.0, name, |names| names.create(parent.0, name, kind, mode & !umask, owner)), reply);
+        entry(
+            self.layer.make(parent.0, name, |names| names.create(parent.0, name, kind, bits(mode - umask), owner)),
+            reply,
+        );
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -218,7 +213,16 @@ impl Filesystem for Adapter {
         answer(self.layer.remove(parent.0, name, true), reply);
     }
 
-    fn symlink(&self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let kind = Kind::Symlink(target.to_owned());
         entry(self.layer.make(parent.0, name, |names| names.create(parent.0, name, kind, 0o777, owner)), reply);
     }
@@ -259,15 +263,16 @@ impl Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let made = self.make_file(parent, name, mode & !umask, owner);
-        match made.and_then(|stat| Ok((self.open_file(stat.ino.0, flags)?, stat))) {
+        let made = self.make_file(parent, name, bits(mode - umask), owner);
+        match made.and_then(|stat| Ok((self.open_file(stat.ino.0, flags.0)?, stat))) {
             Ok((handle, stat)) => reply.created(&NAME_TTL, &stat, Generation(0), handle, FopenFlags::FOPEN_KEEP_CACHE),
             Err(error) => reply.error(error.into()),
         }
@@ -385,14 +390,14 @@ impl Filesystem for Adapter {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let end = offset.saturating_add(length);
-        let zeroes = mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0;
-        let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
+        let zeroes = mode.intersects(FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE);
+        let keeps_size = mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE);
         let known = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE | libc::FALLOC_FL_KEEP_SIZE;
-        if mode & !known != 0 {
+        if mode.bits() & !known != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let done = self.file(handle).and_then(|(file, _)| {

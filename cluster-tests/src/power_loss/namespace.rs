@@ -13,7 +13,7 @@ use std::time::SystemTime;
 
 use fuser::{FileType, Owner};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags};
 

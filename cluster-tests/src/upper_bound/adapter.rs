@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
+    InitFlags, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
     ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
-    Session, SessionACL, TimeOrNow, WriteFlags,
+    SecurityContext, Session, SessionACL, SetAttr, TimeOrNow, WriteFlags,
 };
 use parking_lot::Mutex;
 
@@ -70,7 +70,6 @@ impl Filesystem for UpperBound {
         let _ = config.set_max_write(1 << 20);
         let _ = config.set_max_background(128);
         let wanted = [
-            InitFlags::FUSE_ASYNC_DIO,
             InitFlags::FUSE_CACHE_SYMLINKS,
             InitFlags::FUSE_DO_READDIRPLUS,
             InitFlags::FUSE_PARALLEL_DIROPS,
@@ -100,30 +99,13 @@ impl Filesystem for UpperBound {
         }
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
-        _: bool,
-        reply: ReplyAttr,
-    ) {
+    fn setattr(&self, _: &Request, ino: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
         let mut tree = self.tree.lock();
         let Ok(inode) = tree.inode(ino.0) else { return reply.error(Errno::ESTALE) };
         let attr = &mut inode.attr;
         attr.ctime = SystemTime::now();
-        attr.perm = mode.map_or(attr.perm, |mode| (mode & 0o7777) as u16);
+        attr.perm = mode.map_or(attr.perm, |mode| mode.bits());
         attr.uid = uid.unwrap_or(attr.uid);
         attr.gid = gid.unwrap_or(attr.gid);
         if let (Some(size), Body::File(contents)) = (size, &mut inode.body) {
@@ -152,21 +134,17 @@ impl Filesystem for UpperBound {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
         rdev: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let body = match mode & libc::S_IFMT {
-            libc::S_IFIFO => Body::Other(FileType::NamedPipe),
-            libc::S_IFSOCK => Body::Other(FileType::Socket),
-            libc::S_IFCHR => Body::Other(FileType::CharDevice),
-            libc::S_IFBLK => Body::Other(FileType::BlockDevice),
-            _ => Body::File(Contents::default()),
-        };
+        let body = if kind == FileType::RegularFile { Body::File(Contents::default()) } else { Body::Other(kind) };
         let mut tree = self.tree.lock();
-        let result = tree.make(parent.0, name, body, mode, owner).and_then(|attr| {
+        let result = tree.make(parent.0, name, body, mode.bits().into(), owner).and_then(|attr| {
             let inode = tree.inode(attr.ino.0)?;
             inode.attr.rdev = rdev;
             Ok(inode.attr)
@@ -174,13 +152,32 @@ impl Filesystem for UpperBound {
         reply_entry(reply, self.ttl, result);
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, owner: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        _: Mode,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let body = Body::Directory(Directory::default());
-        let result = self.tree.lock().make(parent.0, name, body, mode, owner);
+        let result = self.tree.lock().make(parent.0, name, body, mode.bits().into(), owner);
         reply_entry(reply, self.ttl, result);
     }
 
-    fn symlink(&self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let body = Body::Symlink(target.as_os_str().as_bytes().to_vec());
         let result = self.tree.lock().make(parent.0, name, body, 0o777, owner);
         reply_entry(reply, self.ttl, result);
@@ -229,15 +226,16 @@ impl Filesystem for UpperBound {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        _: i32,
+        mode: Mode,
+        _: Mode,
+        _: OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let body = Body::File(Contents::default());
-        let result = self.tree.lock().make(parent.0, name, body, mode, owner);
+        let result = self.tree.lock().make(parent.0, name, body, mode.bits().into(), owner);
         match result {
             Ok(attr) => reply.created(&self.ttl, &attr, Generation(0), FileHandle(0), OPENED),
             Err(error) => reply.error(error),
@@ -307,7 +305,7 @@ impl Filesystem for UpperBound {
         let mut tree = self.tree.lock();
         let mut told = Vec::new();
         let listed = tree.list(ino.0, offset, |cookie, name, attr| {
-            let full = reply.add(attr.ino, cookie, name, &self.ttl, attr, Generation(0));
+            let full = reply.add(cookie, name, &self.ttl, attr, Generation(0));
             // The kernel counts every entry but these two as looked up.
             if !full && cookie > 2 {
                 told.push(attr.ino.0);

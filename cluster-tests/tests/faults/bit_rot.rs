@@ -11,7 +11,7 @@ use cairn_cluster_tests::harness::{
     DevCluster, Flipper, OwnMount, Seed, Shape, drop_cached_pages, random_bytes, size, wait_for, wait_until,
     write_synced,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// One flipped byte in about so many.

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Running, Seed, Shape, require_sqlite, run, size, wait_until};
-use rand::Rng;
+use rand::RngExt;
 
 /// Adds rows with the numbers that follow, a transaction each, and prints each once it is committed. With a rollback
 /// journal a commit is the journal's unlink: `extra` syncs the directory after it, which every file system asks for.

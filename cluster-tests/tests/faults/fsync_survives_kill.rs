@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_until};
 use cairn_cluster_tests::oracle::journal::Journal;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 
 /// Threads that write.

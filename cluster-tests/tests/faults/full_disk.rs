@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{
     DevCluster, FileSystem, LoopDisk, Seed, Shape, random_bytes, wait_until, write_synced,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Size of each chunk server's file system: a reserve of 40 MiB, so 20 MiB of grants.

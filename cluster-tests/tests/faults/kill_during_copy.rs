@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Pauses, Seed, Shape, size};
 use cairn_cluster_tests::oracle::slots::{SLOT_BYTES, Slot};
 use cairn_cluster_tests::oracle::tree;
-use rand::Rng;
+use rand::RngExt;
 
 /// Longest pause that is accepted (for now; the goal is 2 s for a leader and 1 s for a chunk server).
 const MAX_PAUSE: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, PauseMeter, Seed, Shape, size};
-use rand::Rng;
+use rand::RngExt;
 
 /// The longest pause that P4 allows; the goal for p99 is 2 s.
 const MAX_PAUSE: Duration = Duration::from_secs(5);

@@ -42,7 +42,7 @@ impl Drop for Mounted {
 /// The layer draws its share to keep first; with this seed it draws nothing. Checked by the tests
 /// that count on it.
 fn seed_that_keeps_nothing() -> u64 {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     (0..).find(|seed| rand::rngs::StdRng::seed_from_u64(*seed).random_range(0..6) == 0).expect("there are many")
 }
 

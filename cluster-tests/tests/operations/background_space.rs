@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, random_bytes, sync, wait_until, write_synced};
-use rand::Rng;
+use rand::RngExt;
 
 const BOUND: Duration = Duration::from_secs(240);
 const MIB: usize = 1 << 20;

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, random_bytes, wait_for, wait_until};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 
 const BOUND: Duration = Duration::from_secs(120);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Slowed, random_bytes, sync, wait_until};
 use cairn_proto::tunables::Tunables;
-use rand::RngCore;
+use rand::Rng;
 use rand::rngs::StdRng;
 
 const ROUNDS: u64 = 3;

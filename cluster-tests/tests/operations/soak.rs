@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, Raise, Seed, Usage, is_alive, size, wait_until};
 use cairn_runtime::machine::Machine;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Names that each worker uses, in its own folder and in one that all share.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{
     DevCluster, Seed, Shape, SmallDisks, random_bytes, size, sync, wait_for, wait_until, write_synced,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::Value;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use cairn_cluster_tests::harness::{
     DevCluster, FULL, Seed, Shape, drop_cached_pages, random_bytes, scale, size, wait_for, wait_until, write_synced,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Bytes of a file of the test.

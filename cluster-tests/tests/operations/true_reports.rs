@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{
     DevCluster, OwnMount, Seed, Shape, random_bytes, said, size, sync, wait_for, wait_until, write_config, write_synced,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use serde_json::Value;
@@ -148,8 +148,8 @@ impl Site {
         let ((servers, domains), racks) =
             (tolerated(view).expect("figures"), Vec::from_iter(self.racks.values().cloned()));
         [
-            racks.concat().choose_multiple(&mut self.rng, servers as usize).cloned().collect(),
-            racks.choose_multiple(&mut self.rng, domains as usize).flatten().cloned().collect(),
+            racks.concat().sample(&mut self.rng, servers as usize).cloned().collect(),
+            racks.sample(&mut self.rng, domains as usize).flatten().cloned().collect(),
         ]
     }
 

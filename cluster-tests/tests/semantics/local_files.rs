@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{
     DevCluster, OwnMount, Seed, Shape, drop_caches, require_program, run, sync, wait_until,
 };
-use rand::RngCore;
+use rand::Rng;
 
 const LOCAL: &str = "cairn_mount_local_read_bytes_total";
 const ALL: &str = "cairn_mount_get_bytes_total";

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, repository, said, size};
-use rand::Rng;
+use rand::RngExt;
 use rustix::process::setpriority_process;
 use rustix::thread::gettid;
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, repository, said, size};
-use rand::Rng;
+use rand::RngExt;
 
 const TESTER: &str = "cluster-tests/programs/protocols/run";
 const AS_USER: &str = "--user=1001";

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Barrier;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, size};
-use rand::RngCore;
+use rand::Rng;
 
 const PIECE_BYTES: usize = 64 << 10;
 

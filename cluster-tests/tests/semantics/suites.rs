@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size};
-use rand::Rng;
+use rand::RngExt;
 
 /// What pjdfstest may skip: what ext4 skips, too, because nothing is remounted read-only here, and
 /// `link_count_max`, because the C library tells the same limit (127: unknown) for every FUSE file system.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use cairn_cluster_tests::harness::{DevCluster, Seed, SharedMapping, size};
 use cairn_cluster_tests::oracle::driver;
 use cairn_cluster_tests::oracle::model::{Content, Id, Model, Step};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Most files kept open at once.

@@ -401,7 +401,7 @@ mod tests {
         let (names, planned) = ([name.to_owned()], Vec::from_iter(in_maintenance.iter().map(|it| (*it).to_owned())));
         let stopped = with_maintenance(&status, &names, &planned);
         let well = Availability { is_complete: true, partitions: 64, fewest_copies: 2, ..Availability::default() };
-        let without = Some(&well).filter(|_| !chunk_servers(&status, &stopped).is_empty());
+        let without = (!chunk_servers(&status, &stopped).is_empty()).then_some(&well);
         Verdict::of(&status, &stopped, without, &[]).about(&status, &names, &planned).to_string()
     }
 

@@ -107,7 +107,7 @@ pub fn locate<'t>(table: &'t [u8], plain: &Range<u32>) -> Option<(&'t [u8], Rang
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, RngCore, SeedableRng};
+    use rand::{Rng, RngExt, SeedableRng};
 
     use super::*;
 

@@ -2,10 +2,10 @@
 //! returned too early must be faulted in and zeroed again. The allocator releases memory only during later allocations,
 //! so an idle program would keep it for good.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 use std::time::Duration;
 
-use mimalloc as _;
+use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The interval at which the program measures its use of the CPU.
@@ -16,16 +16,6 @@ const BUSY: Duration = Duration::from_millis(25);
 const IDLE_INTERVALS: u32 = 20;
 /// The interval at which the allocator returns the freed memory of a busy program. Its default is one second.
 const PURGE_DELAY: Duration = Duration::from_secs(10);
-/// The value of `mi_option_purge_delay`.
-const PURGE_DELAY_OPTION: c_int = 15;
-
-// The `mimalloc` crate links these functions but does not export them.
-unsafe extern "C" {
-    /// Releases the free memory whose delay has expired, or with `force`, all of it.
-    safe fn mi_collect(force: bool);
-    /// Sets an option, unless the environment sets it.
-    safe fn mi_option_set_default(option: c_int, value: c_long);
-}
 
 /// When a program uses huge pages. They make it faster, but keep 2 MiB resident for each byte in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +61,8 @@ fn cpu_time() -> Duration {
 /// Configures the allocator, and returns the task that manages memory from then on. Must be called before the program
 /// starts threads or allocates its buffers.
 pub fn manage(huge_pages: HugePages) -> impl Future<Output = ()> {
-    mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY.as_millis() as c_long);
+    // SAFETY: the option exists, and the call only stores a number. A value in the environment takes precedence.
+    unsafe { mi_option_set_default(mi_option_purge_delay, PURGE_DELAY.as_millis() as c_long) };
     huge_pages.adapt(false);
     async move {
         let (mut idle, mut before) = (0, cpu_time());
@@ -83,7 +74,7 @@ pub fn manage(huge_pages: HugePages) -> impl Future<Output = ()> {
                 Step::Wait => {}
                 Step::Release => {
                     huge_pages.adapt(false);
-                    mi_collect(true);
+                    mimalloc::collect(true);
                 }
             }
         }
@@ -118,9 +109,9 @@ mod tests {
             pages.iter().filter(|page| **page & 1 == 1).count()
         };
         let before = resident_pages();
-        mi_collect(false);
+        mimalloc::collect(false);
         std::thread::sleep(Duration::from_millis(1100));
-        mi_collect(false);
+        mimalloc::collect(false);
         assert!((before > 0 && resident_pages() == before) || begun.elapsed() >= PURGE_DELAY);
         let _ = tokio::time::timeout(INTERVAL * IDLE_INTERVALS * 100, managing).await;
         assert_eq!(resident_pages(), 0);

@@ -116,7 +116,7 @@ fn integer(bytes: &mut &[u8], bits: u32) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

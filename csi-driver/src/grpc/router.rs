@@ -1,7 +1,6 @@
 //! Maps the paths of methods to their handlers, and serves them on a socket.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -57,7 +56,7 @@ impl Router {
     pub(crate) fn serve(self, listener: UnixListener) -> JoinHandle<()> {
         let connections = futures::stream::unfold(listener, |listener| async move {
             let connection = authority::replace_in(socket::accept(&listener).await);
-            Some((Ok::<_, Infallible>(connection), listener))
+            Some((Ok::<_, !>(connection), listener))
         });
         cairn_runtime::task::spawn(async move {
             if let Err(error) = Server::builder().serve_with_incoming(self, connections).await {
@@ -69,10 +68,10 @@ impl Router {
 
 impl Service<http::Request<Body>> for Router {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -176,7 +176,7 @@ impl Role {
         }
         while !holder.all().is_empty() {
             let has_child = holder.all().iter().any(|volume| supervisor.own_child(volume).is_some());
-            let other = Some(&self.role_socket.path).filter(|_| !self.role_socket.is_own());
+            let other = (!self.role_socket.is_own()).then_some(&self.role_socket.path);
             if let Some(other) = other.filter(|_| !has_child)
                 && peer::can_rely_on(holder, other).await
             {

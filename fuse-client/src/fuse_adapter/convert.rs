@@ -9,7 +9,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{AllocateMode, Attributes, NewNode, NodeKind, TimeChange, XattrMode};
-use fuser::{Errno, FileAttr, FileType, INodeNo, OpenAccMode, OpenFlags, TimeOrNow};
+use fuser::{Errno, FileAttr, FileType, INodeNo, Mode, OpenAccMode, OpenFlags, TimeOrNow};
 
 use cairn_client::calls::errno::fs_errno;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
@@ -84,19 +84,23 @@ pub(crate) fn bytes(text: &OsStr) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
+pub(crate) fn mode_bits(mode: Mode) -> u32 {
+    mode.bits().into()
+}
+
 /// Returns the kind of node that mknod(2) should create.
-pub(crate) fn new_node(mode: u32, device: u32) -> Result<NewNode, Errno> {
-    match mode & libc::S_IFMT {
-        libc::S_IFREG | 0 => Ok(NewNode::File),
-        libc::S_IFIFO => Ok(NewNode::Fifo),
-        libc::S_IFSOCK => Ok(NewNode::Socket),
-        libc::S_IFCHR => Ok(NewNode::CharDevice(device.into())),
-        libc::S_IFBLK => Ok(NewNode::BlockDevice(device.into())),
-        _ => Err(Errno::EINVAL),
+pub(crate) fn new_node(kind: FileType, device: u32) -> Result<NewNode, Errno> {
+    match kind {
+        FileType::RegularFile => Ok(NewNode::File),
+        FileType::NamedPipe => Ok(NewNode::Fifo),
+        FileType::Socket => Ok(NewNode::Socket),
+        FileType::CharDevice => Ok(NewNode::CharDevice(device.into())),
+        FileType::BlockDevice => Ok(NewNode::BlockDevice(device.into())),
+        FileType::Directory | FileType::Symlink => Err(Errno::EINVAL),
     }
 }
 
-pub(crate) fn open_options(flags: i32) -> OpenOptions {
+pub(crate) fn open_options(OpenFlags(flags): OpenFlags) -> OpenOptions {
     let write = OpenFlags(flags).acc_mode() != OpenAccMode::O_RDONLY;
     OpenOptions {
         write,

@@ -115,7 +115,8 @@ impl FuseAdapter {
     }
 
     /// Makes the owner of a new inode the caller of its request. A mapped owner says nothing about privileges.
-    pub(crate) fn creating(&self, call: Call, fuser::Owner { uid, gid }: fuser::Owner, umask: u32) -> Call {
+    pub(crate) fn creating(&self, call: Call, fuser::Owner { uid, gid, .. }: fuser::Owner, umask: fuser::Mode) -> Call {
+        let umask = super::convert::mode_bits(umask);
         Call { caller: Caller { uid, gid, umask, keeps_suid_sgid: uid == 0 && !self.maps_ids, ..call.caller }, ..call }
     }
 

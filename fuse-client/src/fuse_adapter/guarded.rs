@@ -12,7 +12,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once};
-use std::time::SystemTime;
 
 use cairn_client::filesystem::gate::Need;
 use cairn_client::lifecycle::request::Wait;
@@ -20,15 +19,16 @@ use cairn_client::snapshots::{is_reserved, is_tagged};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode};
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, INodeNo, IoctlFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyBmap, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, INodeNo, IoctlFlags, KernelConfig,
+    LockOwner, LockType, Mode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags, ReplyAttr, ReplyBmap,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
+    SecurityContext, SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 
 use super::FuseAdapter;
 use super::caches::late_lookups::request_arrived;
-use super::convert::{self, bytes, inode, kernel_write, new_node, time_change};
+use super::convert::{self, bytes, inode, kernel_write, mode_bits, new_node, time_change};
 use super::handlers::flags::sets_flags;
 use super::handover::adoption::may_be_done_already;
 use super::locking::lock_request::KernelLockRequest;
@@ -132,8 +132,8 @@ fn attributes(ino: INodeNo, size: Option<u64>, fh: Option<FileHandle>) -> Need {
     }
 }
 
-fn locking(fh: FileHandle, LockOwner(owner): LockOwner, kind: i32) -> Need {
-    if kind == libc::F_UNLCK { Need::Unlock { owner } } else { Need::Lock { handle: fh.0, owner } }
+fn locking(fh: FileHandle, LockOwner(owner): LockOwner, kind: LockType) -> Need {
+    if kind == LockType::Unlock { Need::Unlock { owner } } else { Need::Lock { handle: fh.0, owner } }
 }
 
 /// Returns the need of FLUSH, which releases the POSIX locks of the process.
@@ -171,47 +171,49 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(ino) => adapter.snapshot_attributes(call, ino, reply),
             // The kernel passes a file handle for reads, but not for fstat(2).
             else adapter.reply_attributes(call, ino, fh.is_some(), reply);
-        statx(ino: INodeNo, _fh: Option<FileHandle>, _flags: u32, _mask: StatxMask, reply: ReplyStatx)
-            needs Need::Nothing,
+        statx(ino: INodeNo, _fh: Option<FileHandle>, _mask: StatxMask, reply: ReplyStatx) needs Need::Nothing,
             if !adapter.abilities.requests_birth => reply.error(Errno::ENOSYS),
             if in_snapshot(ino) => adapter.snapshot_attributes(call, ino, reply),
             else adapter.reply_attributes(call, ino, false, reply);
-        setattr(
-            ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>, size: Option<u64>,
-            atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, _ctime: Option<SystemTime>, fh: Option<FileHandle>,
-            _crtime: Option<SystemTime>, _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>,
-            _flags: Option<BsdFileFlags>, clear_suid_sgid: bool, reply: ReplyAttr
-        ) needs attributes(ino, size, fh),
+        setattr(ino: INodeNo, changes: SetAttr, fh: Option<FileHandle>, clear_suid_sgid: bool, reply: ReplyAttr)
+            needs attributes(ino, changes.size, fh),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
             else {
-                let mode = mode.map(|mode| mode & 0o7777);
-                let (atime, mtime) = (atime.map(time_change), mtime.map(time_change));
+                let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
+                let (mode, atime, mtime) = (mode.map(mode_bits), atime.map(time_change), mtime.map(time_change));
                 let asked = AttributeChanges { mode, uid, gid, size, atime, mtime, clear_suid_sgid, ctime: None };
                 adapter.change_attributes(call, ino, asked, reply)
             };
         readlink(ino: INodeNo, reply: ReplyData) needs Need::Nothing,
             if in_snapshot(ino) => adapter.read_snapshot_link(call, ino, reply);
-        mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner, reply: ReplyEntry)
-            needs Need::Change(inode(parent)),
+        mknod(
+            parent: INodeNo, name: &OsStr, kind: FileType, mode: Mode, umask: Mode, rdev: u32, owner: Owner,
+            _labels: &[SecurityContext<'_>], reply: ReplyEntry
+        ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
-                let node = checked!(new_node(mode, rdev), reply);
+                let node = checked!(new_node(kind, rdev), reply);
                 adapter.make(adapter.creating(call, owner, umask), (parent, name), node, mode, reply)
             };
-        mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry)
-            needs Need::Change(inode(parent)),
+        mkdir(
+            parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode, owner: Owner, _labels: &[SecurityContext<'_>],
+            reply: ReplyEntry
+        ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else adapter.make(adapter.creating(call, owner, umask), (parent, name), NewNode::Directory, mode, reply);
         unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS);
         rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS);
-        symlink(parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry)
-            needs Need::Change(inode(parent)),
+        symlink(
+            parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, _labels: &[SecurityContext<'_>],
+            reply: ReplyEntry
+        ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = NewNode::Symlink(bytes(target.as_os_str()));
-                adapter.make(adapter.creating(call, owner, 0), (parent, name), node, 0o777, reply)
+                let mode = Mode::S_IRWXU | Mode::S_IRWXG | Mode::S_IRWXO;
+                adapter.make(adapter.creating(call, owner, Mode::empty()), (parent, name), node, mode, reply)
             };
         rename(
             parent: INodeNo, name: &OsStr, newparent: INodeNo, newname: &OsStr, flags: RenameFlags,
@@ -226,7 +228,7 @@ impl fuser::Filesystem for Guarded {
         open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen) needs Need::Nothing,
             if in_snapshot(ino) => adapter.open_snapshot_file(call, ino, flags, reply),
             else {
-                if convert::open_options(flags.0).write {
+                if convert::open_options(flags).write {
                     expect_writes();
                 }
                 adapter.open(call, ino, flags, kill_suid_gid, reply)
@@ -277,11 +279,13 @@ impl fuser::Filesystem for Guarded {
         fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) needs Need::Nothing,
             if in_snapshot(ino) => reply.ok();
         statfs(ino: INodeNo, reply: ReplyStatfs) needs Need::Nothing;
-        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, _position: u32, reply: ReplyEmpty)
-            needs Need::Change(inode(ino)),
+        setxattr(
+            ino: INodeNo, name: &OsStr, value: &[u8], flags: XattrFlags, _position: u32, _kill_sgid: bool,
+            reply: ReplyEmpty
+        ) needs Need::Change(inode(ino)),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
             if is_virtual(name) => reply.error(Errno::EOPNOTSUPP),
-            else adapter.setxattr(call, ino, (name, value), flags, reply);
+            else adapter.setxattr(call, ino, (name, value), flags.bits(), reply);
         getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) needs Need::Nothing,
             if is_virtual(name) => adapter.virtual_xattr(call, ino, name, size, reply),
             if in_snapshot(ino) => adapter.snapshot_xattr(call, ino, name, size, reply);
@@ -294,21 +298,21 @@ impl fuser::Filesystem for Guarded {
             if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);
         access(ino: INodeNo, _mask: AccessFlags, reply: ReplyEmpty) needs Need::Nothing, else reply.error(Errno::ENOSYS);
         create(
-            parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, _kill_suid_gid: bool, owner: Owner,
-            reply: ReplyCreate
+            parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode, flags: OpenFlags, _kill_suid_gid: bool,
+            owner: Owner, _labels: &[SecurityContext<'_>], reply: ReplyCreate
         ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else adapter.make_file(adapter.creating(call, owner, umask), (parent, name), mode, flags, reply);
         getlk(
-            ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, reply: ReplyLock
+            ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: LockType, reply: ReplyLock
         ) needs Need::Handle(fh.0),
-            if in_snapshot(ino) => reply.locked(start, end, libc::F_UNLCK, 0),
+            if in_snapshot(ino) => reply.locked(start, end, LockType::Unlock, 0),
             else {
-                let asked = KernelLockRequest::fcntl(&call, (ino, fh), owner, (start, end), pid);
+                let asked = KernelLockRequest::fcntl(&call, (ino, fh), owner, (start, end), 0);
                 adapter.get_lock(call, asked, kind, reply)
             };
         setlk(
-            ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32, sleep: bool,
+            ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: LockType, pid: u32, sleep: bool,
             reply: ReplyEmpty
         ) needs locking(fh, owner, kind), waits if sleep { Wait::ForLock } else { Wait::Cancelable },
             if in_snapshot(ino) => lock_in_snapshot(kind, reply),
@@ -316,7 +320,7 @@ impl fuser::Filesystem for Guarded {
                 let asked = KernelLockRequest::fcntl(&call, (ino, fh), owner, (start, end), pid);
                 adapter.set_lock(call, asked, kind, reply)
             };
-        flock(ino: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32, sleep: bool, reply: ReplyEmpty)
+        flock(ino: INodeNo, fh: FileHandle, owner: LockOwner, kind: LockType, pid: u32, sleep: bool, reply: ReplyEmpty)
             needs locking(fh, owner, kind), waits if sleep { Wait::ForLock } else { Wait::Cancelable },
             if in_snapshot(ino) => lock_in_snapshot(kind, reply),
             else {
@@ -329,24 +333,23 @@ impl fuser::Filesystem for Guarded {
             reply: ReplyIoctl
         ) needs if sets_flags(command) { Need::Change(inode(ino)) } else { Need::Nothing },
             else adapter.control(call, InodeId(ino.0), command, data, reply);
-        poll(
-            ino: INodeNo, _fh: FileHandle, _notifier: PollNotifier, _events: PollEvents, _flags: PollFlags,
-            reply: ReplyPoll
-        ) needs Need::Nothing, else reply.error(Errno::ENOSYS);
-        fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32, reply: ReplyEmpty)
+        poll(ino: INodeNo, _fh: FileHandle, _events: PollEvents, _notifier: Option<PollNotifier>, reply: ReplyPoll)
+            needs Need::Nothing, else reply.error(Errno::ENOSYS);
+        fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: FallocateFlags, reply: ReplyEmpty)
             needs Need::Data(inode(ino), Some(fh.0)),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
-            else adapter.fallocate(call, (ino, fh), (offset, length), mode, reply);
-        lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) needs Need::Handle(fh.0),
+            else adapter.fallocate(call, (ino, fh), (offset, length), mode.bits(), reply);
+        lseek(ino: INodeNo, fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) needs Need::Handle(fh.0),
             if in_snapshot(ino) => adapter.seek_in_snapshot_file(call, fh, offset, whence, reply);
         copy_file_range(
             ino_in: INodeNo, fh_in: FileHandle, offset_in: u64, ino_out: INodeNo, fh_out: FileHandle,
-            offset_out: u64, length: u64, _flags: CopyFileRangeFlags, reply: ReplyWrite
+            offset_out: u64, length: u64, _flags: CopyFileRangeFlags, reply: ReplyCopyFileRange
         ) needs Need::Data(inode(ino_out), Some(fh_out.0)),
             if in_snapshot(ino_out) => reply.error(Errno::EROFS),
             else adapter.copy(call, [(ino_in, fh_in, offset_in), (ino_out, fh_out, offset_out)], length, reply);
         tmpfile(
-            parent: INodeNo, mode: u32, umask: u32, flags: i32, _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate
+            parent: INodeNo, mode: Mode, umask: Mode, flags: OpenFlags, _kill_suid_gid: bool, owner: Owner,
+            _labels: &[SecurityContext<'_>], reply: ReplyCreate
         ) needs Need::Change(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             if !adapter.abilities.makes_unnamed => reply.error(Errno::ENOSYS),

@@ -118,7 +118,7 @@ pub(crate) fn reply_data(reply: ReplyData, result: Result<impl AsRef<[u8]>, Errn
 
 pub(crate) fn reply_offset(reply: ReplyLseek, result: Result<u64, Errno>) {
     match result {
-        Ok(offset) => reply.offset(offset as i64),
+        Ok(offset) => reply.offset(offset),
         Err(errno) => reply.error(errno),
     }
 }

@@ -2,7 +2,6 @@
 //! stored directory entries with the changes that those operations have made.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
@@ -71,7 +70,7 @@ impl<'v> BatchPaths<'v> {
     /// path starts with `inode N`.
     fn path(&mut self, inode: InodeId, suffix: &[u8]) -> Vec<u8> {
         let mut length = suffix.len();
-        let Ok((top, path)) = ancestry::path::<Infallible>(inode, usize::MAX, |at| {
+        let Ok((top, path)) = ancestry::path::<!>(inode, usize::MAX, |at| {
             Ok(self.place_of(at).filter(|(_, name)| {
                 length += 1 + name.len();
                 length <= MAX_PATH_BYTES

@@ -1,6 +1,5 @@
 //! Starts the background workers when this server becomes the leader, and stops them when it loses the leadership.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,7 +61,7 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
             None => leadership.changed().await,
             Some(term) => {
                 tokio::select! {
-                    never = lead(&context, &current, term) => match never {},
+                    never = lead(&context, &current, term) => never,
                     changed = leadership.changed() => changed,
                 }
             }
@@ -78,7 +77,7 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
 }
 
 /// Runs the workers for one term.
-async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Infallible {
+async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> ! {
     let leader = loop {
         match begin(context, term).await {
             Ok(leader) => break leader,

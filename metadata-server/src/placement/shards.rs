@@ -88,7 +88,7 @@ mod tests {
     use cairn_proto::partition_table::DiskLocation;
     use cairn_proto::pools::Code;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::placement::settle;

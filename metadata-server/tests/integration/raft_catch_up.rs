@@ -171,7 +171,7 @@ async fn a_member_that_responds_too_slowly_does_not_hold_the_log_beyond_the_limi
     let left = permits.clone();
     *cluster.faults.filter.lock() = Some(Box::new(move |address, request| {
         let is_limited = address == slow && matches!(request, RaftRequest::Append { entries: 1.., .. });
-        let take = || left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
+        let take = || left.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
         (!is_limited || take()).then_some(Ok(()))
     }));
     let begun = cluster.group(leader).status().last_log_index;

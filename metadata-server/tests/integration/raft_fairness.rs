@@ -17,7 +17,7 @@ use cairn_proto::limits::MAX_OPERATIONS_PER_BATCH;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 

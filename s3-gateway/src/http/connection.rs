@@ -1,6 +1,5 @@
 //! Serves one connection, from the TLS handshake to the close, and records each of its requests.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -97,7 +96,7 @@ async fn respond(
     idle_timeout: Duration,
     client: SocketAddr,
     request: Request<Incoming>,
-) -> Result<Response<s3s::Body>, Infallible> {
+) -> Result<Response<s3s::Body>, !> {
     let (begun, uri) = (Instant::now(), request.uri().clone());
     let request = request.map(|body| match body.is_end_stream() {
         true => s3s::Body::from(body),

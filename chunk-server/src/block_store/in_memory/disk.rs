@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cairn_proto::block::BlockId;
 use parking_lot::{Mutex, MutexGuard};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::file::CachedFile;

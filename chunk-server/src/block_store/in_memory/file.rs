@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::PoolId;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::block_store::disk::PAGE_BYTES;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_proto::block_tree::group_count;
 use futures::future::try_join_all;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use super::super::cache::{

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cairn_proto::block_tree::{self, BlockTree};
 use cairn_proto::limits::VERIFY_GROUP_BYTES;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use super::disk::PAGE_BYTES;
 use super::{BlockRange, CacheError, DiskCache, MemoryDisk, Origin};

@@ -23,7 +23,6 @@ mod orphaned_registrations;
 pub(super) mod session_events;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -260,7 +259,7 @@ impl Recalls {
         let stores = Vec::from_iter(files.iter().map(|file| self.store_for_release(request, file)));
         tokio::select! {
             _ = join_all(stores) => {}
-            never = self.report_progress(), if reason == Reason::Recall => match never {},
+            never = self.report_progress(), if reason == Reason::Recall => never,
         }
         let sending = files.iter().map(|file| file.begin_phase(ReleasePhase::Sending)).collect();
         let sent = self.registrations.send_release(request, leases, sending);
@@ -292,8 +291,8 @@ impl Recalls {
 
     /// Reports progress to the leader while file data is being transferred. Without these reports, a leader that is
     /// older than `cairn/4` evicts a slow client.
-    async fn report_progress(&self) -> Infallible {
-        let Some(transport) = self.shared.backend.transport() else { return std::future::pending().await };
+    async fn report_progress(&self) -> ! {
+        let Some(transport) = self.shared.backend.transport() else { std::future::pending().await };
         let mut moved = transport.moving(None);
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;

@@ -12,7 +12,7 @@ use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NewNode, NodeKind};
 use cairn_proto::tunables::Tunables;
-use rand::Rng;
+use rand::RngExt;
 
 /// Returns an ACL with these permissions for the owner, the group, group 100, the mask and others. A minimal ACL has
 /// neither the named group nor the mask.

@@ -18,7 +18,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{NewNode, RenameMode};
 use cairn_proto::tunables::{Tunables, tunables};
 use cairn_runtime::boxed;
-use rand::Rng;
+use rand::RngExt;
 
 /// After this time, a client no longer avoids a directory that another client has used.
 const QUIET: Duration = Duration::from_secs(4);

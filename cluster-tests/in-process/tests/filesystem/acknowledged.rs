@@ -13,7 +13,7 @@ use cairn_cluster_tests::harness::Seed;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::absence_support::{ABSENCES, Absence, Scene, files, sparse_copy};

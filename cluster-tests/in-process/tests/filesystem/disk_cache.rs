@@ -17,7 +17,7 @@ use cairn_client::snapshots::{SnapshotFile, SnapshotTree};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 const KIB: usize = 1 << 10;

@@ -10,7 +10,7 @@ use cairn_cluster_tests::harness::{Seed, size};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::AllocateMode;
 use cairn_proto::tunables::{Tunables, tunables};
-use rand::Rng;
+use rand::RngExt;
 
 /// The distance between the starts of two pieces. Each piece contains its number in eight bytes.
 const STRIDE: u64 = 16;

@@ -18,7 +18,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges};
 use cairn_proto::tunables::Tunables;
 use futures::future::join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Operations begin below this offset, which is several small windows and blocks away from the start.

@@ -16,7 +16,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::limits::{IDLE_AFTER, SESSION_TIMEOUT};
 use cairn_proto::protocol::metadata::MetadataRequest;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use super::handover::hand_over;

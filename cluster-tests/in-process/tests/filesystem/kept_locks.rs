@@ -7,7 +7,7 @@ use cairn_cluster_tests::harness::Seed;
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
-use rand::Rng;
+use rand::RngExt;
 
 const KINDS: [LockKind; 3] = [LockKind::Posix, LockKind::Ofd, LockKind::Flock];
 /// Locks are on these bytes.

@@ -17,7 +17,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{AttributeChanges, TimeChange};
 use futures::FutureExt;
 use futures::future::join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};

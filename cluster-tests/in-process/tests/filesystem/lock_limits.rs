@@ -10,7 +10,7 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::tunables::Tunables;
-use rand::Rng;
+use rand::RngExt;
 
 use super::kept_locks::Model;
 

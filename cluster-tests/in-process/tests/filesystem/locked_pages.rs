@@ -15,7 +15,7 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
 

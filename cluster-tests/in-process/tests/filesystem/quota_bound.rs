@@ -17,7 +17,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, NewNode, NodeKind, RenameMode, XattrMode};
 use cairn_proto::tunables::Tunables;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

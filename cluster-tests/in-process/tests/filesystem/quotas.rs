@@ -21,7 +21,7 @@ use cairn_proto::protocol::metadata::{AllocateMode, MetadataReply, MetadataReque
 use cairn_proto::protocol::quotas::{DirectoryUsage, Quota, QuotaReply, QuotaRequest, Usage};
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::tunables::Tunables;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 const ROOT: InodeId = InodeId::ROOT;

@@ -18,7 +18,7 @@ const INLINE: usize = 4096;
 const BLOCK: usize = 5000;
 
 fn contents(name: &str, size: usize) -> Vec<u8> {
-    name.bytes().chain([b' ']).cycle().take(size).collect()
+    name.bytes().chain(*b" ").cycle().take(size).collect()
 }
 
 /// A directory that one client has written, and another client that has listed it.

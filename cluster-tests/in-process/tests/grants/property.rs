@@ -13,7 +13,7 @@ use cairn_proto::protocol::metadata::{
     Stamp,
 };
 use cairn_proto::protocol::{FsError, ServiceError};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

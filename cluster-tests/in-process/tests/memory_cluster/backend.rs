@@ -20,7 +20,7 @@ use super::MemoryCluster;
 const DELETED: BlockHash = BlockHash([0; 32]);
 
 fn took(counter: &AtomicU32) -> bool {
-    counter.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
+    counter.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
 }
 
 fn timed_out() -> ClientError {

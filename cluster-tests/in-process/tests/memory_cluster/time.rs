@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::Seed;
 use cairn_meta::service::in_memory::PausedClock;
 use cairn_proto::clock::{Clock, SystemClock};
-use rand::RngCore;
+use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
@@ -31,5 +31,5 @@ pub(super) fn clock() -> Arc<dyn Clock> {
 /// Returns a delay below `limit_ms`, which follows from the seed.
 pub fn random_delay(limit_ms: u32) -> Duration {
     thread_local!(static RNG: RefCell<StdRng> = RefCell::new(Seed::new("delays").rng(0)));
-    Duration::from_micros(RNG.with_borrow_mut(RngCore::next_u64) % (u64::from(limit_ms) * 1000))
+    Duration::from_micros(RNG.with_borrow_mut(Rng::next_u64) % (u64::from(limit_ms) * 1000))
 }

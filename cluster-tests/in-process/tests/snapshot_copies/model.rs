@@ -8,7 +8,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::Tunables;
 use cairn_transfer::{Difference, Progress};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::random_changes::RandomChanges;
 use super::site::{Site, send_file};

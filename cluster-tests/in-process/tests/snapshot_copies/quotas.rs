@@ -15,7 +15,7 @@ use cairn_proto::protocol::snapshots::{Schedule, SnapshotReply, SnapshotRequest,
 use cairn_proto::tunables::Tunables;
 use cairn_transfer::{Directory, Error, Progress};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::random_changes::RandomChanges;
 use super::site::{Site, data, send_file};

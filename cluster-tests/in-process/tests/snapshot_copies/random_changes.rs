@@ -12,7 +12,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, NewNode, NodeKind, RenameMode, TimeChange, XattrMode,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::site::{acl, data};

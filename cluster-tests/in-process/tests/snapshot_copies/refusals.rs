@@ -12,7 +12,7 @@ use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode, TimeChange, 
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_transfer::{Directory, Error, Manager, Progress, Received, SnapshotAdmin, check_file, send};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::site::{Site, data, send_file};
 

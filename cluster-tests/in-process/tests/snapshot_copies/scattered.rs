@@ -13,7 +13,7 @@ use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_proto::tunables::Tunables;
 use cairn_transfer::{Directory, Error, Progress, SnapshotAdmin};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::site::{Site, data, send_file};
 

@@ -16,7 +16,7 @@ use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf, VisibleSnapshot};
 use cairn_transfer::{Directory, Error, Progress, Received, SnapshotAdmin};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use super::walk::Walked;
 

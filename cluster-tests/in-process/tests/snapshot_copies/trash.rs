@@ -20,7 +20,7 @@ use cairn_proto::tunables::Tunables;
 use cairn_runtime::boxed;
 use cairn_transfer::trash::{self, Options, Removal, Restored, Selection};
 use cairn_transfer::{Error, Progress};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::random_changes::RandomChanges;

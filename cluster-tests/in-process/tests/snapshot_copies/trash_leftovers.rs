@@ -11,7 +11,7 @@ use cairn_proto::protocol::metadata::{NewNode, RenameMode};
 use cairn_proto::protocol::trash::TrashPressure;
 use cairn_runtime::boxed;
 use cairn_transfer::trash::{LeftOut, Options, Reason, Restored, Selection, select_for_purge};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::site::data;

@@ -14,7 +14,7 @@ use cairn_proto::protocol::trash::TrashAdminRequest;
 use cairn_proto::tunables::Tunables;
 use cairn_runtime::boxed;
 use cairn_transfer::trash::{self, Filter, Moment, Options, Removal, Selection};
-use rand::Rng;
+use rand::RngExt;
 
 use super::random_changes::RandomChanges;
 use super::trash::{Scene, TREE, pass, since, to};

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use cairn_mount::fuse_adapter::caches::notifier::Notifier;
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, Session, SessionACL, TimeOrNow,
-    WriteFlags,
+    BackgroundSession, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
+    InitFlags, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, SecurityContext, Session, SessionACL,
+    SetAttr, WriteFlags,
 };
 use parking_lot::{Condvar, Mutex};
 
@@ -213,6 +213,7 @@ pub(crate) struct Server {
 
 impl fuser::Filesystem for Server {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // Without this the kernel does not revalidate the size before every read.
         let wanted = InitFlags::FUSE_AUTO_INVAL_DATA | self.capabilities;
         config.add_capabilities(wanted).map_err(|missing| std::io::Error::other(format!("{missing:?}")))
@@ -242,24 +243,14 @@ impl fuser::Filesystem for Server {
         &self,
         _req: &Request,
         ino: INodeNo,
-        _mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         self.shared.answer("setattr", |state| {
             let node = state.file(ino);
-            node.contents.resize(size.map_or(node.contents.len(), |size| size as usize), 0);
+            node.contents.resize(changes.size.map_or(node.contents.len(), |size| size as usize), 0);
             let attr = node.attr();
             move || reply.attr(&Duration::ZERO, &attr)
         });
@@ -272,7 +263,7 @@ impl fuser::Filesystem for Server {
         _fh: FileHandle,
         offset: u64,
         length: u64,
-        _mode: i32,
+        _mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         self.shared.answer("fallocate", |state| {
@@ -299,11 +290,12 @@ impl fuser::Filesystem for Server {
         _req: &Request,
         _parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
+        _mode: Mode,
+        _umask: Mode,
+        _flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let name = name.to_string_lossy().into_owned();
@@ -365,8 +357,7 @@ impl fuser::Filesystem for Server {
         self.shared.answer("readdirplus", |state| {
             if offset == 0 {
                 for (number, (name, node)) in state.names.iter().enumerate() {
-                    let ino = INodeNo(node.number);
-                    let full = reply.add(ino, number as u64 + 1, name, &HOUR, &node.attr(), Generation(0));
+                    let full = reply.add(number as u64 + 1, name, &HOUR, &node.attr(), Generation(0));
                     assert!(!full, "the test's folder is small");
                 }
             }

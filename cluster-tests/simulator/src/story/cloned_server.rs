@@ -1,7 +1,7 @@
 //! A chunk server's machine is cloned, and the clone starts at another address. The cluster must reject the clone, so
 //! that the original keeps its place and blocks stay where the partition table says. Finally the clone is switched off.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::run::{Over, Run, SECOND};
 

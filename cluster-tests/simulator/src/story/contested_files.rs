@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::contest::{Round, Stage, Update};
 use crate::faults::Fault;

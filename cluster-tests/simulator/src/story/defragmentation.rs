@@ -3,7 +3,7 @@
 //! stay in the queue, so the snapshots are deleted at that point.
 
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use rand::Rng;
+use rand::RngExt;
 
 use super::folder_replicas::{raise_feature_level, until};
 use crate::run::{Over, Run, SECOND};

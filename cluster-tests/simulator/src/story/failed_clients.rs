@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::Fault;
 use crate::network::Node;

@@ -3,7 +3,7 @@
 //! data.
 
 use cairn_chunk::block_store::in_memory::Operation;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::run::{Over, Run, SECOND};
 

@@ -2,7 +2,7 @@
 //! stored again. Meanwhile chunk servers lose power, often all at once. Finally all programs store and remove the same
 //! content in each round, which makes late commits refer to deleted blocks.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::invariants::copies;
 use crate::run::{Over, Run, SECOND};

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::failed_clients;
 use crate::run::{Over, Run, SECOND};

@@ -3,7 +3,7 @@
 //! ones. After the conversion has finished, a disk is replaced.
 
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use rand::Rng;
+use rand::RngExt;
 
 use super::replaced_disks;
 use crate::run::{Over, Run, SECOND};

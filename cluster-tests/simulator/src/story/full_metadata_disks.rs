@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use cairn_proto::protocol::metadata_space::floor;
 use cairn_proto::protocol::programs::DataRoom;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::run::{Over, Run, SECOND};
@@ -26,8 +26,8 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
         let length = run.dice.random_range(SECOND..3 * SECOND);
         run.pass(length)?;
     }
-    for node in 0..run.world.layout.metadata {
-        run.world.metadata[node].set_room(DataRoom { capacity_bytes: CAPACITY_BYTES, free_bytes: CAPACITY_BYTES });
+    for server in &run.world.metadata[..run.world.layout.metadata] {
+        server.set_room(DataRoom { capacity_bytes: CAPACITY_BYTES, free_bytes: CAPACITY_BYTES });
     }
     run.pass(2 * SECOND)
 }

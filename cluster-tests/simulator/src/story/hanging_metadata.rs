@@ -2,7 +2,7 @@
 //! log, its state or both make no progress. Another server must lead, and the stalled one must catch up afterwards.
 
 use cairn_meta::raft::memory_log::Hang;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::network::Node;
 use crate::run::{Over, Run, SECOND};

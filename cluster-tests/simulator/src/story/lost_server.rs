@@ -2,7 +2,7 @@
 //! that. Then a second chunk server fails. A quorum of disks remains, so writes must still be possible.
 
 use cairn_meta::namespace::cluster;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::network::Node;
 use crate::run::{Over, Run, SECOND};

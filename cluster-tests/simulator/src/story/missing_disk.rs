@@ -1,7 +1,7 @@
 //! A disk fails permanently, either while in use or between two starts. The other disks must restore its replicas. Then
 //! an empty disk replaces it.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::run::{Over, Run, SECOND};
 

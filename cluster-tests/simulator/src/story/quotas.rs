@@ -3,7 +3,7 @@
 
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::quotas::{Quota, QuotaRequest};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::run::{Over, Run, SECOND};
 

@@ -2,7 +2,7 @@
 //! disk, starts the server, and continues when the status reports no missing replicas. Each block always has replicas
 //! on other disks, so no block may be lost.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use crate::network::Node;

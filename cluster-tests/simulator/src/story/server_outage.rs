@@ -1,7 +1,7 @@
 //! All servers, the Raft followers or most chunk servers stop for longer than an exclusive lease lasts. The clients are
 //! healthy, so they must keep their sessions, their leases and their changes.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::Fault;
 use crate::run::{Over, Run, SECOND};

@@ -1,7 +1,7 @@
 //! Servers run at a tenth of their speed for a while, by being stopped and resumed alternately. One of them is the
 //! leader, which must transfer its leadership. The other servers are healthy, so programs must keep making progress.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::Fault;
 use crate::network::Node;

@@ -6,7 +6,7 @@ use cairn_proto::ids::{DiskId, PoolId};
 use cairn_proto::pools::{Code, DiskLabel};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::storage_class::StorageClass;
-use rand::Rng;
+use rand::RngExt;
 
 use super::folder_replicas::{raise_feature_level, until};
 use super::replaced_disks;

@@ -2,7 +2,7 @@
 //! chunk server, and the leader. They are slow but not dead, and the others must wait for them only as long as the
 //! necessary transfers take.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::Fault;
 use crate::run::{Over, Run, SECOND};

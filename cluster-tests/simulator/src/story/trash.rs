@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::trash::{TrashAdminReply, TrashAdminRequest};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::restorer::RESTORED;
 use crate::run::{Over, Run, SECOND};

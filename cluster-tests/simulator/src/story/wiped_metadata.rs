@@ -4,7 +4,7 @@
 
 use cairn_proto::ids::Incarnation;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::run::{Over, Run, SECOND};
 

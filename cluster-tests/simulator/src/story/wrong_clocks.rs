@@ -1,7 +1,7 @@
 //! The wall clock of one server or client becomes wrong by hours or years, and may be corrected later. The other clocks
 //! are right, so file timestamps must stay close to the true time. `Worker` checks them.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::run::{Over, Run, SECOND};

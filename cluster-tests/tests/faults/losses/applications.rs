@@ -13,7 +13,7 @@ use cairn_cluster_tests::harness::{
     DevCluster, FarMachine, Link, NEAR, OwnMount, Running, Seed, Shape, ip, own_network, require_program,
     require_sqlite, run, size, wait_for,
 };
-use rand::Rng;
+use rand::RngExt;
 use serde::Deserialize;
 
 use super::supervised::Supervised;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{
     DevCluster, Raise, Running, Seed, Shape, Stopped, read_log, run, show_log, signal, wait_until,
 };
-use rand::Rng;
+use rand::RngExt;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;
 

@@ -8,7 +8,7 @@ use std::thread::scope;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{Locker, PauseMeter, Raise, Seed, require_sqlite, said, size, wait_for, wait_until};
-use rand::Rng;
+use rand::RngExt;
 
 use super::client::{BOUND, Client, small_cluster, start};
 

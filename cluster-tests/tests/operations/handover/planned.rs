@@ -261,6 +261,22 @@ fn a_file_of_the_trash_stays_open_except_under_a_client_of_0_5_0() {
     assert_eq!(errno(File::open(&removed)), Some(libc::ENOENT));
 }
 
+/// The layout of SETXATTR depends on a capability that is fixed when the mount is made.
+#[test]
+fn a_client_of_0_5_0_sets_extended_attributes_on_a_mount_that_it_has_not_made() {
+    let (cluster, old) = (small_cluster(), released_programs("0.5.0").join("cairn-mount"));
+    let mut client = Client::of_program(&cluster, &program("cairn-mount"), None, &["--supervise"]);
+    let file = open(&client.point.join("file"));
+    client.wait_until_supervised();
+    client.install(&old);
+    client.reload();
+    assert!(client.runs(&old));
+    rustix::fs::fsetxattr(&file, "user.name", b"value", rustix::fs::XattrFlags::empty()).expect("setxattr");
+    let mut value = [0; 16];
+    let length = rustix::fs::getxattr(cluster.mount(1).join("file"), "user.name", &mut value).expect("getxattr");
+    assert_eq!(&value[..length], b"value");
+}
+
 fn hand_over_and_back(release: &str) {
     let (cluster, old, new) = (small_cluster(), released_programs(release).join("cairn-mount"), program("cairn-mount"));
     let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);

@@ -34,7 +34,6 @@ fn s3cmd_works() {
 
 #[test]
 fn the_javascript_sdk_works() {
-    require_program("node", "nodejs");
     pass(&mut Gateways::start().python("javascript"));
 }
 

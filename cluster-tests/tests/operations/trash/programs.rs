@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use cairn_cluster_tests::harness::{
     DevCluster, Seed, Shape, cairnctl, repository, require_program, require_sqlite, run, shell, size, sync, wait_until,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::support::{BOUND, settle};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, open, size, wait_until};
 use cairn_proto::tunables::Tunables;
-use rand::Rng;
+use rand::RngExt;
 
 const LIMITS: Tunables = Tunables::PRODUCTION;
 

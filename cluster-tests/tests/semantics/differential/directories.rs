@@ -1,7 +1,7 @@
 //! Cases for directories on both sides of the size up to which a client lists them from its cache.
 
 use cairn_cluster_tests::harness::{DevCluster, size};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 

@@ -2,7 +2,7 @@
 //! other and straddle the limits even in a file of many GiB.
 
 use cairn_proto::limits::{INLINE_MAX_BYTES, MAX_BLOCK_BYTES};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rustix::fs::FallocateFlags;

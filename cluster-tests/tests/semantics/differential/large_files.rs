@@ -2,7 +2,7 @@
 
 use cairn_cluster_tests::harness::{DevCluster, size};
 use cairn_proto::limits::{INLINE_MAX_BYTES, MAX_EXTENTS_PER_MESSAGE};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::differential::disruptions::remount;
 use crate::differential::generator::{BLOCK, Generator};

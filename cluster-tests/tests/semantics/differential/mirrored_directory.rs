@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use rand::Rng;
+use rand::RngExt;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom};
 use rustix::io::Errno;
 
@@ -36,7 +36,7 @@ fn name(number: u64) -> String {
 
 impl NameOperation {
     /// An operation on the names below `names`. Many of them fail, and must fail as they do on ext4.
-    pub(crate) fn random(rng: &mut impl Rng, names: u64) -> Self {
+    pub(crate) fn random(rng: &mut impl RngExt, names: u64) -> Self {
         let (one, two) = (rng.random_range(0..names), rng.random_range(0..names));
         match rng.random_range(0..16) {
             0..3 => Self::Create(one),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, size};
 use cairn_proto::limits::SHARED_LEASE;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::differential::disruptions::{during_failover, remount};
 use crate::differential::generator::{BLOCK, Generator};
@@ -37,7 +37,7 @@ impl Workload<'_> {
         self.files.push((file, generator));
     }
 
-    fn run(&mut self, rng: &mut impl Rng, steps: usize) {
+    fn run(&mut self, rng: &mut impl RngExt, steps: usize) {
         for _ in 0..steps {
             self.files.retain(|(file, _)| MOUNTS.into_iter().any(|mount| file.is_reachable(mount)));
             while self.files.len() < FILES as usize {

@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_getfl, fcntl_setfl, fstat, ftruncate};
 use rustix::io::{Errno, pread, pwrite, write};
 

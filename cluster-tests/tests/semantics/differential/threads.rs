@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, size};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::differential::disruptions::during_failover;
 use crate::differential::generator::Generator;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use cairn_cluster_tests::harness::{Seed, SharedMapping, open};
 use cairn_cluster_tests::oracle::listing::read_fully;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
 use super::operation::Operation;

@@ -22,7 +22,7 @@ pub(super) fn read(recorder: &mut Recorder<'_>, span: Span, handle: &Handle, (ce
         return recorder.broken(format!("read of inode {inode}: {} bytes are no number of cells", bytes.len()));
     }
     let mut found: Vec<Value> = Vec::new();
-    for (index, bytes) in bytes.chunks_exact(CELL_BYTES).enumerate() {
+    for (index, bytes) in bytes.as_chunks::<CELL_BYTES>().0.iter().enumerate() {
         let seen = match values(bytes) {
             Ok(seen) => seen,
             Err(fault) => {

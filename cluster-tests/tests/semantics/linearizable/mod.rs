@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::checker::{Operation, check, shorten};
 use cairn_cluster_tests::harness::{DevCluster, Seed, size, wait_until};
-use rand::Rng;
+use rand::RngExt;
 
 mod contenders;
 mod content;

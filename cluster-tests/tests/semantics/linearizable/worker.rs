@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::checker::{Call, Inode, Life, ROOT, Reply};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rustix::fs::{

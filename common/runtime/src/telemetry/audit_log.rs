@@ -121,7 +121,7 @@ impl AuditLog {
         let is_overflow = !self.quotas.lock().charge(date, &audited.certificate, audited.user, text.len());
         let limit = if is_overflow { OVERFLOW_QUEUE_BYTES } else { QUEUE_BYTES };
         let reserve = |queued: usize| Some(queued + text.len()).filter(|sum| *sum <= limit);
-        let has_room = self.queued_bytes.fetch_update(Relaxed, Relaxed, reserve).is_ok();
+        let has_room = self.queued_bytes.try_update(Relaxed, Relaxed, reserve).is_ok();
         if !has_room || self.queue.send(Line { text, is_overflow }).is_err() {
             metrics::counter!(AUDIT_LOST).increment(1);
         }

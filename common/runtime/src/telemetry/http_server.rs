@@ -2,7 +2,6 @@
 //! connections, their lifetime and the size of a request are limited. A connection serves one request.
 
 use std::cmp::Reverse;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -56,7 +55,7 @@ where
     H: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<Full<Bytes>>> + Send + 'static,
 {
-    let service = service_fn(move |request| futures::FutureExt::map(handler(request), Ok::<_, Infallible>));
+    let service = service_fn(move |request| futures::FutureExt::map(handler(request), Ok::<_, !>));
     let connection = http1::Builder::new()
         .keep_alive(false)
         // Tools such as nc close their side as soon as they have sent the request.

@@ -68,7 +68,7 @@ impl LockWaiters {
     /// Adds a thread unless the pool already has `most` threads.
     pub(crate) fn grow(&self, most: usize, session: BorrowedFd<'_>) -> io::Result<()> {
         let one_more = |threads| (threads < most).then_some(threads + 1);
-        let Ok(number) = self.threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more) else {
+        let Ok(number) = self.threads.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more) else {
             return Ok(());
         };
         let (queue, answers) = (self.queue.clone(), self.answers.clone());

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Caller;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::filesystem::writeback::SyncScope;
@@ -13,8 +12,8 @@ use cairn_client::lifecycle::request::{Admission, Wait};
 use cairn_client::snapshots::is_tagged;
 use cairn_proto::protocol::FsError;
 use fuser::{
-    Errno, FileHandle, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen, ReplyWrite,
-    WriteFlags,
+    Errno, FileHandle, INodeNo, LockOwner, OpenFlags, ReplyCopyFileRange, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen,
+    ReplyWrite, Whence, WriteFlags,
 };
 
 use crate::fuse_adapter::FuseAdapter;
@@ -35,7 +34,7 @@ type Open = (INodeNo, FileHandle);
 
 impl FuseAdapter {
     pub(crate) fn open(&self, call: Call, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        let (caller, ino, options) = (call.caller, inode(ino), open_options(flags.0));
+        let (caller, ino, options) = (call.caller, inode(ino), open_options(flags));
         if let Some((number, handle)) = self.core().handles.try_open(caller, ino, options) {
             self.core().cache.repeated_calls().opened(call.thread, ino);
             call.served(true);
@@ -228,14 +227,18 @@ impl FuseAdapter {
         self.run(call.on_runtime(), work, respond, drop);
     }
 
-    pub(crate) fn lseek(&self, call: Call, _ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        if whence != libc::SEEK_DATA && whence != libc::SEEK_HOLE {
-            return reply.error(Errno::EINVAL);
-        }
+    pub(crate) fn lseek(
+        &self,
+        call: Call,
+        _ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        whence: Whence,
+        reply: ReplyLseek,
+    ) {
         let request = call.caller.request;
         let work = move |core: Core| async move {
-            let offset = u64::try_from(offset).map_err(|_| ClientError::Fs(FsError::NoSuchOffset))?;
-            core.reader.seek(request, &*core.handles.handle(fh.0)?, offset, whence == libc::SEEK_DATA).await
+            core.reader.seek(request, &*core.handles.handle(fh.0)?, offset, whence == Whence::Data).await
         };
         self.query(call, work, |result| reply_offset(reply, result));
     }
@@ -252,12 +255,18 @@ impl FuseAdapter {
     }
 
     /// Handles COPY_FILE_RANGE from the first file to the second, each with its handle and offset.
-    pub(crate) fn copy(&self, mut call: Call, files: [(INodeNo, FileHandle, u64); 2], length: u64, reply: ReplyWrite) {
+    pub(crate) fn copy(
+        &self,
+        mut call: Call,
+        files: [(INodeNo, FileHandle, u64); 2],
+        length: u64,
+        reply: ReplyCopyFileRange,
+    ) {
         let [(ino_in, fh_in, offset_in), (ino_out, fh_out, offset_out)] = files;
         let (caller, task, changing) =
             (self.identify(&mut call), call.task(), self.kernel.begin_change(inode(ino_out)));
-        // The length is limited because the response cannot express a larger byte count. After a short copy,
-        // applications request the remainder.
+        // The length is limited because the response of older kernels cannot express a larger byte count. After a
+        // short copy, applications request the remainder.
         let length = length.min(u64::from(MAX_COPY_BYTES));
         let in_snapshot = is_tagged(inode(ino_in)).then(|| self.snapshots.file(fh_in.0));
         let work = async move |core: Core| {
@@ -279,8 +288,11 @@ impl FuseAdapter {
                 updates.copy_range(caller, (&source, offset_in), (&to, offset_out), length).await?
             };
             updates.clear_setgid_after_change(caller, to.file().inode, groups_of(task)).await?;
-            Ok(copied as u32)
+            Ok(copied)
         };
-        self.perform(call, work, |result| reply_written(reply, result));
+        self.perform(call, work, |result| match result {
+            Ok(copied) => reply.copied(copied),
+            Err(errno) => reply.error(errno),
+        });
     }
 }

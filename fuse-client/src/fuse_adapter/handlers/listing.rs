@@ -38,7 +38,7 @@ impl FuseAdapter {
             let listed = filesystem.directories.list_for_kernel(caller, fh.0, after, counting, |entry| {
                 let (attr, ttl) = entry_reply(&kernel, directory, entry, *leases_read.lock());
                 let name = OsStr::from_bytes(entry.name);
-                let fits = !reply.get().add(attr.ino, entry.cookie, name, &ttl, &attr, Generation(0));
+                let fits = !reply.get().add(entry.cookie, name, &ttl, &attr, Generation(0));
                 if let Some(attributes) =
                     entry.attributes.as_ref().filter(|_| fits && entry.kind == NodeKind::Directory)
                     && let Ok(name) = Name::new(entry.name.to_vec())

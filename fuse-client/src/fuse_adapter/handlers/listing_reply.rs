@@ -37,10 +37,10 @@ impl ListingReply for ReplyDirectoryPlus {
     fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool {
         let (ino, name) = (INodeNo(entry.inode.0), OsStr::from_bytes(entry.name));
         let Some(node) = &entry.node else {
-            return !self.add(ino, entry.cookie, name, &entry.ttl, &no_attr(ino, entry.kind), Generation(0));
+            return !self.add(entry.cookie, name, &entry.ttl, &no_attr(ino, entry.kind), Generation(0));
         };
         let (attr, generation) = (file_attr(&node.attributes), Generation(node.generation().into()));
-        let fits = !self.add(ino, entry.cookie, name, &entry.ttl, &attr, generation);
+        let fits = !self.add(entry.cookie, name, &entry.ttl, &attr, generation);
         if fits {
             node.count_lookup();
         }

@@ -10,11 +10,11 @@ use cairn_client::lifecycle::request::Admission;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode};
-use fuser::{FileHandle, Generation, INodeNo, ReplyCreate, ReplyEntry};
+use fuser::{FileHandle, Generation, INodeNo, Mode, OpenFlags, ReplyCreate, ReplyEntry};
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::callers::caller_groups::groups_of;
-use crate::fuse_adapter::convert::{file_attr, inode, name, open_options};
+use crate::fuse_adapter::convert::{file_attr, inode, mode_bits, name, open_options};
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::{checked, reply_made};
 
@@ -23,15 +23,22 @@ type Place<'a> = (INodeNo, &'a OsStr);
 
 impl FuseAdapter {
     /// Handles MKNOD, MKDIR and SYMLINK.
-    pub(crate) fn make(&self, call: Call, (parent, child): Place<'_>, node: NewNode, mode: u32, reply: ReplyEntry) {
+    pub(crate) fn make(&self, call: Call, (parent, child): Place<'_>, node: NewNode, mode: Mode, reply: ReplyEntry) {
         let (caller, parent, child) = (call.caller, inode(parent), checked!(name(child), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
-        let work = async move |core: Core| core.names.make_node(caller, parent, made, node, mode).await;
+        let work = async move |core: Core| core.names.make_node(caller, parent, made, node, mode_bits(mode)).await;
         self.perform(call, work, move |result| reply_made(reply, &ttls, parent, &child, result));
     }
 
     /// Handles CREATE.
-    pub(crate) fn make_file(&self, call: Call, (parent, child): Place<'_>, mode: u32, flags: i32, reply: ReplyCreate) {
+    pub(crate) fn make_file(
+        &self,
+        call: Call,
+        (parent, child): Place<'_>,
+        mode: Mode,
+        flags: OpenFlags,
+        reply: ReplyCreate,
+    ) {
         let (caller, parent, child) = (call.caller, inode(parent), checked!(name(child), reply));
         let (place, options) = (Some((parent, child.clone())), open_options(flags));
         let (thread, task, maps_ids) = (call.thread, call.task(), self.maps_ids);
@@ -42,15 +49,16 @@ impl FuseAdapter {
                 true if maps_ids => Some(CallerGroups::default()),
                 true => Some(groups_of(task).await),
             };
-            core.handles.create_with(caller, groups, (parent, child), mode, options).await
+            core.handles.create_with(caller, groups, (parent, child), mode_bits(mode), options).await
         };
         self.make_and_open(call, place, work, reply);
     }
 
     /// Handles TMPFILE.
-    pub(crate) fn make_unnamed(&self, call: Call, parent: INodeNo, mode: u32, flags: i32, reply: ReplyCreate) {
+    pub(crate) fn make_unnamed(&self, call: Call, parent: INodeNo, mode: Mode, flags: OpenFlags, reply: ReplyCreate) {
         let (caller, options) = (call.caller, open_options(flags));
-        let work = async move |core: Core| core.handles.create_unnamed(caller, inode(parent), mode, options).await;
+        let work =
+            async move |core: Core| core.handles.create_unnamed(caller, inode(parent), mode_bits(mode), options).await;
         self.make_and_open(call, None, work, reply);
     }
 

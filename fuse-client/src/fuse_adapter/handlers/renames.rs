@@ -49,7 +49,7 @@ impl FuseAdapter {
             RenameMode::NoReplace
         } else if flags == RenameFlags::RENAME_EXCHANGE {
             RenameMode::Exchange
-        } else if let Some(Owner { uid, gid }) = owner
+        } else if let Some(Owner { uid, gid, .. }) = owner
             && flags - RenameFlags::RENAME_NOREPLACE == RenameFlags::RENAME_WHITEOUT
         {
             RenameMode::Whiteout { replaces: flags == RenameFlags::RENAME_WHITEOUT, uid, gid }

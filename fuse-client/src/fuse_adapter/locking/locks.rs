@@ -1,7 +1,7 @@
 //! Handles the requests that acquire, release and test locks.
 
 use cairn_client::lifecycle::request::Wait;
-use fuser::{Errno, ReplyEmpty, ReplyLock};
+use fuser::{Errno, LockType, ReplyEmpty, ReplyLock};
 
 use super::lock_queue::WaitingLock;
 use super::lock_request::KernelLockRequest;
@@ -10,14 +10,13 @@ use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::reply_empty;
 
 impl FuseAdapter {
-    /// Handles F_SETLK, F_SETLKW and flock. `kind` is F_RDLCK, F_WRLCK or F_UNLCK.
-    pub(crate) fn set_lock(&self, mut call: Call, asked: KernelLockRequest, kind: i32, reply: ReplyEmpty) {
+    /// Handles F_SETLK, F_SETLKW and flock.
+    pub(crate) fn set_lock(&self, mut call: Call, asked: KernelLockRequest, kind: LockType, reply: ReplyEmpty) {
         call.operation = "setlk";
         let write = match kind {
-            libc::F_RDLCK => false,
-            libc::F_WRLCK => true,
-            libc::F_UNLCK => return self.unlock(call, asked, reply),
-            _ => return reply.error(Errno::EINVAL),
+            LockType::Read => false,
+            LockType::Write => true,
+            LockType::Unlock => return self.unlock(call, asked, reply),
         };
         let request = call.caller.request;
         if call.request.wait == Wait::ForLock {
@@ -46,19 +45,19 @@ impl FuseAdapter {
 
     /// Handles F_GETLK. Returns a conflicting lock. The result contains the holder's process ID if the holder is on
     /// this client, and 0 otherwise.
-    pub(crate) fn get_lock(&self, call: Call, asked: KernelLockRequest, kind: i32, reply: ReplyLock) {
-        if kind == libc::F_UNLCK {
+    pub(crate) fn get_lock(&self, call: Call, asked: KernelLockRequest, kind: LockType, reply: ReplyLock) {
+        if kind == LockType::Unlock {
             // This asks for the caller's own OFD lock, which Linux itself refuses before 6.5.
             return reply.error(Errno::EINVAL);
         }
         let request = call.caller.request;
         let work = async move |core: Core| {
-            core.locks.lock_in_the_way(request, asked.lock(&core, kind == libc::F_WRLCK).await?).await
+            core.locks.lock_in_the_way(request, asked.lock(&core, kind == LockType::Write).await?).await
         };
         self.perform(call.on_runtime(), work, move |result| match result {
-            Ok(None) => reply.locked(asked.range.start, asked.range.end, libc::F_UNLCK, 0),
+            Ok(None) => reply.locked(asked.range.start, asked.range.end, LockType::Unlock, 0),
             Ok(Some((held, is_ours))) => {
-                let kind = if held.write { libc::F_WRLCK } else { libc::F_RDLCK };
+                let kind = if held.write { LockType::Write } else { LockType::Read };
                 reply.locked(held.range.start, held.range.end, kind, if is_ours { held.pid } else { 0 });
             }
             Err(errno) => reply.error(errno),

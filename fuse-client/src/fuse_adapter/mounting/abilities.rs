@@ -139,6 +139,8 @@ impl Abilities {
             let _ = config.set_max_write(possible);
         }
         let _ = config.set_max_background(MAX_BACKGROUND);
+        // This capability changes the layout of SETXATTR, which a successor of an earlier release would misread.
+        config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
         config.add_capabilities(NEEDED).map_err(|lacking| {
             io::Error::other(format!("this kernel's FUSE lacks {lacking:?}, which Cairn needs to enforce permissions"))
         })?;

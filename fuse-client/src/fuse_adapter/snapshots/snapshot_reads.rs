@@ -2,13 +2,12 @@
 
 use std::ffi::OsStr;
 
-use cairn_client::cluster::ClientError;
 use cairn_client::lifecycle::request::Admission;
 use cairn_client::snapshots::Access;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::FsError;
 use fuser::{
-    Errno, FileHandle, FopenFlags, INodeNo, OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen, ReplyXattr,
+    Errno, FileHandle, FopenFlags, INodeNo, LockType, OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen,
+    ReplyXattr, Whence,
 };
 
 use crate::fuse_adapter::FuseAdapter;
@@ -23,11 +22,10 @@ const OPENED_TO_EXECUTE: i32 = 0x20;
 
 /// Handles SETLK without the cluster. Shared locks always succeed, because no exclusive lock is ever granted. Only
 /// flock(2) can request an exclusive lock on a file that is not open for writing.
-pub(crate) fn lock_in_snapshot(kind: i32, reply: ReplyEmpty) {
+pub(crate) fn lock_in_snapshot(kind: LockType, reply: ReplyEmpty) {
     match kind {
-        libc::F_RDLCK | libc::F_UNLCK => reply.ok(),
-        libc::F_WRLCK => reply.error(Errno::ENOLCK),
-        _ => reply.error(Errno::EINVAL),
+        LockType::Read | LockType::Unlock => reply.ok(),
+        LockType::Write => reply.error(Errno::ENOLCK),
     }
 }
 
@@ -63,7 +61,7 @@ impl FuseAdapter {
     }
 
     pub(crate) fn open_snapshot_file(&self, call: Call, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let access = match open_options(flags.0) {
+        let access = match open_options(flags) {
             options if options.write || options.truncate => Access::Write,
             _ if flags.0 & OPENED_TO_EXECUTE != 0 => Access::Execute,
             _ => Access::Read,
@@ -106,18 +104,12 @@ impl FuseAdapter {
         &self,
         call: Call,
         fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
-        if whence != libc::SEEK_DATA && whence != libc::SEEK_HOLE {
-            return reply.error(Errno::EINVAL);
-        }
         let (file, request) = (self.snapshots.file(fh.0), call.caller.request);
-        let work = async move |core: Core| {
-            let offset = u64::try_from(offset).map_err(|_| ClientError::Fs(FsError::NoSuchOffset))?;
-            file?.seek(core.snapshots(), request, offset, whence == libc::SEEK_DATA).await
-        };
+        let work = async move |core: Core| file?.seek(core.snapshots(), request, offset, whence == Whence::Data).await;
         self.perform(call, work, |result| reply_offset(reply, result));
     }
 

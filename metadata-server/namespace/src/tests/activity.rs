@@ -10,7 +10,7 @@ use cairn_proto::protocol::metadata::{Attributes, Mutation, NewNode, NodeKind, Q
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, ConvertedBlocks};

@@ -9,7 +9,7 @@ use cairn_proto::extent::Extent;
 use cairn_proto::ids::{BackupId, InodeId, SessionId};
 use cairn_proto::protocol::metadata::NewNode;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::command::{Action, Outcome};
 use crate::feature_level::Feature;

@@ -9,7 +9,7 @@ use cairn_proto::protocol::trash::TrashAdminReply;
 use cairn_proto::tunables::Tunables;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::model_trash::with_trash;
 use super::tree::Files;

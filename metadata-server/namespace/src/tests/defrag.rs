@@ -12,7 +12,7 @@ use cairn_proto::ids::{InodeId, PartitionId, PoolId, SessionId, SnapshotId};
 use cairn_proto::protocol::metadata::{Mutation, NewNode};
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::model_defrag::{command, is_done};
 use super::model_snapshots::create;

@@ -6,7 +6,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Mutation, NewNode, NodeKind, XattrMode};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::feature_level::Feature;

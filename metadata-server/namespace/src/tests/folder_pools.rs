@@ -10,7 +10,7 @@ use cairn_proto::protocol::metadata::{Mutation, NewNode, OpenMode, Query, QueryR
 use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::model_snapshots::create;
 use crate::command::{Action, ConvertedBlocks, TrashChange};

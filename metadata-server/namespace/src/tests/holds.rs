@@ -11,7 +11,7 @@ use cairn_proto::protocol::snapshots::MAX_KEPT;
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, Outcome};
@@ -125,7 +125,7 @@ fn random_holds_do_what_the_model_does() {
                     assert_eq!(catalog::status(&files.machine.base, snapshot).unwrap().is_some(), is_held);
                 }
                 4 | 5 => {
-                    let released = model.holds.iter().cloned().choose_multiple(rng, 3);
+                    let released = model.holds.iter().cloned().sample(rng, 3);
                     model.holds.retain(|hold| !released.contains(hold));
                     files.machine.act(Action::ReleaseHolds { holds: [released.clone(), released].concat() });
                 }

@@ -12,7 +12,7 @@ use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NodeKind, Rena
 use cairn_proto::protocol::trash::{ShownPage, TrashKey, TrashReply, TrashRequest};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::model_snapshots::bytes_of;
 use super::model_trash::{bytes, change, set_xattr, with_trash};

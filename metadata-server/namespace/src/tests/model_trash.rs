@@ -9,7 +9,7 @@ use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, OpenMo
 use cairn_proto::protocol::trash::{GAP, TrashKey, TrashPressure, TrashSummary};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::model_snapshots::{assert_no_history, bytes_of};
 use super::tree::Files;

@@ -11,7 +11,7 @@ use cairn_proto::protocol::metadata::{
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::model_snapshots::{assert_no_history, create};
 use super::tree::Files;

@@ -7,7 +7,7 @@ use cairn_proto::protocol::metadata::{Mutation, NewNode, NodeKind, OpenMode, Ren
 use cairn_proto::tunables::Tunables;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use super::usage::{REFUSED, set_xattr};

@@ -6,7 +6,7 @@ use cairn_proto::ids::{InodeId, PoolId, SessionId, SnapshotId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Mutation, NewNode, NodeKind, OpenMode, RenameMode};
 use cairn_proto::protocol::snapshots::HistorySize;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -9,7 +9,7 @@ use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::tunables::Tunables;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, CatalogChange, Outcome};

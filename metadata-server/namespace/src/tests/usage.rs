@@ -12,7 +12,7 @@ use cairn_proto::protocol::quotas::{Limit, MAX_FULLEST, Quota, QuotaReply, Usage
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, NewSnapshot, Outcome};

@@ -3,7 +3,7 @@
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Mutation, NodeKind, RenameMode};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use super::usage::REFUSED;

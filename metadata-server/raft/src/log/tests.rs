@@ -172,7 +172,7 @@ async fn child() {
     let mut log = RaftLog::open(Path::new(&directory)).unwrap();
     let mut next = log.get_log_state().await.unwrap().last_log_id.map_or(0, |last| last.index + 1);
     let say = |text: String| std::io::stdout().lock().write_all(text.as_bytes()).unwrap();
-    for round in 0u64.. {
+    for round in 0..u64::MAX {
         let mut synced = Vec::new();
         for _ in 0..1 + round % 5 {
             let (done, finished) = TypeConfig::oneshot();

@@ -379,7 +379,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use rand::rngs::StdRng;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     use super::*;
     use cairn_meta_namespace::storage::in_background;

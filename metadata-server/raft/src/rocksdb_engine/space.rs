@@ -38,7 +38,7 @@ mod tests {
     use bytes::Bytes;
     use cairn_meta_namespace::storage::{Mark, StorageEngine};
     use rand::rngs::StdRng;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
     use rocksdb::Cache;
 
     use super::*;

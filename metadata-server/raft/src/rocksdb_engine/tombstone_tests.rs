@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use cairn_proto::tunables::Tunables;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rocksdb::perf::set_perf_stats;
 use rocksdb::{Cache, PerfContext, PerfMetric, PerfStatsLevel};
 use tempfile::TempDir;

@@ -8,7 +8,7 @@ use cairn_proto::protocol::plan::Outcome;
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::storage_class::StorageClass;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::forecast::{Forecast, Space};
 use super::proposal::Proposal;

@@ -110,7 +110,7 @@ mod tests {
     use cairn_proto::ids::{ChunkNodeId, PoolId};
     use cairn_proto::partition_table::{DiskLocation, PartitionRow};
     use cairn_proto::tunables::Tunables;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -1,7 +1,6 @@
 //! Runs all workers concurrently within one task.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::ops::Range;
 use std::task::Poll;
 use std::time::Duration;
@@ -21,7 +20,7 @@ pub(crate) struct Runner<'t, T> {
     clock: &'t dyn Clock,
     statuses: &'t WorkerStatuses,
     /// The name and the loop of each worker.
-    loops: VecDeque<(&'static str, BoxFuture<'t, Infallible>)>,
+    loops: VecDeque<(&'static str, BoxFuture<'t, !>)>,
 }
 
 impl<'t, T: Sync> Runner<'t, T> {
@@ -55,7 +54,7 @@ impl<'t, T: Sync> Runner<'t, T> {
     }
 
     /// Runs the workers until the returned future is dropped.
-    pub(crate) async fn run(mut self) -> Infallible {
+    pub(crate) async fn run(mut self) -> ! {
         // This loop spawns no task and makes no random choice, so a simulation sees the same order in every replay. The
         // workers take turns at being polled first. Otherwise a busy worker at the front could always use up the task's
         // Tokio scheduling budget and starve the other workers.

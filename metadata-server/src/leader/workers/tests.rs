@@ -62,7 +62,7 @@ impl Fixture {
 /// Runs the workers until `test` returns.
 async fn during<R>(runner: Runner<'_, Fixture>, test: impl Future<Output = R>) -> R {
     tokio::select! {
-        never = runner.run() => match never {},
+        never = runner.run() => never,
         result = test => result,
     }
 }

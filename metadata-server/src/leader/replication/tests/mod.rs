@@ -16,7 +16,7 @@ use cairn_proto::protocol::metadata::{Mutation, NewNode};
 use cairn_proto::protocol::redundancy::Redundancy;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::backfill::{self, Backfill};
 use super::chunk_server_registry::ChunkServerRegistry;

@@ -13,7 +13,7 @@ use cairn_proto::protocol::classes::StoredData;
 use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::storage_class::StorageClass;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::super::rebalance::plan_pools;
 use super::super::redundancy::stored_data::{assess, with_conversions};

@@ -6,9 +6,9 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::{copy_nonoverlapping, null_mut, without_provenance_mut};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mimalloc::MiMalloc;
-use parking_lot::Mutex;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
 /// The size from which a block gets its own mapping, in bytes.
@@ -23,7 +23,12 @@ struct Mappings {
     resident: usize,
 }
 
+/// The locks of `parking_lot` allocate memory, so an allocator must not use them.
 static MAPPINGS: Mutex<Mappings> = Mutex::new(Mappings { addresses: Vec::new(), resident: 0 });
+
+fn mappings() -> MutexGuard<'static, Mappings> {
+    MAPPINGS.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The allocator.
 #[derive(Debug)]
@@ -39,7 +44,7 @@ fn is_mapped(size: usize, alignment: usize) -> bool {
 /// handles its page faults. If the thread's buffer were not resident, the kernel would fail the request with EIO and
 /// not keep it for a successor. Except for a WRITE, every request that a successor may repeat fits into one page.
 pub(crate) fn expect_requests_with(data_bytes: usize) {
-    let (mut mappings, bytes) = (MAPPINGS.lock(), (data_bytes + MAPPING_ALIGNMENT).min(MAPPED_BYTES));
+    let (mut mappings, bytes) = (mappings(), (data_bytes + MAPPING_ALIGNMENT).min(MAPPED_BYTES));
     if mappings.resident < bytes {
         mappings.resident = bytes;
         mappings.addresses.iter().for_each(|address| populate(*address, bytes));
@@ -60,7 +65,7 @@ fn map(size: usize) -> *mut u8 {
     let Ok(block) = mapping.map(|address| address.cast::<u8>()) else { return null_mut() };
     // SAFETY: The mapping is writable and not empty.
     unsafe { block.write_volatile(0) };
-    let mut mappings = MAPPINGS.lock();
+    let mut mappings = mappings();
     // The list is small, so it comes from mimalloc.
     mappings.addresses.push(block.addr());
     populate(block.addr(), mappings.resident);
@@ -87,7 +92,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         if is_mapped(layout.size(), layout.align()) {
-            MAPPINGS.lock().addresses.retain(|address| *address != block.addr());
+            mappings().addresses.retain(|address| *address != block.addr());
             // SAFETY: `map` has returned this block with this size. If the call fails, the block merely leaks.
             let _ = unsafe { munmap(block.cast(), layout.size()) };
         } else {

@@ -5,7 +5,7 @@
 use std::ffi::c_long;
 use std::time::Duration;
 
-use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
+use mimalloc::sys::{mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The interval at which the program measures its use of the CPU.
@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const BUSY: Duration = Duration::from_millis(25);
 /// The number of consecutive idle intervals after which memory is released.
 const IDLE_INTERVALS: u32 = 20;
-/// The interval at which the allocator returns the freed memory of a busy program. Its default is one second.
+/// The interval at which the allocator returns the freed memory of a busy program. Its default is 4 s.
 const PURGE_DELAY: Duration = Duration::from_secs(10);
 
 /// When a program uses huge pages. They make it faster, but keep 2 MiB resident for each byte in use.
@@ -61,8 +61,13 @@ fn cpu_time() -> Duration {
 /// Configures the allocator, and returns the task that manages memory from then on. Must be called before the program
 /// starts threads or allocates its buffers.
 pub fn manage(huge_pages: HugePages) -> impl Future<Output = ()> {
-    // SAFETY: the option exists, and the call only stores a number. A value in the environment takes precedence.
-    unsafe { mi_option_set_default(mi_option_purge_delay, PURGE_DELAY.as_millis() as c_long) };
+    // SAFETY: the options exist, and the call only stores a number. A value in the environment takes precedence.
+    unsafe {
+        mi_option_set_default(mi_option_purge_delay, PURGE_DELAY.as_millis() as c_long);
+        mi_option_set_default(mi_option_arena_purge_mult, 1);
+        // By default, the allocator returns only whole huge pages.
+        mi_option_set_default(mi_option_allow_thp, 1);
+    }
     huge_pages.adapt(false);
     async move {
         let (mut idle, mut before) = (0, cpu_time());
@@ -90,20 +95,20 @@ mod tests {
 
     use super::*;
 
-    /// Nothing else in this process uses mimalloc.
+    /// Nothing else in this process uses mimalloc. The freed block shares its huge page with blocks that are in use.
     #[tokio::test(start_paused = true)]
     async fn freed_pages_stay_resident_until_the_program_is_idle() {
         let (managing, begun) = (manage(HugePages::Always), Instant::now());
-        let layout = Layout::from_size_align(4 << 20, 64 << 10).unwrap();
+        let layout = Layout::from_size_align(1 << 20, 64 << 10).unwrap();
         // SAFETY: the block is written within its size, and freed once.
         let block = unsafe {
-            let block = MiMalloc.alloc(layout);
+            let [_, block, _] = [(); 3].map(|()| MiMalloc.alloc(layout));
             block.write_bytes(1, layout.size());
             MiMalloc.dealloc(block, layout);
             block
         };
         let resident_pages = || {
-            let mut pages = [0_u8; 1024];
+            let mut pages = [0_u8; 256];
             // SAFETY: the array has a byte for each page, and the call does not access the block.
             assert_eq!(unsafe { libc::mincore(block.cast(), layout.size(), pages.as_mut_ptr()) }, 0);
             pages.iter().filter(|page| **page & 1 == 1).count()

@@ -8,7 +8,6 @@ use cairn_runtime::telemetry::metric_names as names;
 
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::RECALLS_PER_LOCK;
 use crate::namespace::{claims, cluster};
 use crate::storage::StorageError;
 
@@ -29,20 +28,21 @@ pub(super) fn complete_recalls(
     session: SessionId,
     inodes: &[InodeId],
 ) -> Result<(), StorageError> {
-    inodes.chunks(RECALLS_PER_LOCK).try_for_each(|inodes| {
-        leader.leases.with(|table| {
-            for inode in inodes {
-                // The state is read under the table's lock. Otherwise the session could acquire the lease again, and a
-                // recall of the new lease would be taken for complete.
-                if table.is_recalling(session, *inode)
-                    && cluster::exclusive_holder(&*context.group.view(), *inode)? != Some(session)
-                {
-                    table.released(session, *inode, context.clock.monotonic());
+    let mut result = Ok(());
+    leader.leases.in_pieces(inodes, |table, inodes| {
+        for inode in inodes {
+            // The state is read under the table's lock. Otherwise the session could acquire the lease again, and a
+            // recall of the new lease would be taken for complete.
+            if result.is_ok() && table.is_recalling(session, *inode) {
+                match cluster::exclusive_holder(&*context.group.view(), *inode) {
+                    Ok(holder) if holder == Some(session) => {}
+                    Ok(_) => table.released(session, *inode, context.clock.monotonic()),
+                    Err(error) => result = Err(error),
                 }
             }
-            Ok(())
-        })
-    })
+        }
+    });
+    result
 }
 
 /// Reports a mutation that waits for an exclusive recall although it stores what its sender has buffered under leases.

@@ -18,7 +18,6 @@ use super::{claim_uses, mutations};
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken, require_session, unexpected};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::RECALLS_PER_LOCK;
 use crate::leader::sessions::session_end;
 use crate::lease::Renewal;
 use crate::namespace::command::{Action, Outcome};
@@ -236,9 +235,10 @@ async fn renew(
 /// earlier leader, or from a lease that the session acquired again while the revocation was in flight.
 fn recall_claims(context: &Context, leader: &Leader, session: SessionId) -> Result<(), ServiceError> {
     if !leader.leases.with(|table| table.is_recalling_claims(session)) {
-        for inodes in claims::of_session(&*context.group.view(), session).map_err(broken)?.chunks(RECALLS_PER_LOCK) {
-            leader.leases.with(|table| table.recall_claims(session, inodes, context.clock.monotonic()));
-        }
+        let claims = claims::of_session(&*context.group.view(), session).map_err(broken)?;
+        leader.leases.in_pieces(&claims, |table, inodes| {
+            table.recall_claims(session, inodes, context.clock.monotonic());
+        });
     }
     Ok(())
 }

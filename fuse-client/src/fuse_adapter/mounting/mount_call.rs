@@ -45,9 +45,8 @@ pub(crate) fn mount(
     }
     config.mount_options = vec![
         MountOption::FSName(settings.source.clone()),
-        // This sets the file system type to `fuse.cairn`, which umount(8) uses to find its helper program. fuser passes
-        // its own subtype option only to fusermount.
-        MountOption::CUSTOM("subtype=cairn".into()),
+        // This sets the file system type to `fuse.cairn`, which umount(8) uses to find its helper program.
+        MountOption::Subtype("cairn".into()),
         MountOption::DefaultPermissions,
         // Users other than root mount through fusermount, which allows neither `suid` nor `dev`.
         if is_root && !settings.no_suid { MountOption::Suid } else { MountOption::NoSuid },

@@ -33,7 +33,7 @@ const REPEAT_WITHIN: Duration = Duration::from_millis(500);
 /// request would then wait for the client's timer.
 const WAKES: u32 = 4;
 /// The maximum number of leases that are recalled while the lock of the lease table is held once.
-pub(crate) const RECALLS_PER_LOCK: usize = 256;
+const RECALLS_PER_LOCK: usize = 256;
 
 /// How a request waits for other clients.
 pub(crate) struct WaitLimit {

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
-use crate::request::xml::{is_forbidden, printable};
+use crate::control_characters::{is_forbidden, printable};
 
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]

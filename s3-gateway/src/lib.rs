@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod arguments;
 pub mod catalog;
 mod checksum;
+mod control_characters;
 mod cors;
 mod expiry;
 mod failure;

@@ -17,6 +17,7 @@ use super::completions::{Identity, Running};
 use super::output::url_encode;
 use crate::accounts::Catalog;
 use crate::checksum::{Checksum, Digester, Scheme, with_checksum};
+use crate::control_characters::is_forbidden;
 use crate::failure::{Failure, Result, contended, refuse};
 use crate::limits::{CALLS_AT_ONCE, PART_MIN_BYTES};
 use crate::request::payload::{Declared, checksum_in};
@@ -72,7 +73,7 @@ pub(super) async fn complete(
     }
     // `s3s` writes a late result itself, and would break off at a control character. The location still has the key.
     let result = result.map_ok(|mut output| {
-        output.key.take_if(|key| key.contains(xml::is_forbidden));
+        output.key.take_if(|key| key.contains(is_forbidden));
         output
     });
     Ok(S3Response::new(CompleteMultipartUploadOutput { future: Some(Box::pin(result)), ..Default::default() }))

@@ -13,7 +13,7 @@ use time::format_description::well_known::{Rfc2822, Rfc3339};
 use super::host::Target;
 use super::signature::{Parameters, text};
 use super::signing::encode;
-use super::xml::printable;
+use crate::control_characters::printable;
 use crate::failure::{Result, refuse};
 use crate::store::metadata::{CONTENT_HEADERS, USER_PREFIX};
 

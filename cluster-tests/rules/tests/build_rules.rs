@@ -63,11 +63,7 @@ fn the_programs_and_all_selections_of_tests_share_their_dependencies() {
     let all_tests = ["--workspace", "--edges", "dev"];
     let mut for_tests = built_again(&[], &all_tests);
     for_tests.retain(|name| !name.starts_with("cairn-"));
-    assert_eq!(
-        Vec::from_iter(for_tests),
-        ["regex-syntax", "tokio"],
-        "give the programs the features that the tests switch on"
-    );
+    assert_eq!(Vec::from_iter(for_tests), ["tokio"], "give the programs the features that the tests switch on");
     assert_eq!(built_again(&["--edges", "dev"], &all_tests), BTreeSet::new());
     // deploy/test adds these packages to every selection.
     let fewest_tests = ["-pcairn-in-process", "-pcairn-linked", "-pcairn-models", "--edges", "dev"];

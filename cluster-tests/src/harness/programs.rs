@@ -9,7 +9,7 @@ const PRODUCT: [&str; 6] = ["cairn-meta", "cairn-chunk", "cairn-mount", "cairn-s
 /// Returns the directory of the running test's Cargo profile, which contains the programs and the test tools.
 fn tools_directory() -> PathBuf {
     let own = std::env::current_exe().expect("a process knows its program");
-    own.ancestors().nth(2).expect("tests run from target/PROFILE/deps").to_owned()
+    own.ancestors().nth(5).expect("tests run from target/PROFILE/build/PACKAGE/HASH/out").to_owned()
 }
 
 /// Returns the directory in which the scripts keep the optimized programs and the programs of former releases.

@@ -15,7 +15,7 @@ FSX_VERSION=0.3.2
 # The S3 clients with which the gateway is tested.
 S3_CLIENTS=(boto3==1.45.15 awscli==1.46.3 s3cmd==2.4.0)
 S3_DATA_CLIENTS=(pyarrow==27.0.0 deltalake==1.8.0)
-S3_JAVASCRIPT_SDK_VERSION=3.1203.0
+S3_JAVASCRIPT_SDK_VERSION=3.1197.0
 MIN_NODE=26
 S3_PROGRAMS=(rclone=1.73.3 s3fs-fuse=1.97 s5cmd=2.3.0)
 export CAIRN_S3_CLIENTS=${CAIRN_S3_CLIENTS:-$TOOLS/s3}

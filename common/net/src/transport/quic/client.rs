@@ -261,7 +261,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use bytes::Bytes;
-    use futures::future::join_all;
+    use futures::future::try_join_all;
     use parking_lot::Mutex;
     use quinn::crypto::rustls::QuicServerConfig;
     use quinn::{Endpoint, ServerConfig};
@@ -350,8 +350,8 @@ mod tests {
                 let (header, payload) = (sent.slice(..1), vec![sent.clone()]);
                 transport.call(address, Call { service, request, timeout: LIMIT, header, payload, version })
             });
-            for (answer, sent) in join_all(calls).await.into_iter().zip(&payloads) {
-                assert!(answer.unwrap().payload.first() == Some(sent), "call {} to {machine:?}", sent[0]);
+            for (answer, sent) in try_join_all(calls).await.unwrap().into_iter().zip(&payloads) {
+                assert!(answer.payload.first() == Some(sent), "call {} to {machine:?}", sent[0]);
             }
             assert_eq!(echo.senders.lock().len(), connections, "to {machine:?}");
         }

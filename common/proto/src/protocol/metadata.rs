@@ -10,10 +10,8 @@ pub use super::compat::{is_release_check, release_check_ticket, wake_ticket};
 pub use super::lease_grant::{
     ChangeEffects, Covered, LeaseGrant, LeaseRecall, RecallOptions, RecallScope, SessionEvent,
 };
-pub use super::mutation::{
-    AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,
-    TimeChange, XattrMode,
-};
+pub use super::mutation::{LoggedOperation, Mutation, MutationResult, NewNode, TakenFor};
+pub use super::mutation_options::{AllocateMode, AttributeChanges, OpenMode, RenameMode, TimeChange, XattrMode};
 pub use super::query::{Query, QueryResult};
 pub use super::statfs::Statfs;
 pub use super::xattr_presence::XattrPresence;

@@ -38,6 +38,7 @@ pub mod management;
 pub mod metadata;
 pub mod metadata_space;
 mod mutation;
+mod mutation_options;
 pub mod plan;
 pub mod programs;
 pub mod progress;

@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a caller waits for the changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum FlushWait {
     /// The other client may not want the lock at all.
     Brief,
     /// The caller waits while the flush makes progress, and otherwise only briefly.
@@ -77,7 +77,7 @@ impl CarriedFlush {
         let is_stored = tokio::select! {
             biased;
             is_stored = self.store_files(request) => is_stored,
-            () = self.runs_out(Patience::UntilStuck) => false,
+            () = self.runs_out(FlushWait::UntilStuck) => false,
         };
         if is_stored {
             self.store_names().await;
@@ -86,10 +86,10 @@ impl CarriedFlush {
     }
 
     /// Completes when a caller should stop waiting for [`Self::store_files`].
-    pub(super) async fn runs_out(&self, patience: Patience) {
+    pub(super) async fn runs_out(&self, wait: FlushWait) {
         let mut is_stuck = self.is_stuck.subscribe();
         loop {
-            if patience == Patience::UntilStuck {
+            if wait == FlushWait::UntilStuck {
                 let failed = async { is_stuck.wait_for(|is_stuck| *is_stuck).await.is_ok() };
                 if self.shared.bound().of(STUCK_AFTER).wait(failed).await.is_none() {
                     self.is_stuck.send_replace(true);
@@ -97,7 +97,7 @@ impl CarriedFlush {
             }
             // The obstacle may be gone. This wait also slows down a leader that repeats its question at once.
             tokio::time::sleep(BRIEF_WAIT).await;
-            if patience == Patience::Brief || *is_stuck.borrow() {
+            if wait == FlushWait::Brief || *is_stuck.borrow() {
                 return;
             }
         }

@@ -100,11 +100,12 @@ pub(crate) fn new_node(kind: FileType, device: u32) -> Result<NewNode, Errno> {
     }
 }
 
-pub(crate) fn open_options(OpenFlags(flags): OpenFlags) -> OpenOptions {
-    let write = OpenFlags(flags).acc_mode() != OpenAccMode::O_RDONLY;
+pub(crate) fn open_options(flags: OpenFlags) -> OpenOptions {
+    let (access, OpenFlags(flags)) = (flags.acc_mode(), flags);
+    let write = access != OpenAccMode::O_RDONLY;
     OpenOptions {
         write,
-        write_only: OpenFlags(flags).acc_mode() == OpenAccMode::O_WRONLY,
+        write_only: access == OpenAccMode::O_WRONLY,
         append: write && flags & libc::O_APPEND != 0,
         exclusive: flags & libc::O_EXCL != 0,
         truncate: flags & libc::O_TRUNC != 0,

@@ -107,8 +107,8 @@ async fn await_releases(
     let (mut holders, now) = (holders(&held), context.clock.monotonic());
     if must_wait(&held) {
         // The request waits as long as it would for a lease. Its call would time out before the lock does.
-        let patience = context.options.timings.leases.exclusive;
-        if holders.iter().any(|holder| leader.sessions.overdue(*holder, patience, now).is_some()) {
+        let timeout = context.options.timings.leases.exclusive;
+        if holders.iter().any(|holder| leader.sessions.overdue(*holder, timeout, now).is_some()) {
             return Ok(true);
         }
     } else {

@@ -16,7 +16,7 @@ use crate::failure::Result;
 use crate::store::label::Label;
 
 /// How long a response waits for its status. After that time, the status is 200, and an error can only be in the body.
-const PATIENCE: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A hash of a request and of its user.
 pub(super) type Identity = [u8; 32];
@@ -67,10 +67,10 @@ impl Running {
         running
     }
 
-    /// Waits until the parts are gone, but at most for [`PATIENCE`]. Returns whether the result is known.
+    /// Waits until the parts are gone, but at most for [`STATUS_TIMEOUT`]. Returns whether the result is known.
     pub(super) async fn is_prompt(&mut self) -> bool {
         let ended = async { while self.0.changed().await.is_ok() {} };
-        tokio::time::timeout(PATIENCE, ended).await.is_ok() || self.0.borrow().is_some()
+        tokio::time::timeout(STATUS_TIMEOUT, ended).await.is_ok() || self.0.borrow().is_some()
     }
 
     /// Waits until the object exists, and returns its label.
@@ -120,13 +120,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_repeated_completion_joins_the_running_one() {
         let attempts = Arc::default();
-        let first = start(1, &attempts, PATIENCE * 10, PATIENCE);
-        sleep(PATIENCE * 5).await;
+        let first = start(1, &attempts, STATUS_TIMEOUT * 10, STATUS_TIMEOUT);
+        sleep(STATUS_TIMEOUT * 5).await;
         let [same, other] = [1, 2].map(|identity| start(identity, &attempts, MOMENT, MOMENT));
         assert_eq!(other.result().await.unwrap().etag, "1");
         assert_eq!([same.result().await.unwrap().etag, first.result().await.unwrap().etag], ["0", "0"]);
         assert_eq!(start(1, &attempts, MOMENT, MOMENT).result().await.unwrap().etag, "0", "during the removal");
-        sleep(PATIENCE + MOMENT).await;
+        sleep(STATUS_TIMEOUT + MOMENT).await;
         assert_eq!(start(1, &attempts, MOMENT, MOMENT).result().await.unwrap().etag, "2");
     }
 
@@ -134,8 +134,8 @@ mod tests {
     async fn the_status_waits_only_for_a_short_time() {
         let cases = [
             (MOMENT, MOMENT, true, MOMENT * 2),
-            (PATIENCE - MOMENT, PATIENCE, true, PATIENCE),
-            (PATIENCE + MOMENT, MOMENT, false, PATIENCE),
+            (STATUS_TIMEOUT - MOMENT, STATUS_TIMEOUT, true, STATUS_TIMEOUT),
+            (STATUS_TIMEOUT + MOMENT, MOMENT, false, STATUS_TIMEOUT),
         ];
         for (identity, (assembly, removal, is_prompt, waited)) in (10..).zip(cases) {
             let (mut running, begun) = (start(identity, &Arc::default(), assembly, removal), Instant::now());
@@ -163,7 +163,7 @@ mod tests {
             _: S3Request<CompleteMultipartUploadInput>,
         ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
             let result = async {
-                sleep(PATIENCE).await;
+                sleep(STATUS_TIMEOUT).await;
                 Err(s3_error!(InvalidPart, "Late."))
             };
             Ok(S3Response::new(CompleteMultipartUploadOutput { future: Some(Box::pin(result)), ..Default::default() }))

@@ -16,7 +16,7 @@ use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::Instant;
 
 use super::Locks;
-use crate::filesystem::carried_flush::Patience;
+use crate::filesystem::carried_flush::FlushWait;
 use crate::lock_table::Unlocks;
 use crate::open_files::FileState;
 
@@ -91,12 +91,12 @@ impl Locks {
     pub(crate) async fn pass_on_or_retain(self: &Arc<Self>, request: RequestId, file: &FileState) {
         let inode = file.inode;
         let has_own_changes = file.lock().buffer.note_release();
-        if !has_own_changes && self.pass_on(request, inode, Patience::Brief).await {
+        if !has_own_changes && self.pass_on(request, inode, FlushWait::Brief).await {
             return;
         }
         // An older cluster cannot retain the locks, so the lease has to stay.
         while !Box::pin(self.retain_file(request, inode, has_own_changes)).await
-            && !self.pass_on(request, inode, Patience::UntilStuck).await
+            && !self.pass_on(request, inode, FlushWait::UntilStuck).await
         {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -120,7 +120,7 @@ impl Locks {
     /// Stores the changes that preceded the unlocks of a file, and lets other clients have its locks. Returns false if the
     /// changes are not stored in time. The client then still keeps the locks.
     #[boxed]
-    pub(super) async fn pass_on(&self, request: RequestId, inode: InodeId, patience: Patience) -> bool {
+    pub(super) async fn pass_on(&self, request: RequestId, inode: InodeId, wait: FlushWait) -> bool {
         let Some(unlocks) = self.shared.unlocks.get(inode) else { return true };
         self.shared.unlocks.want(inode);
         let storing = async {
@@ -132,7 +132,7 @@ impl Locks {
         let stored = tokio::select! {
             biased;
             stored = storing => stored,
-            () = self.flush.runs_out(patience) => None,
+            () = self.flush.runs_out(wait) => None,
         };
         let Some((mut is_over, count)) = stored else { return false };
         if !*is_over {
@@ -145,7 +145,7 @@ impl Locks {
     /// Calls [`Self::pass_on`] for all files.
     pub(crate) async fn pass_all_on(&self, request: RequestId) {
         let files = self.shared.unlocks.files().into_iter();
-        join_all(Vec::from_iter(files.map(|inode| self.pass_on(request, inode, Patience::UntilStuck)))).await;
+        join_all(Vec::from_iter(files.map(|inode| self.pass_on(request, inode, FlushWait::UntilStuck)))).await;
     }
 
     /// Passes on a lock that nobody has asked for. Returns false if a change cannot be stored now, or if another unlock

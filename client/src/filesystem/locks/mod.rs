@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use self::kept_locks::Attempt;
 use self::owners::{LockCall, LockOrigin};
-use super::carried_flush::{CarriedFlush, Patience};
+use super::carried_flush::{CarriedFlush, FlushWait};
 use super::delegations::Delegations;
 use super::registrations::Registrations;
 use super::router::Router;
@@ -558,7 +558,7 @@ impl Locks {
         let request = RequestId::random();
         self.shared.unlocks.want(inode);
         self.finish_releases(request, inode, None, |_| true).await;
-        let is_retained = !as_release(self.pass_on(request, inode, Patience::UntilStuck)).await;
+        let is_retained = !as_release(self.pass_on(request, inode, FlushWait::UntilStuck)).await;
         if let Err(error) = self.shared.backend.recall_done(ticket, is_retained).await {
             tracing::debug!(%request, %inode, %error, "the response to a release check was not delivered");
         }

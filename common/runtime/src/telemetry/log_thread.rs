@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// How long a caller waits for its line.
-const PATIENCE: Duration = Duration::from_millis(250);
+const LINE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The maximum number of lines that wait.
 const QUEUE_LINES: usize = 4096;
 
@@ -19,7 +19,7 @@ static RUNNING: OnceLock<LogThread> = OnceLock::new();
 /// Makes all later log events of this process independent of a blocked standard error.
 pub fn start_log_thread() -> io::Result<()> {
     let report = |lines| tracing::warn!(lines, "log lines were dropped, because standard error was blocked");
-    let thread = LogThread::start(io::stderr(), PATIENCE, report)?;
+    let thread = LogThread::start(io::stderr(), LINE_TIMEOUT, report)?;
     RUNNING.get_or_init(|| thread);
     Ok(())
 }
@@ -32,7 +32,7 @@ pub(super) fn running() -> Option<&'static LogThread> {
 pub(super) struct LogThread {
     /// Each line comes with a channel that is closed once the line is written.
     queue: SyncSender<(String, SyncSender<()>)>,
-    patience: Duration,
+    timeout: Duration,
     backlog: Arc<Backlog>,
 }
 
@@ -45,7 +45,7 @@ struct Backlog {
 impl LogThread {
     fn start(
         mut output: impl Write + Send + 'static,
-        patience: Duration,
+        timeout: Duration,
         report_dropped: impl Fn(u64) + Send + 'static,
     ) -> io::Result<Self> {
         let (queue, lines) = sync_channel::<(String, SyncSender<()>)>(QUEUE_LINES);
@@ -66,7 +66,7 @@ impl LogThread {
                 shared.is_overdue.store(false, Ordering::Relaxed);
             }
         })?;
-        Ok(Self { queue, patience, backlog })
+        Ok(Self { queue, timeout, backlog })
     }
 
     pub(super) fn write(&self, line: String) {
@@ -74,7 +74,7 @@ impl LogThread {
         if self.queue.try_send((line, done)).is_err() {
             self.backlog.dropped.fetch_add(1, Ordering::Relaxed);
         } else if !self.backlog.is_overdue.load(Ordering::Relaxed)
-            && written.recv_timeout(self.patience) == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+            && written.recv_timeout(self.timeout) == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
         {
             self.backlog.is_overdue.store(true, Ordering::Relaxed);
         }
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn a_blocked_output_blocks_nobody_and_every_line_is_written_or_counted() {
         let (output, (report, reported)) = (Output::default(), channel());
-        let thread = LogThread::start(output.clone(), PATIENCE, move |lines| report.send(lines).unwrap()).unwrap();
+        let thread = LogThread::start(output.clone(), LINE_TIMEOUT, move |lines| report.send(lines).unwrap()).unwrap();
         let blocked = output.0.lock();
         (0..2 * QUEUE_LINES).for_each(|_| thread.write("x".into()));
         drop(blocked);

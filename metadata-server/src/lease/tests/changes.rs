@@ -130,7 +130,7 @@ fn a_holder_that_keeps_alive_and_does_not_answer_is_not_renewed() {
     let mut table = table();
     grant(&mut table, A, X, 0);
     let change = begin(&mut table, B, &[changes(X)], 100);
-    assert!(matches!(renew(&mut table, A, 400), Renewal::Renewed { .. }), "patience is not over");
+    assert!(matches!(renew(&mut table, A, 400), Renewal::Renewed { .. }), "the timeout has not expired");
     assert_eq!(renew(&mut table, A, 500), Renewal::Overdue { until: ms(400 + SHARED) });
     let late = table.keep_alive(A, epoch(1), ms(500), ms(400 + SHARED));
     assert_eq!(late, Renewal::Changed { epoch: epoch(2) });

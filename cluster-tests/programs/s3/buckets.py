@@ -1,5 +1,7 @@
 """The calls on buckets, their tags and their CORS rules."""
 
+import os
+
 from support import MOUNT, S3, SECOND, BucketTest, cairnctl, send, unique
 
 
@@ -19,6 +21,23 @@ class Buckets(BucketTest):
         self.refused("NoSuchBucket", self.keys)
         SECOND.create_bucket(Bucket=self.bucket, CreateBucketConfiguration={"LocationConstraint": "eu-west-1"})
         self.assertEqual(S3.get_bucket_location(Bucket=self.bucket)["LocationConstraint"], "eu-west-1")
+
+    def test_a_new_bucket_has_the_tags_and_the_region_of_its_request(self):
+        def create(name, count):
+            tags = [{"Key": f"{number:02}", "Value": "v"} for number in range(count)]
+            S3.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": "eu-west-1", "Tags": tags})
+            return tags
+
+        new, adopted = unique(), unique()
+        (MOUNT / adopted).mkdir()
+        os.chown(MOUNT / adopted, self.directory.stat().st_uid, -1)
+        self.refused("InvalidTag", create, new, 51)
+        self.assertFalse((MOUNT / new).exists())
+        for name in (new, adopted):
+            tags = create(name, 50)
+            create(name, 1)
+            self.assertEqual(S3.get_bucket_tagging(Bucket=name)["TagSet"], tags)
+            self.assertEqual(S3.get_bucket_location(Bucket=name)["LocationConstraint"], "eu-west-1")
 
     def test_a_directory_with_another_name_is_not_deleted(self):
         name, directory = unique(), unique()

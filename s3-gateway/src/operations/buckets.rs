@@ -17,11 +17,13 @@ use s3s::{S3Error, S3Request, S3Response, s3_error};
 use super::output::owner;
 use crate::accounts::Catalog;
 use crate::failure::{Result, contended, no_such_bucket, refuse};
+use crate::limits::BUCKET_TAGS;
 use crate::request::payload::Declared;
 use crate::request::xml;
 use crate::store::bucket::{self, OpenBucket, is_reachable};
 use crate::store::files::Files;
 use crate::store::key::{UPLOADS_DIRECTORY, name};
+use crate::store::metadata::{TAGS_XATTR, encode_tags};
 use crate::store::object::{date, retry_contended};
 use crate::store::permissions::{SEARCH, WRITE, owns, require, require_removal};
 use crate::store::remove::{remove_bare_directories, require_unprotected};
@@ -40,20 +42,23 @@ pub(super) async fn create_bucket(
     Declared::md5_of(&request)?.verify_document(&request)?;
     let (bucket, configuration) = (request.input.bucket, request.input.create_bucket_configuration.unwrap_or_default());
     if configuration.bucket.is_some() || configuration.location.is_some() {
-        refuse!(NotImplemented, "Directory buckets are not supported. Send only a LocationConstraint.");
+        refuse!(NotImplemented, "Directory buckets are not supported. Send only a LocationConstraint and tags.");
     }
     let region = configuration.location_constraint.as_ref().map_or("", |region| region.as_str());
     if !region.is_empty() && s3s::region::Region::new(region.into()).is_err() {
         refuse!(InvalidLocationConstraint, "{region:?} is not a region. Use lowercase letters, digits and hyphens.");
     }
+    let tags = encode_tags(configuration.tags.as_deref().unwrap_or_default(), BUCKET_TAGS)?;
+    let mut settings = vec![(LOCATION_XATTR, Bytes::from(region.to_owned())), (TAGS_XATTR, tags)];
+    settings.retain(|(_, value)| !value.is_empty());
     match bucket::find(files, catalog, &bucket).await? {
         Some(existing) => require_own(files, existing).await?,
-        None => add(files, catalog, &bucket, region).await?,
+        None => add(files, catalog, &bucket, &settings).await?,
     }
     Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")), bucket_arn: None }))
 }
 
-/// Creating a bucket again succeeds for its owner.
+/// Creating a bucket again succeeds for its owner, and changes nothing.
 async fn require_own(files: &Files, existing: Attributes) -> Result<()> {
     if !is_reachable(files, existing).await? {
         return Err(name_is_taken().into());
@@ -72,7 +77,8 @@ fn name_is_taken() -> S3Error {
     )
 }
 
-async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, region: &str) -> Result<()> {
+/// `settings` are the extended attributes that the bucket's directory gets.
+async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, settings: &[(&'static str, Bytes)]) -> Result<()> {
     if files.user.creation == BucketCreation::Refused {
         refuse!(AccessDenied, "This access key may not create buckets. Ask an administrator to add the bucket.");
     }
@@ -81,7 +87,7 @@ async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, region: &str) -
     };
     require(files, &folder, WRITE | SEARCH).await?;
     let name = name(bucket)?;
-    let xattrs = Vec::from_iter((!region.is_empty()).then(|| (LOCATION_XATTR.into(), Bytes::from(region.to_owned()))));
+    let xattrs = Vec::from_iter(settings.iter().map(|(name, value)| (Bytes::from(*name), value.clone())));
     let publication = files.publication(folder.inode, &name, Content::Directory, Condition::Absent);
     let (directory, is_new) = match files.publish(Publication { umask: BUCKET_UMASK, xattrs, ..publication }).await {
         // The directory may be left from an earlier attempt, or from a concurrent one.
@@ -90,10 +96,15 @@ async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, region: &str) -
         }
         made => (made?, true),
     };
-    if !is_new && !may_adopt(files, &directory).await? {
-        // A concurrent request may have created the bucket, and its client may have filled it.
-        let existing = bucket::find(files, catalog, bucket).await?.ok_or_else(name_is_taken)?;
-        return require_own(files, existing).await;
+    if !is_new {
+        if !may_adopt(files, &directory).await? {
+            // A concurrent request may have created the bucket, and its client may have filled it.
+            let existing = bucket::find(files, catalog, bucket).await?.ok_or_else(name_is_taken)?;
+            return require_own(files, existing).await;
+        }
+        for (name, value) in settings {
+            files.set_xattr(directory.inode, name, value.clone()).await?;
+        }
     }
     let refusal = match catalog.add_bucket(bucket, directory.inode, &files.user.id).await {
         Err(ClientError::Fs(FsError::Exists)) => name_is_taken(),

@@ -28,10 +28,10 @@ use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, Move, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
 use super::overdue_pages::OverduePages;
-use super::own_lookup::{fetch_attributes, is_own_thread, look_up};
+use super::own_lookup::{fetch_attributes, is_own_thread, look_up, walk_through};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::truncations::Truncations;
-use crate::fuse_adapter::callers::kernel_stack::{self, Purpose};
+use crate::fuse_adapter::callers::kernel_stack::{KernelStacks, Purpose};
 use crate::fuse_adapter::callers::openers;
 use crate::fuse_adapter::locking::background_requests::BackgroundRequests;
 use crate::fuse_adapter::mounting::abilities::Agreement;
@@ -80,6 +80,7 @@ pub(crate) struct Kernel {
     /// The rate limits, if the mount has any.
     pub(crate) limits: Option<Arc<RateLimits>>,
     changes: ChangeTracker,
+    stacks: KernelStacks,
     /// The result of FUSE_INIT.
     pub(crate) agreement: OnceLock<Agreement>,
     /// Whether responses get no TTL because a handover is being prepared.
@@ -315,13 +316,34 @@ impl Kernel {
             self.follow_moves(thread, directory).await;
         };
         let has_lock = async {
-            let purpose = kernel_stack::purpose(thread).await;
-            *known.get_or_init(|| purpose) == Purpose::Change
+            let purpose = self.stacks.purpose(thread).await;
+            match known.get_or_init(|| purpose) {
+                Purpose::Open => self.finds_separate_walk(thread, directory).await,
+                purpose => *purpose == Purpose::Change,
+            }
         };
         tokio::select! {
             biased;
             () = usable => {}
             true = has_lock => {}
+        }
+    }
+
+    /// Returns whether the path walk of `open` is known to be a function of its own. If no stack has shown that yet, the
+    /// client itself walks through the directory, where its request is delayed and examined like that of `thread`.
+    async fn finds_separate_walk(&self, thread: u32, directory: InodeId) -> bool {
+        let walk = async {
+            if let (Some(notifier), Some(mount_point)) = (self.notifier(), self.mount_point.get().cloned())
+                && !is_own_thread(thread)
+                && let Err(error) = notifier.look_up(move || walk_through(&mount_point, directory)).await
+            {
+                tracing::debug!(%directory, %error, "cannot walk through a directory");
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.stacks.until_walk_is_separate() => true,
+            () = walk => false,
         }
     }
 

@@ -50,6 +50,15 @@ pub(crate) fn fetch_attributes(mount_point: &Path, inode: InodeId) -> Result<()>
     statx(by_handle(mount_point, inode)?, "", flags, StatxFlags::BASIC_STATS).map(drop)
 }
 
+/// Makes the path walk of an `open` check the permissions of the root, and then those of a directory. Linux refuses to
+/// open a directory for writing, and sends no further request. Below the root, this needs CAP_DAC_READ_SEARCH.
+pub(crate) fn walk_through(mount_point: &Path, directory: InodeId) -> Result<()> {
+    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+    let _refused = open(mount_point.join("."), flags, Mode::empty());
+    let _refused = openat(by_handle(mount_point, directory)?, ".", flags, Mode::empty());
+    Ok(())
+}
+
 /// Returns whether a request comes from this process.
 pub(crate) fn is_own_thread(thread: u32) -> bool {
     procfs::path(std::process::id(), &format!("task/{thread}")).is_ok_and(|path| path.exists())

@@ -3,11 +3,15 @@
 //! Linux checks the permissions of a directory before it uses an entry in it, and again under the directory's lock
 //! before it changes the directory. Both checks send the same GETATTR. Only the functions that are known to make the
 //! second check count here, so an unknown or unreadable stack can only cost time.
+//!
+//! In Debian's kernels, the compiler has inlined the second check of `open` into `path_openat`. Another compiler could
+//! do the same with the first, so such a stack counts only once this kernel has shown the first in a function of its own.
 
 use std::time::Duration;
 
 use cairn_runtime::backoff::Backoff;
 use cairn_runtime::blocking;
+use tokio::sync::SetOnce;
 
 use super::procfs;
 
@@ -49,14 +53,51 @@ pub(crate) enum Purpose {
     Change,
     /// It does not have the lock.
     Look,
+    /// `path_openat` itself makes the check. That is a change if [`KernelStacks::until_walk_is_separate`] returns.
+    Open,
     /// Its stack shows neither.
     Unknown,
     /// Its stack cannot be read, which needs CAP_SYS_ADMIN.
     Hidden,
 }
 
-/// Returns why a thread waits. The result means nothing once the thread's request has been answered.
-pub(crate) async fn purpose(thread: u32) -> Purpose {
+/// Reads the stacks of threads, and remembers what they have shown about this build of Linux.
+#[derive(Debug, Default)]
+pub(crate) struct KernelStacks {
+    walk_is_separate: SetOnce<()>,
+}
+
+impl KernelStacks {
+    /// Returns why a thread waits. The result means nothing once the thread's request has been answered.
+    pub(crate) async fn purpose(&self, thread: u32) -> Purpose {
+        stack_of_request(thread).await.map_or(Purpose::Hidden, |stack| self.parse(&stack))
+    }
+
+    /// Waits until a stack has shown that `path_openat` checks the directories of its path in another function.
+    pub(crate) async fn until_walk_is_separate(&self) {
+        self.walk_is_separate.wait().await;
+    }
+
+    /// Parses /proc/TID/stack, which begins with the innermost function.
+    fn parse(&self, stack: &str) -> Purpose {
+        let mut functions = stack.lines().map(|line| line.split([' ', '+', '.']).nth(1).unwrap_or_default());
+        let callers = functions.clone().skip_while(|function| *function != "fuse_permission").skip(1);
+        let mut callers = callers.skip_while(|function| WRAPPERS.contains(function));
+        match (callers.next(), callers.next()) {
+            (Some(function), _) if CHANGES.contains(&function) => Purpose::Change,
+            (Some("path_openat"), _) => Purpose::Open,
+            (Some("link_path_walk"), Some("path_openat")) => {
+                let _already_known = self.walk_is_separate.set(());
+                Purpose::Look
+            }
+            _ if functions.any(|function| LOOKS.contains(&function)) => Purpose::Look,
+            _ => Purpose::Unknown,
+        }
+    }
+}
+
+/// Returns the stack of a thread that has sent a request, or None if it cannot be read.
+async fn stack_of_request(thread: u32) -> Option<String> {
     let mut pauses = POLL_INTERVALS;
     loop {
         // The stack of a running thread may be that of an earlier call. Once it sleeps, it stays in this one.
@@ -64,54 +105,65 @@ pub(crate) async fn purpose(thread: u32) -> Purpose {
             "R" => Some(String::new()),
             _ => procfs::read(thread, "stack").ok(),
         };
-        let Ok(Some(stack)) = blocking::run(read).await else { return Purpose::Hidden };
+        let stack = blocking::run(read).await.ok()??;
         if stack.contains("fuse_") {
-            return parse(&stack);
+            return Some(stack);
         }
         tokio::time::sleep(pauses.next_delay()).await;
     }
 }
 
-/// Parses /proc/TID/stack, which begins with the innermost function.
-fn parse(stack: &str) -> Purpose {
-    let mut functions = stack.lines().map(|line| line.split([' ', '+', '.']).nth(1).unwrap_or_default());
-    let mut callers = functions.clone().skip_while(|function| *function != "fuse_permission").skip(1);
-    if callers.find(|function| !WRAPPERS.contains(function)).is_some_and(|function| CHANGES.contains(&function)) {
-        Purpose::Change
-    } else if functions.any(|function| LOOKS.contains(&function)) {
-        Purpose::Look
-    } else {
-        Purpose::Unknown
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
+    fn parse(stack: &str) -> Purpose {
+        KernelStacks::default().parse(stack)
+    }
+
     fn below(callers: &[&str]) -> Purpose {
+        parse(&stack_below(callers))
+    }
+
+    fn stack_below(callers: &[&str]) -> String {
         let fuse = ["request_wait_answer", "fuse_do_getattr", "fuse_permission"];
         let fuse = fuse.iter().map(|function| format!("[<0>] {function}+0x5d/0xd0 [fuse]\n"));
-        parse(&String::from_iter(fuse.chain(callers.iter().map(|function| format!("[<0>] {function}+0x1/0x2\n")))))
+        String::from_iter(fuse.chain(callers.iter().map(|function| format!("[<0>] {function}+0x1/0x2\n"))))
     }
 
     #[test]
     fn only_the_direct_caller_of_the_check_shows_a_change() {
-        use Purpose::{Change, Look, Unknown};
+        use Purpose::{Change, Look, Open, Unknown};
         assert_eq!(below(&["inode_permission", "vfs_mkdir", "do_mkdirat"]), Change);
         assert_eq!(below(&["inode_permission", "lookup_open.isra.0", "path_openat"]), Change);
         assert_eq!(below(&["may_delete_dentry", "vfs_rename"]), Change);
         assert_eq!(below(&["inode_permission", "link_path_walk.part.0", "path_parentat", "do_mkdirat"]), Look);
         let overlay = ["inode_permission", "lookup_one", "ovl_create_upper", "vfs_mkdir"];
         assert_eq!(below(&overlay), Unknown, "an entry is used next");
-        assert_eq!(below(&["inode_permission", "path_openat"]), Unknown, "a path walk could be inlined there");
+        assert_eq!(below(&["inode_permission", "path_openat"]), Open, "a path walk could be inlined there");
         assert_eq!(below(&["inode_permission"]), Unknown);
         assert_eq!(parse("[<0>] fuse_do_getattr+0x1/0x2\n[<0>] vfs_statx+0x1/0x2\n"), Look);
         assert_eq!([parse("[<0>] fuse_do_getattr+0x1/0x2\n[<0>] vfs_mkdir+0x1/0x2\n"), parse("")], [Unknown; 2]);
     }
 
+    #[test]
+    fn only_the_path_walk_of_an_open_shows_that_it_is_separate() {
+        let stacks = KernelStacks::default();
+        let shows = |callers: &[&str]| {
+            stacks.parse(&stack_below(callers));
+            stacks.until_walk_is_separate().now_or_never().is_some()
+        };
+        let walk = "link_path_walk.part.0.constprop.0";
+        assert!(!shows(&["inode_permission", "path_openat", "do_filp_open"]));
+        assert!(!shows(&["inode_permission", "may_open", "path_openat"]));
+        assert!(!shows(&["inode_permission", walk, "path_lookupat", "path_openat"]), "`O_PATH` has another walk");
+        assert!(shows(&["inode_permission", walk, "path_openat", "do_filp_open"]));
+    }
+
     #[tokio::test]
     async fn a_thread_that_cannot_be_seen_has_no_stack() {
-        assert_eq!(purpose(0).await, Purpose::Hidden);
+        assert_eq!(KernelStacks::default().purpose(0).await, Purpose::Hidden);
     }
 }

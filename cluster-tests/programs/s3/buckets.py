@@ -1,7 +1,5 @@
 """The calls on buckets, their tags and their CORS rules."""
 
-import os
-
 from support import MOUNT, S3, SECOND, BucketTest, cairnctl, send, unique
 
 
@@ -30,7 +28,6 @@ class Buckets(BucketTest):
 
         new, adopted = unique(), unique()
         (MOUNT / adopted).mkdir()
-        os.chown(MOUNT / adopted, self.directory.stat().st_uid, -1)
         self.refused("InvalidTag", create, new, 51)
         self.assertFalse((MOUNT / new).exists())
         for name in (new, adopted):
@@ -38,6 +35,14 @@ class Buckets(BucketTest):
             create(name, 1)
             self.assertEqual(S3.get_bucket_tagging(Bucket=name)["TagSet"], tags)
             self.assertEqual(S3.get_bucket_location(Bucket=name)["LocationConstraint"], "eu-west-1")
+
+    def test_a_refused_creation_leaves_the_directory_of_another_bucket_alone(self):
+        name, directory = unique(), unique()
+        (MOUNT / directory).mkdir()
+        cairnctl("s3", "bucket", "add", name, "/" + directory)
+        tagged = {"Tags": [{"Key": "k", "Value": "v"}]}
+        self.refused("BucketAlreadyExists", S3.create_bucket, Bucket=directory, CreateBucketConfiguration=tagged)
+        self.refused("NoSuchTagSet", S3.get_bucket_tagging, Bucket=name)
 
     def test_a_directory_with_another_name_is_not_deleted(self):
         name, directory = unique(), unique()

@@ -97,19 +97,26 @@ async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, settings: &[(&'
         made => (made?, true),
     };
     if !is_new {
-        if !may_adopt(files, &directory).await? {
-            // A concurrent request may have created the bucket, and its client may have filled it.
-            let existing = bucket::find(files, catalog, bucket).await?.ok_or_else(name_is_taken)?;
+        let is_adoptable = may_adopt(files, &directory).await?;
+        // A concurrent request may have created the bucket, and its client may have filled or tagged it.
+        if let Some(existing) = bucket::find(files, catalog, bucket).await? {
             return require_own(files, existing).await;
         }
-        for (name, value) in settings {
-            files.set_xattr(directory.inode, name, value.clone()).await?;
+        if !is_adoptable {
+            return Err(name_is_taken().into());
         }
     }
     let refusal = match catalog.add_bucket(bucket, directory.inode, &files.user.id).await {
         Err(ClientError::Fs(FsError::Exists)) => name_is_taken(),
         Err(ClientError::Fs(FsError::NoSpace)) => {
             s3_error!(TooManyBuckets, "The cluster has too many buckets. Delete some.")
+        }
+        // The settings follow the catalog, which refuses a directory that another bucket has.
+        Ok(()) if !is_new => {
+            for (name, value) in settings {
+                files.set_xattr(directory.inode, name, value.clone()).await?;
+            }
+            return Ok(());
         }
         added => return Ok(added?),
     };

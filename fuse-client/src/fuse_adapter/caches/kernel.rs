@@ -318,7 +318,7 @@ impl Kernel {
         let has_lock = async {
             let purpose = self.stacks.purpose(thread).await;
             match known.get_or_init(|| purpose) {
-                Purpose::Open => self.finds_separate_walk(thread, directory).await,
+                Purpose::Open => self.until_walk_is_separate(thread, directory).map(|()| true).await,
                 purpose => *purpose == Purpose::Change,
             }
         };
@@ -329,9 +329,9 @@ impl Kernel {
         }
     }
 
-    /// Returns whether the path walk of `open` is known to be a function of its own. If no stack has shown that yet, the
+    /// Waits until the path walk of `open` is known to be a function of its own. If no stack has shown that yet, the
     /// client itself walks through the directory, where its request is delayed and examined like that of `thread`.
-    async fn finds_separate_walk(&self, thread: u32, directory: InodeId) -> bool {
+    async fn until_walk_is_separate(&self, thread: u32, directory: InodeId) {
         let walk = async {
             if let (Some(notifier), Some(mount_point)) = (self.notifier(), self.mount_point.get().cloned())
                 && !is_own_thread(thread)
@@ -339,11 +339,13 @@ impl Kernel {
             {
                 tracing::debug!(%directory, %error, "cannot walk through a directory");
             }
+            // An application's path walk can still show it.
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;
-            () = self.stacks.until_walk_is_separate() => true,
-            () = walk => false,
+            () = self.stacks.until_walk_is_separate() => {}
+            () = walk => {}
         }
     }
 

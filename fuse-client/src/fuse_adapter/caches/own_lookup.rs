@@ -51,7 +51,7 @@ pub(crate) fn fetch_attributes(mount_point: &Path, inode: InodeId) -> Result<()>
 }
 
 /// Makes the path walk of an `open` check the permissions of the root, and then those of a directory. Linux refuses to
-/// open a directory for writing, and sends no further request. Below the root, this needs CAP_DAC_READ_SEARCH.
+/// open a directory for writing. The second check needs file handles, and CAP_DAC_READ_SEARCH.
 pub(crate) fn walk_through(mount_point: &Path, directory: InodeId) -> Result<()> {
     let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let _refused = open(mount_point.join("."), flags, Mode::empty());

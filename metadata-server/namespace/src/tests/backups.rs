@@ -99,7 +99,7 @@ impl Files {
 
 #[test]
 fn what_a_backup_names_stays_until_it_is_forgotten() {
-    for seed in 0..60 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(60, 120, 6000) as u64 {
         let mut files = Files::new(seed);
         // What each one names; None: it has begun, and nothing is read yet.
         let mut kept: BTreeMap<BackupId, Option<BTreeSet<BlockId>>> = BTreeMap::new();

@@ -54,7 +54,7 @@ fn an_append_only_file_accepts_data_from_its_end_on_and_its_flag_needs_no_quota(
 #[test]
 fn no_mutation_changes_an_immutable_inode() {
     let mut refused = 0;
-    for seed in 0..40 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(40, 80, 4000) as u64 {
         let (mut files, rng, mut frozen) = (Files::at_level(LEVEL), &mut StdRng::seed_from_u64(seed), Vec::new());
         for step in 1..300 {
             let all = [NodeKind::File, NodeKind::Directory].map(|kind| files.inodes(kind)).concat();

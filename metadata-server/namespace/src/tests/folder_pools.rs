@@ -92,7 +92,7 @@ impl Tree {
 fn every_file_ends_with_the_replicas_of_its_folder() {
     const NAMES: [&str; 3] = ["a", "b", "c"];
     let mut compared = 0;
-    for seed in 0..300 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(300, 600, 30_000) as u64 {
         let (mut tree, rng) = (Tree::new(), &mut StdRng::seed_from_u64(seed));
         let (mut folders, mut files, mut rules) = (vec![ROOT], vec![InodeId(0)], BTreeMap::new());
         for _ in 0..150 {

@@ -100,7 +100,7 @@ impl Model {
 fn random_holds_do_what_the_model_does() {
     Tunables { holds_per_holder: 6, held_snapshots_per_directory: 3, ..Tunables::PRODUCTION }.install();
     let mut seen = BTreeSet::new();
-    for seed in 0..30 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(30, 60, 3000) as u64 {
         let (mut files, mut model) = (Files::at_level(Feature::Holds.level()), Model::default());
         let (rng, mut created) = (&mut StdRng::seed_from_u64(seed), vec![SnapshotId(1 << 40)]);
         let directories = ["x", "y"].map(|name| files.directory(ROOT, name));

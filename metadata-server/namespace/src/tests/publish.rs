@@ -103,7 +103,7 @@ fn the_contents_of_a_file_have_the_named_attributes_and_all_extents_or_none() {
 
 #[test]
 fn publications_and_removals_follow_the_model() {
-    for seed in 0..40 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(40, 80, 4000) as u64 {
         eprintln!("seed {seed}");
         let (mut files, rng) = (Files::new(), &mut StdRng::seed_from_u64(seed));
         let mut model: BTreeMap<String, (InodeId, Bytes)> = BTreeMap::new();

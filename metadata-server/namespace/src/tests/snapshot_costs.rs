@@ -183,7 +183,7 @@ fn a_cached_snapshot_leaves_a_grant_together_with_its_directory() {
 
 #[test]
 fn neither_seeks_nor_the_cache_change_what_a_snapshot_shows() {
-    for seed in 0..30 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(30, 60, 3000) as u64 {
         let Tunables { stepped_versions, history_page_keys, subtree_answers, coverage_records, .. } =
             Tunables::small(seed);
         Tunables { stepped_versions, history_page_keys, subtree_answers, coverage_records, ..Tunables::PRODUCTION }

@@ -91,7 +91,7 @@ fn an_object_fits_wherever_its_parts_fit() {
 #[test]
 fn no_sequence_of_calls_during_completions_exceeds_a_quota() {
     let mut published = 0;
-    for seed in 0..40 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(40, 80, 4000) as u64 {
         let (mut bucket, mut assembled, rng) =
             (Bucket::new(LEVEL, true), Vec::<InodeId>::new(), &mut StdRng::seed_from_u64(seed));
         let (root, upload, part) = (bucket.root, bucket.upload, bucket.part);

@@ -37,7 +37,7 @@ fn a_rename_happens_only_together_with_its_whiteout() {
 #[test]
 fn random_whiteouts_keep_the_snapshots_and_the_usage_right() {
     let mut made = 0;
-    for seed in 0..20 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(20, 40, 2000) as u64 {
         let (mut files, rng) = (Files::at_level(LEVEL), &mut StdRng::seed_from_u64(seed));
         for step in 0..200 {
             let mut change = files.random_change(rng);

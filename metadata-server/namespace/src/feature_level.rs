@@ -122,6 +122,8 @@ pub enum Feature {
     LockExpiry,
     /// The state records which servers are in maintenance.
     Maintenance,
+    /// A directory that gets its inherited class as its own is still converted if a scan has yet to reach it.
+    UnscannedClasses,
 }
 
 impl Feature {
@@ -166,7 +168,8 @@ impl Feature {
             | Self::StoredTargets
             | Self::ExactLocks
             | Self::LockExpiry
-            | Self::Maintenance => 9,
+            | Self::Maintenance
+            | Self::UnscannedClasses => 9,
         }
     }
 }

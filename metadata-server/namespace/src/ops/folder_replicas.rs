@@ -48,8 +48,10 @@ pub(crate) fn set_class(
         let pools = read::counter(state.view(), Counter::FolderPools, 0)?;
         state.set_counter(Counter::FolderPools, pools | bits);
     }
+    // The scan of an ancestor skips this directory from now on, although its blocks may not have the inherited class yet.
+    let may_be_skipped = state.features()?.has(Feature::UnscannedClasses) && conversion::is_scanning(state.view())?;
     // Setting a class again converts the waiting blocks that are as old as its delay.
-    if class != before || needs_classes {
+    if class != before || needs_classes || may_be_skipped {
         conversion::queue(state, true, directory);
     }
     Ok(())

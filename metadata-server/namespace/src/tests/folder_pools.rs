@@ -92,8 +92,12 @@ impl Tree {
 fn every_file_ends_with_the_replicas_of_its_folder() {
     const NAMES: [&str; 3] = ["a", "b", "c"];
     let mut compared = 0;
-    for seed in 0..cairn_testing::size(300, 600, 30_000) as u64 {
+    // Further seeds would meet the fault of the older levels that the next test shows.
+    let older = (0..300).map(|seed| (seed, Feature::DirectoryPools));
+    let newest = (0..300 * cairn_testing::scale() as u64).map(|seed| (seed, Feature::UnscannedClasses));
+    for (seed, feature) in older.chain(newest) {
         let (mut tree, rng) = (Tree::new(), &mut StdRng::seed_from_u64(seed));
+        tree.machine.raise_to(feature.level());
         let (mut folders, mut files, mut rules) = (vec![ROOT], vec![InodeId(0)], BTreeMap::new());
         for _ in 0..150 {
             folders.retain(|folder| tree.machine.attributes(*folder).is_ok());
@@ -143,6 +147,23 @@ fn every_file_ends_with_the_replicas_of_its_folder() {
         }
     }
     assert!(compared > 200, "{compared}");
+}
+
+/// The older level keeps its fault, because all members must apply a command in the same way.
+#[test]
+fn a_folder_that_adopts_the_new_replicas_of_its_parent_is_still_converted() {
+    let level = Feature::UnscannedClasses.level();
+    for (level, replicas) in [(level - 1, 3), (level, 4)] {
+        let mut tree = Tree::new();
+        tree.machine.raise_to(level);
+        let folder = tree.make(ROOT, "a", NewNode::Directory);
+        let file = tree.make(folder, "b", NewNode::File);
+        tree.write(file, 0, PoolId::DEFAULT).unwrap();
+        tree.set(ROOT, Some(4));
+        tree.set(folder, Some(4));
+        (0..20).for_each(|_| tree.convert(tree.stored()));
+        assert_eq!(tree.replicas(file), BTreeSet::from([replicas]), "level {level}");
+    }
 }
 
 #[test]

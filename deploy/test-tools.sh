@@ -36,6 +36,16 @@ export KERNEL_CACHE=$TOOLS/kernels
 # The lower layer in the test of overlayfs.
 export CAIRN_DEBIAN_ROOT=$TOOLS/debian-root
 
+# Python's environments and conda's packages contain their own path, so they do not work in a moved or copied directory.
+discard_moved_tools() {
+    if [[ -e $TOOLS/installed-in && $(<"$TOOLS/installed-in") != "$TOOLS" ]]; then
+        say "the tools were installed in another directory, and will be installed again"
+        rm -rf --one-file-system "$TOOLS" 2>/dev/null || as_root rm -rf --one-file-system "$TOOLS"
+    fi
+    mkdir -p "$TOOLS/bin"
+    echo "$TOOLS" >"$TOOLS/installed-in"
+}
+
 # is_installed NAME VERSION succeeds if the program exists, and does not report an older version.
 is_installed() {
     command -v "$1" >/dev/null || return 1
@@ -59,10 +69,10 @@ install_cargo_tool() {
 
 # install_python_tool NAME VERSION
 install_python_tool() {
-    ! command -v "$1" >/dev/null || return 0
+    ! "$1" --version >/dev/null 2>&1 || return 0
     packages python3-venv
     python3 -m venv "$TOOLS/python"
-    "$TOOLS/python/bin/pip" install --quiet --disable-pip-version-check "$1==$2"
+    "$TOOLS/python/bin/python" -m pip install --quiet --disable-pip-version-check --force-reinstall "$1==$2"
     ln -sf "../python/bin/$1" "$TOOLS/bin/$1"
 }
 

@@ -55,3 +55,21 @@ fn new_scripts_are_linted_whatever_their_name() {
     assert!(said.contains("F401"), "{said}");
     assert_eq!(complaint("notes.txt", "echo $1\nimport os\n"), None);
 }
+
+#[test]
+fn tools_are_kept_only_in_the_directory_in_which_they_were_installed() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let (first, second) = (directory.path().join("first"), directory.path().join("second"));
+    let keeps_tool = |target: &std::path::Path| {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", "source deploy/common.sh; source deploy/test-tools.sh; discard_moved_tools"]);
+        let (status, log) = said(bash.current_dir(repository(".")).env("CARGO_TARGET_DIR", target));
+        assert_eq!(status, 0, "{log}");
+        target.join("tools/bin/tool").exists()
+    };
+    keeps_tool(&first);
+    fs::write(first.join("tools/bin/tool"), "").expect("write");
+    assert!(keeps_tool(&first));
+    fs::rename(&first, &second).expect("rename");
+    assert!(!keeps_tool(&second));
+}

@@ -5,6 +5,7 @@ mod authorities;
 mod leader_search;
 mod quic_distance;
 mod quic_failure;
+mod quic_handshake;
 mod quic_identity;
 mod quic_limits;
 mod quic_transport;

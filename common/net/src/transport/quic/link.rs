@@ -23,7 +23,7 @@ use super::negotiated;
 use super::observed::Observed;
 use super::refusal::{Refusal, TOO_MANY, explain};
 use super::socket::{TunedSocket, address_towards};
-use super::tuning::{Side, Tuning};
+use super::tuning::{CONNECTION_WINDOW_BYTES, Side, Tuning};
 use super::{CLOSE_DONE, CLOSE_UNREACHABLE, STREAM_ABORTED};
 use crate::identity::{Closed, ShownCertificate};
 use crate::transport::TransportError;
@@ -158,6 +158,7 @@ impl LinkMaker {
             () = closed_port.notified() => return Err(unreachable(NOBODY.to_owned())),
         };
         let server = self.admit(address, &connection).await?;
+        cairn_runtime::task::spawn(open_window_when_confirmed(connection.clone()));
         self.observed.admitted.lock().insert(address, self.admission.server(&server));
         let link = Arc::new(Link {
             address,
@@ -196,6 +197,14 @@ impl LinkMaker {
         };
         Err(TransportError::Unreachable { address, reason })
     }
+}
+
+/// Lifts the limit on a new connection's data once the server has confirmed the handshake. quinn has no event for that.
+async fn open_window_when_confirmed(connection: Connection) {
+    while connection.stats().frame_rx.handshake_done == 0 && connection.close_reason().is_none() {
+        tokio::time::sleep((connection.rtt() / 4).max(Duration::from_millis(1))).await;
+    }
+    connection.set_send_window(u64::from(CONNECTION_WINDOW_BYTES));
 }
 
 const NOBODY: &str = "nothing is listening there (port unreachable); is the server running?";

@@ -31,7 +31,10 @@ pub(super) const BUSY_STREAMS: usize = 32;
 /// The flow control window of one stream, in bytes. It equals the maximum payload size.
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The flow control window of one connection, in bytes.
-const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
+/// How many bytes a client may send before the server has confirmed the handshake. The server cannot acknowledge them
+/// until then. If they filled the congestion window, quinn could not repeat a lost packet of the handshake.
+const UNCONFIRMED_WINDOW_BYTES: u32 = 16 << 10;
 /// The initial congestion window on the loopback interface, in bytes. The window is further limited to half of a socket
 /// buffer.
 const LOOPBACK_INITIAL_WINDOW_BYTES: usize = 1 << 20;
@@ -173,13 +176,14 @@ impl Tuning {
         // The shorter timeout of the two sides applies. A quiet client closes an unused connection before it expires.
         let is_pinging = side == Side::PingingClient;
         let idle_timeout = if is_pinging { self.idle_timeout } else { self.idle_timeout + self.unused_timeout * 3 / 2 };
+        let send_window = if side == Side::Server { CONNECTION_WINDOW_BYTES } else { UNCONFIRMED_WINDOW_BYTES };
         let mut config = TransportConfig::default();
         config
             .max_concurrent_bidi_streams(VarInt::from_u32(if side == Side::Server { FIRST_STREAMS } else { 0 }))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
             .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
-            .send_window(u64::from(CONNECTION_WINDOW_BYTES))
+            .send_window(u64::from(send_window))
             .initial_rtt(ASSUMED_ROUND_TRIP)
             .initial_mtu(first_mtu)
             .mtu_discovery_config(Some(discovery))

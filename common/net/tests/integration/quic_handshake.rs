@@ -1,0 +1,67 @@
+//! A handshake whose last packet is lost while the client already sends a large request.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_net::transport::Transport;
+use cairn_proto::protocol::{Role, Service};
+use tokio::net::UdpSocket;
+use tokio::time::Instant;
+
+use crate::support::{call, echoing, local};
+
+/// The time in which a client could fill its congestion window.
+const FILLING: Duration = Duration::from_millis(100);
+/// A shorter datagram cannot contain the client's certificate.
+const CERTIFICATE_BYTES: usize = 200;
+
+/// Forwards datagrams between one client and `server`, and returns the address that the client connects to.
+///
+/// The client's certificate is lost until the server has acknowledged a later packet of the handshake. QUIC then repeats
+/// it only within the congestion window. The server sends that acknowledgment with a probe, so every second probe is
+/// lost too, which keeps it probing.
+async fn losing_relay(server: SocketAddr) -> SocketAddr {
+    let socket = UdpSocket::bind(local(0)).await.unwrap();
+    let address = socket.local_addr().unwrap();
+    cairn_runtime::task::spawn(async move {
+        let (mut buffer, mut client) = (vec![0; 1 << 16], address);
+        let (mut answered, mut probes, mut is_overtaken, mut is_healed) = (None, 0, false, false);
+        loop {
+            let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
+            let is_handshake = buffer[0] & 0x80 != 0;
+            let is_delivered = match (answered, from == server) {
+                _ if is_healed || !is_handshake => true,
+                (None, from_server) => {
+                    answered = from_server.then(Instant::now);
+                    true
+                }
+                (Some(_), true) => {
+                    (probes, is_healed) = (probes + 1, is_overtaken);
+                    is_healed || probes % 2 == 1
+                }
+                (Some(since), false) => {
+                    let passes = length < CERTIFICATE_BYTES && since.elapsed() > FILLING;
+                    is_overtaken |= passes;
+                    passes
+                }
+            };
+            client = if from == server { client } else { from };
+            if is_delivered {
+                socket.send_to(&buffer[..length], if from == server { client } else { server }).await.unwrap();
+            }
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_request_does_not_block_the_repetition_of_the_handshake() {
+    let (cluster, _, server) = echoing(Role::Chunk);
+    let (transport, payload) = (cluster.transport(Role::Mount), Bytes::from(vec![7; 2 << 20]));
+    for _ in 0..4 {
+        let address = losing_relay(server.local_address()).await;
+        let answer = transport.call(address, call(Service::Chunk, "echo", vec![payload.clone()])).await.unwrap();
+        assert!(answer.payload == payload);
+    }
+}

@@ -107,6 +107,11 @@ pub fn is_converting(view: &dyn ReadView) -> Result<bool, StorageError> {
     read::any(view, keys::table_range(Table::Conversion, VOLUME))
 }
 
+/// Returns whether any directory is waiting for conversion.
+pub(crate) fn is_scanning(view: &dyn ReadView) -> Result<bool, StorageError> {
+    read::any(view, keys::conversions(true))
+}
+
 /// Returns up to `limit` directories or files that are waiting for conversion, in inode order starting at `from`.
 pub fn queued(
     view: &dyn ReadView,

@@ -26,7 +26,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         findings.expect(exists(block.pool), || format!("{block} is in use, but its pool does not exist"));
         Ok(())
     })?;
-    if pools.is_empty() || read::any(view, keys::conversions(true))? {
+    if pools.is_empty() || folder_pools::is_scanning(view)? {
         return Ok(());
     }
     let waiting = waiting_blocks::due(view, None, u64::MAX, usize::MAX)?.into_iter();

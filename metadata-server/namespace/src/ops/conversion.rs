@@ -20,7 +20,7 @@ use crate::keys::{self, KeyFields, Table, VOLUME};
 use crate::read::{self, Direction};
 use crate::records::{self, Entry, Number, OrderedEntry};
 use crate::state::State;
-use crate::storage::{ReadView, StorageError};
+use crate::storage::StorageError;
 use crate::waiting_blocks::{self, Age};
 use crate::{condemned, file_map};
 
@@ -55,11 +55,6 @@ pub(super) fn queue_for_conversion(
     Ok(())
 }
 
-/// Returns whether directories are queued.
-pub(super) fn is_scanning(view: &dyn ReadView) -> Result<bool, StorageError> {
-    read::any(view, keys::conversions(true))
-}
-
 /// Queues the inode of a moved directory entry if the inode may now belong in a different pool.
 pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to: InodeId) -> Result<(), StorageError> {
     let view = state.view();
@@ -69,7 +64,7 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
     // While queued directories are being scanned, the inode is queued even if both directories have the same pool. The
     // scan could miss the entry, because the entry may have moved from the unscanned part to the part that is already
     // scanned.
-    if folder_pools::class_of(view, from)? != folder_pools::class_of(view, to)? || is_scanning(view)? {
+    if folder_pools::class_of(view, from)? != folder_pools::class_of(view, to)? || folder_pools::is_scanning(view)? {
         queue_for_conversion(state, entry.inode, entry.kind)?;
     }
     Ok(())

@@ -49,7 +49,7 @@ pub(crate) fn set_class(
         state.set_counter(Counter::FolderPools, pools | bits);
     }
     // The scan of an ancestor skips this directory from now on, although its blocks may not have the inherited class yet.
-    let may_be_skipped = state.features()?.has(Feature::UnscannedClasses) && conversion::is_scanning(state.view())?;
+    let may_be_skipped = state.features()?.has(Feature::UnscannedClasses) && folder_pools::is_scanning(state.view())?;
     // Setting a class again converts the waiting blocks that are as old as its delay.
     if class != before || needs_classes || may_be_skipped {
         conversion::queue(state, true, directory);

@@ -113,6 +113,19 @@ class Permissions(BucketTest):
             self.assertEqual((found.st_uid, found.st_gid, found.st_mode & 0o7777), (1001, 50, 0o660))
             self.assertEqual(self.get(key, BOB), data)
 
+    def test_a_new_bucket_gets_tags_only_if_its_directory_is_writable(self):
+        folder, own = MOUNT / unique(), unique()
+        (folder / own).mkdir(0o555, parents=True)
+        for path in (folder, folder / own):
+            os.chown(path, 1001, 1001)
+        confined = client(key=new_key("--user", "1001:1001", "--folder", "/" + folder.name))
+        tagged = {"Tags": [{"Key": "k", "Value": "v"}]}
+        self.refused("AccessDenied", confined.create_bucket, Bucket=own, CreateBucketConfiguration=tagged)
+        self.assertEqual(confined.list_buckets()["Buckets"], [])
+        (folder / own).chmod(0o755)
+        confined.create_bucket(Bucket=own, CreateBucketConfiguration=tagged)
+        self.assertEqual(confined.get_bucket_tagging(Bucket=own)["TagSet"], tagged["Tags"])
+
     def test_a_key_stays_within_its_folder(self):
         self.put("k")
         folder, own = MOUNT / unique(), unique()

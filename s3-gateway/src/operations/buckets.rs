@@ -25,7 +25,7 @@ use crate::store::files::Files;
 use crate::store::key::{UPLOADS_DIRECTORY, name};
 use crate::store::metadata::{TAGS_XATTR, encode_tags};
 use crate::store::object::{date, retry_contended};
-use crate::store::permissions::{SEARCH, WRITE, owns, require, require_removal};
+use crate::store::permissions::{SEARCH, WRITE, owns, require, require_removal, require_xattr_change};
 use crate::store::remove::{remove_bare_directories, require_unprotected};
 use crate::store::uploads;
 
@@ -104,6 +104,9 @@ async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, settings: &[(&'
         }
         if !is_adoptable {
             return Err(name_is_taken().into());
+        }
+        if !settings.is_empty() {
+            require_xattr_change(files, &directory).await?;
         }
     }
     let refusal = match catalog.add_bucket(bucket, directory.inode, &files.user.id).await {

@@ -14,6 +14,8 @@ use tokio::time::Instant;
 /// a file are being invalidated, the client continues to accept writes and serve reads of that file.
 #[async_trait]
 pub trait KernelCaches: Send + Sync + 'static {
+    /// Reports that another client uses an inode, even if nothing has to be invalidated.
+    fn recalled(&self, _inode: InodeId) {}
     /// Invalidates the attributes and access control lists (ACLs) of an inode. This call never waits for a request or
     /// for an invalidation of pages.
     async fn invalidate_attributes(&self, inode: InodeId);

@@ -109,6 +109,7 @@ impl Recalls {
     async fn handle_recall(self: Arc<Self>, recall: LeaseRecall) {
         let LeaseRecall { inode, ticket, exclusive, last_name, scope } = recall;
         let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
+        self.shared.kernel().recalled(inode);
         let turn_over = if exclusive { turns::finish(&self.shared, inode, ticket).await } else { None };
         let begun = Instant::now();
         let request = RequestId::random();

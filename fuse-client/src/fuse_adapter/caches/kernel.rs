@@ -507,6 +507,12 @@ impl KernelCaches for Kernel {
         cairn_runtime::blocking::run(move || openers::find(&device, &inodes)).await.unwrap_or_default()
     }
 
+    fn recalled(&self, inode: InodeId) {
+        if let Some(names) = self.names.get() {
+            names.shared(inode, self.moved.knows(inode), KernelStacks::are_hidden());
+        }
+    }
+
     async fn invalidate_attributes(&self, inode: InodeId) {
         let Some(notifier) = self.notifier() else { return };
         let notified = self.try_invalidate_attributes(&notifier, inode).await;

@@ -79,6 +79,11 @@ impl MovedDirectories {
         self.places.lock().get(&directory).is_some_and(|place| (place.parent, &place.name) == (parent, name))
     }
 
+    /// Returns whether an inode is a directory that the kernel has found under a name.
+    pub(crate) fn knows(&self, inode: InodeId) -> bool {
+        self.places.lock().contains_key(&inode)
+    }
+
     /// Records that the kernel has forgotten some responses about an inode.
     pub(crate) fn forgotten(&self, inode: InodeId, lookups: u64) {
         let mut places = self.places.lock();

@@ -315,6 +315,18 @@ impl NameTtls {
         }
     }
 
+    /// Records that another client uses an inode. If that is a directory, changes on both clients may soon collide in
+    /// it or below it. A client that cannot tell which thread has the lock would then stall, so it gives no TTL until
+    /// the sharing has ended. Such a client either knows that stacks `are_hidden`, or has already stalled once.
+    pub(crate) fn shared(&self, inode: InodeId, is_directory: bool, are_hidden: bool) {
+        // The root has entries, but the kernel has found it under no name.
+        let is_directory = is_directory || self.directories.lock().contains_key(&inode);
+        let has_stalled = self.distrusted_until.lock().is_some_and(|until| until > Instant::now());
+        if is_directory && (are_hidden || has_stalled) {
+            self.distrust(None);
+        }
+    }
+
     /// Waits until the directory's entries are invalidated or have expired. Returns false if an invalidation is blocked.
     pub(crate) async fn until_forgotten(&self, inode: InodeId) -> bool {
         let earliest = Instant::now() + SHORTEST_TIMEOUT;
@@ -538,6 +550,26 @@ mod tests {
         assert_eq!(grant(&names, OTHER, "b"), Duration::ZERO);
         *names.distrusted_until.lock() = Some(Instant::now());
         assert_eq!(grant(&names, OTHER, "b"), TTL);
+    }
+
+    #[test]
+    fn only_a_client_without_stacks_stops_caching_while_it_shares_directories() {
+        let (names, file) = (NameTtls::default(), inode_of("file"));
+        let ends_in = |time: Duration| *names.distrusted_until.lock() = Some(Instant::now() + time);
+        names.shared(OTHER, true, false);
+        names.shared(file, false, true);
+        assert_eq!(grant(&names, ONE, "a"), TTL);
+        for (directory, is_known) in [(OTHER, true), (ONE, false)] {
+            names.shared(directory, is_known, true);
+            assert_eq!(grant(&names, ONE, "a"), Duration::ZERO);
+            ends_in(Duration::ZERO);
+            assert_eq!(grant(&names, ONE, "a"), TTL);
+        }
+
+        ends_in(DISTRUST / 2);
+        let renewed = Instant::now();
+        names.shared(OTHER, true, false);
+        assert!(*names.distrusted_until.lock() >= Some(renewed + DISTRUST), "one stall is enough");
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,6 +7,8 @@
 //! In Debian's kernels, the compiler has inlined the second check of `open` into `path_openat`. Another compiler could
 //! do the same with the first, so such a stack counts only once this kernel has shown the first in a function of its own.
 
+use std::io;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use cairn_runtime::backoff::Backoff;
@@ -68,6 +70,13 @@ pub(crate) struct KernelStacks {
 }
 
 impl KernelStacks {
+    /// Returns whether the client cannot even read its own stack. If it can, those of its callers may still be hidden.
+    pub(crate) fn are_hidden() -> bool {
+        static HIDDEN: LazyLock<bool> =
+            LazyLock::new(|| procfs::open_own("stack").is_none_or(|stack| io::read_to_string(stack).is_err()));
+        *HIDDEN
+    }
+
     /// Returns why a thread waits. The result means nothing once the thread's request has been answered.
     pub(crate) async fn purpose(&self, thread: u32) -> Purpose {
         stack_of_request(thread).await.map_or(Purpose::Hidden, |stack| self.parse(&stack))

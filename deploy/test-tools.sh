@@ -38,12 +38,12 @@ export CAIRN_DEBIAN_ROOT=$TOOLS/debian-root
 
 # Python's environments and conda's packages contain their own path, so they do not work in a moved or copied directory.
 discard_moved_tools() {
-    if [[ -e $TOOLS/installed-in && $(<"$TOOLS/installed-in") != "$TOOLS" ]]; then
+    if [[ -e $TOOLS/installed-in && ! $(<"$TOOLS/installed-in") -ef $TOOLS ]]; then
         say "the tools were installed in another directory, and will be installed again"
         rm -rf --one-file-system "$TOOLS" 2>/dev/null || as_root rm -rf --one-file-system "$TOOLS"
     fi
     mkdir -p "$TOOLS/bin"
-    echo "$TOOLS" >"$TOOLS/installed-in"
+    [ -e "$TOOLS/installed-in" ] || echo "$TOOLS" >"$TOOLS/installed-in"
 }
 
 # is_installed NAME VERSION succeeds if the program exists, and does not report an older version.

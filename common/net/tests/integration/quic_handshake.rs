@@ -15,8 +15,18 @@ use crate::support::{call, echoing, local};
 const FILLING: Duration = Duration::from_millis(100);
 /// The loss ends by then even if the server has stopped probing.
 const LONGEST_LOSS: Duration = Duration::from_secs(2);
-/// A shorter datagram cannot contain the client's certificate.
+/// A shorter packet cannot contain the client's certificate.
 const CERTIFICATE_BYTES: usize = 200;
+
+/// Returns the length of a datagram's first packet if that is a Handshake packet (RFC 9000, section 17.2.4).
+fn handshake_packet_bytes(datagram: &[u8]) -> Option<usize> {
+    (datagram[0] & 0xb0 == 0xa0).then(|| {
+        let source_id = 6 + usize::from(datagram[5]);
+        let length = source_id + 1 + usize::from(datagram[source_id]);
+        // quinn writes every length in two bytes.
+        length + 2 + usize::from(u16::from_be_bytes([datagram[length] & 0x3f, datagram[length + 1]]))
+    })
+}
 
 /// Forwards datagrams between one client and `server`, and returns the address that the client connects to.
 ///
@@ -30,7 +40,7 @@ async fn losing_relay(server: SocketAddr) -> SocketAddr {
         let (mut buffer, mut client) = (vec![0; 1 << 16], address);
         let (mut answered, mut probes, mut is_overtaken, mut is_healed) = (None::<Instant>, 0, false, false);
         loop {
-            let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
+            let (mut length, from) = socket.recv_from(&mut buffer).await.unwrap();
             let is_handshake = buffer[0] & 0x80 != 0;
             let is_delivered = match (answered, from == server) {
                 _ if is_healed || !is_handshake => true,
@@ -44,6 +54,7 @@ async fn losing_relay(server: SocketAddr) -> SocketAddr {
                     is_healed || probes % 2 == 1
                 }
                 (Some(since), false) => {
+                    length = handshake_packet_bytes(&buffer).unwrap_or(length);
                     let passes = length < CERTIFICATE_BYTES && since.elapsed() > FILLING;
                     is_overtaken |= passes;
                     passes

@@ -1,6 +1,8 @@
 //! A handshake whose last packet is lost while the client already sends a large request.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +11,7 @@ use cairn_proto::protocol::{Role, Service};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
-use crate::support::{call, echoing, local};
+use crate::support::{call, echoing, eventually, local};
 
 /// The time in which a client could fill its congestion window.
 const FILLING: Duration = Duration::from_millis(100);
@@ -32,8 +34,8 @@ fn handshake_packet_bytes(datagram: &[u8]) -> Option<usize> {
 ///
 /// The client's certificate is lost until the server has acknowledged a later packet of the handshake. QUIC then repeats
 /// it only within the congestion window. The server sends that acknowledgment with a probe, so every second probe is
-/// lost too, which keeps it probing.
-async fn losing_relay(server: SocketAddr) -> SocketAddr {
+/// lost too, which keeps it probing. While `is_muted` is set, everything from the server is lost.
+async fn losing_relay(server: SocketAddr, is_muted: Arc<AtomicBool>) -> SocketAddr {
     let socket = UdpSocket::bind(local(0)).await.unwrap();
     let address = socket.local_addr().unwrap();
     cairn_runtime::task::spawn(async move {
@@ -43,6 +45,7 @@ async fn losing_relay(server: SocketAddr) -> SocketAddr {
             let (mut length, from) = socket.recv_from(&mut buffer).await.unwrap();
             let is_handshake = buffer[0] & 0x80 != 0;
             let is_delivered = match (answered, from == server) {
+                (_, true) if is_muted.load(Ordering::SeqCst) => false,
                 _ if is_healed || !is_handshake => true,
                 (None, from_server) => {
                     answered = from_server.then(Instant::now);
@@ -74,8 +77,24 @@ async fn a_large_request_does_not_block_the_repetition_of_the_handshake() {
     let (cluster, _, server) = echoing(Role::Chunk);
     let (transport, payload) = (cluster.transport(Role::Mount), Bytes::from(vec![7; 2 << 20]));
     for _ in 0..4 {
-        let address = losing_relay(server.local_address()).await;
+        let address = losing_relay(server.local_address(), Arc::default()).await;
         let answer = transport.call(address, call(Service::Chunk, "echo", vec![payload.clone()])).await.unwrap();
         assert!(answer.payload.concat() == payload);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_confirmed_connection_sends_more_without_acknowledgments() {
+    let ((cluster, echo, server), is_muted) = (echoing(Role::Metadata), Arc::<AtomicBool>::default());
+    let address = losing_relay(server.local_address(), is_muted.clone()).await;
+    // This is twice what an unconfirmed connection may send.
+    let (transport, payload) = (cluster.transport(Role::Mount), Bytes::from(vec![7; 32 << 10]));
+    let request = || transport.call(address, call(Service::Metadata, "echo", vec![payload.clone()]));
+    request().await.unwrap();
+
+    is_muted.store(true, Ordering::SeqCst);
+    tokio::select! {
+        () = eventually("the whole request has arrived", || echo.started.load(Ordering::SeqCst) == 2) => {}
+        result = request() => panic!("the request has ended without its server: {:?}", result.err()),
     }
 }

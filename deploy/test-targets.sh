@@ -54,8 +54,9 @@ needs_rocksdb() {
 # programs_for NAMES prints the programs that mounted tests start. NAMES has a line for each test.
 programs_for() {
     printf '%s\n' cairn-meta cairn-chunk cairn-mount cairnctl
-    if grep -qE '^(s3|released|kubernetes|program_version|disk_cache::sharing)::' <<<"$1"; then echo cairn-s3; fi
-    if grep -qE '^(csi|released|kubernetes|program_version)::' <<<"$1"; then echo cairn-csi; fi
+    local all='released|kubernetes|program_version|exit_status'
+    if grep -qE "^(s3|disk_cache::sharing|$all)::" <<<"$1"; then echo cairn-s3; fi
+    if grep -qE "^(csi|$all)::" <<<"$1"; then echo cairn-csi; fi
 }
 
 # releases_for NAMES prints the earlier releases whose programs these tests start.

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use cairn_runtime::program_version;
+use cairn_runtime::{exit, program_version};
 
 fn main() -> ExitCode {
     program_version::set_commit(program_version::commit_id!());
-    cairn_csi::program::main()
+    exit::without_handlers(cairn_csi::program::main)
 }

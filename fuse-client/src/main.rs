@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use cairn_mount::allocator::Allocator;
-use cairn_runtime::program_version;
+use cairn_runtime::{exit, program_version};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     program_version::set_commit(program_version::commit_id!());
-    cairn_mount::program::main()
+    exit::without_handlers(cairn_mount::program::main)
 }

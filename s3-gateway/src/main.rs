@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use cairn_runtime::program_version;
+use cairn_runtime::{exit, program_version};
 
 /// Like a mount, the gateway allocates and frees memory for every request, on different threads.
 #[global_allocator]
@@ -10,5 +10,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     program_version::set_commit(program_version::commit_id!());
-    cairn_s3::program::main()
+    exit::without_handlers(cairn_s3::program::main)
 }

@@ -1,4 +1,5 @@
-//! Servers and clients exit with 78, after which their units do not restart them, only if waiting cannot help.
+//! Servers and clients exit with 78, after which their units do not restart them, only if waiting cannot help. No
+//! library replaces the exit status of a program with a signal.
 
 use std::fs;
 use std::path::Path;
@@ -49,5 +50,26 @@ fn only_a_broken_configuration_exits_with_78() {
             expect(78, changed(&|config| config.identity = admin.identity.clone()), "admin");
             expect(78, changed(&|config| config.data = None), "`data`");
         }
+    }
+}
+
+/// The dynamic linker reports when it runs the destructors of a program and of its libraries.
+#[test]
+fn no_program_runs_destructors_while_its_threads_may_run() {
+    let traced = |command: &mut Command| said(command.env("LD_DEBUG", "files"));
+    assert!(traced(&mut Command::new("true")).1.contains("calling fini"));
+    let folder = tempfile::tempdir().expect("a directory");
+    for (name, arguments) in [
+        ("cairn-meta", &[][..]),
+        ("cairn-chunk", &[]),
+        ("cairn-mount", &["."]),
+        ("cairn-s3", &[]),
+        ("cairn-csi", &["controller", "--state-dir", "state", "--endpoint", "socket"]),
+        ("cairnctl", &["status"]),
+    ] {
+        let mut command = Command::new(program(name));
+        let (status, text) = traced(command.args(arguments).args(["--config", "missing.toml"]).current_dir(&folder));
+        assert!(status != 0 && text.contains("cannot read the configuration"), "{name}: {status}: {text}");
+        assert!(!text.contains("calling fini"), "{name} has run destructors");
     }
 }

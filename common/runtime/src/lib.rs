@@ -11,6 +11,7 @@ pub mod config;
 pub mod descriptor_passing;
 pub mod descriptor_store;
 pub mod durable_file;
+pub mod exit;
 pub mod held_mount;
 pub mod help_text;
 pub mod idle_memory;

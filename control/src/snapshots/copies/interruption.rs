@@ -60,6 +60,7 @@ fn register(client: &Client) {
                 );
             }
             cairn_net::transport::quic::close_before_exit().await;
+            cairn_runtime::exit::skip_handlers();
             std::process::exit(128 + kind.as_raw_value());
         });
     }

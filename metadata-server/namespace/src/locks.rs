@@ -1,5 +1,5 @@
 //! Read-only queries about file locks. The cost of a query grows with the number of locks on the file, and that number
-//! is limited.
+//! is limited. Each session can add a few retained locks beyond the limit.
 
 use std::ops::ControlFlow;
 

@@ -71,7 +71,9 @@ pub(super) fn set(
     let more = wanted.len().saturating_sub(own.len());
     if more > 0 {
         let count = read::plain::<Number>(state.view(), &keys::lock_count(session))?.map_or(0, |count| count.0);
-        if count + more as u64 > tunables().locks_per_session || held.len() + more > tunables().locks_per_file {
+        // A client cannot take back a lock that it has granted locally, and it does not count retained locks.
+        let on_file = held.iter().filter(|other| !(is_exact && other.owner.is_retained())).count();
+        if count + more as u64 > tunables().locks_per_session || on_file + more > tunables().locks_per_file {
             return Err(FsError::NoLocks.into());
         }
     }

@@ -2,8 +2,10 @@
 //! session can expire alone.
 
 use cairn_proto::ids::{SessionEpoch, SessionId};
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, Stamp};
+use cairn_proto::tunables::Tunables;
 
 use super::claims::Scene;
 use crate::command::{Action, Outcome};
@@ -105,6 +107,21 @@ fn a_retained_file_refuses_a_new_lock_but_no_downgrade() {
         assert_eq!(scene.machine.mutate(holder, Mutation::SetLock { lock, ticket: 0, behind: true }), Ok(result));
     }
     scene.machine.check();
+}
+
+#[test]
+fn retained_locks_do_not_count_toward_the_limit_of_a_file() {
+    static TWO_LOCKS: Tunables = Tunables { locks_per_file: 2, ..Tunables::PRODUCTION };
+    for (level, room) in [(8, 1), (9, 2)] {
+        let mut scene = recorded(level, [(Posix, 0, true)]);
+        retain(&mut scene, Posix);
+        let holder = scene.holder;
+        TWO_LOCKS.during(|| {
+            (1..=room).for_each(|number| take(&mut scene, holder, (Posix, 2 * number, true)));
+            let one_more = set(request(&scene, (Posix, 9, true)));
+            assert_eq!(scene.machine.mutate(holder, one_more), Err(FsError::NoLocks), "level {level}");
+        });
+    }
 }
 
 #[test]

@@ -32,6 +32,19 @@ pub(crate) fn next_entries(directory: &File, room: usize) -> Result<Vec<Entry>, 
     Ok(entries)
 }
 
+/// Reads a listing to its end, and returns the entries in the order of their names. A single `getdents64` may return
+/// fewer entries than fit into its buffer.
+pub(crate) fn remaining_entries(directory: &File) -> Result<Vec<Entry>, Errno> {
+    let mut entries = Vec::new();
+    while let some = next_entries(directory, LISTING_BYTES)?
+        && !some.is_empty()
+    {
+        entries.extend(some);
+    }
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(entries)
+}
+
 /// Calls `copy_file_range` until it has copied `length` bytes or the source ends. Returns the number of bytes copied.
 pub(crate) fn copy_fully(source: &File, mut from: u64, target: &File, mut to: u64, length: u64) -> Result<u64, Errno> {
     let mut copied = 0;

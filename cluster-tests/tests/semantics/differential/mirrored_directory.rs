@@ -8,7 +8,7 @@ use rand::RngExt;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom};
 use rustix::io::Errno;
 
-use crate::calls::{Entry, LISTING_BYTES, next_entries};
+use crate::calls::{Entry, LISTING_BYTES, next_entries, remaining_entries};
 use crate::differential::roots::Roots;
 use crate::history::History;
 
@@ -178,6 +178,6 @@ impl MirroredDirectory {
 
 fn list(reference: &Path) -> BTreeMap<String, FileType> {
     let directory = File::open(reference).expect("opendir on ext4");
-    let batches = std::iter::repeat_with(|| next_entries(&directory, LISTING_BYTES).expect("getdents64 on ext4"));
-    batches.take_while(|entries| !entries.is_empty()).flatten().map(|entry| (entry.name, entry.kind)).collect()
+    let entries = remaining_entries(&directory).expect("getdents64 on ext4");
+    entries.into_iter().map(|entry| (entry.name, entry.kind)).collect()
 }

@@ -12,7 +12,7 @@ use rustix::fs::{OFlags, fchmod, mkdirat};
 use super::Case;
 use super::seen::{Seen, code};
 use super::sys::{c, file, ignore, link, lseek, mkdir, mknod, open, open_in, pwrite, rename, rmdir, symlink, unlink};
-use crate::calls::next_entries;
+use crate::calls::{next_entries, remaining_entries};
 
 pub(super) const CASES: &[(&str, Case)] = &[
     ("listings while entries come and go", comings_and_goings),
@@ -163,11 +163,12 @@ fn rewinds(seen: &mut Seen, folder: &Path) {
         libc::closedir(stream);
     }
     let directory = File::open(folder).expect("open");
-    seen.got("dots and entries", next_entries(&directory, 1 << 16).map(|some| some.len()));
+    let names = || remaining_entries(&directory).map(|all| Vec::from_iter(all.into_iter().map(|it| it.name)).join(" "));
+    seen.got("dots and entries", names());
     seen.got("at the end", next_entries(&directory, 1 << 16).map(|some| some.len()));
     unlink(folder.join("file9")).expect("unlink");
     seen.code("back to the start", lseek(&directory, 0, libc::SEEK_SET));
-    seen.got("again", next_entries(&directory, 1 << 16).map(|some| some.len()));
+    seen.got("again", names());
     seen.code("negative", lseek(&directory, -1, libc::SEEK_SET));
     seen.code("too little room", next_entries(&directory, 10));
     lseek(&directory, 0, libc::SEEK_SET).expect("seek");
@@ -183,9 +184,7 @@ fn kinds(seen: &mut Seen, folder: &Path) {
     mknod(folder.join("character"), libc::S_IFCHR | 0o600, 0x103).expect("mknod");
     mknod(folder.join("block"), libc::S_IFBLK | 0o600, 0x700).expect("mknod");
     for _ in 0..2 {
-        let mut entries = next_entries(&File::open(folder).expect("open"), 1 << 16).expect("getdents64");
-        entries.sort_by(|a, b| a.name.cmp(&b.name));
-        for entry in entries {
+        for entry in remaining_entries(&File::open(folder).expect("open")).expect("getdents64") {
             let inode = fs::symlink_metadata(folder.join(&entry.name)).map(|found| found.ino() == entry.inode);
             let inode = if entry.name == ".." { "-".to_owned() } else { format!("{:?}", inode.ok()) };
             seen.is(&entry.name, format!("kind {:?} inode {inode}", entry.kind));

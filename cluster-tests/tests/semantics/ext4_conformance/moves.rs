@@ -12,7 +12,7 @@ use cairn_cluster_tests::harness::size;
 use super::Case2;
 use super::seen::{Seen, code};
 use super::sys::{file, ignore, in_child, mkdir, rename};
-use crate::calls::next_entries;
+use crate::calls::remaining_entries;
 
 pub(super) const CASES_OF_TWO: &[(&str, Case2)] =
     &[("moved on one mount, used on the other", used_while_moved), ("moved into each other", into_each_other)];
@@ -36,7 +36,7 @@ fn used_while_moved(seen: &mut Seen, one: &Path, two: &Path) {
         ignore(inode("below").expect("stat"));
         rename(one.join("old/inner"), one.join("new/inner"), 0).expect("rename");
         seen.is("dot dot at once", which(inode("..")));
-        let listing = next_entries(&File::open(".").expect("open"), 1 << 16).expect("getdents64");
+        let listing = remaining_entries(&File::open(".").expect("open")).expect("getdents64");
         let told = listing.iter().find(|entry| entry.name == "..").map(|entry| entry.inode);
         seen.is("dot dot in a listing", which(told.ok_or_else(|| io::ErrorKind::NotFound.into())));
         seen.got("a file in it", fs::read_to_string("file"));

@@ -509,7 +509,7 @@ impl KernelCaches for Kernel {
 
     fn recalled(&self, inode: InodeId) {
         if let Some(names) = self.names.get() {
-            names.shared(inode, self.moved.knows(inode), KernelStacks::are_hidden());
+            names.shared(inode, || self.moved.knows(inode), KernelStacks::are_hidden());
         }
     }
 

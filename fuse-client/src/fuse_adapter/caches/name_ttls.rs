@@ -168,8 +168,7 @@ impl NameTtls {
         let mut directories = self.directories.lock();
         prune(&mut directories, |_, directory| directory.is_needed(now));
         let directory = directories.entry(directory).or_default();
-        let is_distrusted = self.distrusted_until.lock().is_some_and(|until| until > now);
-        if is_distrusted || !directory.may_be_cached(now) || self.moment() != moment {
+        if self.distrusts_all(now) || !directory.may_be_cached(now) || self.moment() != moment {
             return Duration::ZERO;
         }
         if let Reader::Thread(thread) = reader {
@@ -315,14 +314,17 @@ impl NameTtls {
         }
     }
 
+    fn distrusts_all(&self, now: Instant) -> bool {
+        self.distrusted_until.lock().is_some_and(|until| until > now)
+    }
+
     /// Records that another client uses an inode. If that is a directory, changes on both clients may soon collide in
     /// it or below it. A client that cannot tell which thread has the lock would then stall, so it gives no TTL until
     /// the sharing has ended. Such a client either knows that stacks `are_hidden`, or has already stalled once.
-    pub(crate) fn shared(&self, inode: InodeId, is_directory: bool, are_hidden: bool) {
+    pub(crate) fn shared(&self, inode: InodeId, is_directory: impl FnOnce() -> bool, are_hidden: bool) {
         // The root has entries, but the kernel has found it under no name.
-        let is_directory = is_directory || self.directories.lock().contains_key(&inode);
-        let has_stalled = self.distrusted_until.lock().is_some_and(|until| until > Instant::now());
-        if is_directory && (are_hidden || has_stalled) {
+        let is_directory = || is_directory() || self.directories.lock().contains_key(&inode);
+        if (are_hidden || self.distrusts_all(Instant::now())) && is_directory() {
             self.distrust(None);
         }
     }
@@ -556,11 +558,11 @@ mod tests {
     fn only_a_client_without_stacks_stops_caching_while_it_shares_directories() {
         let (names, file) = (NameTtls::default(), inode_of("file"));
         let ends_in = |time: Duration| *names.distrusted_until.lock() = Some(Instant::now() + time);
-        names.shared(OTHER, true, false);
-        names.shared(file, false, true);
+        names.shared(OTHER, || true, false);
+        names.shared(file, || false, true);
         assert_eq!(grant(&names, ONE, "a"), TTL);
         for (directory, is_known) in [(OTHER, true), (ONE, false)] {
-            names.shared(directory, is_known, true);
+            names.shared(directory, || is_known, true);
             assert_eq!(grant(&names, ONE, "a"), Duration::ZERO);
             ends_in(Duration::ZERO);
             assert_eq!(grant(&names, ONE, "a"), TTL);
@@ -568,7 +570,7 @@ mod tests {
 
         ends_in(DISTRUST / 2);
         let renewed = Instant::now();
-        names.shared(OTHER, true, false);
+        names.shared(OTHER, || true, false);
         assert!(*names.distrusted_until.lock() >= Some(renewed + DISTRUST), "one stall is enough");
     }
 

@@ -55,12 +55,13 @@ pub(crate) async fn up(
     servers::prepare(&layout, &settings)?;
     raise_file_limit();
 
-    progress.step(format!(
-        "starting {} and {} in {}",
-        counted(settings.metadata.len() as u64, "metadata server"),
-        counted(settings.chunk.len() as u64, "chunk server"),
-        layout.dir().display()
-    ));
+    let servers = if existing {
+        "any stopped servers".to_owned()
+    } else {
+        let metadata = counted(settings.metadata.len() as u64, "metadata server");
+        format!("{metadata} and {}", counted(settings.chunk.len() as u64, "chunk server"))
+    };
+    progress.step(format!("starting {servers} in {}", layout.dir().display()));
     let lost = start_servers(&layout, &mut settings)?;
     progress.step("waiting for a leader and the chunk servers");
     let client = admin_client(&layout, &settings)?;

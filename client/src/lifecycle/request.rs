@@ -21,6 +21,11 @@ use crate::filesystem::{Caller, Filesystem};
 
 /// A fatal signal ends a request only after this time, within which a healthy cluster usually responds.
 pub const KILLABLE_AFTER: Duration = Duration::from_secs(1);
+/// The pause before a request repeats work that has timed out.
+const REPEAT_AFTER: Duration = Duration::from_millis(100);
+
+/// Tells whether a request should keep waiting. It is asked after each timeout.
+pub type Patience = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// How a request waits. It ends early if it times out, or if its caller is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +47,8 @@ pub struct Request {
     access: Access,
     /// How the request waits.
     pub wait: Wait,
+    /// Without this, the first timeout ends the request.
+    pub patience: Option<Patience>,
     /// The late requests that must have an outcome before this one begins.
     earlier: Late,
 }
@@ -73,7 +80,7 @@ impl Request {
             [None, None] => Late::default(),
             subjects => serving.order.late(subjects.into_iter().flatten()),
         };
-        Self { inode, access, wait, earlier }
+        Self { inode, access, wait, patience: None, earlier }
     }
 
     /// Returns whether no late request precedes this one. Only then may it be served from memory.
@@ -93,13 +100,14 @@ impl Request {
         undo: impl FnOnce(T),
     ) {
         let ((subjects, is_followed), wait) = (subjects(self.inode, &self.access.need), self.wait);
+        let ended = early_end(&serving, is_followed || wait == Wait::Release, killed, self.patience.clone());
         let deadline = Deadline::default();
         let context = Context { user, deadline: Some(deadline.clone()) };
         let mut work = pin!(context.scope(work(Admission(serving.clone(), self))));
         let waited = tokio::select! {
             biased;
             result = &mut work => return respond(result),
-            waited = early_end(&serving, is_followed || wait == Wait::Release, killed), if wait != Wait::ForLock => waited,
+            waited = ended, if wait != Wait::ForLock => waited,
         };
         // Until the response, the kernel keeps the order. The table therefore needs only the requests that are late.
         let subjects = subjects.into_iter().flatten().filter(|_| is_followed).collect();
@@ -116,7 +124,12 @@ impl Request {
 
 /// Completes when a request has timed out or its caller is killed, and returns how long it has waited. As long as the
 /// cluster responds, a process ends only after the requests with which it `changes` files or releases locks.
-async fn early_end(serving: &Serving, changes: bool, killed: impl Future<Output = ()>) -> Duration {
+async fn early_end(
+    serving: &Serving,
+    changes: bool,
+    killed: impl Future<Output = ()>,
+    patience: Option<Patience>,
+) -> Duration {
     let (begun, bound) = (Instant::now(), serving.core().bound());
     let is_killed = async {
         tokio::time::sleep(KILLABLE_AFTER).await;
@@ -125,7 +138,11 @@ async fn early_end(serving: &Serving, changes: bool, killed: impl Future<Output 
             tokio::time::sleep(KILLABLE_AFTER).await;
         }
     };
-    Box::pin(bound.wait(is_killed)).await;
+    let mut is_killed = Box::pin(is_killed);
+    while Box::pin(bound.wait(&mut is_killed)).await.is_none()
+        && let Some(is_patient) = &patience
+        && is_patient().await
+    {}
     begun.elapsed()
 }
 
@@ -150,6 +167,13 @@ impl Admission {
         }
         let limit = serving.core().settings().call_timeout;
         Box::pin(cairn_runtime::pauses::timeout(limit, admitted)).await.unwrap_or_else(|| Err(timed_out("lock", limit)))
+    }
+
+    /// Returns whether the request's [`Patience`] calls for another attempt at work that has timed out.
+    pub async fn may_repeat(&self) -> bool {
+        let Some(is_patient) = &self.1.patience else { return false };
+        tokio::time::sleep(REPEAT_AFTER).await;
+        check_deadline("call").is_ok() && is_patient().await
     }
 
     /// Returns the current `Filesystem` without waiting, for work that does not need the cluster.

@@ -2,13 +2,15 @@
 //! unmount returns promptly, and work continues when a second server returns.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Locker, OwnMount, Shape, SharedMapping, is_alive, program, run, said, wait_for, wait_until,
+    DevCluster, Locker, OwnMount, Running, Shape, SharedMapping, is_alive, program, run, said, wait_for, wait_until,
+    write_synced,
 };
 
 /// The call timeout of the mount under test, and what a busy machine may add. A call that waits twice exceeds their sum.
@@ -119,6 +121,68 @@ fn stores_into_a_mapping_outlast_the_timeout_of_their_writeback() {
     drop(frozen);
     file.sync_all().expect("nothing is lost");
     assert_eq!((&*mapping.bytes_mut(), &*fs::read(other).expect("read")), (&b"stored"[..], &b"stored"[..]));
+}
+
+/// Maps a file, and waits for a line. It then prints the last byte, or reads the page before that with `pread` and exits
+/// with the error number.
+const READER: &str = "
+import mmap, os, sys
+file = os.open(sys.argv[2], os.O_RDONLY)
+mapping = mmap.mmap(file, 0, prot=mmap.PROT_READ)
+print('mapped', flush=True)
+input()
+try:
+    print(mapping[-1] if sys.argv[1] == 'fault' else os.pread(file, 1, len(mapping) - 1 - mmap.PAGESIZE)[0])
+except OSError as error:
+    sys.exit(error.errno)
+";
+
+#[test]
+fn a_page_fault_outlasts_an_outage_of_the_metadata_servers_unless_it_is_killed() {
+    let (timeout, bound) = (Duration::from_secs(3), Duration::from_secs(60));
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    fs::create_dir(cluster.mount(1).join("d")).expect("mkdir");
+    for (byte, name) in (1..).zip(["live", "past", "killed", "unreadable"]) {
+        write_synced(cluster.mount(1).join("d").join(name), vec![byte; 8 << 20]);
+    }
+    cluster.administer(&["snapshot", "create", "/d", "s"]);
+    let own = OwnMount::with_call_timeout(&cluster, "short", timeout);
+    let start = |how: &str, name: &str| {
+        let mut python = Command::new("python3");
+        python.args(["-c", READER, how]).arg(own.point().join("d").join(name));
+        let mut reader = Running::start(python.stdin(Stdio::piped()).stdout(Stdio::piped()));
+        assert_eq!(next_line(&mut reader), "mapped\n", "{name}");
+        reader
+    };
+    let go = |reader: &mut Running| writeln!(reader.stdin.as_mut().expect("piped")).expect("it reads");
+    let [mut live, mut past, mut killed, mut unreadable] =
+        ["live", ".snapshots/s/past", "killed", "unreadable"].map(|name| start("fault", name));
+    let mut reading = start("pread", "live");
+
+    let chunks = cluster.freeze("chunk1");
+    go(&mut unreadable);
+    assert_eq!(unreadable.exit(bound).signal(), Some(libc::SIGBUS), "the metadata server responds");
+
+    let metadata = cluster.freeze("meta1");
+    std::thread::sleep(LEASES_OVER);
+    [&mut live, &mut past, &mut killed].into_iter().for_each(go);
+    // Linux raises SIGBUS after two failed reads of a page, so the faults wait for three timeouts.
+    std::thread::sleep(2 * timeout);
+    go(&mut reading);
+    std::thread::sleep(timeout);
+    assert_eq!(reading.exit(bound).code(), Some(libc::ETIMEDOUT), "a read beside the fault still times out");
+    killed.kill().expect("kill");
+    assert_eq!(killed.exit(bound).signal(), Some(libc::SIGKILL));
+    drop((chunks, metadata));
+    for (reader, byte) in [(&mut live, "1\n"), (&mut past, "2\n")] {
+        assert_eq!((reader.exit(bound).code(), &*next_line(reader)), (Some(0), byte));
+    }
+}
+
+fn next_line(process: &mut Running) -> String {
+    let mut line = String::new();
+    BufReader::new(process.stdout.as_mut().expect("piped")).read_line(&mut line).expect("read");
+    line
 }
 
 #[test]

@@ -186,17 +186,27 @@ impl FuseAdapter {
     }
 }
 
-/// The work of [`FuseAdapter::query`]. `queries` counts it while it needs the cluster.
+/// The work of [`FuseAdapter::query`]. `queries` counts it while it needs the cluster. A request that has patience also
+/// repeats it after a timeout.
 pub(crate) async fn query<T, F: Future<Output = Result<T, ClientError>>>(
     admission: &Admission,
     queries: &InFlight,
     work: impl Fn(Core) -> F,
 ) -> Result<T, ClientError> {
     loop {
-        let core = admission.core().await?;
-        let attempt = queries.during(work(core.clone()));
-        match attempt.await {
-            Err(ClientError::SessionEnded { .. }) if core.has_lost_its_session() => {}
+        let result = match admission.core().await {
+            Ok(core) => match queries.during(work(core.clone())).await {
+                Err(ClientError::SessionEnded { .. }) if core.has_lost_its_session() => continue,
+                result => result,
+            },
+            Err(error) => Err(error),
+        };
+        match result {
+            Err(error @ ClientError::TimedOut { .. }) => {
+                if !admission.may_repeat().await {
+                    return Err(error);
+                }
+            }
             result => return result,
         }
     }

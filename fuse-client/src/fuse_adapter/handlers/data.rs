@@ -108,6 +108,7 @@ impl FuseAdapter {
         let pending = self.kernel.releases.begin(Background::Read { handle: fh.0 });
         let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
         let delayed = (is_delayed && fills_pages).then(|| core.cache.pages().read_is_delayed(inode(ino)));
+        self.wait_through_page_faults(&mut call, size);
         self.query(call, work, move |result| {
             let length = result.as_ref().map_or(0, Bytes::len);
             measured.transferred(length, 0);

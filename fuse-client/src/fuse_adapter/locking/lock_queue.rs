@@ -157,6 +157,11 @@ impl LockQueue {
         }
     }
 
+    /// Returns whether the kernel aborts the mount if a request takes too long.
+    pub(crate) fn has_time_limit(&self) -> bool {
+        self.longest_wait.is_some()
+    }
+
     /// Completes when a wait must end, so that the kernel does not abort the mount.
     async fn time_limit(&self) -> ClientError {
         let Some(waited) = self.longest_wait else { return std::future::pending().await };

@@ -87,11 +87,15 @@ impl FuseAdapter {
         let rest = || self.snapshots.file(fh.0).map_or(0, |file| file.size().saturating_sub(offset));
         let (_, settle) = self.limit_read(&mut call, (fh, None), size, &rest);
         let (file, request) = (self.snapshots.file(fh.0), call.caller.request);
-        let work = async move |core: Core| file?.read(core.snapshots(), request, offset, size).await;
+        let work = move |core: Core| {
+            let file = file.clone();
+            async move { file?.read(core.snapshots(), request, offset, size).await }
+        };
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.
         let (pending, measured) =
             (self.kernel.releases.begin(Background::Read { handle: fh.0 }), std::mem::take(&mut call.measured));
-        self.perform(call, work, move |result| {
+        self.wait_through_page_faults(&mut call, size);
+        self.query(call, work, move |result| {
             let length = result.as_ref().map_or(0, Vec::len);
             measured.transferred(length, 0);
             settle(length);

@@ -24,8 +24,8 @@ pub const KILLABLE_AFTER: Duration = Duration::from_secs(1);
 /// The pause before a request repeats work that has timed out.
 const REPEAT_AFTER: Duration = Duration::from_millis(100);
 
-/// Tells whether a request should keep waiting. It is asked after each timeout.
-pub type Patience = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
+/// Tells whether a request should keep waiting. It is called after each timeout.
+pub type TimeoutExtension = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// How a request waits. It ends early if it times out, or if its caller is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub struct Request {
     /// How the request waits.
     pub wait: Wait,
     /// Without this, the first timeout ends the request.
-    pub patience: Option<Patience>,
+    pub timeout_extension: Option<TimeoutExtension>,
     /// The late requests that must have an outcome before this one begins.
     earlier: Late,
 }
@@ -80,7 +80,7 @@ impl Request {
             [None, None] => Late::default(),
             subjects => serving.order.late(subjects.into_iter().flatten()),
         };
-        Self { inode, access, wait, patience: None, earlier }
+        Self { inode, access, wait, timeout_extension: None, earlier }
     }
 
     /// Returns whether no late request precedes this one. Only then may it be served from memory.
@@ -100,7 +100,7 @@ impl Request {
         undo: impl FnOnce(T),
     ) {
         let ((subjects, is_followed), wait) = (subjects(self.inode, &self.access.need), self.wait);
-        let ended = early_end(&serving, is_followed || wait == Wait::Release, killed, self.patience.clone());
+        let ended = early_end(&serving, is_followed || wait == Wait::Release, killed, self.timeout_extension.clone());
         let deadline = Deadline::default();
         let context = Context { user, deadline: Some(deadline.clone()) };
         let mut work = pin!(context.scope(work(Admission(serving.clone(), self))));
@@ -128,7 +128,7 @@ async fn early_end(
     serving: &Serving,
     changes: bool,
     killed: impl Future<Output = ()>,
-    patience: Option<Patience>,
+    timeout_extension: Option<TimeoutExtension>,
 ) -> Duration {
     let (begun, bound) = (Instant::now(), serving.core().bound());
     let is_killed = async {
@@ -138,11 +138,14 @@ async fn early_end(
             tokio::time::sleep(KILLABLE_AFTER).await;
         }
     };
-    let mut is_killed = Box::pin(is_killed);
-    while Box::pin(bound.wait(&mut is_killed)).await.is_none()
-        && let Some(is_patient) = &patience
-        && is_patient().await
-    {}
+    Box::pin(async {
+        let mut is_killed = pin!(is_killed);
+        while bound.wait(&mut is_killed).await.is_none()
+            && let Some(extends_timeout) = &timeout_extension
+            && extends_timeout().await
+        {}
+    })
+    .await;
     begun.elapsed()
 }
 
@@ -169,11 +172,11 @@ impl Admission {
         Box::pin(cairn_runtime::pauses::timeout(limit, admitted)).await.unwrap_or_else(|| Err(timed_out("lock", limit)))
     }
 
-    /// Returns whether the request's [`Patience`] calls for another attempt at work that has timed out.
+    /// Returns whether the request's [`TimeoutExtension`] calls for another attempt at work that has timed out.
     pub async fn may_repeat(&self) -> bool {
-        let Some(is_patient) = &self.1.patience else { return false };
+        let Some(extends_timeout) = &self.1.timeout_extension else { return false };
         tokio::time::sleep(REPEAT_AFTER).await;
-        check_deadline("call").is_ok() && is_patient().await
+        check_deadline("call").is_ok() && extends_timeout().await
     }
 
     /// Returns the current `Filesystem` without waiting, for work that does not need the cluster.

@@ -125,11 +125,16 @@ fn unlike_the_disk(file: &File) -> io::Result<u64> {
     Ok(differing)
 }
 
+/// Returns the size of a page of memory.
+pub fn page_bytes() -> usize {
+    // SAFETY: `sysconf` only returns a value and has no preconditions. Linux always defines this one.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
+}
+
 /// Returns the offsets of the pieces of the given file range that contain cached pages. Each piece is [`COMPARE_BYTES`]
 /// long.
 fn cached_pieces(file: &File, at: u64, length: usize) -> io::Result<Vec<u64>> {
-    // SAFETY: `sysconf` only returns a value and has no preconditions.
-    let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).map_err(io::Error::other)?;
+    let page = page_bytes();
     let mut pages = vec![0_u8; length.div_ceil(page)];
     let offset = libc::off_t::try_from(at).map_err(io::Error::other)?;
     // SAFETY: the mapping is created here, is never read or written, and is unmapped before other code can learn its

@@ -186,8 +186,8 @@ impl FuseAdapter {
     }
 }
 
-/// The work of [`FuseAdapter::query`]. `queries` counts it while it needs the cluster. A request that has patience also
-/// repeats it after a timeout.
+/// The work of [`FuseAdapter::query`]. `queries` counts it while it needs the cluster. A request whose timeout is
+/// extended also repeats it after a timeout.
 pub(crate) async fn query<T, F: Future<Output = Result<T, ClientError>>>(
     admission: &Admission,
     queries: &InFlight,

@@ -14,6 +14,7 @@ mod locking;
 pub mod mounting;
 mod overlayfs;
 mod replies;
+mod request_timeout;
 mod snapshots;
 mod traffic;
 pub mod xattrs;
@@ -54,6 +55,8 @@ pub struct FuseAdapter {
     cache_jobs: CacheJobs,
     in_flight: InFlight,
     lock_queue: Arc<LockQueue>,
+    /// Whether the kernel aborts the mount if a request takes too long.
+    has_request_timeout: bool,
     /// The journal that records the outcomes of writes, if the mount can outlive this process.
     journal: Option<Arc<Journal>>,
     abilities: Abilities,
@@ -72,8 +75,10 @@ impl FuseAdapter {
         let refuses_handles = filesystem.settings().no_export;
         let kernel = Arc::new(Kernel::new(filesystem.settings().rates));
         let (serving, in_flight) = (Arc::new(Serving::new(filesystem)), InFlight::default());
+        let longest_wait = request_timeout::longest_wait();
         Self {
-            lock_queue: Arc::new(LockQueue::new(serving.clone(), in_flight.clone(), interrupts.clone())),
+            lock_queue: Arc::new(LockQueue::new(serving.clone(), in_flight.clone(), interrupts.clone(), longest_wait)),
+            has_request_timeout: longest_wait.is_some(),
             serving,
             snapshots: Arc::default(),
             runtime,

@@ -7,17 +7,15 @@
 //! It waits only if the metadata servers have been silent for 10 s. If they respond, a `stat` of the file can make the
 //! kernel drop its pages. That call would wait for the locked page without a timeout, and could not be killed.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_runtime::page_cache::page_bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::dispatch::Call;
-
-// SAFETY: `sysconf` only returns a value and has no preconditions.
-static PAGE_BYTES: LazyLock<i64> = LazyLock::new(|| unsafe { libc::sysconf(libc::_SC_PAGESIZE) });
 
 /// The latest time at which a request has seen an outage.
 #[derive(Default)]
@@ -36,7 +34,7 @@ impl FuseAdapter {
     /// Makes a READ of `size` bytes outlast an outage if its caller waits in a page fault.
     pub(crate) fn wait_through_page_faults(&self, call: &mut Call, size: u32) {
         // If the kernel has a timeout for requests, a longer wait would make it abort the mount.
-        if i64::from(size) > *PAGE_BYTES || self.lock_queue.has_time_limit() {
+        if size as usize > page_bytes() || self.has_request_timeout {
             return;
         }
         let (serving, task, outage) = (self.serving.clone(), call.task(), Outage::default());
@@ -46,7 +44,7 @@ impl FuseAdapter {
         };
         // The outage may end before the first timeout.
         has_outage();
-        call.request.patience = Some(Arc::new(move || {
+        call.request.timeout_extension = Some(Arc::new(move || {
             let has_outage = has_outage();
             async move { has_outage && task.waits_for_page().await }.boxed()
         }));

@@ -26,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::lock_request::KernelLockRequest;
-use super::request_timeout::longest_wait;
 use crate::fuse_adapter::caches::notifier::message;
 use crate::fuse_adapter::callers::caller_task::CallerTask;
 use crate::fuse_adapter::callers::interrupts::Interrupts;
@@ -71,18 +70,14 @@ pub(crate) enum End {
 }
 
 impl LockQueue {
-    pub(crate) fn new(serving: Arc<Serving>, in_flight: InFlight, interrupts: Arc<Interrupts>) -> Self {
+    pub(crate) fn new(
+        serving: Arc<Serving>,
+        in_flight: InFlight,
+        interrupts: Arc<Interrupts>,
+        longest_wait: Option<Duration>,
+    ) -> Self {
         let (device, is_suspended, suspended, is_adopted) = Default::default();
-        Self {
-            serving,
-            in_flight,
-            device,
-            is_suspended,
-            suspended,
-            interrupts,
-            longest_wait: longest_wait(),
-            is_adopted,
-        }
+        Self { serving, in_flight, device, is_suspended, suspended, interrupts, longest_wait, is_adopted }
     }
 
     /// Sets the descriptor from which the requests are read.
@@ -155,11 +150,6 @@ impl LockQueue {
                 return Ok(Locked::Interrupted);
             }
         }
-    }
-
-    /// Returns whether the kernel aborts the mount if a request takes too long.
-    pub(crate) fn has_time_limit(&self) -> bool {
-        self.longest_wait.is_some()
     }
 
     /// Completes when a wait must end, so that the kernel does not abort the mount.

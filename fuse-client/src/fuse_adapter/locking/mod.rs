@@ -4,4 +4,3 @@ pub(super) mod background_requests;
 pub(super) mod lock_queue;
 pub(super) mod lock_request;
 pub(super) mod locks;
-mod request_timeout;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, Mutation, NodeKind, Query};
@@ -13,6 +13,7 @@ use cairn_proto::protocol::publication::{
 };
 use cairn_proto::typed;
 use cairn_runtime::boxed;
+use tokio::sync::Semaphore;
 
 use super::Caller;
 use super::cache::MetadataCache;
@@ -20,7 +21,12 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
+use crate::calls::context::check_deadline;
 use crate::cluster::ClientError;
+
+/// The number of entries that a listing recalls from other clients at a time. Each lookup is sent again if its response
+/// is late, so a whole page of them could keep a slow leader busy with repetitions alone.
+const RECALLED_AT_ONCE: usize = 64;
 
 component! {
     /// Publishes, removes and lists objects.
@@ -77,7 +83,8 @@ impl Objects {
             let query = typed!(Query::Scan { directory, from, limit });
             let (entries, end) = self.router.ask(caller.request, query).await?;
             from = entries.last().map(|last| [last.name.as_bytes(), b"\0"].concat()).unwrap_or_default().into();
-            let completed = entries.into_iter().map(|entry| self.complete(caller, directory, entry));
+            let permits = Semaphore::new(RECALLED_AT_ONCE);
+            let completed = entries.into_iter().map(|entry| self.complete(caller, directory, entry, &permits));
             let mut found = Vec::new();
             for entry in futures::future::join_all(completed).await {
                 found.extend(entry?);
@@ -95,21 +102,34 @@ impl Objects {
         caller: Caller,
         directory: InodeId,
         ScannedName { name, mut state }: ScannedName,
+        permits: &Semaphore,
     ) -> Result<Option<ScannedEntry>, ClientError> {
         loop {
             if let Some((attributes, label)) = state {
                 return Ok(Some(ScannedEntry { name, attributes, label }));
             }
-            let found = match Box::pin(self.lookups.lookup(caller, directory, name.clone())).await {
+            let _permit = permits.acquire().await;
+            check_deadline("list")?;
+            let found = match Box::pin(self.lookup_without_prefetch(directory, &name)).await {
                 Err(ClientError::Fs(FsError::NotFound)) => return Ok(None),
                 found => found?,
             };
             match Box::pin(self.label_of(caller, &found)).await {
                 // The inode has been deleted, but the name may refer to its replacement.
-                Err(ClientError::Fs(FsError::Stale)) => crate::calls::context::check_deadline("list")?,
+                Err(ClientError::Fs(FsError::Stale)) => {}
                 label => state = Some((found, label?)),
             }
         }
+    }
+
+    /// Looks up one name. A prefetch would recall further files, beyond [`RECALLED_AT_ONCE`].
+    async fn lookup_without_prefetch(&self, parent: InodeId, name: &Name) -> Result<Attributes, ClientError> {
+        if let Some(answer) = self.cache.try_lookup(parent, name) {
+            return answer;
+        }
+        // Lookups with the same request ID would all be sent again whenever one of their leases is released.
+        let found = self.router.ask(RequestId::random(), typed!(Query::Lookup { parent, name: name.clone() })).await?;
+        Ok(self.cache.observe(found))
     }
 
     /// Caches the label of a file, the named extended attributes and, if the file is small, its data. This takes one

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::memory_cluster::{
-    MemoryCluster, caller, impatient, mount_as, name, own_directory, read, read_only, read_write, sync, write,
+    MemoryCluster, caller, create_in, impatient, make_directory, mount_as, name, own_directory, read, read_only,
+    read_write, sync, write,
 };
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
@@ -86,6 +87,37 @@ async fn logged_names_and_buffered_sizes_count_at_once() {
                 assert_eq!(result, Err(FsError::NotEmpty.into()));
             }
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_recalls_a_limited_number_of_entries_at_a_time() {
+    for (count, are_files, at_once) in [(63, false, 63), (300, false, 64), (300, true, 64)] {
+        let (cluster, gateway, mount) = start().await;
+        let parent = own_directory(&mount, "parent", 0o755).await;
+        let (texts, mut inodes) = (Vec::from_iter((0..count).map(|number| format!("{number:03}"))), Vec::new());
+        for text in &texts {
+            inodes.push(match are_files {
+                true => create_in(&mount, parent, text, 0o644).await.0,
+                false => make_directory(&mount, parent, text, 0o755).await,
+            });
+        }
+        gateway.lookups.attributes(caller().request, parent).await.unwrap();
+        cluster.latency_ms.store(2, Ordering::SeqCst);
+        let held = || inodes.iter().filter(|inode| cluster.exclusive_holder(**inode).is_some()).count() as u64;
+        let (recalls_before, held_before, mut most) = (cluster.recalls(), held(), 0);
+        let observe = async {
+            loop {
+                most = most.max((cluster.recalls() - recalls_before).saturating_sub(held_before - held()));
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let (entries, end) = tokio::select! {
+            page = gateway.objects.scan(caller(), parent, Bytes::new(), 1000) => page.unwrap(),
+            page = observe => page,
+        };
+        assert_eq!(most, at_once, "{count} entries, files: {are_files}");
+        assert!(end && entries.into_iter().map(|entry| entry.name).eq(texts.iter().map(|text| name(text))));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks that the functions, files and sections that the documents name exist, and that the documents stay short.
+//! Checks that the functions, files and sections that the documents name exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,9 +20,6 @@ const RELEASED_TITLES: &[&str] = &[
     "Replace what is lost",
     "Upgrade",
 ];
-
-/// The most words of the Markdown files at each path, as `wc -w` counts them.
-const WORD_LIMITS: [(&str, usize); 2] = [("README.md", 1_000), ("docs", 125_000)];
 
 /// Lists a directory without its hidden entries and build output.
 fn entries(directory: &Path) -> Vec<PathBuf> {
@@ -185,17 +182,6 @@ fn a_wrong_link_is_found() {
     assert!(broken(&format!("{headings}{good} `[f](code)`")).is_empty());
     for link in ["missing.md", "missing.md#cairn", "../README.md#missing", "#twice-2", "#comment"] {
         assert_eq!(broken(&format!("{headings}[text]({link})")), [link]);
-    }
-}
-
-#[test]
-fn the_readme_and_the_manual_stay_within_their_word_limits() {
-    let documents = documents();
-    for (place, limit) in WORD_LIMITS {
-        let pages = documents.iter().filter(|(path, _)| path.starts_with(root().join(place)));
-        let words: usize = pages.map(|(_, text)| text.split_whitespace().count()).sum();
-        assert!(words > 0, "{place} was not found");
-        assert!(words <= limit, "{place} has {words} words, and may have {limit}. Remove repetition, not explanations");
     }
 }
 

@@ -111,7 +111,7 @@ fn every_member_says_which_program_it_runs() {
             let program = &member["program"];
             let is_metadata = member["role"] == "metadata";
             program["release"] == env!("CARGO_PKG_VERSION")
-                && program["wire"] == "cairn/6"
+                && program["wire"] == "cairn/7"
                 && program["feature_level"].is_u64() == is_metadata
                 && member["data_free_bytes"].is_u64() == is_metadata
         };

@@ -93,7 +93,7 @@ fn change(mount: &Path) -> Changed {
 }
 
 /// The newest feature level of these programs.
-const NEWEST: u64 = 9;
+const NEWEST: u64 = 10;
 
 struct Release {
     commit: &'static str,

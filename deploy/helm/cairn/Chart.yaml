@@ -3,6 +3,6 @@ name: cairn
 description: Shared volumes on the Cairn distributed file system, and optionally its servers
 type: application
 # Both versions equal the version in Cargo.toml, which is also the tag of the image.
-version: 0.6.0
-appVersion: 0.6.0
+version: 0.7.0
+appVersion: 0.7.0
 kubeVersion: ">=1.26.0-0"

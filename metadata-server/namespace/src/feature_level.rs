@@ -2,8 +2,8 @@
 //! features of a level only once the whole cluster has reached that level.
 //!
 //! Level 1 is the level of the first version of Cairn. From level 2 on, the state may contain data from the protocol
-//! version `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 8 are released and must not change. A
-//! new command or record, or a change to a command's behaviour, needs level 9.
+//! version `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 9 are released and must not change. A
+//! new command or record, or a change to a command's behaviour, needs level 10.
 
 use super::records::Cluster;
 use super::{keys, read};
@@ -14,9 +14,9 @@ use crate::storage::{ReadView, StorageError};
 /// support a higher level.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The newest feature level that this software version supports.
-pub const NEWEST_FEATURE_LEVEL: u32 = 9;
+pub const NEWEST_FEATURE_LEVEL: u32 = 10;
 /// The newest level that a leader raises a cluster to.
-pub const OFFERED_FEATURE_LEVEL: u32 = 9;
+pub const OFFERED_FEATURE_LEVEL: u32 = 10;
 
 /// A behaviour of the state machine that is enabled from a certain level on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

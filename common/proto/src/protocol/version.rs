@@ -21,13 +21,15 @@ pub enum WireVersion {
     V4,
     /// `cairn/5`, which must not change because it was released with version 0.5.0.
     V5,
-    /// `cairn/6`, which takes the new messages until version 0.6.0 is released.
+    /// `cairn/6`, which must not change because it was released with version 0.6.0.
     V6,
+    /// `cairn/7`, which takes the new messages until version 0.7.0 is released.
+    V7,
 }
 
 impl WireVersion {
     /// All versions, newest first, which is the order in which they are offered.
-    pub const ALL: [Self; 6] = [Self::V6, Self::V5, Self::V4, Self::V3, Self::V2, Self::V1];
+    pub const ALL: [Self; 7] = [Self::V7, Self::V6, Self::V5, Self::V4, Self::V3, Self::V2, Self::V1];
 
     /// Returns the protocol name used in the TLS handshake.
     pub fn alpn(self) -> &'static [u8] {
@@ -38,6 +40,7 @@ impl WireVersion {
             Self::V4 => b"cairn/4",
             Self::V5 => b"cairn/5",
             Self::V6 => b"cairn/6",
+            Self::V7 => b"cairn/7",
         }
     }
 
@@ -71,7 +74,8 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_the_newest_is_offered_first() {
-        assert_eq!(WireVersion::offered(), [b"cairn/6", b"cairn/5", b"cairn/4", b"cairn/3", b"cairn/2", b"cairn/1"]);
+        let names = [b"cairn/7", b"cairn/6", b"cairn/5", b"cairn/4", b"cairn/3", b"cairn/2", b"cairn/1"];
+        assert_eq!(WireVersion::offered(), names);
         for version in WireVersion::ALL {
             assert_eq!(WireVersion::from_alpn(version.alpn()), Some(version));
         }

@@ -32,7 +32,7 @@ use crate::records::{
     UsageRow, Versioned, VersionedName, Waiting, Weight,
 };
 
-pub(super) const FROZEN: &str = "feature levels up to 8 are frozen: new keys and records belong in level 9";
+pub(super) const FROZEN: &str = "feature levels up to 9 are frozen: new keys and records belong in level 10";
 
 /// Compares with hexadecimal digits, whose spaces only help the reader.
 pub(super) fn assert_golden(bytes: &[u8], golden: &str) {

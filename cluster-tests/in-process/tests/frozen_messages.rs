@@ -289,7 +289,7 @@ fn released_messages_keep_their_bytes() {
     let newest = u32::try_from(WireVersion::ALL.len()).expect("a few versions");
     let versions = Series {
         prefix: "cairn",
-        released: &[1, 2, 3, 4, 5],
+        released: &[1, 2, 3, 4, 5, 6],
         newest,
         tracers: &[service_messages, raft_messages],
         fewest_types: 90,
@@ -306,7 +306,7 @@ fn released_messages_keep_their_bytes() {
 fn released_log_entries_keep_their_bytes() {
     let levels = Series {
         prefix: "level",
-        released: &[5, 6, 7, 8],
+        released: &[5, 6, 7, 8, 9],
         newest: NEWEST_FEATURE_LEVEL,
         tracers: &[log_entries],
         fewest_types: 40,

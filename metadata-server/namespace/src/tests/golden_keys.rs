@@ -166,7 +166,7 @@ fn keys_of_the_trash_are_what_they_were() {
 
 #[test]
 fn a_released_level_gets_no_new_table() {
-    let (released_level, released_tables) = (8, 75);
+    let (released_level, released_tables) = (9, 76);
     assert!(Table::ALL.len() == released_tables || NEWEST_FEATURE_LEVEL > released_level, "{FROZEN}");
 }
 

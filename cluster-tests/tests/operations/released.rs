@@ -35,10 +35,11 @@ const RENAMED: &str = "t/many/renamed";
 /// What else these changes touch: their folders.
 const FOLDERS: &[&str] = &["", "t/sizes", "t/many"];
 
-fn releases() -> Vec<PathBuf> {
+/// Returns the file of this name of each release that has one.
+fn files_named(name: &str) -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
     let entries = fs::read_dir(folder).expect("the folder of releases").map(|entry| entry.expect("an entry").path());
-    let found: Vec<PathBuf> = entries.filter(|path| path.is_dir()).collect();
+    let found: Vec<PathBuf> = entries.map(|release| release.join(name)).filter(|file| file.exists()).collect();
     assert!(!found.is_empty(), "there is a release");
     found
 }
@@ -106,6 +107,7 @@ const RELEASE_0_2_0: Release = Release { commit: "9e65546", feature_level: 5 };
 const RELEASE_0_3_0: Release = Release { commit: "a51d6af3", feature_level: 6 };
 const RELEASE_0_4_0: Release = Release { commit: "829d8e24", feature_level: 7 };
 const RELEASE_0_5_0: Release = Release { commit: "190caac7", feature_level: 8 };
+const RELEASE_0_6_0: Release = Release { commit: "28029768", feature_level: 9 };
 
 impl Release {
     fn file(&self, name: &str) -> PathBuf {
@@ -231,6 +233,34 @@ fn killed_servers_of_0_5_0_also_keep_their_trash_and_a_watchers_position() {
     use_coded_cluster(release, inspect, |cluster, mount| trash::check(cluster, mount, release));
 }
 
+#[test]
+fn killed_servers_of_0_6_0_with_different_applied_indexes_keep_everything() {
+    let (release, shape) = (&RELEASE_0_6_0, Shape { replicas: 2, ..Shape::of(3) });
+    let cluster = open_and_change(release, "three", shape, |cluster| {
+        administration::evict_stored_sessions(cluster);
+        administration::check_replayed_log(cluster);
+    });
+    let (mount, stored, handles) = (cluster.mount(1), lines_of(&release.file("three.txt")), release.handles());
+    blocks::check_decoding(&cluster, &stored);
+    snapshots::check_settings(&cluster);
+    snapshots::check_contents(&mount, release);
+    snapshots::check_send_files(&cluster, release);
+    protection::check_hold(&cluster, "last", "late");
+    protection::check_flags(&mount);
+    objects::check_settings(&cluster, &handles);
+    objects::check(&cluster, &handles);
+    assert_eq!(fs::read(mount.join(".cairn-trash/removed/private/small")).expect("read"), b"small\n");
+    trash::check(&cluster, &mount, release);
+    watch::check_cursor(&cluster, release);
+
+    let restored = administration::restore_backup(&cluster);
+    let found = wait_for("the chunk servers to return", BOUND, || listing::lines(restored.point()).ok());
+    same("after the restore", &stored, &found, |path| path == "/" || path.starts_with("/late"));
+    snapshots::check_contents(restored.point(), release);
+    protection::check_hold(&cluster, "first", "audit");
+    trash::check(&cluster, restored.point(), release);
+}
+
 /// Uses everything in the cluster `coded`, which releases have stored since 0.4.0. `inspect` gets the upgraded cluster,
 /// and `inspect_restored` gets it with a mount after the restore of its backup.
 fn use_coded_cluster(
@@ -352,8 +382,8 @@ fn check_metrics(cluster: &DevCluster, release: &Release) {
 #[test]
 fn every_command_line_is_taken() {
     const UNKNOWN: &str = "--no-such-flag";
-    for release in releases() {
-        for line in lines_of(&release.join("commands.txt")) {
+    for file in files_named("commands.txt") {
+        for line in lines_of(&file) {
             let mut words = line.split(' ');
             let program = program(words.next().expect("a program"));
             let output = Command::new(program).args(words).arg(UNKNOWN).output().expect("the program starts");
@@ -367,8 +397,7 @@ fn every_command_line_is_taken() {
 /// `configuration.toml` has every key.
 #[test]
 fn every_configuration_key_is_taken() {
-    for release in releases() {
-        let file = release.join("configuration.toml");
+    for file in files_named("configuration.toml") {
         let config = cairn_runtime::config::load(&file).expect("the configuration is taken");
         let written: toml::Table = config.to_toml().expect("it can be written").parse().expect("TOML");
         let keys: toml::Table = fs::read_to_string(&file).expect("read").parse().expect("TOML");

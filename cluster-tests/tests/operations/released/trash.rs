@@ -1,4 +1,4 @@
-//! Checks the trash that release 0.5.0 has stored.
+//! Checks the trash that releases have stored since 0.5.0.
 
 use std::fs;
 use std::path::Path;

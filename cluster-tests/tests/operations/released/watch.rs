@@ -1,4 +1,4 @@
-//! Continues from the cursor that a watcher of release 0.5.0 has stored.
+//! Continues from the cursor that watchers have stored since 0.5.0.
 
 use std::fs;
 use std::path::Path;

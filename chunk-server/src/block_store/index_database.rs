@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use cairn_proto::limits::{DATABASE_LOG_FILE_BYTES, DATABASE_LOG_FILES, DATABASE_MANIFEST_BYTES};
+use cairn_runtime::synced_position::SyncedPosition;
 use cairn_runtime::{durable_file, page_cache};
 use rocksdb::{
     BlockBasedOptions, Cache, DB, DBCompressionType, Direction, Env, ErrorKind, IteratorMode, Options, ReadOptions,
@@ -53,6 +54,8 @@ pub struct RocksIndex {
     cached_reads: ReadOptions,
     directory: PathBuf,
     marked: Once,
+    /// The sequence number of the last flushed write.
+    synced: SyncedPosition,
 }
 
 impl RocksIndex {
@@ -67,17 +70,23 @@ impl RocksIndex {
         // After a failed sync, the page cache may contain data of the database files that never reached the disk. Drop
         // the cached pages, so that RocksDB reads what is really on the disk.
         page_cache::settle_folder(directory).map_err(io)?;
-        let is_new = !directory.join("CURRENT").exists();
+        let synced = SyncedPosition::of(directory);
+        let flushed = synced.read();
+        let is_new = flushed == 0 && !directory.join("CURRENT").exists();
         let db = DB::open(&options(), directory).map_err(|error| match of_kind(&error) {
             // A new database has no data that could be damaged.
             IndexError::Damaged(text) if is_new => IndexError::Database(text),
             other => other,
         })?;
+        // An earlier state would list deleted replicas, whose space has been reclaimed, as intact.
+        if db.latest_sequence_number() < flushed {
+            return Err(IndexError::Damaged(format!("the MANIFEST in {} was truncated", directory.display())));
+        }
         let mut writes = WriteOptions::default();
         writes.disable_wal(true);
         let mut cached_reads = ReadOptions::default();
         cached_reads.set_read_tier(ReadTier::BlockCache);
-        Ok(Self { db, writes, cached_reads, directory: directory.to_owned(), marked: Once::new() })
+        Ok(Self { db, writes, cached_reads, directory: directory.to_owned(), marked: Once::new(), synced })
     }
 
     /// Classifies an error of the open database. If the error indicates corruption, this method also writes the marker
@@ -129,7 +138,10 @@ impl IndexDatabase for RocksIndex {
     }
 
     fn flush(&self) -> Result<(), IndexError> {
-        self.db.flush().map_err(|error| self.failed(error))
+        let sequence = self.db.latest_sequence_number();
+        self.db.flush().map_err(|error| self.failed(error))?;
+        self.synced.record(sequence);
+        Ok(())
     }
 }
 

@@ -13,7 +13,7 @@ use cairn_proto::ids::{Generation, PoolId};
 use cairn_proto::protocol::chunk::Encoding;
 
 use super::disk::SegmentId;
-use super::record::{RecordHeader, encoding_byte, encoding_of_byte, record_bytes, version};
+use super::record::{HEADER_BYTES, RecordHeader, encoding_byte, encoding_of_byte, groups_bytes, record_bytes, version};
 use crate::block_gc::Replica;
 
 const FLAG_DAMAGED: u8 = 1;
@@ -86,6 +86,11 @@ impl IndexEntry {
     /// Returns the size of the record in bytes, including padding.
     pub fn record_bytes(&self) -> u64 {
         record_bytes(self.block_bytes(), self.stored_bytes)
+    }
+
+    /// Returns the offset after the last byte of the record, without its padding.
+    pub(super) fn unpadded_end(&self) -> u64 {
+        self.offset + (HEADER_BYTES + groups_bytes(self.block_bytes())) as u64 + u64::from(self.stored_bytes)
     }
 
     /// Returns whether both entries point to the same record.

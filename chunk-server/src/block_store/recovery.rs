@@ -14,7 +14,7 @@
 //!
 //! A disk that cannot be read is not modified.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, IoSlice};
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,9 @@ const CHANGES_AT_ONCE: usize = 4096;
 const READ_AHEAD_BYTES: u64 = 32 << 20;
 /// The interval at which a long recovery logs its progress.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// An index with up to this many blocks is compared with the lengths of the segments at every start, which takes about
+/// a second. A larger one is compared only if there is a sign of a loss.
+const ALWAYS_COMPARED_BLOCKS: u64 = 2_000_000;
 
 /// A disk cannot be recovered.
 #[derive(Debug, thiserror::Error)]
@@ -57,8 +60,8 @@ pub enum RecoveryError {
     },
     /// The segment in which the index's last indexed position lies is missing.
     #[error(
-        "segment {0} is missing, although it is the last segment in the index: files were deleted from this disk. \
-         Restore them, or configure a new directory in place of this disk"
+        "segments/{0}.segment is missing, although it is the last segment in the index: files were deleted from this \
+         disk. Restore them, or configure a new directory in place of this disk"
     )]
     Gone(SegmentId),
     /// The server was asked to stop.
@@ -97,7 +100,7 @@ pub fn recover(
     segments.disk().sync_directory().map_err(io("cannot sync the segment directory"))?;
     let mut all = segments.disk().list().map_err(io("cannot list segments"))?;
     let mut result = Recovered { position: known, ..Recovered::default() };
-    result.damaged += blame_missing(segments, index, &all)?;
+    result.damaged += blame_missing(segments, index, &all, ALWAYS_COMPARED_BLOCKS)?;
     all.retain(|segment| *segment >= known.segment);
     let mut bytes = 0;
     for segment in &all {
@@ -291,9 +294,14 @@ impl<'a> Pace<'a> {
     }
 }
 
-/// Marks an indexed block as damaged in two cases: the block's segment is missing, or the block's record extends beyond
-/// the end of the last indexed segment. Returns the number of such blocks.
-fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Result<u64, RecoveryError> {
+/// Marks an indexed block as damaged if its segment is missing, or ends before its record does. Returns the number of
+/// such blocks.
+fn blame_missing(
+    segments: &Segments,
+    index: &Index,
+    all: &[SegmentId],
+    always_compared_blocks: u64,
+) -> Result<u64, RecoveryError> {
     let Position { segment: last, offset: end, .. } = index.position();
     if last == SegmentId::default() {
         return Ok(0);
@@ -301,27 +309,32 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
     if all.binary_search(&last).is_err() {
         return Err(RecoveryError::Gone(last));
     }
-    // A segment counts as missing only if the index lists live records in it. A segment without live records may have
-    // been removed on purpose.
-    let missing: HashSet<SegmentId> =
-        index.usage().into_keys().filter(|segment| *segment < last && all.binary_search(segment).is_err()).collect();
-    let length = segments.file(last).and_then(|file| file.length());
-    let length = length.map_err(|error| RecoveryError::Io { action: "cannot get the size of a segment", error })?;
-    if missing.is_empty() && length >= end {
+    let length_of = |segment: SegmentId| match all.binary_search(&segment) {
+        Ok(_) => (segments.file(segment).and_then(|file| file.length()))
+            .map_err(|error| RecoveryError::Io { action: "cannot get the size of a segment", error }),
+        Err(_) => Ok(0),
+    };
+    // A segment without live records may have been removed on purpose.
+    let (mut lengths, mut has_sign) = (HashMap::new(), length_of(last)? < end);
+    for (segment, usage) in index.usage() {
+        let length = length_of(segment)?;
+        has_sign |= length < usage.bytes;
+        lengths.insert(segment, length);
+    }
+    if !has_sign && index.counters().blocks > always_compared_blocks {
         return Ok(0);
     }
-    let mut lost = Vec::new();
+    let (mut lost, mut short) = (Vec::new(), BTreeSet::new());
     index.for_each(|block, entry| {
-        if !entry.damaged && (missing.contains(&entry.segment) || entry.touches(last, length, u64::MAX)) {
+        if !entry.damaged && lengths.get(&entry.segment).is_some_and(|length| *length < entry.unpadded_end()) {
             lost.push(Change::Damaged(block, entry));
+            short.insert(entry.segment);
         }
         true
     })?;
-    tracing::error!(
-        missing = missing.len(),
-        blocks = lost.len(),
-        "segments are missing or truncated; marking their lost blocks as damaged"
-    );
+    for segment in short {
+        tracing::error!("segments/{segment}.segment is missing or truncated; the cluster repairs its lost blocks");
+    }
     for changes in lost.chunks(CHANGES_AT_ONCE) {
         index.apply(changes, None)?;
     }
@@ -348,4 +361,38 @@ fn erase(segments: &Segments, header: &RecordHeader) -> Result<(), RecoveryError
     let file = segments.file(header.segment).map_err(io)?;
     file.write_at(header.offset, &[IoSlice::new(&[0; HEADER_BYTES])]).map_err(io)?;
     file.sync_data().map_err(io)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::block::{BlockHash, BlockId};
+    use cairn_proto::ids::PoolId;
+    use cairn_proto::protocol::chunk::Encoding;
+
+    use super::*;
+    use crate::block_store::in_memory::{FaultyDisk, ForgetfulIndex};
+    use crate::block_store::{DiskStore, PreparedBlock, StoreOptions};
+
+    #[tokio::test]
+    async fn a_large_index_is_compared_only_if_a_segment_is_shorter_than_its_live_records() {
+        for (length, always_compared_blocks, lost) in [(40_000, 2, 1), (40_000, 1, 0), (20_000, 1, 1)] {
+            let (disk, database, uuid) = (FaultyDisk::default(), ForgetfulIndex::default(), DiskUuid(1));
+            let index = || Index::open_on(database.open(), uuid).unwrap();
+            let options = StoreOptions { segment_bytes: 60_000, reserve_bytes: Some(0), ..StoreOptions::default() };
+            let store =
+                DiskStore::open_on(disk.open(), index(), uuid, StoreOptions { scrub_bytes_per_second: 0, ..options });
+            let store = store.unwrap();
+            let name = |byte| BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&[byte; 25_000]) };
+            for byte in 1..=3 {
+                let block = PreparedBlock::check(name(byte), Encoding::Plain, 25_000, vec![byte; 25_000].into());
+                store.put(vec![block.unwrap().for_application(false)]).await;
+            }
+            drop(store);
+            disk.truncate(SegmentId(1), length);
+            let (segments, index) = (Segments::new(disk.open()), index());
+            assert_eq!(index.delete(&[name(1)], cairn_proto::ids::Generation(u64::MAX)).unwrap(), 1);
+            let all = [SegmentId(1), SegmentId(2)];
+            assert_eq!(blame_missing(&segments, &index, &all, always_compared_blocks).unwrap(), lost);
+        }
+    }
 }

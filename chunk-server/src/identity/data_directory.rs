@@ -149,7 +149,14 @@ impl DataDirectory {
     ) -> Result<KnownDisk, DirectoryError> {
         let found = if is_new { None } else { identity_of(path)? };
         if let Some(found) = found {
-            if let Some(line) = identity.disks.iter().find(|line| line.uuid == found.uuid) {
+            let line = identity.disks.iter().find(|line| line.uuid == found.uuid);
+            let is_own = found.incarnation == identity.incarnation;
+            if line.is_some() != is_own && holds_segments(path)? {
+                let reason =
+                    format!("it does not match {IDENTITY_FILE} in the data directory, so one of them is damaged");
+                return Err(DirectoryError::Broken { path: path.join("disk.toml"), reason });
+            }
+            if let Some(line) = line {
                 let state = DiskState::Present(DiskDirectory::open(path)?);
                 return Ok(KnownDisk {
                     uuid: line.uuid,
@@ -158,7 +165,7 @@ impl DataDirectory {
                     state,
                 });
             }
-            if found.incarnation != identity.incarnation || holds_segments(path)? {
+            if !is_own {
                 return Err(DirectoryError::Foreign {
                     path: path.join("disk.toml"),
                     owner: format!("the server with incarnation {}", found.incarnation),
@@ -168,8 +175,8 @@ impl DataDirectory {
         } else if let Some(line) = identity.disks.iter().find(|line| line.path == path) {
             // The disk is unmounted or was wiped. It is never reformatted automatically.
             let reason = format!(
-                "{} used to contain disk {} but is not formatted now: mount the disk. If the disk is lost, configure a \
-                 new directory for its replacement",
+                "{} used to contain disk {} but is not formatted now: mount the disk, or restore its disk.toml. If the \
+                 disk is lost, configure a new directory for its replacement",
                 path.display(),
                 line.uuid
             );

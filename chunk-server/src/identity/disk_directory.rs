@@ -76,13 +76,13 @@ impl DiskDirectory {
 /// Reads the identity of a disk. Returns `None` if the directory is missing or not formatted.
 pub(super) fn identity_of(path: &Path) -> Result<Option<DiskIdentity>, DirectoryError> {
     let file = path.join("disk.toml");
-    let text = match durable_file::read_settled_to_string(&file) {
+    let text = match durable_file::read_settled(&file) {
         Ok(text) => text,
         Err(error) if error.is_not_found() => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     let broken = |reason: String| DirectoryError::Broken { path: file.clone(), reason };
-    let text: Text = toml::from_str(&text).map_err(|error| broken(error.to_string()))?;
+    let text: Text = toml::from_slice(&text).map_err(|error| broken(error.to_string()))?;
     if text.version != VERSION {
         return Err(broken(format!("this release does not support format version {}", text.version)));
     }

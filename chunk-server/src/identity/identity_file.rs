@@ -63,13 +63,13 @@ struct DiskText {
 impl IdentityFile {
     /// Reads the file. Returns `None` if it does not exist.
     pub(super) fn read(path: &Path) -> Result<Option<Self>, DirectoryError> {
-        let text = match durable_file::read_settled_to_string(path) {
+        let text = match durable_file::read_settled(path) {
             Ok(text) => text,
             Err(error) if error.is_not_found() => return Ok(None),
             Err(error) => return Err(error.into()),
         };
         let broken = |reason: String| DirectoryError::Broken { path: path.to_path_buf(), reason };
-        let text: Text = toml::from_str(&text).map_err(|error| broken(error.to_string()))?;
+        let text: Text = toml::from_slice(&text).map_err(|error| broken(error.to_string()))?;
         if text.version != VERSION {
             return Err(broken(format!("this release does not support format version {}", text.version)));
         }

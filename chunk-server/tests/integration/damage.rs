@@ -175,7 +175,7 @@ async fn blocks_of_a_missing_segment_are_damaged_at_once() {
     }
     disk.open().remove(SegmentId(3)).unwrap();
     let error = DiskStore::open(disk.open(), &index, UUID, options).err().expect("the end is gone");
-    assert!(error.to_string().contains("segment 0000000000000003 is missing"), "{error}");
+    assert!(error.to_string().contains("0000000000000003.segment is missing"), "{error}");
 }
 
 /// A file of a user that looks like a segment must not become records when a header before it rots.

@@ -12,6 +12,7 @@ mod floor;
 mod forward;
 mod group_commit;
 mod index_kept;
+mod lost_files;
 mod mixed_records;
 mod rebuild;
 mod server;

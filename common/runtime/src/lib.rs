@@ -31,6 +31,7 @@ pub mod rate_options;
 pub mod service_notify;
 pub mod stop_signal;
 pub mod supervision;
+pub mod synced_position;
 pub mod task;
 pub mod telemetry;
 pub mod throughput;

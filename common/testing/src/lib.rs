@@ -1,5 +1,6 @@
 //! What the tests of all crates share. No program links this crate.
 
+pub mod file_damage;
 mod own_process;
 mod size;
 

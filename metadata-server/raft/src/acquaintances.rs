@@ -63,11 +63,13 @@ impl Acquaintances {
     /// Reads the file from a data directory. If the file does not exist, no peers are known.
     pub(super) fn open(data: &Path) -> io::Result<Self> {
         let file = data.join(FILE);
-        let broken = |reason: String| io::Error::other(format!("{}: {reason}", file.display()));
+        let broken = |reason: String| {
+            io::Error::other(format!("{}: {reason}. Delete the file, and the server creates it again", file.display()))
+        };
         let mut peers = BTreeMap::new();
-        match durable_file::read_settled_to_string(&file) {
-            Ok(text) => {
-                let text: Text = toml::from_str(&text).map_err(|e| broken(e.to_string()))?;
+        match durable_file::read_settled(&file) {
+            Ok(bytes) => {
+                let text: Text = toml::from_slice(&bytes).map_err(|e| broken(e.to_string()))?;
                 if text.version != 1 {
                     return Err(broken(format!("this program does not support format version {}", text.version)));
                 }

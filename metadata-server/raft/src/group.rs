@@ -31,7 +31,6 @@ use super::handle::RaftHandle;
 use super::handover::Handover;
 use super::leadership_check::{LeadershipCheck, Need};
 use super::link::Network;
-use super::log::RaftLog;
 use super::log_writes::CountingLog;
 use super::network::Factory;
 use super::options::{GroupError, GroupOptions, GroupTimings};
@@ -42,11 +41,12 @@ use super::runtime::GroupRuntime;
 use super::snapshot_inbox::SnapshotInbox;
 use super::standing::Standing;
 use super::state_machine::StateMachine;
-use super::state_store::{self, StateStore};
+use super::state_store::StateStore;
 use super::status::{self, GroupStatus};
 use super::watcher::Watched;
 use super::{
-    disk_space, handover, last_stamp, lineage, maintenance, member_search, membership, new_address, readiness, watcher,
+    disk_space, handover, last_stamp, lineage, maintenance, member_search, membership, new_address, readiness, startup,
+    watcher,
 };
 use crate::errors::unavailable;
 use crate::rocksdb_engine::RocksEngine;
@@ -108,24 +108,12 @@ impl MetadataGroup {
     }
 
     async fn start_inside(options: GroupOptions) -> Result<Self, GroupError> {
-        let data = options.data.clone();
+        let (data, own) = (options.data.clone(), options.member.clone());
         let open = RocksEngine::sized_opener(options.timings.cache_bytes, options.timings.compaction_threads);
-        let (store, mut log) = cairn_runtime::blocking::run(move || {
-            if let Some(reason) =
-                lineage::superseded(&data).map_err(|e| io_error("cannot use the data directory", e))?
-            {
-                return Err(GroupError::Refused(reason));
-            }
-            disk_space::spare::release_for_start(&data).map_err(|e| io_error("cannot release the spare file", e))?;
-            state_store::refuse_lost(&data).map_err(|e| io_error("cannot use the data directory", e))?;
-            let store = StateStore::open(&data, open).map_err(|e| io_error("cannot open the metadata state", e))?;
-            let log = RaftLog::open(&data.join("log")).map_err(|e| io_error("cannot open the raft log", e))?;
-            state_store::mark_created(&data)
-                .map_err(|e| io_error("cannot mark the data directory as initialized", e))?;
-            Ok::<_, GroupError>((Arc::new(store), log))
-        })
-        .await
-        .map_err(|panic| GroupError::Raft(panic.to_string()))??;
+        let (store, mut log) = cairn_runtime::blocking::run(move || startup::open(&data, &own, open))
+            .await
+            .map_err(|panic| GroupError::Raft(panic.to_string()))??;
+        let store = Arc::new(store);
         let (durable, disks) = (store.clone(), vec![store.disk_wait().clone(), log.disk_wait().clone()]);
         disk_space::start(&options.data, &store, &log.space());
         log.limit_purge(Arc::new(move || durable.engine().durable_index()));

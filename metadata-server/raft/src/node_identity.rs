@@ -10,7 +10,7 @@ use cairn_proto::protocol::admin::MetadataMember;
 use cairn_runtime::durable_file::{self, DurableFileError};
 use serde::{Deserialize, Serialize};
 
-const IDENTITY_FILE: &str = "identity.toml";
+pub(super) const IDENTITY_FILE: &str = "identity.toml";
 const MEMBERS_FILE: &str = "members.toml";
 
 /// The cluster ID, node ID and incarnation of this server.
@@ -29,10 +29,10 @@ pub struct NodeIdentity {
 pub enum IdentityError {
     /// The directory contains no identity: it is new or was wiped.
     #[error(
-        "{directory} is not formatted as a metadata server's data directory. If its volume is locked or not mounted, \
-         mount it and start the server again. To create a new cluster, run `cairnctl cluster init` (or `cairnctl dev \
-         up`). If this server has lost its data, its old ID must not be used again: run `cairnctl node replace`, \
-         which assigns it a new ID and lets the group copy the state to it"
+        "{directory} is not formatted as a metadata server's data directory: it has no identity.toml. If its volume is \
+         locked or not mounted, mount it and start the server again. To create a new cluster, run `cairnctl cluster \
+         init` (or `cairnctl dev up`). If this server has lost its data, its old ID must not be used again: run \
+         `cairnctl node replace`, which assigns it a new ID and lets the group copy the state to it"
     )]
     NotFormatted {
         /// The data directory.
@@ -104,8 +104,7 @@ struct MemberText {
 /// Reads a list of initial members from a TOML file with `[[member]]` tables.
 pub fn read_members(file: &Path) -> Result<Vec<MetadataMember>, IdentityError> {
     let broken = |reason: String| IdentityError::Broken { file: file.to_owned(), reason };
-    let text = durable_file::read_to_string(file)?;
-    let parsed: MembersText = toml::from_str(&text).map_err(|e| broken(e.to_string()))?;
+    let parsed: MembersText = toml::from_slice(&durable_file::read(file)?).map_err(|e| broken(e.to_string()))?;
     let mut members = Vec::with_capacity(parsed.member.len());
     for text in parsed.member {
         members.push(MetadataMember {
@@ -125,8 +124,7 @@ pub fn read_members(file: &Path) -> Result<Vec<MetadataMember>, IdentityError> {
 /// Durably formats an empty or missing directory. `members` is empty for a server that joins later.
 pub fn format(data: &Path, identity: &NodeIdentity, members: &[MetadataMember]) -> Result<(), IdentityError> {
     check_empty(data)?;
-    if !members.is_empty() && !members.iter().any(|m| m.node == identity.node && m.incarnation == identity.incarnation)
-    {
+    if !may_be_among(identity, members) {
         return Err(IdentityError::Broken {
             file: data.join(MEMBERS_FILE),
             reason: format!("the member list does not contain node {} with this incarnation", identity.node),
@@ -184,13 +182,13 @@ pub(super) fn write(data: &Path, identity: &NodeIdentity, members: &[MetadataMem
 /// Reads the identity and the initial members from the data directory.
 pub fn load(data: &Path) -> Result<(NodeIdentity, Vec<MetadataMember>), IdentityError> {
     let file = data.join(IDENTITY_FILE);
-    let text = match durable_file::read_settled_to_string(&file) {
+    let text = match durable_file::read_settled(&file) {
         Ok(text) => text,
         Err(error) if error.is_not_found() => return Err(IdentityError::NotFormatted { directory: data.to_owned() }),
         Err(error) => return Err(error.into()),
     };
     let broken = |reason: String| IdentityError::Broken { file: file.clone(), reason };
-    let parsed: IdentityText = toml::from_str(&text).map_err(|e| broken(e.to_string()))?;
+    let parsed: IdentityText = toml::from_slice(&text).map_err(|e| broken(e.to_string()))?;
     if parsed.version != 1 {
         return Err(broken(format!("this program does not support format version {}", parsed.version)));
     }
@@ -199,8 +197,21 @@ pub fn load(data: &Path) -> Result<(NodeIdentity, Vec<MetadataMember>), Identity
         node: MetadataNodeId(parsed.node),
         incarnation: parsed.incarnation.parse().map_err(|e| broken(format!("incarnation: {e}")))?,
     };
-    let members = read_members(&data.join(MEMBERS_FILE))?;
+    let list = data.join(MEMBERS_FILE);
+    let members = read_members(&list).map_err(|error| match error {
+        IdentityError::File(error) if error.is_not_found() => {
+            IdentityError::Broken { file: list.clone(), reason: "it is missing".to_owned() }
+        }
+        other => other,
+    })?;
+    if !may_be_among(&identity, &members) {
+        return Err(broken(format!("it does not match any member in {}", list.display())));
+    }
     Ok((identity, members))
+}
+
+fn may_be_among(identity: &NodeIdentity, members: &[MetadataMember]) -> bool {
+    members.is_empty() || members.iter().any(|m| m.node == identity.node && m.incarnation == identity.incarnation)
 }
 
 fn write_file<T: Serialize>(file: &Path, value: &T) -> Result<(), IdentityError> {

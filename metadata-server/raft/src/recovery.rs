@@ -1,21 +1,27 @@
 //! Recovery after a majority of the metadata servers is permanently lost. One surviving server continues alone with
 //! everything in its Raft log. A change that is missing from this log is lost, even if it was acknowledged. Recovery is
 //! therefore never automatic, and an administrator must start it. Recovery runs only on a stopped server.
+//!
+//! If the log itself is damaged, the server continues from its applied state, and the log is moved aside.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
 use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::MetadataNodeId;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::durable_file;
 use openraft::Membership;
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::vote::RaftLeaderId;
 
+use super::damage::is_damage;
 use super::log::RaftLog;
+use super::startup::{self, Contents};
 use super::types::{Entry, LeaderId, LogId, Member, Vote};
-use super::{last_stamp, lineage, state_store};
+use super::{last_stamp, lineage, node_identity};
 
 /// The end of a server's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +37,23 @@ pub struct LogEnd {
 
 /// Returns the end of a stopped server's log.
 pub async fn look(data: &Path) -> io::Result<LogEnd> {
-    end_of(&mut open(data)?).await.map(|(end, _)| end)
+    let own = node_identity::load(data).ok().map(|(identity, _)| identity.node);
+    match open(data, own)? {
+        Remains::Log(mut log) => end_of(&mut log).await.map(|(end, _)| end),
+        Remains::State(end, _) => Ok(end),
+    }
 }
 
 /// Makes a stopped server the only member of a new group, which supersedes the old group. At its next start the server
 /// becomes the leader automatically and commits all entries in its log.
 pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<LogEnd> {
-    let mut log = open(data)?;
-    let (end, last) = end_of(&mut log).await?;
+    let (mut log, end, last) = match open(data, Some(member.node))? {
+        Remains::Log(mut log) => {
+            let (end, last) = end_of(&mut log).await?;
+            (log, end, last)
+        }
+        Remains::State(end, last) => (replace_log(data, last).await?, end, last),
+    };
     let voted = log.get_log_reader().await.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
     let term = lineage::first_term_after(lineage::of(voted.max(end.term)));
     log.save_vote(&Vote::new(term, member.node.0)).await?;
@@ -46,6 +61,7 @@ pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<Lo
     // The newest configuration in a log is in force, whether it is committed or not.
     let entry = Entry::new_membership(next, alone(member)?);
     log.blocking_append([entry]).await.map_err(io::Error::other)?;
+    startup::clear_outdated(data)?;
     Ok(end)
 }
 
@@ -56,14 +72,46 @@ pub(super) fn alone(member: MetadataMember) -> io::Result<Membership<u64, Member
     members.map_err(io::Error::other)
 }
 
-fn open(data: &Path) -> io::Result<RaftLog> {
-    state_store::refuse_lost(data)?;
-    let directory = data.join("log");
-    if !directory.exists() {
-        return Err(io::Error::other(format!("{} contains no raft log, so this server has never run", data.display())));
+/// What a server can continue from.
+enum Remains {
+    Log(RaftLog),
+    /// The log is damaged. The state ends with this entry.
+    State(LogEnd, LogId),
+}
+
+fn open(data: &Path, own: Option<MetadataNodeId>) -> io::Result<Remains> {
+    let Contents { applied, log, .. } = Contents::examine(data, own).map_err(unusable)?;
+    match (log, applied.last) {
+        (Ok(_), _) if !data.join("log").exists() => {
+            Err(io::Error::other(format!("{} contains no raft log, so this server has never run", data.display())))
+        }
+        (Ok(log), _) => RaftLog::open_examined(log).map(Remains::Log),
+        (Err(_), Some(last)) => Ok(Remains::State(
+            LogEnd { term: last.leader_id.term, index: last.index, newest: Some(applied.time) },
+            last,
+        )),
+        (Err(error), None) => Err(unusable(error)),
     }
-    RaftLog::open(&directory)
-        .map_err(|error| io::Error::new(error.kind(), format!("{error}. If the server is running, stop it first")))
+}
+
+/// Adds the remedy to damage that leaves nothing to continue from.
+fn unusable(error: io::Error) -> io::Error {
+    match is_damage(&error) {
+        true => io::Error::other(format!("{error}. Recover from another server, or run `cairnctl meta restore`")),
+        false => error,
+    }
+}
+
+/// Moves a damaged log aside, and returns an empty one that continues after `last`.
+async fn replace_log(data: &Path, last: LogId) -> io::Result<RaftLog> {
+    let directory = data.join("log");
+    if directory.try_exists()? {
+        let aside = data.join(format!("log.damaged-{}", uuid::Uuid::new_v4().simple()));
+        durable_file::rename(&directory, &aside).map_err(io::Error::other)?;
+    }
+    let mut log = RaftLog::open(&directory)?;
+    log.purge(last).await?;
+    Ok(log)
 }
 
 async fn end_of(log: &mut RaftLog) -> io::Result<(LogEnd, LogId)> {

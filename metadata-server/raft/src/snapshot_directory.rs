@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_runtime::{durable_file, page_cache};
 
+use super::damage::within;
 use super::log::record;
 use super::types::SnapshotMeta;
 
@@ -113,8 +114,4 @@ pub(super) fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
 /// Returns the BLAKE3 hash of a file that was just opened.
 pub(super) fn hash_file(file: &File) -> io::Result<[u8; 32]> {
     Ok(*blake3::Hasher::new().update_reader(file)?.finalize().as_bytes())
-}
-
-fn within(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

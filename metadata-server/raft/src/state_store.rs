@@ -20,6 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use uuid::Uuid;
 
+use super::damage::damage;
 use super::disk_space::Room;
 use super::records::Recorded;
 use super::snapshot_directory::{SnapshotDirectory, copy_database};
@@ -51,7 +52,7 @@ impl Applied {
         Ok(Mark { index: self.last.map_or(0, |last| last.index), detail: detail.into() })
     }
 
-    fn of(mark: Option<&Mark>) -> io::Result<Self> {
+    pub(super) fn of(mark: Option<&Mark>) -> io::Result<Self> {
         let Some(mark) = mark else { return Ok(Self::default()) };
         let record = codec::decode(&mark.detail).map_err(io::Error::other)?;
         let applied = Self::restore(record).map_err(io::Error::other)?;
@@ -65,21 +66,7 @@ impl Applied {
     }
 }
 
-/// Returns an error if the Raft log or the state is missing from a data directory that once had both. A server that has
-/// lost its votes and acknowledgements must not continue under the same ID.
-pub fn refuse_lost(data: &Path) -> io::Result<()> {
-    let needed = [data.join("state").join(CURRENT_FILE), data.join("log").join("CURRENT")];
-    match needed.iter().find(|file| !file.exists()) {
-        Some(missing) if data.join(CREATED_FILE).exists() => Err(io::Error::other(format!(
-            "{} is missing, so this server has lost data that it acknowledged. Replace the server with `cairnctl \
-             node replace`",
-            missing.display()
-        ))),
-        _ => Ok(()),
-    }
-}
-
-/// Durably records that the log and the state exist, so that [`refuse_lost`] requires them from now on.
+/// Durably records that the log and the state exist, so that every later start requires them.
 pub fn mark_created(data: &Path) -> io::Result<()> {
     let file = data.join(CREATED_FILE);
     if file.exists() {
@@ -116,21 +103,16 @@ impl StateStore {
         let (state, snapshots) = (data.join("state"), data.join("snapshots"));
         durable_file::create_directory(&state).map_err(io::Error::other)?;
         durable_file::create_directory(&snapshots).map_err(io::Error::other)?;
-        let current = match durable_file::read_settled_to_string(&state.join(CURRENT_FILE)) {
-            Ok(text) => parse_current(&state, &text)?,
-            Err(e) if e.is_not_found() => {
+        let directory = match current_directory(data)? {
+            Some(directory) => directory,
+            None => {
                 let name = new_name();
                 durable_file::create_directory(&state.join(&name)).map_err(io::Error::other)?;
                 write_current(&state, &name)?;
-                name
+                state.join(name)
             }
-            Err(e) => return Err(io::Error::other(e)),
         };
-        remove_others(&state, &current)?;
-        let directory = state.join(&current);
-        if !directory.is_dir() {
-            return Err(io::Error::other(format!("CURRENT refers to {}, which is missing", directory.display())));
-        }
+        remove_others(&state, &directory)?;
         // A previous process may have flushed the state. Make sure that this flush has reached the disk, because the
         // Raft log is purged up to the flushed position.
         page_cache::settle_folder(&directory)?;
@@ -299,18 +281,29 @@ fn write_current(state: &Path, name: &str) -> io::Result<()> {
     durable_file::write(&state.join(CURRENT_FILE), format!("1 {name}\n").as_bytes()).map_err(io::Error::other)
 }
 
-fn parse_current(state: &Path, text: &str) -> io::Result<String> {
+/// Returns the directory of the engine, or `None` if `CURRENT` does not exist.
+pub(super) fn current_directory(data: &Path) -> io::Result<Option<PathBuf>> {
+    let file = data.join("state").join(CURRENT_FILE);
+    let text = match durable_file::read_settled(&file) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        Err(error) if error.is_not_found() => return Ok(None),
+        Err(error) => return Err(io::Error::other(error)),
+    };
     let name = text.strip_prefix("1 ").and_then(|rest| rest.strip_suffix('\n'));
-    match name {
-        Some(name) if name.len() == 32 && name.bytes().all(|b| b.is_ascii_hexdigit()) => Ok(name.to_owned()),
-        _ => Err(io::Error::other(format!("{} is corrupt: {text:?}", state.join(CURRENT_FILE).display()))),
+    let Some(name) = name.filter(|name| name.len() == 32 && name.bytes().all(|b| b.is_ascii_hexdigit())) else {
+        return Err(damage(format!("{} is corrupt: {text:?}", file.display())));
+    };
+    let directory = file.with_file_name(name);
+    match directory.try_exists()? {
+        true => Ok(Some(directory)),
+        false => Err(damage(format!("{} refers to {}, which is missing", file.display(), directory.display()))),
     }
 }
 
-fn remove_others(state: &Path, current: &str) -> io::Result<()> {
+fn remove_others(state: &Path, current: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(state)? {
         let entry = entry?;
-        if entry.file_type()?.is_dir() && entry.file_name() != current {
+        if entry.file_type()?.is_dir() && entry.path() != current {
             tracing::info!(
                 folder = %entry.path().display(),
                 "removing files left by an interrupted snapshot installation"
@@ -451,22 +444,5 @@ mod tests {
         let second = open(data).unwrap();
         assert_eq!((entries(&data.join("state")), entries(&data.join("snapshots"))), (2, 1));
         assert_eq!(keys(&*second.engine().view()), [3]);
-    }
-
-    #[test]
-    fn a_broken_pointer_and_a_lost_state_are_refused() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = directory.path();
-        drop(open(data).unwrap());
-        let current = data.join("state").join(CURRENT_FILE);
-        let text = std::fs::read_to_string(&current).unwrap();
-        std::fs::write(&current, "1 ../../etc\n").unwrap();
-        assert!(open(data).is_err());
-        std::fs::write(&current, format!("1 {}\n", new_name())).unwrap();
-        assert!(open(data).is_err(), "it names a folder that is not there");
-        std::fs::write(&current, text).unwrap();
-        assert!(refuse_lost(data).is_ok(), "nothing was promised yet");
-        mark_created(data).unwrap();
-        assert!(refuse_lost(data).is_err(), "there is no log");
     }
 }

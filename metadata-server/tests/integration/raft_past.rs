@@ -73,6 +73,8 @@ async fn an_older_copy_of_a_data_folder_is_found_out() {
     let failure = cluster.group(restored).failure();
     let reason = within("the older copy to be refused", || failure.borrow().clone()).await;
     assert!(reason.contains("older copy") && reason.contains("cairnctl node replace"), "{reason}");
+    let marker = cluster.stop(restored).await.join("OUTDATED");
+    assert_eq!(std::fs::read_to_string(marker).unwrap(), reason, "the next start needs no peer to refuse");
     propose(cluster.group(leader), "without it").await.unwrap();
 }
 

@@ -6,6 +6,7 @@ mod conflicts;
 mod crashes;
 mod database_servers;
 mod pauses;
+mod server_files;
 mod stops;
 mod supervised;
 mod support;

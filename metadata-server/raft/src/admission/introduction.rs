@@ -22,6 +22,7 @@ use crate::handle::RaftHandle;
 use crate::lineage;
 use crate::link::Network;
 use crate::records::MembersAt;
+use crate::startup;
 use crate::wire::{Acquaintance, MemberIncarnation, RaftRequest};
 
 /// The timeout of one request.
@@ -166,13 +167,19 @@ impl Introduction {
             let ahead = answers.values().find(|said| said.held.is_some_and(|held| held > last.unwrap_or(0)));
             if let Some(said) = ahead {
                 gate.refuse_at_once();
+                self.raft.raft().runtime_config().elect(false);
                 let why = format!(
-                    "its data directory is an older copy: the log ends at entry {}, but {} has recorded that it \
-                     reached entry {}",
+                    "its data directory is an older copy, or a file in log/ was truncated: the log ends at entry {}, \
+                     but {} has recorded that it reached entry {}",
                     last.unwrap_or(0),
                     said.member.name,
                     said.held.unwrap_or(0)
                 );
+                let (data, reason) = (self.data.clone(), self.reason(&why));
+                let marked = cairn_runtime::blocking::run(move || startup::mark_outdated(&data, &reason)).await;
+                if let Ok(Err(error)) = marked {
+                    tracing::error!(%error, "cannot record that this server has lost entries");
+                }
                 return self.fail(&why);
             }
             match asked {
@@ -263,13 +270,17 @@ impl Introduction {
         }
     }
 
-    fn fail(&self, why: &str) {
+    fn reason(&self, why: &str) -> String {
         let MetadataMember { node, name, .. } = self.raft.member();
-        let reason = format!(
+        format!(
             "{name} cannot rejoin as metadata server {node}: {why}. It has lost votes or log entries that the other \
              servers rely on, so its ID can never be used again. {}",
             self.remedy()
-        );
+        )
+    }
+
+    fn fail(&self, why: &str) {
+        let reason = self.reason(why);
         tracing::error!("{reason}");
         // The server must not stand for election while the process is shutting down either.
         self.raft.raft().runtime_config().elect(false);

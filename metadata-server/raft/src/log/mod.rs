@@ -2,11 +2,10 @@
 //!
 //! One thread ([`writer`]) performs all writes in order, and one sync covers all waiting writes. Everything that was
 //! reported to openraft as flushed survives a power loss, in order and without holes. A log with a hole or a damaged
-//! record fails to open. A torn write at the end of RocksDB's write-ahead log was never acknowledged and is dropped
-//! ([`torn_tail`]). Damage anywhere else in the write-ahead log is reported as an error
-//! (`TolerateCorruptedTailRecords`). With its default setting, RocksDB would instead silently drop everything after the
-//! damage.
+//! record fails to open ([`examination`]). A torn write at the end of RocksDB's write-ahead log was never acknowledged
+//! and is dropped ([`torn_tail`]).
 
+mod examination;
 mod reader;
 pub(crate) mod record;
 mod shared;
@@ -21,21 +20,23 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use cairn_runtime::durable_file;
 use cairn_runtime::service_notify::DiskWait;
-use cairn_runtime::{durable_file, page_cache};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{BlockBasedOptions, Cache, DB, DBCompressionType, DBRecoveryMode, ErrorKind, Options};
+use rocksdb::{BlockBasedOptions, Cache, DB, DBCompressionType, DBRecoveryMode, Options};
 use tokio::sync::oneshot;
 
+pub(crate) use self::examination::ExaminedLog;
 pub use self::reader::LogReader;
 use self::shared::Shared;
 pub(crate) use self::space::LogSpace;
 use self::tail::Tail;
 pub(crate) use self::tail::entry_bytes;
 use self::writer::{Done, Operation, Writer};
+use super::damage;
 use super::disk_space::sizes::{Kind, Sizes};
 use super::log_writes::{CountingLog, LogWrites};
 use super::types::{Entry, LogId, TypeConfig, Vote};
@@ -57,21 +58,23 @@ pub struct RaftLog {
 impl RaftLog {
     /// Opens or creates the log in a directory, and reads and verifies every entry.
     pub fn open(directory: &Path) -> io::Result<Self> {
-        let within = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", directory.display()));
+        Self::open_examined(ExaminedLog::of(directory, false)?)
+    }
+
+    /// Opens or creates a log that has passed its examination.
+    pub(crate) fn open_examined(examined: ExaminedLog) -> io::Result<Self> {
+        let (directory, positions) = examined.finish()?;
         // The directory is created here because RocksDB, which could also create it, does not sync the parent
         // directory.
-        durable_file::create_directory(directory).map_err(io::Error::other)?;
-        // An earlier process may have left data that is only in the page cache. The log may trust only data that has
-        // reached the disk.
-        page_cache::settle_folder(directory).map_err(within)?;
-        let sizes = Sizes::at(Kind::Log, directory);
-        let db = open_database(directory, &options(&sizes)?).map_err(within)?;
-        let positions = reader::recover(&db).map_err(within)?;
+        durable_file::create_directory(&directory).map_err(io::Error::other)?;
+        let sizes = Sizes::at(Kind::Log, &directory);
+        let db = DB::open(&options(&sizes)?, &directory).map_err(damage::of_database);
+        let db = db.map_err(|error| damage::within(&directory, &error))?;
         let next = positions.last.as_ref().map_or(0, |last| last.index + 1);
         let shared = Arc::new(Shared {
             db,
             sizes,
-            directory: directory.to_owned(),
+            directory,
             tail: RwLock::new(Tail::new(next)),
             positions: Mutex::new(positions),
             disk: DiskWait::default(),
@@ -214,18 +217,6 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 }
 
-fn open_database(directory: &Path, options: &Options) -> io::Result<DB> {
-    let error = match DB::open(options, directory) {
-        Err(error) if error.kind() == ErrorKind::Corruption => error,
-        opened => return opened.map_err(io::Error::other),
-    };
-    let Some(cut) = torn_tail::cut(directory)? else { return Err(io::Error::other(error)) };
-    tracing::warn!(
-        file = %cut.file.display(), length = cut.length, bytes = cut.bytes, %error,
-        "discarding the last write to the raft log, which was torn by a power failure and was never acknowledged");
-    DB::open(options, directory).map_err(io::Error::other)
-}
-
 fn options(sizes: &Sizes) -> io::Result<Options> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
@@ -234,8 +225,8 @@ fn options(sizes: &Sizes) -> io::Result<Options> {
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
     options.set_paranoid_checks(true);
-    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // With this option, RocksDB also detects a write-ahead log file that is missing entirely.
+    options.set_wal_recovery_mode(DBRecoveryMode::AbsoluteConsistency);
+    // With this option, RocksDB also detects a missing write-ahead log, unless it is the newest one.
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_max_write_buffer_number(3);
     options.set_compression_type(DBCompressionType::Lz4);

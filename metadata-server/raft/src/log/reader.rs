@@ -13,6 +13,7 @@ use rocksdb::{DB, ReadOptions};
 use super::record::{self, COMMITTED, ENTRY_END, PURGED, VOTE, entry_key};
 use super::shared::{Positions, Shared};
 use super::tail::entry_bytes;
+use crate::damage::of_database;
 use crate::records::Recorded;
 use crate::types::{Entry, TypeConfig, Vote};
 
@@ -142,7 +143,7 @@ fn scan(db: &DB, start: u64, end: u64, mut visit: impl FnMut(Entry) -> io::Resul
         }
         iterator.next();
     }
-    iterator.status().map_err(io::Error::other)
+    iterator.status().map_err(of_database)
 }
 
 fn check_contiguous(entries: &[Entry]) -> io::Result<()> {
@@ -160,7 +161,7 @@ fn hole(before: u64, after: u64) -> io::Error {
 /// Returns the stored positions after a restart. Reads and verifies every entry.
 pub(super) fn recover(db: &DB) -> io::Result<Positions> {
     fn meta<T: Recorded>(db: &DB, key: &[u8]) -> io::Result<Option<T>> {
-        db.get(key).map_err(io::Error::other)?.map(|value| record::decode(key, &value)).transpose()
+        db.get(key).map_err(of_database)?.map(|value| record::decode(key, &value)).transpose()
     }
     let mut positions = Positions {
         vote: meta(db, VOTE)?,

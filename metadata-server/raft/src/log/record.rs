@@ -69,7 +69,8 @@ fn unseal<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> io::Result<T> {
     if head[1..] != checksum(key, body) {
         return Err(corrupt(key, "does not match its checksum"));
     }
-    codec::decode(body).map_err(|error| corrupt(key, &error.to_string()))
+    // The bytes are intact, so they were written by a later release.
+    codec::decode(body).map_err(|error| io::Error::other(corrupt(key, &error.to_string())))
 }
 
 pub(super) fn corrupt(key: &[u8], what: &str) -> io::Error {

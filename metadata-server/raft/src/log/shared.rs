@@ -24,9 +24,9 @@ pub(super) struct Shared {
 }
 
 #[derive(Default)]
-pub(super) struct Positions {
-    pub(super) vote: Option<Vote>,
-    pub(super) committed: Option<LogId>,
-    pub(super) purged: Option<LogId>,
-    pub(super) last: Option<LogId>,
+pub(crate) struct Positions {
+    pub(crate) vote: Option<Vote>,
+    pub(crate) committed: Option<LogId>,
+    pub(crate) purged: Option<LogId>,
+    pub(crate) last: Option<LogId>,
 }

@@ -1,17 +1,20 @@
-//! Repairs the end of RocksDB's write-ahead log after a power loss. Any subset of the sectors of the last,
-//! unacknowledged write may have reached the disk. RocksDB's `TolerateCorruptedTailRecords` accepts a last write that
-//! is truncated, but rejects a last write that contains a hole. This module removes a write with a hole, but only if it
-//! is the last write in the file. Every write is synced before the next write begins ([`super::writer`]). If another
-//! write follows a damaged write, the damaged write must therefore have reached the disk intact. A power loss cannot
-//! have caused that damage.
+//! Tells a torn write at the end of RocksDB's write-ahead log from damage. RocksDB cannot do that: in every recovery
+//! mode, it skips the rest of a block after a header of zeros.
+//!
+//! After a power loss, any subset of the sectors of the last, unacknowledged write may have reached the disk. Every
+//! write is synced before the next write begins ([`super::writer`]). If another write follows a damaged write, the
+//! damaged write must therefore have reached the disk intact. A power loss cannot have caused that damage.
 //!
 //! The format is RocksDB's (`db/log_format.h`): blocks of 32 KiB contain little-endian records of the form `{checksum
 //! u32}{length u16}{type u8}{bytes}`. The checksum is a masked CRC-32C of the type and the bytes. A write that crosses
-//! blocks is split into first, middle and last records. If fewer than 7 bytes remain in a block, they are unused.
+//! blocks is split into first, middle and last records. If fewer than 7 bytes remain in a block, they are unused. A
+//! write begins with its sequence number (u64), which grows by less than the length of the previous write.
 
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use crate::damage::damage;
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
@@ -19,70 +22,99 @@ const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 
-/// Describes a truncation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Cut {
-    /// The write-ahead log.
-    pub(super) file: PathBuf,
-    /// The length of the file after the truncation.
-    pub(super) length: u64,
-    /// The number of bytes that were removed.
-    pub(super) bytes: u64,
+/// A torn write at the end of a write-ahead log.
+pub(super) struct TornWrite {
+    file: PathBuf,
+    offset: u64,
 }
 
-/// Durably removes a torn write from the end of the newest write-ahead log. Returns `None` if there is no torn write,
-/// or if another write follows the damage.
-pub(super) fn cut(directory: &Path) -> io::Result<Option<Cut>> {
-    let Some(path) = newest_log(directory)? else { return Ok(None) };
-    let log = std::fs::read(&path)?;
-    let Some(length) = torn_at(&log) else { return Ok(None) };
-    let file = File::options().write(true).open(&path)?;
-    file.set_len(length as u64)?;
-    file.sync_all()?;
-    Ok(Some(Cut { file: path, length: length as u64, bytes: (log.len() - length) as u64 }))
+impl TornWrite {
+    /// Durably removes the write.
+    pub(super) fn cut(&self) -> io::Result<()> {
+        tracing::warn!(
+            file = %self.file.display(), offset = self.offset,
+            "discarding the last write to the raft log, which was interrupted and was never acknowledged");
+        let file = File::options().write(true).open(&self.file)?;
+        file.set_len(self.offset)?;
+        file.sync_all()
+    }
 }
 
-fn newest_log(directory: &Path) -> io::Result<Option<PathBuf>> {
-    let mut newest = None;
-    for entry in std::fs::read_dir(directory)? {
-        let path = entry?.path();
-        let is_log = path.extension().is_some_and(|extension| extension == "log");
-        let number = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse::<u64>().ok());
-        if let (true, Some(number)) = (is_log, number) {
-            newest = newest.max(Some((number, path)));
+/// Verifies the write-ahead logs, which are sorted by age, and returns the torn write if there is one.
+pub(super) fn find(logs: &[PathBuf]) -> io::Result<Option<TornWrite>> {
+    let mut torn: Option<TornWrite> = None;
+    let damaged = |file: &Path, offset| damage(format!("{} is damaged after byte {offset}", file.display()));
+    for file in logs {
+        let log = std::fs::read(file)?;
+        if let Some(torn) = torn.as_ref().filter(|_| !log.is_empty()) {
+            return Err(damaged(&torn.file, torn.offset));
+        }
+        match end_of(&log) {
+            End::Intact => {}
+            End::Torn(offset) => torn = Some(TornWrite { file: file.clone(), offset: offset as u64 }),
+            End::Damaged(offset) => return Err(damaged(file, offset as u64)),
         }
     }
-    Ok(newest.map(|(_, path)| path))
+    Ok(torn)
 }
 
-/// Returns the offset of the first incomplete write, if no other write follows it.
-fn torn_at(log: &[u8]) -> Option<usize> {
-    let (mut at, mut begun) = (0, None);
+/// Returns the write-ahead logs in a directory, oldest first.
+pub(super) fn write_ahead_logs(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut logs = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log")?.parse::<u64>().ok());
+        logs.extend(number.map(|number| (number, path)));
+    }
+    logs.sort();
+    Ok(logs.into_iter().map(|(_, path)| path).collect())
+}
+
+/// What follows the intact writes at the start of a file, which end at the given offset.
+#[derive(Debug, PartialEq, Eq)]
+enum End {
+    Intact,
+    Torn(usize),
+    Damaged(usize),
+}
+
+fn end_of(log: &[u8]) -> End {
+    let (mut at, mut intact, mut last_sequence) = (0, 0, None);
     while at < log.len() {
         let left = BLOCK_BYTES - at % BLOCK_BYTES;
         if left < HEADER_BYTES {
             at += left;
             continue;
         }
-        let Some((kind, bytes)) = record(log, at) else {
-            let written_behind = (at + 1..log.len()).any(|at| begins_write(log, at));
-            return (!written_behind).then_some(begun.unwrap_or(at));
-        };
-        begun = match kind {
-            FIRST => Some(at),
-            MIDDLE => begun,
-            _ => None,
-        };
+        let Some((kind, bytes)) = record(log, at) else { break };
+        if kind != MIDDLE && kind != LAST {
+            last_sequence = sequence(&log[at..at + bytes]).or(last_sequence);
+        }
         at += bytes;
+        if kind != FIRST && kind != MIDDLE {
+            intact = at;
+        }
     }
-    None
+    match (at + 1..log.len()).any(|at| begins_write(log, at, last_sequence)) {
+        true => End::Damaged(intact),
+        false if intact < log.len() => End::Torn(intact),
+        false => End::Intact,
+    }
 }
 
-/// Returns whether an intact record starts at `at` and is not the continuation of another record.
-fn begins_write(log: &[u8], at: usize) -> bool {
+/// Returns whether a write starts at `at` that can follow the one with the sequence number `earlier`. A record with
+/// another number belongs to a user's small file, whose contents are part of the torn write.
+fn begins_write(log: &[u8], at: usize, earlier: Option<u64>) -> bool {
     // This runs for every offset, so start with the check that fails most often.
     let is_beginning = log.get(at + 6).is_some_and(|kind| *kind != 0 && *kind != MIDDLE && *kind != LAST);
-    is_beginning && record(log, at).is_some()
+    let Some((_, bytes)) = is_beginning.then(|| record(log, at)).flatten() else { return false };
+    let numbers = earlier.zip(sequence(&log[at..at + bytes]));
+    numbers.is_none_or(|(earlier, own)| own > earlier && own - earlier < at as u64)
+}
+
+/// Returns the sequence number in the first record of a write, unless the record is too short for it.
+fn sequence(record: &[u8]) -> Option<u64> {
+    record[HEADER_BYTES..].first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// Returns the type and the length of the record at `at`, or `None` if the record is not intact. The length includes
@@ -136,24 +168,43 @@ mod tests {
         log.extend(checked);
     }
 
+    fn write(sequence: u64, bytes: usize) -> Vec<u8> {
+        [sequence.to_le_bytes().to_vec(), vec![9; bytes - 8]].concat()
+    }
+
     #[test]
     fn only_the_last_write_is_cut() {
         let mut log = Vec::new();
-        put(&mut log, 1, &[1; 1_000]);
+        put(&mut log, 1, &write(1, 1_000));
         let second = log.len();
-        put(&mut log, FIRST, &[2; BLOCK_BYTES - 1_000 - 2 * HEADER_BYTES]);
+        put(&mut log, FIRST, &write(2, BLOCK_BYTES - 1_000 - 2 * HEADER_BYTES));
         put(&mut log, LAST, &[3; 5_000]);
-        assert_eq!(torn_at(&log), None);
+        assert_eq!(end_of(&log), End::Intact);
         for hole in [second, second + 600, BLOCK_BYTES - 512, BLOCK_BYTES, BLOCK_BYTES + 3_000] {
             let mut torn = log.clone();
             torn[hole..hole + 512].fill(0);
-            assert_eq!(torn_at(&torn), Some(second), "hole at {hole}");
+            assert_eq!(end_of(&torn), End::Torn(second), "hole at {hole}");
+            assert_eq!(end_of(&log[..hole + 3]), End::Torn(second), "end after {hole}");
+            put(&mut torn, 1, &write(3, 20));
+            assert_eq!(end_of(&torn), End::Damaged(second), "more was written behind the hole at {hole}");
         }
-        let mut damaged = log.clone();
-        damaged[500] ^= 1;
-        assert_eq!(torn_at(&damaged), None, "more was written behind it");
-        put(&mut log, 1, b"the next");
-        log[second + 600] ^= 1;
-        assert_eq!(torn_at(&log), None, "more was written behind it");
+        assert_eq!(end_of(&log[..BLOCK_BYTES]), End::Torn(second));
+        for at in [0, 5, 6, 500] {
+            let mut damaged = log.clone();
+            damaged[at] ^= 0x80;
+            assert_eq!(end_of(&damaged), End::Damaged(0), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn a_log_of_a_user_inside_a_torn_write_is_no_later_write() {
+        for (sequence, end) in [(70, End::Torn(107)), (71, End::Damaged(107)), (9_000, End::Torn(107))] {
+            let (mut log, mut contents) = (Vec::new(), write(71, 20));
+            put(&mut log, 1, &write(70, 100));
+            put(&mut contents, 1, &write(sequence, 20));
+            contents.extend([5; 10]);
+            put(&mut log, 1, &contents);
+            assert_eq!(end_of(&log[..log.len() - 1]), end);
+        }
     }
 }

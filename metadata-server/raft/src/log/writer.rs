@@ -10,6 +10,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use cairn_runtime::synced_position::SyncedPosition;
 use openraft::storage::IOFlushed;
 use rocksdb::{WriteBatch, WriteOptions};
 use tokio::sync::oneshot;
@@ -59,7 +60,9 @@ impl Writer {
         let (queue, operations) = channel();
         let committed = shared.positions.lock().committed;
         let writes = shared.writes.clone();
-        let run = move || Thread { shared, failed: None, committed, synced: Instant::now() }.run(&operations);
+        let (position, sequence) = (SyncedPosition::of(&shared.directory), shared.db.latest_sequence_number());
+        let thread = Thread { shared, failed: None, committed, synced: Instant::now(), position, sequence };
+        let run = move || thread.run(&operations);
         let thread = std::thread::Builder::new().name("raft-log".into()).spawn(run)?;
         Ok(Self { queue: Some(queue), thread: Some(thread), writes })
     }
@@ -87,6 +90,10 @@ struct Thread {
     committed: Option<LogId>,
     /// When the last write ended.
     synced: Instant,
+    /// Records `sequence` after the next write. Any damage within the newest write thus counts as a torn write.
+    position: SyncedPosition,
+    /// RocksDB's sequence number after the last write that contained an operation.
+    sequence: u64,
 }
 
 /// A caller to notify once the batch is written.
@@ -141,7 +148,7 @@ impl Thread {
         if waiting.is_empty() {
             self.shared.writes.queue();
         }
-        let result = result.and_then(|()| self.commit(writes, appended));
+        let result = result.and_then(|()| self.commit(writes, appended, !waiting.is_empty()));
         self.shared.writes.end(waiting.len().max(1) as u64);
         if let Err(error) = &result {
             tracing::error!(%error, folder = %self.shared.directory.display(), "cannot write the raft log");
@@ -161,7 +168,7 @@ impl Thread {
         }
     }
 
-    fn commit(&mut self, writes: WriteBatch, appended: u64) -> io::Result<()> {
+    fn commit(&mut self, writes: WriteBatch, appended: u64, has_operations: bool) -> io::Result<()> {
         if writes.is_empty() {
             return Ok(());
         }
@@ -175,6 +182,10 @@ impl Thread {
         self.shared.db.write_opt(writes, &options).map_err(io::Error::other)?;
         metrics::log_synced(start.elapsed(), appended);
         self.synced = Instant::now();
+        self.position.record(self.sequence);
+        if has_operations {
+            self.sequence = self.shared.db.latest_sequence_number();
+        }
         Ok(())
     }
 }

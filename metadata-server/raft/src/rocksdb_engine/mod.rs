@@ -4,6 +4,7 @@
 //! point and no later batch. The state becomes durable only through [`StorageEngine::flush`], a checkpoint, or
 //! RocksDB's own flushes. Each flush syncs the table file and the manifest.
 
+pub(crate) mod examination;
 #[cfg(test)]
 mod model_tests;
 mod shared_empty_ranges;

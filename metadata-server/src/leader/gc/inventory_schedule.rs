@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::DiskId;
+use cairn_proto::ids::{ChunkNodeId, DiskId};
 
 use crate::leader::replication::chunk_server_registry::Server;
 use crate::namespace::inventory_position::InventoryPosition;
@@ -26,7 +26,7 @@ pub(super) struct Comparison {
     pub(super) missed: usize,
     /// Whether this leader has seen all earlier pages, and has queued all their missing blocks.
     pub(super) is_complete: bool,
-    /// Whether the disk is compared ahead of its turn, because its server is back after an outage.
+    /// Whether the disk is compared ahead of its turn, because its server is back after an outage or a restart.
     is_early: bool,
 }
 
@@ -38,13 +38,15 @@ pub(super) struct Schedule {
     next: InventoryPosition,
     /// The earliest time of each disk's next comparison. A disk without an entry is due immediately.
     due: BTreeMap<DiskId, Duration>,
-    /// The disks whose servers have been unresponsive since the last comparison.
+    /// The disks whose servers have been unresponsive or have restarted since the last comparison began.
     absent: BTreeSet<DiskId>,
+    /// The time of each server's last registration, at the last search.
+    registered: BTreeMap<ChunkNodeId, Option<Duration>>,
 }
 
 impl Schedule {
     pub(super) fn starting_at(next: InventoryPosition) -> Self {
-        Self { running: Vec::new(), next, due: BTreeMap::new(), absent: BTreeSet::new() }
+        Self { running: Vec::new(), next, due: BTreeMap::new(), absent: BTreeSet::new(), registered: BTreeMap::new() }
     }
 
     /// Returns the position at which another leader can continue without skipping anything.
@@ -59,7 +61,9 @@ impl Schedule {
     pub(super) fn start_due(&mut self, servers: &[Server], now: Duration) {
         let mut ready: BTreeMap<DiskId, SocketAddr> = BTreeMap::new();
         for server in servers {
-            if server.silence(now) > SERVER_TIMEOUT {
+            // A starting server cannot notice the loss of blocks that its index did not list yet.
+            let before = self.registered.insert(server.record.node, server.registered);
+            if server.silence(now) > SERVER_TIMEOUT || before.is_some_and(|before| before != server.registered) {
                 self.absent.extend(server.record.disks.iter().map(|(disk, _, _)| *disk));
             } else if server.seen.is_some() {
                 let working = server.reports.iter().filter(|report| report.failure.is_none());

@@ -1,7 +1,9 @@
-//! Small files, and then another program, fill the disk of a metadata server. Files can be removed in both cases.
+//! Small files, and then another program, fill the disk of a metadata server. Files can be removed in both cases,
+//! unless a snapshot keeps them.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, SmallDisks, random_bytes, size, sync, wait_until};
@@ -10,6 +12,7 @@ const DISK_MIB: u32 = 160;
 /// Half of the floor.
 const LEFT_BYTES: u64 = 10 << 20;
 const FILE_BYTES: usize = 4000;
+const SNAPSHOTS: [&str; 3] = ["/a", "/a/b", "/a/b/small"];
 const BOUND: Duration = Duration::from_secs(60);
 
 #[test]
@@ -27,7 +30,10 @@ fn a_full_metadata_disk_refuses_new_files_and_lets_the_server_start_and_delete()
     let mut filler = File::create(folder.join("filler")).expect("create");
     filler.write_all(&vec![7; other_bytes]).expect("other data");
 
-    let top = cluster.mount(1).join("small");
+    let top = cluster.mount(1).join("a/b/small");
+    fs::create_dir_all(cluster.mount(1).join("a/b")).expect("mkdir");
+    // This snapshot keeps none of the files.
+    cluster.administer(&["snapshot", "create", "/a", "early"]);
     fs::create_dir(&top).expect("mkdir");
     let path = |number: u64| top.join(number.to_string());
     let contents = |number: u64| random_bytes(&mut seed.rng(number), FILE_BYTES);
@@ -53,6 +59,19 @@ fn a_full_metadata_disk_refuses_new_files_and_lets_the_server_start_and_delete()
     for number in 0..count {
         assert!(fs::read(path(number)).expect("read") == contents(number), "file {number} has changed");
     }
+    // Each of these snapshots would get its own copy of a removed file.
+    SNAPSHOTS.iter().for_each(|directory| drop(cluster.administer(&["snapshot", "create", directory, "late"])));
+    let before = free_bytes();
+    let removed = (0..count).take_while(|number| fs::remove_file(path(*number)).is_ok()).count();
+    assert_eq!(removed, 0, "of {count} files; the free bytes went from {before} to {}", free_bytes());
+    let changes = [
+        fs::remove_file(path(0)),
+        fs::rename(path(0), path(1)),
+        fs::set_permissions(path(0), fs::Permissions::from_mode(0o600)),
+        File::create(path(0)).map(drop),
+    ];
+    assert_eq!(changes.map(|result| result.map_err(|error| error.kind())), [Err(ErrorKind::StorageFull); 4]);
+    SNAPSHOTS.iter().for_each(|directory| drop(cluster.administer(&["snapshot", "delete", directory, "late"])));
     fs::remove_dir_all(&top).expect("removals work");
     filler.set_len(other_bytes as u64).expect("truncate");
     wait_until("room for new files", BOUND, || fs::create_dir(&top).is_ok());

@@ -1,4 +1,4 @@
-//! Refuses the mutations that add data while the metadata is full, and withholds exclusive leases shortly before.
+//! Refuses the mutations that add data while the metadata is full, including those that add it to a snapshot.
 //!
 //! A refusal must use up the mutation's stamp, because an earlier attempt may have been applied or may still be. The
 //! leader therefore proposes an empty batch with that stamp, as a client does to withdraw a mutation. The request slot
@@ -14,6 +14,7 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
+use crate::namespace::snapshots::kept::{is_kept, is_name_kept};
 use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError};
 use crate::write_reserve::Level;
@@ -81,21 +82,24 @@ fn adds_data(
                 || (has_blocks && leader.reserve.may_hold_data(session)))
         }
         // A file with a flag can be removed only after the flag.
-        Mutation::SetXattr { name, .. } => name != FLAGS_XATTR,
-        Mutation::SetAcl { acl, .. } => acl.is_some(),
-        Mutation::Allocate { mode, .. } => *mode != AllocateMode::Punch,
+        Mutation::SetXattr { inode, name, .. } => name != FLAGS_XATTR || is_kept(view, *inode, false)?,
+        Mutation::SetAcl { inode, acl, .. } => acl.is_some() || is_kept(view, *inode, false)?,
+        Mutation::Allocate { inode, mode, .. } => *mode != AllocateMode::Punch || is_kept(view, *inode, true)?,
+        // These free nothing that a snapshot keeps, and make a copy for each directory with such snapshots.
+        Mutation::Unlink { parent, name }
+        | Mutation::RemoveDirectory { parent, name }
+        | Mutation::RemoveIf { parent, name, .. } => is_name_kept(view, *parent, name.as_bytes())?,
+        Mutation::Rename { parent, name, new_parent, new_name, .. } => {
+            is_name_kept(view, *parent, name.as_bytes())? || is_name_kept(view, *new_parent, new_name.as_bytes())?
+        }
+        Mutation::SetAttributes { inode, changes } => is_kept(view, *inode, changes.size.is_some())?,
+        Mutation::RemoveXattr { inode, .. } => is_kept(view, *inode, true)?,
         Mutation::CreateUnnamed { .. }
         | Mutation::Publish(_)
         | Mutation::CopyRange { .. }
         | Mutation::CopyFromSnapshot { .. }
         | Mutation::CopyFromTrash { .. } => true,
         Mutation::Batch { .. }
-        | Mutation::Unlink { .. }
-        | Mutation::RemoveDirectory { .. }
-        | Mutation::RemoveIf { .. }
-        | Mutation::RemoveXattr { .. }
-        | Mutation::Rename { .. }
-        | Mutation::SetAttributes { .. }
         | Mutation::Accessed { .. }
         | Mutation::AccessedStrictly { .. }
         | Mutation::Open { .. }

@@ -8,6 +8,7 @@ pub mod catalog;
 pub mod changes;
 pub(super) mod coverage;
 pub(super) mod history;
+pub mod kept;
 pub mod reads;
 pub mod received;
 pub mod release_step;

@@ -30,7 +30,7 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
     let subjects = Vec::from_iter(low.iter().map(|disk| disk.server.to_owned()));
     let described = some_of(&Vec::from_iter(low.iter().map(describe)));
     let action = format!(
-        "delete files, and run {} and delete snapshots if they keep them. Or free up other space on these disks, or \
+        "delete files, after any snapshots that keep them, and run {}. Or free up other space on these disks, or \
          move the data directories to larger ones (docs/operations/disks.md, \"Full metadata disks\")",
         report.command("trash purge")
     );

@@ -9,6 +9,7 @@ use cairn_proto::extent::BlockReference;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::inode_flags::InodeFlags;
 use cairn_proto::name::Name;
+use cairn_proto::permissions::Permissions;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
@@ -42,6 +43,8 @@ calls! {
     "getxattr" fn objects.label(inode: InodeId) -> (Attributes, Bytes);
     /// Changes the attributes of an inode.
     "setattr" fn updates.set_attributes(inode: InodeId, changes: AttributeChanges) -> Attributes;
+    /// Sets and clears bits of a mode, without undoing a concurrent change of the others.
+    "chmod" fn updates.change_mode(inode: InodeId, set: u32, clear: u32) -> Attributes;
     /// Returns the capacity and the free space, within the quotas that apply to an inode.
     "statfs" fn lookups.space(inode: InodeId) -> Space;
     /// Creates an inode with one name.
@@ -75,12 +78,23 @@ impl Client {
         self.run("lookup", move |core, caller| async move { core.lookups.lookup(caller, parent, name).await })
     }
 
-    /// Creates or replaces an entry together with its contents, in one step.
+    /// Creates or replaces an entry together with its contents, in one step. The permissions of a replaced file are
+    /// lost, so a user's data needs [`Self::publish_file`].
     pub fn publish(&self, publication: Publication) -> Call<Attributes> {
         let bytes = if let Content::Inline(data) = &publication.content { data.len() } else { 0 };
         let measured = self.measure(Some(publication.parent));
         self.run_unmeasured("publish", move |core, caller| async move {
             core.objects.publish(caller, publication).await.inspect(|_| measured.transferred(0, bytes))
+        })
+    }
+
+    /// Publishes a file with the permissions of the file that it replaces, as `cp` does. `groups` are the user's
+    /// supplementary groups. A copy is also no more readable than its `source`.
+    pub fn publish_file(&self, new: Publication, groups: Vec<u32>, source: Option<Permissions>) -> Call<Attributes> {
+        let bytes = if let Content::Inline(data) = &new.content { data.len() } else { 0 };
+        let measured = self.measure(Some(new.parent));
+        self.run_unmeasured("publish", move |core, caller| async move {
+            core.objects.publish_file(caller, new, groups, source).await.inspect(|_| measured.transferred(0, bytes))
         })
     }
 
@@ -139,7 +153,11 @@ impl Client {
         self.run("setxattr", move |core, caller| async move {
             let groups = ready(CallerGroups::new(&[], caller.keeps_suid_sgid));
             let result = match (AclKind::of_xattr(&name), value) {
-                (Some(kind), value) => core.updates.set_acl(caller, inode, kind, value, groups).await,
+                (Some(kind), value) => {
+                    let sets_mode = kind == AclKind::Access && value.is_some();
+                    let clear_sgid = sets_mode && core.updates.acl_clears_setgid(caller, inode, groups).await?;
+                    core.updates.set_acl(caller, inode, kind, value, clear_sgid).await
+                }
                 (None, Some(value)) => core.updates.set_xattr(caller, inode, name, value, XattrMode::Any).await,
                 (None, None) => core.updates.remove_xattr(caller, inode, name).await,
             };

@@ -24,6 +24,16 @@ impl ClientError {
     pub(crate) fn needs_newer_cluster(&self) -> bool {
         matches!(self, Self::TooOld { .. } | Self::Protocol { .. })
     }
+
+    /// If the leader is too old or the feature level too low, returns an unsupported error that names the remedy.
+    pub(crate) fn requiring_level(self, what: &str, level: u32) -> Self {
+        let is_level = matches!(&self, Self::Protocol { reason } if reason.contains("requires feature level"));
+        if !is_level && !self.is_unsupported() {
+            return self;
+        }
+        let remedy = "upgrade all metadata servers, and run `cairnctl feature-level --raise`";
+        Self::TooOld { reason: format!("{what} requires feature level {level}; {remedy}") }
+    }
 }
 
 /// Sends a request to the metadata leader with `send`, and falls back to older forms of the request if necessary.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
+use cairn_proto::permissions::Permissions;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, Mutation, NodeKind, Query};
 use cairn_proto::protocol::publication::{
@@ -44,7 +45,41 @@ impl Objects {
     /// takes account of every other client's buffered writes, but not of this client's own.
     #[boxed]
     pub async fn publish(&self, caller: Caller, publication: Publication) -> Result<Attributes, ClientError> {
-        if let Content::Unnamed(inode) = publication.content
+        self.store_content(caller, &publication.content).await?;
+        let publish = typed!(Mutation::Publish(Box::new(publication)));
+        Ok(self.cache.observe(self.router.apply(caller.request, publish).await?))
+    }
+
+    /// Works like [`Self::publish`] for a file, and sets its permissions as [`Mutation::PublishFile`] describes.
+    #[boxed]
+    pub async fn publish_file(
+        &self,
+        caller: Caller,
+        new: Publication,
+        groups: Vec<u32>,
+        source: Option<Permissions>,
+    ) -> Result<Attributes, ClientError> {
+        self.store_content(caller, &new.content).await?;
+        let may_be_new = source.is_none() && matches!(new.condition, Condition::Any | Condition::Absent);
+        let (publication, source) = (Box::new(new.clone()), source.map(Box::new));
+        let publish = typed!(Mutation::PublishFile { publication, groups, source });
+        let error = match self.router.apply(caller.request, publish).await {
+            Ok(attributes) => return Ok(self.cache.observe(attributes)),
+            Err(error) => error.requiring_level("replacing or copying an object", 10),
+        };
+        if !error.is_unsupported() || !may_be_new {
+            return Err(error);
+        }
+        // A file with a new name has no permissions to keep.
+        let may_replace = new.condition == Condition::Any;
+        match self.publish(caller, Publication { condition: Condition::Absent, ..new }).await {
+            Err(ClientError::Fs(FsError::Exists)) if may_replace => Err(error),
+            result => result,
+        }
+    }
+
+    async fn store_content(&self, caller: Caller, content: &Content) -> Result<(), ClientError> {
+        if let Content::Unnamed(inode) = *content
             && let Some(file) = self.shared.files.get(inode)
         {
             self.writeback.flush_file(caller.request, &file).await?;
@@ -53,8 +88,7 @@ impl Objects {
                 return Err(failure);
             }
         }
-        let publish = typed!(Mutation::Publish(Box::new(publication)));
-        Ok(self.cache.observe(self.router.apply(caller.request, publish).await?))
+        Ok(())
     }
 
     /// Removes a file or an empty directory if it meets the condition.

@@ -118,7 +118,10 @@ impl NameEffect {
                 effects
             }
             (Mutation::Link { inode, parent, name }, _) => vec![Self::Name(*parent, name.clone(), Some(*inode))],
-            (Mutation::Publish(new), MutationResult::Node { attributes, .. }) => vec![
+            (
+                Mutation::Publish(new) | Mutation::PublishFile { publication: new, .. },
+                MutationResult::Node { attributes, .. },
+            ) => vec![
                 Self::Name(new.parent, new.name.clone(), Some(attributes.inode)),
                 Self::UnknownXattrs(attributes.inode),
             ],
@@ -157,6 +160,7 @@ impl NameEffect {
             // The new access control list is not cached, because the server may not store the list exactly as it was
             // set. The attributes show whether the server stored a list at all.
             (Mutation::SetAcl { inode, kind, .. }, _) => vec![Self::UnknownAcl(*inode, *kind)],
+            (Mutation::ChangeMode { inode, .. }, _) => vec![Self::UnknownAcl(*inode, AclKind::Access)],
             (Mutation::SetAttributes { inode, changes }, _) if changes.mode.is_some() => {
                 vec![Self::UnknownAcl(*inode, AclKind::Access), Self::UnknownCapability(*inode)]
             }

@@ -185,6 +185,7 @@ impl Inventory {
                 let text = format!("change the extended attribute \"{}\"", name.escape_ascii());
                 (text, (inode, None), None, Some(inode))
             }
+            Mutation::ChangeMode { inode, .. } => ("change the mode".to_owned(), (inode, None), None, Some(inode)),
             Mutation::SetAcl { inode, .. } => ("change an ACL".to_owned(), (inode, None), None, Some(inode)),
             Mutation::Allocate { inode, offset, length, .. }
             | Mutation::CopyRange { inode, offset, length, .. }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_client::calls::detached_call::{keep, run_detached};
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::directories::ListedEntry;
-use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
+use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::open_files::OpenOptions;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
@@ -290,9 +290,9 @@ impl Mounted {
         let _lock = self.locks.exclusive([directory]).await;
         let tags = [AclTag::UserObj, AclTag::GroupObj, AclTag::Group(100), AclTag::Mask, AclTag::Other];
         let acl = PosixAcl::new(tags.map(|tag| AclEntry { tag, permissions: 7 }).to_vec()).expect("a valid ACL");
-        let (acl, groups) = (is_set.then(|| acl.to_xattr()), std::future::ready(CallerGroups::default()));
+        let acl = is_set.then(|| acl.to_xattr());
         let set = async move |fs: Arc<Filesystem>| {
-            fs.updates.set_acl(caller(request), directory, AclKind::Default, acl, groups).await
+            fs.updates.set_acl(caller(request), directory, AclKind::Default, acl, false).await
         };
         let done = self.call("setxattr", set).await;
         self.changed_file(directory);

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Shape, Stopped, any_file_contains, names, wait_until, write_synced,
+    DevCluster, OwnMount, Shape, Stopped, any_file_contains, names, run, shell, wait_until, write_synced,
 };
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{TransportError, request};
@@ -271,6 +271,7 @@ fn a_client_that_was_away_replays_nothing_into_a_newly_granted_directory() {
     drop(file);
     let frozen = Stopped::new(mount.pid());
     wait_until("the expiry of the session", BOUND, || cluster.log("meta1").contains("silence="));
+    cluster.administer(&["grant", "remove", "guest"]);
     cluster.administer(&["grant", "add", "guest", "--folder", "/new"]);
     drop((stopped, frozen));
 
@@ -316,7 +317,20 @@ fn a_mount_reads_only_or_speaks_for_some_users_only() {
     assert_eq!(fs::read(point.join("theirs")).expect("read"), b"theirs");
     fs::write(point.join("theirs"), b"changed").expect("write");
     assert!(fs::write(point.join("readable"), b"x").is_err(), "others may only read it");
-    assert!(chown(point.join("theirs"), Some(0), None).is_err(), "nothing is given to root");
+    // A new directory has the group of the project, which the grant does not cover.
+    run(&mut shell(&all, "install -d -m 2770 -o 1500 -g 3001 project"));
+    let member = "setpriv --reuid 1500 --regid 1500 --groups 3001 sh -ec 'umask 2; mkdir d; : >d/file; cp -a d copy'";
+    run(&mut shell(&point.join("project"), member));
+    let copied = run(&mut shell(&all, "echo $(stat -c %g:%a project/copy project/copy/file)"));
+    assert_eq!(copied.trim(), "3001:2775 3001:664");
+    let refused = [
+        chown(point.join("theirs"), Some(0), None),
+        chown(point.join("theirs"), None, Some(3001)),
+        fs::set_permissions(point.join("readable"), Permissions::from_mode(0o666)),
+        rustix::fs::setxattr(point.join("theirs"), "trusted.a", b"b", rustix::fs::XattrFlags::empty())
+            .map_err(Into::into),
+    ];
+    assert_eq!(refused.map(|result| result.expect_err("it is refused").raw_os_error()), [Some(libc::EPERM); 4]);
     fs::write(point.join("made"), b"by root").expect("write");
     assert_eq!(fs::metadata(all.join("made")).expect("stat").uid(), 65_534, "nobody's");
 }

@@ -168,12 +168,22 @@ pub fn need_to_change(changes: &AttributeChanges) -> Need {
     if changes_rights || (chooses_time && !changes.was_kept_in_memory()) { Need::Own } else { Need::Write }
 }
 
-/// Restricts the requested attribute changes to what the grant allows, and returns the result. Fails if the grant does
-/// not cover the new owner or group. The error contains the rejected user or group ID.
+/// Restricts the requested attribute changes to what the grant allows, and returns the result. Fails if the owner or
+/// the group changes to one that the grant does not cover. The error contains the rejected user or group ID.
 pub fn limit_changes(grant: &Grant, inode: &Attributes, changes: AttributeChanges) -> Result<AttributeChanges, u32> {
-    if let Some(id) = [changes.uid, changes.gid].into_iter().flatten().find(|id| !grant.speaks_for(*id)) {
-        return Err(id);
-    }
+    let limit = |requested: Option<u32>, present: u32| match requested {
+        // The ID is removed from the request, because it could otherwise undo a concurrent change.
+        Some(id) if !grant.speaks_for(id) => {
+            if id == present {
+                Ok(None)
+            } else {
+                Err(id)
+            }
+        }
+        covered => Ok(covered),
+    };
+    let changes =
+        AttributeChanges { uid: limit(changes.uid, inode.uid)?, gid: limit(changes.gid, inode.gid)?, ..changes };
     let cleared = if may_set_setgid(grant, inode.kind, changes.gid.unwrap_or(inode.gid)) { 0 } else { SETGID };
     Ok(AttributeChanges {
         mode: changes.mode.map(|mode| mode & !cleared),
@@ -215,6 +225,18 @@ mod tests {
             xattrs: XattrPresence { access_acl: true, ..XattrPresence::default() },
         };
         InodeFacts { acl: PosixAcl::from_xattr(&value).unwrap(), ..InodeFacts::of(attributes) }
+    }
+
+    #[test]
+    fn an_id_outside_the_grant_may_stay_but_is_never_written() {
+        let limit = |users, uid, gid| {
+            let changes = AttributeChanges { uid: Some(uid), gid: Some(gid), ..AttributeChanges::default() };
+            let limited = limit_changes(&Grant { users, ..Grant::ALL }, &file_with_list(0o660).attributes, changes);
+            limited.map(|changes| (changes.uid, changes.gid))
+        };
+        assert_eq!(limit((10, 11), 10, 20), Ok((Some(10), None)));
+        assert_eq!(limit((0, 5), 10, 5), Ok((None, Some(5))));
+        assert_eq!([limit((10, 11), 10, 21), limit((10, 11), 20, 20)], [Err(21), Err(20)]);
     }
 
     #[test]

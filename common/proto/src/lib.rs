@@ -22,6 +22,7 @@ pub mod mode;
 pub mod name;
 pub mod name_rules;
 pub mod partition_table;
+pub mod permissions;
 pub mod pools;
 pub mod posix_acl;
 pub mod printable;

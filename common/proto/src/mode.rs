@@ -18,6 +18,11 @@ pub fn after_write(mode: u32) -> u32 {
     mode & !(SETUID | sgid)
 }
 
+/// Returns whether a write to a file can also set and clear these bits of its mode.
+pub fn is_effect_of_write(set: u32, clear: u32) -> bool {
+    set == 0 && clear & !(SETUID | SETGID) == 0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,7 +17,7 @@ pub(crate) fn status_of(error: ClientError) -> Status {
             return Status::permission_denied(format!("{error}; {remedy}"));
         }
         _ if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => {
-            let remedy = "the driver needs feature level 6; run `cairnctl feature-level --raise`";
+            let remedy = "the driver needs a higher feature level; run `cairnctl feature-level --raise`";
             return Status::failed_precondition(format!("{error}; {remedy}"));
         }
         ClientError::TimedOut { .. } | ClientError::SessionEnded { .. } => Code::Unavailable,

@@ -14,9 +14,14 @@ const GROUP_BITS: u32 = 0o2070;
 /// gets no default ACL, because that would replace the umask of applications.
 pub(crate) async fn give_to_group(files: &Files, directory: InodeId, group: u32) -> Result<(), Status> {
     let root = files.directory(directory).await?.ok_or_else(|| Status::not_found("the volume has been deleted"))?;
-    if root.gid != group || root.mode & GROUP_BITS != GROUP_BITS {
-        let changes = AttributeChanges { gid: Some(group), mode: Some(root.mode | GROUP_BITS), ..Default::default() };
-        files.client.for_purpose("change the group").set_attributes(directory, changes).await.map_err(status_of)?;
+    let client = files.client.for_purpose("change the group");
+    // The group changes first, so that the former group gains no rights.
+    if root.gid != group {
+        let changes = AttributeChanges { gid: Some(group), ..Default::default() };
+        client.set_attributes(directory, changes).await.map_err(status_of)?;
+    }
+    if root.mode & GROUP_BITS != GROUP_BITS {
+        client.change_mode(directory, GROUP_BITS, 0).await.map_err(status_of)?;
     }
     Ok(())
 }

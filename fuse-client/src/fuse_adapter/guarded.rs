@@ -280,12 +280,12 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(ino) => reply.ok();
         statfs(ino: INodeNo, reply: ReplyStatfs) needs Need::Nothing;
         setxattr(
-            ino: INodeNo, name: &OsStr, value: &[u8], flags: XattrFlags, _position: u32, _kill_sgid: bool,
+            ino: INodeNo, name: &OsStr, value: &[u8], flags: XattrFlags, _position: u32, kill_sgid: bool,
             reply: ReplyEmpty
         ) needs Need::Change(inode(ino)),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
             if is_virtual(name) => reply.error(Errno::EOPNOTSUPP),
-            else adapter.setxattr(call, ino, (name, value), flags.bits(), reply);
+            else adapter.setxattr(call, ino, (name, value), (flags.bits(), kill_sgid), reply);
         getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) needs Need::Nothing,
             if is_virtual(name) => adapter.virtual_xattr(call, ino, name, size, reply),
             if in_snapshot(ino) => adapter.snapshot_xattr(call, ino, name, size, reply);

@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cairn_proto::grant_rules::Need;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use fuser::{Errno, Generation, INodeNo, ReplyData, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyWrite, ReplyXattr};
 
@@ -12,6 +14,7 @@ use super::caches::cache_ttls::CacheTtls;
 use super::caches::kernel::Kernel;
 use super::caches::name_ttls::Moment;
 use super::convert::{file_attr, no_attr};
+use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::cache::CachedName;
 
 /// Unwraps a validated argument, or replies with the error and returns from the handler.
@@ -24,6 +27,15 @@ macro_rules! checked {
     };
 }
 pub(crate) use checked;
+
+/// Returns the conversion for the errors of a call that needs this access. If the grant lacks the ownership or the
+/// privileges, the error is EPERM, as on a local file system. EACCES is for missing permission bits.
+pub(crate) fn refusal_of(need: Need) -> impl Fn(ClientError) -> ClientError + Copy {
+    move |error| match error {
+        ClientError::Refused { .. } if matches!(need, Need::Own | Need::Administer) => FsError::NotPermitted.into(),
+        other => other,
+    }
+}
 
 /// Replies to a LOOKUP. The kernel may also cache that the name does not exist.
 pub(crate) fn reply_lookup(

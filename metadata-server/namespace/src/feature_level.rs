@@ -124,6 +124,12 @@ pub enum Feature {
     Maintenance,
     /// A directory that gets its inherited class as its own is still converted if a scan has yet to reach it.
     UnscannedClasses,
+    /// A published file may keep the permissions of the file that it replaces, and single bits of a mode may change.
+    KeptPermissions,
+    /// A grant may be extended without ending the sessions of its certificate.
+    ExtendedGrants,
+    /// The version of the access list bounds the inode numbers that have been allocated, so a restore skips fewer.
+    BoundedInodeNumbers,
 }
 
 impl Feature {
@@ -170,6 +176,7 @@ impl Feature {
             | Self::LockExpiry
             | Self::Maintenance
             | Self::UnscannedClasses => 9,
+            Self::KeptPermissions | Self::ExtendedGrants | Self::BoundedInodeNumbers => 10,
         }
     }
 }

@@ -75,6 +75,8 @@ pub fn keeps_data(mutation: &Mutation) -> bool {
         | Mutation::Unlink { .. }
         | Mutation::RemoveIf { .. }
         | Mutation::Rename { .. }
+        | Mutation::ChangeMode { .. }
+        | Mutation::PublishFile { .. }
         | Mutation::Publish(_) => true,
         _ => false,
     }
@@ -140,6 +142,7 @@ impl Plan<'_> {
             | Mutation::SetXattr { inode, .. }
             | Mutation::RemoveXattr { inode, .. }
             | Mutation::SetAcl { inode, .. }
+            | Mutation::ChangeMode { inode, .. }
             | Mutation::CopyFromSnapshot { inode, .. }
             | Mutation::Allocate { inode, .. } => self.change(*inode, false)?,
             Mutation::CopyRange { source, inode, .. } => {
@@ -161,7 +164,7 @@ impl Plan<'_> {
                 self.change(*inode, false)?;
                 self.change(*parent, false)?;
             }
-            Mutation::Publish(new) => {
+            Mutation::Publish(new) | Mutation::PublishFile { publication: new, .. } => {
                 if let Content::Unnamed(inode) = new.content {
                     self.change(inode, false)?;
                 }

@@ -108,7 +108,9 @@ fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<Descripti
         return None;
     }
     let (inode, rights) = match mutation {
-        Mutation::Publish(new) => return Some(("stored", paths.of_name(new.parent, &new.name), None)),
+        Mutation::Publish(new) | Mutation::PublishFile { publication: new, .. } => {
+            return Some(("stored", paths.of_name(new.parent, &new.name), None));
+        }
         Mutation::Unlink { parent, name }
         | Mutation::RemoveDirectory { parent, name }
         | Mutation::RemoveIf { parent, name, .. } => {
@@ -125,6 +127,7 @@ fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<Descripti
             let rights: Vec<String> = [mode, owner, group].into_iter().flatten().collect();
             (inode, rights.join(", ").into_bytes())
         }
+        Mutation::ChangeMode { inode, set, clear } => (inode, format!("mode +{set:04o} -{clear:04o}").into_bytes()),
         Mutation::SetAcl { inode, acl: Some(_), .. } => (inode, b"an access control list".to_vec()),
         Mutation::SetAcl { inode, acl: None, .. } => (inode, b"no access control list".to_vec()),
         Mutation::SetXattr { inode, name, value, .. } if name == FLAGS_XATTR => {

@@ -197,6 +197,9 @@ async fn answer(
             if matches!(mutation, Mutation::Publish(_) | Mutation::RemoveIf { .. }) {
                 context.require(Feature::Objects)?;
             }
+            if matches!(mutation, Mutation::PublishFile { .. } | Mutation::ChangeMode { .. }) {
+                context.require(Feature::KeptPermissions)?;
+            }
             if matches!(mutation, Mutation::Rename { mode: RenameMode::Whiteout { .. }, .. }) {
                 context.require(Feature::Whiteouts)?;
             }

@@ -189,7 +189,10 @@ impl Delegations {
     /// If the mutation renames or links inodes in the cluster, marks those inodes as visible to other clients. The new
     /// name may be in a directory that other clients use.
     pub(super) fn mark_moved_as_seen(&self, mutation: &Mutation, inodes: &[InodeId]) {
-        if matches!(mutation, Mutation::Rename { .. } | Mutation::Link { .. } | Mutation::Publish(_)) {
+        if matches!(
+            mutation,
+            Mutation::Rename { .. } | Mutation::Link { .. } | Mutation::Publish(_) | Mutation::PublishFile { .. }
+        ) {
             let mut log = self.log.lock();
             inodes.iter().for_each(|inode| log.held.seen(*inode));
         }

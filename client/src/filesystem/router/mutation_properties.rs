@@ -120,6 +120,8 @@ impl MutationProperties {
             | Mutation::CopyFromSnapshot { .. }
             | Mutation::CopyFromTrash { .. }
             | Mutation::Publish(_)
+            | Mutation::PublishFile { .. }
+            | Mutation::ChangeMode { .. }
             | Mutation::RemoveIf { .. } => Self { visible: AtOnce, ..base },
             Mutation::CommitStored { inode, append: false, .. } => {
                 Self { shortcut: Log(inode), after_timeout: Send, ..flush(inode) }

@@ -79,7 +79,11 @@ impl SuspendedEntries {
             deadline,
             removes: matches!(
                 mutation,
-                Mutation::Unlink { .. } | Mutation::Rename { .. } | Mutation::Publish(_) | Mutation::RemoveIf { .. }
+                Mutation::Unlink { .. }
+                    | Mutation::Rename { .. }
+                    | Mutation::Publish(_)
+                    | Mutation::PublishFile { .. }
+                    | Mutation::RemoveIf { .. }
             ),
             expected_dentries,
             user: user(),

@@ -3,7 +3,7 @@
 //!
 //! Linux clears the setgid bit when a user outside the file's group changes the file's data or owner. The metadata
 //! server does not know a user's groups, and clears the bit only on executable files
-//! ([`cairn_proto::mode::after_write`]). For other files, the client clears the bit with a separate change of mode.
+//! ([`cairn_proto::mode::after_write`]). For other files, the client clears the bit with `Mutation::ChangeMode`.
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
@@ -61,23 +61,42 @@ impl Updates {
         if has_bits && !keeps_all && file.uid != caller.uid { Err(FsError::NotPermitted.into()) } else { Ok(()) }
     }
 
-    /// Sets or removes an ACL. Like chmod(2), setting an access ACL clears the setgid bit if the caller is not in the
-    /// inode's group (`in_group_or_capable` in Linux). `groups` is awaited only if the result depends on it.
+    /// Returns whether a new access ACL clears the setgid bit, because the caller is not in the inode's group
+    /// (`in_group_or_capable` in Linux). `groups` is awaited only if the result depends on it.
+    pub async fn acl_clears_setgid(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        groups: impl Future<Output = CallerGroups> + Send,
+    ) -> Result<bool, ClientError> {
+        let now = self.lookups.attributes(caller.request, inode).await?;
+        // The client does not know how a mount maps the caller's groups. On a directory, the bit gives no rights.
+        let is_exempt = self.shared.settings.idmap && now.kind == NodeKind::Directory;
+        Ok(now.mode & SETGID != 0 && !is_exempt && now.gid != caller.gid && !groups.await.keep_setgid(&now))
+    }
+
+    /// Sets and clears bits of a mode, without undoing a concurrent change of the others.
+    #[boxed]
+    pub async fn change_mode(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        set: u32,
+        clear: u32,
+    ) -> Result<Attributes, ClientError> {
+        let result = self.change_attributes(caller.request, inode, typed!(Mutation::ChangeMode { inode, set, clear }));
+        result.await.map_err(|error| error.requiring_level("changing single bits of a mode", 10))
+    }
+
+    /// Sets or removes an ACL. With `clear_sgid`, setting an access ACL also clears the setgid bit.
     pub async fn set_acl(
         &self,
         caller: Caller,
         inode: InodeId,
         kind: AclKind,
         acl: Option<Bytes>,
-        groups: impl Future<Output = CallerGroups> + Send,
+        clear_sgid: bool,
     ) -> Result<(), ClientError> {
-        let may_clear = kind == AclKind::Access && acl.is_some();
-        let clear_sgid = may_clear && {
-            let now = self.lookups.attributes(caller.request, inode).await?;
-            // The client does not know how a mount maps the caller's groups. On a directory, the bit gives no rights.
-            let is_exempt = self.shared.settings.idmap && now.kind == NodeKind::Directory;
-            now.mode & SETGID != 0 && !is_exempt && now.gid != caller.gid && !groups.await.keep_setgid(&now)
-        };
         let has_none = self.cache.try_attributes(inode).is_some_and(|known| match kind {
             AclKind::Access => !known.xattrs.access_acl,
             AclKind::Default => !known.xattrs.default_acl,
@@ -153,12 +172,11 @@ impl Updates {
         if !is_at_stake(caller, &file) || groups.await.keep_setgid(&file) {
             return Ok(());
         }
-        let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };
-        match self.change_attributes(caller.request, inode, typed!(Mutation::SetAttributes { inode, changes })).await {
-            // Two errors are ignored. `Refused` means that the client's grant (access rule) allows writing the file but
-            // not changing the file's mode. The setgid bit then stays set, but the bit gives no rights on such a file.
+        match self.change_mode(caller, inode, 0, SETUID | SETGID).await {
             // `Stale` means that the inode has been deleted, so there is no bit to clear.
-            Ok(_) | Err(ClientError::Refused { .. } | ClientError::Fs(FsError::Stale)) => Ok(()),
+            Ok(_) | Err(ClientError::Fs(FsError::Stale)) => Ok(()),
+            // The data may be written already, and the bit gives no rights on a file that its group cannot execute.
+            Err(error) if error.is_unsupported() => Ok(()),
             Err(error) => Err(error),
         }
     }

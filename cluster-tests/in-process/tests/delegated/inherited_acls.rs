@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::memory_cluster::{MemoryCluster, caller, mount_with, name, own_directory, read_write, write};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
+use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
@@ -24,8 +24,7 @@ fn acl(permissions: [u8; 5], is_minimal: bool) -> Bytes {
 }
 
 async fn set_default(client: &Filesystem, directory: InodeId, acl: Option<Bytes>) {
-    let groups = std::future::ready(CallerGroups::default());
-    client.updates.set_acl(caller(), directory, AclKind::Default, acl, groups).await.expect("setfacl");
+    client.updates.set_acl(caller(), directory, AclKind::Default, acl, false).await.expect("setfacl");
 }
 
 /// Returns the mode, the group, the flags of the ACLs, and the ACLs.

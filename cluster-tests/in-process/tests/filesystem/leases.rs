@@ -605,8 +605,7 @@ fn list(permissions: [u8; 5]) -> Bytes {
 }
 
 async fn set_acl(filesystem: &Arc<Filesystem>, inode: InodeId, acl: Option<Bytes>) {
-    let groups = CallerGroups::default();
-    filesystem.updates.set_acl(caller(), inode, AclKind::Access, acl, ready(groups)).await.unwrap();
+    filesystem.updates.set_acl(caller(), inode, AclKind::Access, acl, false).await.unwrap();
 }
 
 async fn access_list(filesystem: &Arc<Filesystem>, inode: InodeId) -> Option<Bytes> {
@@ -654,6 +653,22 @@ async fn a_list_of_plain_permissions_restores_no_setuid_bit_that_another_client_
     };
     tokio::join!(chmod(&b, inode, 0o755), later);
     assert!([0o750, 0o755].contains(&cluster.attributes(inode).mode));
+}
+
+#[tokio::test(start_paused = true)]
+async fn clearing_the_setgid_bit_does_not_undo_the_chmod_of_another_client() {
+    let (cluster, a, b) = two_mounts().await;
+    let (inode, handle) = create(&b, "file").await;
+    b.handles.release(handle);
+    chmod(&b, inode, 0o2666).await;
+    // The groups are read after the mode.
+    let groups = async {
+        chmod(&b, inode, 0o2600).await;
+        CallerGroups::default()
+    };
+    let stranger = Caller { uid: 7, gid: 7, keeps_suid_sgid: false, ..caller() };
+    a.updates.clear_setgid(stranger, inode, groups).await.unwrap();
+    assert_eq!(cluster.attributes(inode).mode, 0o600);
 }
 
 fn not_found_attribute<T>(result: Result<T, ClientError>) -> bool {
@@ -723,10 +738,8 @@ async fn setgid_stays_for_members_of_the_group() {
     ];
     for (caller, groups, setgid) in cases {
         chmod(&a, inode, 0o2755).await;
-        a.updates
-            .set_acl(caller, inode, AclKind::Access, Some(list([7, 6, 0, 5, 1])), ready(groups.clone()))
-            .await
-            .unwrap();
+        let clear_sgid = a.updates.acl_clears_setgid(caller, inode, ready(groups.clone())).await.unwrap();
+        a.updates.set_acl(caller, inode, AclKind::Access, Some(list([7, 6, 0, 5, 1])), clear_sgid).await.unwrap();
         let mode = a.reader.attributes(RequestId::random(), inode).await.unwrap().mode;
         assert_eq!(mode, 0o751 | setgid, "{groups:?}");
     }

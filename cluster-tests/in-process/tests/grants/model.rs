@@ -264,9 +264,19 @@ impl Model {
                 if changes.mode.is_none() && ids == [None, None] && !chooses_time {
                     return self.write(*inode);
                 }
-                self.changing(*inode, |node| self.owns(node) && ids.into_iter().flatten().all(|id| self.may_be(id)))
+                let may_become = |new: Option<u32>, old| new.is_none_or(|id| id == old || self.may_be(id));
+                self.changing(*inode, |node| {
+                    self.owns(node) && may_become(ids[0], node.uid) && may_become(ids[1], node.gid)
+                })
             }
-            Mutation::SetAcl { inode, .. } => self.changing(*inode, |node| self.owns(node)),
+            Mutation::ChangeMode { inode, set: 0, clear: 0o6000 }
+                if self.nodes.get(inode).is_some_and(|node| !node.is_directory) =>
+            {
+                self.write(*inode)
+            }
+            Mutation::SetAcl { inode, .. } | Mutation::ChangeMode { inode, .. } => {
+                self.changing(*inode, |node| self.owns(node))
+            }
             Mutation::RemoveXattr { inode, name } if name == "security.capability" => self.write(*inode),
             Mutation::SetXattr { inode, name, .. } | Mutation::RemoveXattr { inode, name } => {
                 self.set_xattr(*inode, name)
@@ -276,7 +286,7 @@ impl Model {
                 let may_link = |node: &Node| !self.is_away(node) && (self.owns(node) || is_harmless(node));
                 self.about(*inode, may_link).max(self.add_name(*parent))
             }
-            Mutation::Publish(new) => match new.condition {
+            Mutation::Publish(new) | Mutation::PublishFile { publication: new, .. } => match new.condition {
                 Condition::Absent => self.add_name(new.parent),
                 _ => self.remove_name(new.parent, new.name.as_bytes()),
             },

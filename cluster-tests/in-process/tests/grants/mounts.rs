@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::memory_cluster::{
-    MemoryCluster, Mount, caller, impatient, make_directory, mount_as, mount_under, name, own_directory, read,
-    read_only, read_write, store_file, sync, until, write,
+    MemoryCluster, Mount, caller, create_in, impatient, make_directory, mount_as, mount_under, name, own_directory,
+    read, read_only, read_write, store_file, sync, until, write,
 };
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
@@ -42,10 +42,11 @@ async fn a_forbidden_change_fails_in_its_call_and_costs_nothing_else() {
     let (made, handle) =
         guest.handles.create(caller(), shared, name("new"), 0o600, read_write()).await.expect("create");
     write(&guest, handle, 0, b"work").await;
-    // Both files are held exclusively, so the client could keep these changes in memory.
+    let (own_group, _) = create_in(&guest, ROOT, "own group", 0o600).await;
+    // The files are held exclusively, so the client could keep these changes in memory.
     guest.handles.open(caller(), foreign, read_write()).await.expect("everybody may write");
     let forbidden = [
-        (made.inode, AttributeChanges { gid: Some(0), ..none }),
+        (own_group, AttributeChanges { gid: Some(0), ..none }),
         (made.inode, AttributeChanges { uid: Some(0), ..none }),
         (foreign, AttributeChanges { mode: Some(0o777), ..none }),
         (foreign, AttributeChanges { uid: Some(1000), ..none }),
@@ -54,6 +55,8 @@ async fn a_forbidden_change_fails_in_its_call_and_costs_nothing_else() {
     for (inode, changes) in forbidden {
         assert!(is_refused(&guest.updates.set_attributes(caller(), inode, changes).await), "{changes:?}");
     }
+    let unchanged = AttributeChanges { gid: Some(0), ..none };
+    guest.updates.set_attributes(caller(), made.inode, unchanged).await.expect("the file has this group already");
     let set_mode = async |mode| {
         let changes = AttributeChanges { mode: Some(mode), ..none };
         guest.updates.set_attributes(caller(), made.inode, changes).await.expect("it owns the file").mode

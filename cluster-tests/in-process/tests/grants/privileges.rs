@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::memory_cluster::{MemoryCluster, name};
 use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
 use cairn_proto::protocol::metadata::{
-    Covered, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
-    RenameMode,
+    AttributeChanges, Covered, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query,
+    QueryResult, RenameMode,
 };
 use cairn_proto::protocol::publication::{Condition, Content};
 use cairn_proto::protocol::{FsError, ServiceError};
 
 use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, chmod, create, open, rename};
-use super::requests::{commit, publish, set_xattr, writes};
+use super::requests::{commit, publish, replace, set_xattr, writes};
 
 /// Returns a cluster, a client without limits, the directory `/team`, and a client that is confined to it.
 async fn team(users: (u32, u32)) -> (Arc<MemoryCluster>, Client, InodeId, Client) {
@@ -49,6 +49,21 @@ async fn a_client_without_root_makes_no_program_that_runs_as_others() {
         assert_eq!(mode(writable), 0o6777, "root keeps the bits: {write:?}");
         guest.mutate(write.clone()).await.expect("everybody may write");
         assert_eq!(mode(writable), 0o777, "{write:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replacement_keeps_a_foreign_owner_only_if_the_grant_may_write_the_file() {
+    let (cluster, mut owner, team, mut guest) = team(NOT_ROOT).await;
+    for (text, gid, mode, uid) in [("a", 0, 0o6775, 65_534), ("b", 0, 0o6777, 0), ("c", 1500, 0o660, 0)] {
+        let inode = owner.make(team, text, NewNode::File, 0, 0).await;
+        let changes = AttributeChanges { gid: Some(gid), mode: Some(mode), ..AttributeChanges::default() };
+        owner.mutate(Mutation::SetAttributes { inode, changes }).await.expect("root may do it");
+        let result = guest.mutate(replace(team, text, Content::Inline("x".into()))).await;
+        let Ok(MutationResult::Node { attributes: new, .. }) = result else { panic!("{result:?}") };
+        assert_eq!((new.uid, new.gid, new.mode), (uid, gid, mode & 0o777), "{text}");
+        let _ = guest.mutate(Mutation::ChangeMode { inode: new.inode, set: 0o2000, clear: 0 }).await;
+        assert_eq!(cluster.attributes(new.inode).mode, mode & 0o777, "it is not the owner, or not in the group");
     }
 }
 

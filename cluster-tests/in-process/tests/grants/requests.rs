@@ -87,6 +87,12 @@ pub(super) fn publish(parent: InodeId, text: &str, content: Content, condition: 
     Mutation::Publish(Box::new(Publication { parent, name, content, condition, mode, umask, uid, gid, xattrs, label }))
 }
 
+/// Replaces a file as root, and as a member of the groups 0 and 1500.
+pub(super) fn replace(parent: InodeId, text: &str, content: Content) -> Mutation {
+    let Mutation::Publish(publication) = publish(parent, text, content, Condition::Any) else { unreachable!() };
+    Mutation::PublishFile { publication, groups: vec![0, 1500], source: None }
+}
+
 /// All ways to change the data of a file, each of which asks to keep the setuid and setgid bits.
 pub(super) fn writes(source: InodeId, inode: InodeId) -> Vec<Mutation> {
     let (offset, length, clear_suid_sgid) = (0, 1, false);
@@ -163,6 +169,11 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         },
         publish(parent, ENTRY, Content::Inline("x".into()), Condition::Any),
         publish(parent, ENTRY, Content::Directory, Condition::Absent),
+        replace(parent, ENTRY, Content::Inline("x".into())),
+        Mutation::ChangeMode { inode, set: 0, clear: 0o6000 },
+        Mutation::ChangeMode { inode, set: 0o004, clear: 0 },
+        Mutation::ChangeMode { inode, set: 0, clear: 0o004 },
+        Mutation::ChangeMode { inode: parent, set: 0, clear: 0o6000 },
         Mutation::RemoveIf { parent, name: name(ENTRY), condition: Condition::Any },
         Mutation::Rename {
             parent,

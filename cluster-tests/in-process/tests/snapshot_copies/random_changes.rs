@@ -3,7 +3,7 @@
 use crate::memory_cluster::{caller, read_write};
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
+use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
@@ -73,10 +73,7 @@ impl RandomChanges {
             }
             10 | 11 => {
                 let (kind, list) = (self.pick(&AclKind::ALL), self.pick(&[None, Some(acl(1)), Some(acl(2))]));
-                return core
-                    .updates
-                    .set_acl(caller(), inode, kind, list, std::future::ready(CallerGroups::default()))
-                    .await;
+                return core.updates.set_acl(caller(), inode, kind, list, false).await;
             }
             12 if found.kind != NodeKind::Symlink => changes.mode = Some(self.rng.random_range(0..0o10000)),
             13 => (changes.uid, changes.gid) = (Some(self.rng.random_range(0..3)), Some(self.rng.random_range(0..3))),

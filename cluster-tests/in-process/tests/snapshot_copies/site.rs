@@ -8,7 +8,7 @@ use crate::memory_cluster::{MemoryCluster, caller, mount, name, read_write};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::api::Client;
-use cairn_client::filesystem::{CallerGroups, Filesystem};
+use cairn_client::filesystem::Filesystem;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
@@ -47,8 +47,8 @@ impl Site {
     pub(super) async fn mkdir_with_inheritance(&self, text: &str) {
         let owner = cairn_client::filesystem::Caller { gid: 77, ..caller() };
         let made = self.user.names.make_node(owner, InodeId::ROOT, name(text), NewNode::Directory, 0o2775).await;
-        let (inode, groups) = (made.expect("mkdir").inode, std::future::ready(CallerGroups::default()));
-        self.user.updates.set_acl(caller(), inode, AclKind::Default, Some(acl(77)), groups).await.expect("setfacl");
+        let inode = made.expect("mkdir").inode;
+        self.user.updates.set_acl(caller(), inode, AclKind::Default, Some(acl(77)), false).await.expect("setfacl");
     }
 
     /// Writes to a file, and creates it if necessary.

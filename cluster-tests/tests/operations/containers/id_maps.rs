@@ -26,6 +26,10 @@ fn owners_and_setuid_bits_are_as_on_ext4_and_the_audit_log_names_the_user_on_the
     let script = format!(
         "touch root given doomed; chown 5:6 given; setfacl -m u:9:r root; mkdir -m 2777 shared; chgrp 7 shared
         {AS_USER} sh -ec 'touch file shared/file; mkdir directory; ln -s x link; mkfifo fifo; rm -f doomed'
+        for group in 0 2000; do
+            touch acl-$group; mkdir acl-$group.d; chown 1000:$group acl-$group*; chmod 2755 acl-$group*
+            {AS_USER} setfacl -m u:9:r acl-$group*
+        done
         for who in '{AS_USER}' env; do
             $who sh -ec 'cd setuid-$(id -u); echo >>written; truncate -s 9 truncated; fallocate -l 9 allocated; : >opened'
         done

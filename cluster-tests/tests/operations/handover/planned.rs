@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{
     DevCluster, Locker, SharedMapping, errno, free_address, http, names, open, own_loopback, program,
-    released_programs, run, said, wait_for, wait_until,
+    released_programs, run, said, shell, wait_for, wait_until,
 };
 use cairn_runtime::mount_control::Ending;
 use rustix::mount::{UnmountFlags, unmount};
@@ -242,8 +242,12 @@ fn a_client_of_0_4_0_hands_its_mount_over_and_takes_it_back() {
 #[test]
 fn a_file_of_the_trash_stays_open_except_under_a_client_of_0_5_0() {
     let (cluster, old) = (small_cluster(), released_programs("0.5.0").join("cairn-mount"));
-    cluster.administer(&["trash", "set", "--keep", "1h", "--browse", "on"]);
-    let mut client = Client::of_program(&cluster, &program("cairn-mount"), None, &["--supervise"]);
+    cluster.administer(&["trash", "set", "--keep", "24h", "--browse", "on"]);
+    // That release can take back only a mount that it has made.
+    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
+    client.wait_until_supervised();
+    client.install(&program("cairn-mount"));
+    client.reload();
     let (path, removed) = (client.point.join("file"), client.point.join(".cairn-trash/file"));
     fs::write(&path, "removed").expect("write");
     crate::trash::support::settle(&cluster, &client.point);
@@ -263,18 +267,28 @@ fn a_file_of_the_trash_stays_open_except_under_a_client_of_0_5_0() {
 
 /// The layout of SETXATTR depends on a capability that is fixed when the mount is made.
 #[test]
-fn a_client_of_0_5_0_sets_extended_attributes_on_a_mount_that_it_has_not_made() {
-    let (cluster, old) = (small_cluster(), released_programs("0.5.0").join("cairn-mount"));
-    let mut client = Client::of_program(&cluster, &program("cairn-mount"), None, &["--supervise"]);
-    let file = open(&client.point.join("file"));
-    client.wait_until_supervised();
-    client.install(&old);
-    client.reload();
-    assert!(client.runs(&old));
-    rustix::fs::fsetxattr(&file, "user.name", b"value", rustix::fs::XattrFlags::empty()).expect("setxattr");
-    let mut value = [0; 16];
-    let length = rustix::fs::getxattr(cluster.mount(1).join("file"), "user.name", &mut value).expect("getxattr");
-    assert_eq!(&value[..length], b"value");
+fn a_client_understands_setxattr_on_every_mount_that_it_takes_over() {
+    let (old, new) = (released_programs("0.5.0").join("cairn-mount"), program("cairn-mount"));
+    for maker in [&old, &new] {
+        let cluster = small_cluster();
+        let mut client = Client::of_program(&cluster, maker, None, &["--supervise"]);
+        client.wait_until_supervised();
+        client.install(&new);
+        client.reload();
+        assert!(client.runs(&new));
+        if maker == &new {
+            client.wait_until_supervised();
+            client.install(&old);
+            let (status, text) = client.try_reload();
+            assert!(status != 0 && text.contains("FUSE capabilities"), "{text}");
+            client.install(&new);
+        }
+        let script = "install -m 2755 -o 1000 -g 7 /dev/null file
+            setpriv --reuid 1000 --regid 1000 --clear-groups setfacl -m u:9:r file";
+        run(&mut shell(&client.point, script));
+        let stored = fs::metadata(cluster.mount(1).join("file")).expect("stat");
+        assert_eq!(stored.mode() & 0o7777, 0o755, "the owner is not in the group");
+    }
 }
 
 fn hand_over_and_back(release: &str) {

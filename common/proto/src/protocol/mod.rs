@@ -7,7 +7,7 @@ pub mod access;
 pub mod access_list;
 pub mod account;
 pub mod admin;
-mod attributes;
+pub(crate) mod attributes;
 pub mod availability;
 pub mod backups;
 pub mod block_gc;

@@ -8,6 +8,7 @@ use crate::extent::{Extent, NewExtent, Replaced};
 use crate::ids::{Generation, InodeId, SnapshotId};
 use crate::inode_flags::FLAGS_XATTR;
 use crate::name::Name;
+use crate::permissions::Permissions;
 use crate::posix_acl::AclKind;
 use crate::protocol::FsError;
 use crate::protocol::attributes::Attributes;
@@ -430,6 +431,30 @@ pub enum Mutation {
         /// As in `Commit`.
         clear_suid_sgid: bool,
     },
+    // The following variants were added in cairn/7.
+    /// A `Publish` of a file that opens the data to no new reader. If the name refers to a regular file, the new file
+    /// gets its permission bits, its group and its access ACL, and has no setuid or setgid bit. It also gets its owner
+    /// if the publication's user may write that file, as with `cp`. The mutation fails with `Invalid` for a directory.
+    /// It requires feature level 10.
+    PublishFile {
+        /// As in `Publish`.
+        publication: Box<Publication>,
+        /// The supplementary groups of the publication's user.
+        groups: Vec<u32>,
+        /// The permissions of the file from which the data was copied. They limit the result
+        /// ([`Permissions::limited_by`]), and an owner who may not be able to read that file is not kept.
+        source: Option<Box<Permissions>>,
+    },
+    /// Changes some bits of a mode, so that a concurrent change of the others is not undone. The other effects are
+    /// those of a new mode in `SetAttributes`. It requires feature level 10.
+    ChangeMode {
+        /// The inode.
+        inode: InodeId,
+        /// The bits to set.
+        set: u32,
+        /// The bits to clear, even if they are also in `set`.
+        clear: u32,
+    },
 }
 
 crate::requests! {
@@ -458,6 +483,8 @@ crate::requests! {
     V5 CopyFromTrash -> u64: { Ranged { done, .. } => done }
     V6 RetainFile -> (): { Done => () }
     V6 CommitMerged -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
+    V7 PublishFile -> Attributes: { Node { attributes, .. } => attributes }
+    V7 ChangeMode -> Attributes: { Attributes(attributes) => attributes }
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -508,8 +535,10 @@ impl Mutation {
         match self {
             Self::Batch { operations } => operations.iter().any(|operation| operation.mutation.is_audited()),
             Self::Unlink { .. } | Self::RemoveDirectory { .. } | Self::Rename { .. } | Self::SetAcl { .. } => true,
-            Self::RemoveIf { .. } => true,
-            Self::Publish(publication) => publication.condition != Condition::Absent,
+            Self::RemoveIf { .. } | Self::ChangeMode { .. } => true,
+            Self::Publish(publication) | Self::PublishFile { publication, .. } => {
+                publication.condition != Condition::Absent
+            }
             Self::SetAttributes { changes: AttributeChanges { mode, uid, gid, .. }, .. } => {
                 mode.is_some() || uid.is_some() || gid.is_some()
             }
@@ -537,7 +566,7 @@ impl Mutation {
             | Self::Unlink { parent, name }
             | Self::RemoveIf { parent, name, .. }
             | Self::RemoveDirectory { parent, name } => ([Some((*parent, name)), None], None),
-            Self::Publish(new) => {
+            Self::Publish(new) | Self::PublishFile { publication: new, .. } => {
                 let unnamed = if let Content::Unnamed(inode) = new.content { Some(inode) } else { None };
                 ([Some((new.parent, &new.name)), None], unnamed)
             }
@@ -548,6 +577,7 @@ impl Mutation {
             Self::Open { inode, .. }
             | Self::AcquireExclusive { inode }
             | Self::SetAttributes { inode, .. }
+            | Self::ChangeMode { inode, .. }
             | Self::Commit { inode, .. }
             | Self::CommitStored { inode, .. }
             | Self::CommitMerged { inode, .. }

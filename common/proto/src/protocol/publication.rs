@@ -56,7 +56,7 @@ pub enum Condition {
 pub enum Content {
     /// A new file with this data, which must not exceed the limit for inline data.
     Inline(Bytes),
-    /// An unnamed file that the session has open. The file keeps its mode and its owner.
+    /// An unnamed file that the session has open. `Mutation::Publish` keeps its mode and its owner.
     Unnamed(InodeId),
     /// A directory. If the name already refers to a directory, that directory receives the label and the extended
     /// attributes, and keeps its entries, its mode and its owner.

@@ -1,6 +1,6 @@
-//! Reads the groups of a caller from /proc, so that the client can decide whether a new ACL clears the setgid bit. The
-//! kernel could report that decision in the request (FUSE_SETXATTR_ACL_KILL_SGID), but the fuser library does not pass
-//! it on. The calling process sleeps until the response arrives, so the client can inspect the process.
+//! Reads the groups of a caller from /proc, for the decisions that the kernel leaves to the client: whether a change
+//! clears the setgid bit, and whether a caller may open a file that its create request has found. The calling process
+//! sleeps until the response arrives, so the client can inspect the process.
 
 use std::ops::Range;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_client::filesystem::Caller;
 use cairn_client::lifecycle::request::Admission;
+use cairn_proto::grant_rules::{need_to_change, need_to_remove_xattr, need_to_set_xattr};
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::AttributeChanges;
@@ -28,7 +29,9 @@ use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::mounting::abilities::Abilities;
 use crate::fuse_adapter::mounting::unmounting::bounded_for_unmount;
 use crate::fuse_adapter::overlayfs::copy_up::Privileges;
-use crate::fuse_adapter::replies::{checked, reply_cached, reply_data, reply_empty, reply_made, reply_xattr};
+use crate::fuse_adapter::replies::{
+    checked, refusal_of, reply_cached, reply_data, reply_empty, reply_made, reply_xattr,
+};
 use crate::fuse_adapter::snapshots::snapshot_names::check_is_live;
 
 impl FuseAdapter {
@@ -179,10 +182,17 @@ impl FuseAdapter {
         self.run(call, work, respond, drop);
     }
 
-    pub(crate) fn setxattr(&self, mut call: Call, ino: INodeNo, set: (&OsStr, &[u8]), flags: i32, reply: ReplyEmpty) {
+    pub(crate) fn setxattr(
+        &self,
+        mut call: Call,
+        ino: INodeNo,
+        set: (&OsStr, &[u8]),
+        (flags, kill_sgid): (i32, bool),
+        reply: ReplyEmpty,
+    ) {
         let (key, value, mode) = (bytes(set.0), Bytes::copy_from_slice(set.1), checked!(xattr_mode(flags), reply));
         if let Some(kind) = AclKind::of_xattr(&key) {
-            return self.set_acl(call, inode(ino), kind, Some(value), reply);
+            return self.set_acl(call, inode(ino), (kind, Some(value)), kill_sgid, reply);
         }
         let caller = self.identify(&mut call);
         // The client may not have seen the caller of the STATFS with which the mount of an overlay began.
@@ -191,7 +201,8 @@ impl FuseAdapter {
             if let Some(kernel) = kernel {
                 kernel.invalidate_all_names().await;
             }
-            admission.core().await?.updates.set_xattr(caller, inode(ino), key, value, mode).await
+            let refusal = refusal_of(need_to_set_xattr(&key));
+            admission.core().await?.updates.set_xattr(caller, inode(ino), key, value, mode).await.map_err(refusal)
         };
         self.run(call, work, |result| reply_empty(reply, result), drop);
     }
@@ -224,10 +235,11 @@ impl FuseAdapter {
 
     pub(crate) fn removexattr(&self, mut call: Call, ino: INodeNo, key: &OsStr, reply: ReplyEmpty) {
         if let Some(kind) = AclKind::of_xattr(key.as_bytes()) {
-            return self.set_acl(call, inode(ino), kind, None, reply);
+            return self.set_acl(call, inode(ino), (kind, None), false, reply);
         }
         let (caller, key) = (self.identify(&mut call), bytes(key));
-        let work = async move |core: Core| core.updates.remove_xattr(caller, inode(ino), key).await;
+        let refusal = refusal_of(need_to_remove_xattr(&key));
+        let work = async move |core: Core| core.updates.remove_xattr(caller, inode(ino), key).await.map_err(refusal);
         self.perform(call, work, |result| reply_empty(reply, result));
     }
 
@@ -246,6 +258,7 @@ impl FuseAdapter {
         // If the request sets a new size, `kill_suid_gid` means that the caller lacks CAP_FSETID. If the request sets a
         // new owner, the kernel always sets that flag, so the flag says nothing about the caller.
         let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && asked.size.is_none());
+        let refusal = refusal_of(need_to_change(&changes));
         let changing = self.kernel.begin_change(inode(ino));
         let truncation = asked.size.and_then(|size| {
             self.kernel.truncations.begin(inode(ino), self.core().last_size(inode(ino)), size, call.thread)
@@ -258,9 +271,11 @@ impl FuseAdapter {
             let copied = Box::pin(Privileges::at_stake(&core, (caller, task), inode(ino), changes)).await?;
             if !keeps_suid_sgid {
                 let unprivileged = Caller { keeps_suid_sgid, ..caller };
-                Box::pin(core.updates.clear_setgid(unprivileged, inode(ino), groups_of(task))).await?;
+                Box::pin(core.updates.clear_setgid(unprivileged, inode(ino), groups_of(task)))
+                    .await
+                    .map_err(refusal)?;
             }
-            let mut changed = core.updates.set_attributes(caller, inode(ino), changes).await?;
+            let mut changed = core.updates.set_attributes(caller, inode(ino), changes).await.map_err(refusal)?;
             if let Some(privileges) = copied {
                 changed = Box::pin(privileges.restore(&core, caller, inode(ino))).await?;
             }

@@ -45,8 +45,9 @@ const WANTED: [InitFlags; 9] = [
 ];
 
 /// The other capabilities that the client uses if the kernel has them, or that the fuser library requests automatically.
-const OTHERS: [InitFlags; 7] = [
+const OTHERS: [InitFlags; 8] = [
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+    InitFlags::FUSE_SETXATTR_EXT,
     InitFlags::FUSE_HAS_EXPIRE_ONLY,
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
     InitFlags::FUSE_HAS_RESEND,
@@ -110,6 +111,8 @@ impl Agreement {
 pub(crate) struct Abilities {
     /// The kernel reports for every write whether the write must clear the setuid and setgid bits (Linux 5.11).
     pub(crate) reports_privileges: bool,
+    /// The kernel reports whether a new ACL must clear the setgid bit (Linux 5.13). This changes the layout of SETXATTR.
+    pub(crate) reports_acl_setgid: bool,
     /// The kernel checks CAP_LINUX_IMMUTABLE itself. It does so from Linux 5.13 on, but only the protocol of 5.14 shows that.
     pub(crate) checks_flags: bool,
     /// The kernel supports O_TMPFILE (Linux 6.1).
@@ -139,7 +142,7 @@ impl Abilities {
             let _ = config.set_max_write(possible);
         }
         let _ = config.set_max_background(MAX_BACKGROUND);
-        // This capability changes the layout of SETXATTR, which a successor of an earlier release would misread.
+        // The library requests this capability by default, even if an older kernel is emulated.
         config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
         config.add_capabilities(NEEDED).map_err(|lacking| {
             io::Error::other(format!("this kernel's FUSE lacks {lacking:?}, which Cairn needs to enforce permissions"))
@@ -164,6 +167,7 @@ impl Abilities {
         let agreed = config.capabilities() & used;
         let abilities = Self {
             reports_privileges: minor >= 33 && config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok(),
+            reports_acl_setgid: minor >= 33 && config.add_capabilities(InitFlags::FUSE_SETXATTR_EXT).is_ok(),
             checks_flags: minor >= 34,
             makes_unnamed: minor >= 37,
             // The client does not need to request this capability, so it only checks whether the kernel has it.

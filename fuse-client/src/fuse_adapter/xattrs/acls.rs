@@ -1,6 +1,7 @@
 //! Handles the requests that set or remove an access control list.
 
 use bytes::Bytes;
+use cairn_proto::grant_rules::Need;
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::AclKind;
 use fuser::ReplyEmpty;
@@ -9,16 +10,31 @@ use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::callers::caller_groups::groups_of;
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::overlayfs::overlays;
-use crate::fuse_adapter::replies::reply_empty;
+use crate::fuse_adapter::replies::{refusal_of, reply_empty};
 
 impl FuseAdapter {
-    pub(crate) fn set_acl(&self, mut call: Call, inode: InodeId, kind: AclKind, acl: Option<Bytes>, reply: ReplyEmpty) {
+    /// `kill_sgid` is the kernel's decision, which is false if the kernel reports none.
+    pub(crate) fn set_acl(
+        &self,
+        mut call: Call,
+        inode: InodeId,
+        (kind, acl): (AclKind, Option<Bytes>),
+        kill_sgid: bool,
+        reply: ReplyEmpty,
+    ) {
         let (caller, task, changing) = (self.identify(&mut call), call.task(), self.kernel.begin_change(inode));
         let (kernel, has_upper_layers) = (self.kernel.clone(), self.upper_layers.exist());
         let may_change_mode = kind == AclKind::Access && acl.is_some();
+        let must_decide = may_change_mode && !self.abilities.reports_acl_setgid;
         let work = async move |filesystem: Core| {
             let _changing = changing;
-            let change = Box::pin(filesystem.updates.set_acl(caller, inode, kind, acl, groups_of(task)));
+            let updates = &filesystem.updates;
+            let clear_sgid = match must_decide {
+                true => Box::pin(updates.acl_clears_setgid(caller, inode, groups_of(task))).await?,
+                false => may_change_mode && kill_sgid,
+            };
+            let change = Box::pin(updates.set_acl(caller, inode, kind, acl, clear_sgid));
+            let change = async { change.await.map_err(refusal_of(Need::Own)) };
             if !may_change_mode {
                 return change.await;
             }

@@ -6,6 +6,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::limits::XATTR_LIST_MAX_BYTES;
 use cairn_proto::mode::SETGID;
 use cairn_proto::name_rules;
+use cairn_proto::permissions::Permissions;
 use cairn_proto::posix_acl::{AclKind, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, NodeKind};
@@ -66,6 +67,27 @@ pub(super) fn change_mode(state: &mut State<'_, '_>, id: InodeId, inode: &mut In
     if let Some(acl) = stored(state, id, inode, AclKind::Access)? {
         let changed = acl.with_permission_bits(inode.mode);
         keep(state, id, inode, AclKind::Access, Some(&changed))?;
+    }
+    Ok(())
+}
+
+/// Returns the owner, group, mode and access ACL of an inode.
+pub(super) fn permissions(state: &State<'_, '_>, id: InodeId) -> Result<Permissions, Fault> {
+    let inode = read::named_inode(state.view(), id)?;
+    let acl = stored(state, id, &inode, AclKind::Access)?;
+    Ok(Permissions::of(&inode.attributes(id), acl.map(|acl| acl.to_xattr())))
+}
+
+/// Sets the permissions of a file that has just got its first name. The caller stores the inode.
+pub(super) fn set_permissions(
+    state: &mut State<'_, '_>,
+    (id, inode): (InodeId, &mut Inode),
+    new: &Permissions,
+) -> Result<(), Fault> {
+    (inode.uid, inode.gid, inode.mode) = (new.uid, new.gid, new.mode);
+    let acl = PosixAcl::from_xattr(new.acl.as_deref().unwrap_or_default()).map_err(FsError::from)?;
+    if acl.is_some() || inode.has_acl(AclKind::Access) {
+        keep(state, id, inode, AclKind::Access, acl.as_ref())?;
     }
     Ok(())
 }

@@ -29,7 +29,9 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
             let permissions = changes.mode.or(changes.uid).or(changes.gid).map(|_| Use::SetPermissions);
             changes.size.map(|_| Use::Overwrite).into_iter().chain(permissions).map(|used| (*inode, used)).collect()
         }
-        Mutation::SetAcl { inode, kind: AclKind::Access, .. } => vec![(*inode, Use::SetPermissions)],
+        Mutation::SetAcl { inode, kind: AclKind::Access, .. } | Mutation::ChangeMode { inode, .. } => {
+            vec![(*inode, Use::SetPermissions)]
+        }
         // The directory would otherwise look as if nobody had used the name.
         Mutation::Unlink { parent, name }
         | Mutation::RemoveDirectory { parent, name }
@@ -39,6 +41,7 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
         Mutation::Create { .. }
         | Mutation::Link { .. }
         | Mutation::Publish(_)
+        | Mutation::PublishFile { .. }
         | Mutation::SetXattr { .. }
         | Mutation::RemoveXattr { .. }
         | Mutation::SetAcl { kind: AclKind::Default, .. } => Vec::new(),

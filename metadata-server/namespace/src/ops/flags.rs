@@ -4,6 +4,7 @@
 use cairn_proto::extent::NewExtent;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
+use cairn_proto::mode::is_effect_of_write;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges, Mutation, NodeKind, OpenMode, TimeChange};
@@ -36,6 +37,10 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
         }
         Mutation::Allocate { inode, mode, .. } => change(view, *inode, *mode == AllocateMode::Fill),
         Mutation::SetAttributes { inode, changes } => change(view, *inode, is_part_of_a_write(changes)),
+        Mutation::ChangeMode { inode, set, clear } => {
+            let is_file = read::inode(view, *inode)?.is_some_and(|inode| inode.is_file());
+            change(view, *inode, is_file && is_effect_of_write(*set, *clear))
+        }
         Mutation::Commit { inode, extents, append, .. } | Mutation::CommitStored { inode, extents, append, .. } => {
             if !read::flags(view, *inode)?.any() {
                 return Ok(());
@@ -58,7 +63,7 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
             remove_entry(view, *new_parent, new_name)?;
             add_entry(view, *new_parent, new_name)
         }
-        Mutation::Publish(new) => {
+        Mutation::Publish(new) | Mutation::PublishFile { publication: new, .. } => {
             if let Content::Unnamed(inode) = new.content {
                 change(view, inode, false)?;
             }

@@ -226,6 +226,10 @@ pub(crate) fn perform(
         Mutation::SetAttributes { inode, changes } => set_attributes::set_attributes(state, *inode, changes),
         Mutation::Link { inode, parent, name } => link::link(state, session, *inode, (*parent, name), None),
         Mutation::Publish(publication) => publish::publish(state, session, publication, openers),
+        Mutation::PublishFile { publication, groups, source } => {
+            publish::publish_file(state, session, publication, (groups, source.as_deref()), openers)
+        }
+        Mutation::ChangeMode { inode, set, clear } => set_attributes::change_mode(state, *inode, *set, *clear),
         Mutation::RemoveIf { parent, name, condition } => publish::remove_if(state, *parent, name, condition, openers),
         Mutation::Unlink { parent, name } => unlink::unlink(state, *parent, name, openers),
         Mutation::RemoveDirectory { parent, name } => unlink::remove_directory(state, *parent, name),

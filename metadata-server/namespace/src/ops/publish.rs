@@ -4,13 +4,14 @@ use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{InodeId, SessionId, TableEpoch};
 use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
 use cairn_proto::name::Name;
+use cairn_proto::permissions::Permissions;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, NewNode, NodeKind, XattrMode};
 use cairn_proto::protocol::publication::{Condition, Content, LABEL_MAX_BYTES, LABEL_XATTR, Publication, stored_label};
 
 use super::commit::{self, Commit};
 use super::create::{self, Create};
-use super::{directory, implicit, link, opens, unlink, xattr};
+use super::{acl, directory, implicit, link, opens, privileges, unlink, xattr};
 use crate::fault::{Fault, corrupt};
 use crate::feature_level::Feature;
 use crate::read;
@@ -55,6 +56,49 @@ pub(super) fn publish(
     }
     state.put_inode(id, &inode)?;
     let (created, exclusive) = (existing.is_none_or(|old| old.inode != id), opens::holds(state, session, id)?);
+    Ok(MutationResult::Node { attributes: inode.attributes(id), created, exclusive })
+}
+
+/// Applies `Mutation::PublishFile`.
+pub(super) fn publish_file(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    new: &Publication,
+    (groups, source): (&[u32], Option<&Permissions>),
+    openers: &[SessionId],
+) -> Result<MutationResult, Fault> {
+    if !state.features()?.has(Feature::KeptPermissions) {
+        return Err(FsError::NotSupported.into());
+    }
+    if new.content == Content::Directory {
+        return Err(FsError::Invalid.into());
+    }
+    // The mode of a symlink or of a special file says nothing about data.
+    let old = checked_entry(state, new.parent, &new.name, &new.condition)?.filter(|old| old.kind == NodeKind::File);
+    let old = old.map(|old| acl::permissions(state, old.inode)).transpose()?;
+    let published = publish(state, session, new, openers)?;
+    if old.is_none() && source.is_none() {
+        return Ok(published);
+    }
+    let MutationResult::Node { attributes, created, exclusive } = published else {
+        return Err(corrupt("publishing a file did not return the inode".to_owned()).into());
+    };
+    let (id, mut inode) = (attributes.inode, read::named_inode(state.view(), attributes.inode)?);
+    let mut permissions = match old {
+        None => acl::permissions(state, id)?,
+        Some(old) => {
+            privileges::clear(state, id, &mut inode, true)?;
+            // The right to replace an entry does not include the right to create data in another user's name.
+            let keeps_owner = old.lets_write(new.uid, groups.iter().copied().chain([new.gid]))?
+                && source.map_or(Ok(true), |source| source.surely_lets_read(old.uid))?;
+            Permissions { uid: if keeps_owner { old.uid } else { inode.uid }, mode: old.mode & 0o777, ..old }
+        }
+    };
+    if let Some(source) = source {
+        permissions = permissions.limited_by(source)?;
+    }
+    acl::set_permissions(state, (id, &mut inode), &permissions)?;
+    state.put_inode(id, &inode)?;
     Ok(MutationResult::Node { attributes: inode.attributes(id), created, exclusive })
 }
 

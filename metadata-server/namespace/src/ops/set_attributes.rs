@@ -9,6 +9,7 @@ use cairn_proto::protocol::metadata::{AttributeChanges, MutationResult, TimeChan
 
 use super::{acl, privileges, stamps, xattr};
 use crate::fault::Fault;
+use crate::feature_level::Feature;
 use crate::file_map;
 use crate::read;
 use crate::records::Inode;
@@ -48,6 +49,20 @@ pub(super) fn set_attributes(
     };
     state.put_inode(id, &inode)?;
     Ok(MutationResult::Attributes(inode.attributes(id)))
+}
+
+/// Applies `Mutation::ChangeMode`.
+pub(super) fn change_mode(
+    state: &mut State<'_, '_>,
+    id: InodeId,
+    set: u32,
+    clear: u32,
+) -> Result<MutationResult, Fault> {
+    if !state.features()?.has(Feature::KeptPermissions) {
+        return Err(FsError::NotSupported.into());
+    }
+    let mode = (read::requested_inode(state.view(), id)?.mode | set) & !clear;
+    set_attributes(state, id, &AttributeChanges { mode: Some(mode), ..AttributeChanges::default() })
 }
 
 fn resize(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, size: u64) -> Result<(), Fault> {

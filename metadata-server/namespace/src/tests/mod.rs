@@ -40,6 +40,7 @@ mod mutation_fence;
 mod new_files;
 mod operations;
 mod paths;
+mod permissions;
 mod protected_names;
 mod publish;
 mod random_commands;

@@ -260,6 +260,8 @@ impl Model {
             | Mutation::CopyFromTrash { .. }
             | Mutation::CopyFromSnapshot { .. }
             | Mutation::Publish(_)
+            | Mutation::PublishFile { .. }
+            | Mutation::ChangeMode { .. }
             | Mutation::RemoveIf { .. } => {
                 panic!("the model runs below the feature level of this mutation")
             }

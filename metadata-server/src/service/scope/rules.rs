@@ -6,7 +6,7 @@ use cairn_proto::grant_rules::{
     protects_entries,
 };
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::mode::SETGID;
+use cairn_proto::mode::{SETGID, is_effect_of_write};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::access::{Grant, NOBODY};
 use cairn_proto::protocol::catalog::GatewayRequest;
@@ -232,6 +232,15 @@ impl Check<'_> {
                 }
                 Ok(())
             }
+            Mutation::ChangeMode { inode, set, clear } => {
+                self.ensure_writable()?;
+                let Some(found) = self.require(inode, Need::Reach)? else { return Ok(()) };
+                let is_write = found.kind == NodeKind::File && is_effect_of_write(*set, *clear);
+                if !may_set_setgid(&self.grant, found.kind, found.gid) {
+                    *clear |= SETGID;
+                }
+                self.require(inode, if is_write { Need::Write } else { Need::Own }).map(drop)
+            }
             Mutation::SetAcl { inode, clear_sgid, .. } => {
                 self.ensure_writable()?;
                 let attributes = self.require(inode, Need::Own)?;
@@ -245,6 +254,13 @@ impl Check<'_> {
                 self.change(parent, Need::ChangeEntries)
             }
             Mutation::Publish(publication) => self.publish(publication),
+            Mutation::PublishFile { publication, groups, .. } => {
+                groups.retain(|gid| self.grant.speaks_for(*gid));
+                if let Content::Unnamed(inode) = &mut publication.content {
+                    self.require(inode, Need::Own)?;
+                }
+                self.publish(publication)
+            }
             Mutation::Unlink { parent, name }
             | Mutation::RemoveDirectory { parent, name }
             | Mutation::RemoveIf { parent, name, .. } => {

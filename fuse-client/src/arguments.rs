@@ -10,7 +10,7 @@ use cairn_proto::protocol::metadata::AccessRule;
 use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::help_text::examples;
 use cairn_runtime::rate_options::{self, Rates};
-use cairn_runtime::unit::{ANY_U64, Unit};
+use cairn_runtime::unit::Unit;
 use cairn_runtime::{address, cache_options};
 use clap::Parser;
 
@@ -69,10 +69,9 @@ pub struct Arguments {
     /// Serve Prometheus metrics at this address [default: `metrics` in the configuration, or none]
     #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub metrics: Option<SocketAddr>,
-    /// Buffer at most this many MiB of data that has been written but not yet stored in the cluster. Values below 8 are
-    /// treated as 8
+    /// Buffer at most this many MiB of data that has been written but not yet stored in the cluster. The minimum is 8
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Buffering")]
-    #[arg(value_parser = Unit::Mib.parser::<u64>(ANY_U64))]
+    #[arg(value_parser = Unit::Mib.parser::<u64>(8..=u32::MAX.into()))]
     pub dirty_limit_mib: u64,
     /// Use at most this many MiB for reading ahead and for caching data that has been read
     #[arg(long, default_value_t = 96, value_name = "MIB", help_heading = "Buffering")]
@@ -100,9 +99,9 @@ pub struct Arguments {
     #[arg(long, default_value_t = limits::IDLE_AFTER.as_secs(), value_name = "SECONDS", help_heading = "Caching")]
     #[arg(value_parser = Unit::Seconds.parser::<u64>(0..=86_400))]
     pub idle_after_s: u64,
-    /// Fail a file system call with ETIMEDOUT after this many seconds without progress
+    /// Fail a file system call with ETIMEDOUT after this many seconds without progress. The minimum is 1
     #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Network")]
-    #[arg(value_parser = Unit::Seconds.parser::<u64>(ANY_U64))]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(1..=u32::MAX.into()))]
     pub call_timeout_s: u64,
     /// Let applications read at most this many bytes per second, such as 200M. Reads from the kernel's page cache do
     /// not count. 0 means no limit
@@ -155,10 +154,18 @@ pub struct Arguments {
     /// Do not compress the data that this mount writes. This saves processor time on a fast network, and costs space
     #[arg(long, help_heading = "Network")]
     pub nocompress: bool,
-    /// Ignore setuid bits, setgid bits and file capabilities when executing files
+    /// Honor setuid bits, setgid bits and file capabilities when executing files. The root user of any machine with
+    /// write access to the cluster can then become root on this machine. Requires root
+    #[arg(long, overrides_with = "nosuid", help_heading = "Access control")]
+    pub suid: bool,
+    /// Ignore setuid bits, setgid bits and file capabilities when executing files. This is the default
     #[arg(long, help_heading = "Access control")]
     pub nosuid: bool,
-    /// Do not allow access to devices through device files
+    /// Allow access to devices through device files. The root user of any machine with write access to the cluster can
+    /// then give every user access to this machine's devices. Requires root
+    #[arg(long, overrides_with = "nodev", help_heading = "Access control")]
+    pub dev: bool,
+    /// Do not allow access to devices through device files. This is the default
     #[arg(long, help_heading = "Access control")]
     pub nodev: bool,
     /// Do not allow files to be executed
@@ -222,10 +229,10 @@ impl Arguments {
     /// Returns the settings of the file system.
     pub fn settings(&self) -> MountSettings {
         MountSettings {
-            dirty_limit_bytes: self.dirty_limit_mib.clamp(8, u32::MAX.into()) << 20,
+            dirty_limit_bytes: self.dirty_limit_mib << 20,
             read_memory_bytes: (self.read_memory_mib as usize) << 20,
             kernel_read_ahead_kib: self.read_ahead_kb,
-            call_timeout: Duration::from_secs(self.call_timeout_s.max(1)),
+            call_timeout: Duration::from_secs(self.call_timeout_s),
             idle_after: (self.idle_after_s > 0).then(|| Duration::from_secs(self.idle_after_s)),
             relatime: Relatime::new(!self.noatime && !self.read_only),
             access_rule: if self.strictatime { AccessRule::Strict } else { AccessRule::Relative },
@@ -236,8 +243,8 @@ impl Arguments {
             delays_names: self.delay_names && !self.sync,
             reads_local_files: self.local_files,
             compresses: !self.nocompress,
-            no_suid: self.nosuid,
-            no_devices: self.nodev,
+            no_suid: !self.suid,
+            no_devices: !self.dev,
             no_programs: self.noexec,
             no_symlinks: self.nosymfollow,
             allow_other: self.allow_other,
@@ -261,6 +268,27 @@ mod tests {
         assert_eq!(rates, Rates { read_bytes: 2 << 20, write_bytes: 0, operations: 2000 });
         let reloads = |flag: &str| Arguments::try_parse_from(["cairn-mount", "--reload", flag, "/mnt"]).is_ok();
         assert!(reloads("--") && !reloads("--op-limit=1"), "a reload cannot change a limit");
+    }
+
+    fn settings(flags: &str) -> Option<MountSettings> {
+        let line = format!("cairn-mount --config=c {flags} /mnt");
+        Some(Arguments::try_parse_from(line.split_whitespace()).ok()?.settings())
+    }
+
+    #[test]
+    fn privileges_are_off_unless_the_last_flag_allows_them() {
+        let allowed = |flags| settings(flags).map(|settings| (!settings.no_suid, !settings.no_devices)).unwrap();
+        assert_eq!(["", "--suid --dev --nosuid --nodev"].map(allowed), [(false, false); 2]);
+        assert_eq!(["--nosuid --suid", "--nodev --dev"].map(allowed), [(true, false), (false, true)]);
+    }
+
+    #[test]
+    fn the_buffer_and_the_timeout_are_honored_or_refused() {
+        let most = u64::from(u32::MAX);
+        let buffer = |mib: u64| Some(settings(&format!("--dirty-limit-mib={mib}"))?.dirty_limit_bytes >> 20);
+        assert_eq!([7, 8, most, most + 1].map(buffer), [None, Some(8), Some(most), None]);
+        let timeout = |seconds: u64| Some(settings(&format!("--call-timeout-s={seconds}"))?.call_timeout.as_secs());
+        assert_eq!([0, 1, most, most + 1].map(timeout), [None, Some(1), Some(most), None]);
     }
 
     #[test]

@@ -78,9 +78,9 @@ pub struct Arguments {
     #[arg(long, default_value_t = UPLOAD_IDLE.as_secs(), value_name = "SECONDS", help_heading = "Limits")]
     #[arg(value_parser = Unit::Seconds.parser::<u64>(1..=u64::from(u32::MAX)))]
     pub upload_expiry: u64,
-    /// Buffer at most this many MiB of uploads that are not yet stored in the cluster. Values below 8 are treated as 8
+    /// Buffer at most this many MiB of uploads that are not yet stored in the cluster. The minimum is 8
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Limits")]
-    #[arg(value_parser = Unit::Mib.parser::<u32>(1..=1 << 20))]
+    #[arg(value_parser = Unit::Mib.parser::<u32>(8..=1 << 20))]
     pub dirty_limit_mib: u32,
     /// Use at most this many MiB for reading ahead and for caching data that has been read
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Limits")]
@@ -102,17 +102,17 @@ mod tests {
     #[test]
     fn each_limit_is_accepted_up_to_its_bounds() {
         let flags = [
-            ("--max-connections", 1_000_000),
-            ("--header-timeout", MAX_TIMEOUT_S),
-            ("--idle-timeout", MAX_TIMEOUT_S),
-            ("--upload-expiry", u32::MAX.into()),
-            ("--dirty-limit-mib", 1 << 20),
-            ("--read-memory-mib", 1 << 20),
+            ("--max-connections", 1, 1_000_000),
+            ("--header-timeout", 1, MAX_TIMEOUT_S),
+            ("--idle-timeout", 1, MAX_TIMEOUT_S),
+            ("--upload-expiry", 1, u32::MAX.into()),
+            ("--dirty-limit-mib", 8, 1 << 20),
+            ("--read-memory-mib", 1, 1 << 20),
         ];
-        for (flag, most) in flags {
+        for (flag, least, most) in flags {
             let is_accepted =
                 |value: u64| Arguments::try_parse_from(["cairn-s3", "--config", "c", flag, &value.to_string()]).is_ok();
-            assert_eq!([0, 1, most, most + 1].map(is_accepted), [false, true, true, false], "{flag}");
+            assert_eq!([least - 1, least, most, most + 1].map(is_accepted), [false, true, true, false], "{flag}");
         }
     }
 }

@@ -106,7 +106,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let disk_cache = cache_choice::start(&arguments.cache, &config, None)?;
     let reads_local_files = arguments.local_files;
     let mut session = MountSettings { disk_cache, reads_local_files, ..mount_settings(arguments.read_memory_mib) };
-    session.dirty_limit_bytes = u64::from(arguments.dirty_limit_mib.max(8)) << 20;
+    session.dirty_limit_bytes = u64::from(arguments.dirty_limit_mib) << 20;
     if arguments.cached_files.is_some() {
         session.cache = MountSettings::default().cache;
     }

@@ -51,7 +51,7 @@ fn tokens_are_accepted_from_every_source_and_never_shown() {
         machines.command(5, &["join"]).env("CAIRN_TOKEN", &token),
         &mut machines.command(6, &["join", head, tail]),
     ] {
-        assert!(succeeded(&run(command)).contains("mkdir -p /mnt/cairn && mount -t cairn -o nosuid,nodev /"));
+        assert!(succeeded(&run(command)).contains("mkdir -p /mnt/cairn && mount -t cairn /"));
     }
 
     let (cut, cut_tail, option) = (&token[..token.len() - 1], &tail[..tail.len() - 1], format!("--token={token}"));
@@ -123,7 +123,7 @@ fn what_would_be_ignored_or_cannot_work_is_refused_before_the_token_is_used() {
     assert_eq!(config.disks, [directory.join("my disk")]);
     let mut command = machines.command(2, &["join", &mount, "--mount", "my files", "--allow-devices"]);
     let said = succeeded(&run(command.current_dir(&directory)));
-    assert!(said.contains(&format!("m2-mount.toml --nosuid '{}/my files'\n", text(&directory))), "{said}");
+    assert!(said.contains(&format!("m2-mount.toml --nosuid --dev '{}/my files'\n", text(&directory))), "{said}");
 }
 
 #[test]

@@ -138,7 +138,7 @@ fn a_line_in_fstab_is_mounted_and_umount_waits_until_everything_is_stored() {
     assert!(text.contains("its log:"), "{text}");
     assert_eq!(shown(&point, "SOURCE,FSTYPE"), "work:/ fuse.cairn");
     let flags = shown(&point, "VFS-OPTIONS");
-    assert!(flags.contains("nosuid") && flags.contains("noatime") && !flags.contains("nodev"), "{flags}");
+    assert!(flags.contains("nosuid") && flags.contains("noatime") && flags.contains("nodev"), "{flags}");
     // It knows that this one is mounted.
     must(Command::new("mount").args(["-a", "-t", "cairn"]));
     assert_eq!(mounts_of_work(), 1);
@@ -214,6 +214,8 @@ fn a_mount_that_does_not_come_says_why() {
     assert!(attempt(32, "other:/", "ro").contains("/etc/cairn/other.toml"));
     assert!(attempt(1, "work:/", "vers=4").contains("\"vers=4\" is not known"));
     assert!(attempt(1, "work:/", "dirty_limit_mib=much").contains("dirty-limit-mib"));
+    assert!(attempt(1, "work:/", "dirty_limit_mib=7").contains("expected 8 to"));
+    assert!(attempt(1, "work:/", "call_timeout_s=0").contains("expected 1 to"));
     assert!(attempt(32, "work:/absent", "ro").contains("no directory /absent"));
     assert!(attempt(1, "/etc", "ro").contains("write etc:/"));
     fs::write(point.join("file"), b"hidden").expect("write");
@@ -332,7 +334,7 @@ fn a_folder_is_the_root_of_a_mount_wherever_it_goes() {
 }
 
 #[test]
-fn suid_devices_and_programs_count_unless_they_are_not_to() {
+fn setuid_programs_and_devices_work_only_on_request() {
     let machine = Machine::new();
     let whole = machine.cluster.mount(1);
     fs::copy("/usr/bin/id", whole.join("id")).expect("copy");
@@ -348,15 +350,31 @@ fn suid_devices_and_programs_count_unless_they_are_not_to() {
         look(&point);
         umount(&point);
     };
-    with("rw", &|point| {
-        assert_eq!(of_user(&point.join("id")), (0, "0\n".to_owned()));
-        let mut null = File::options().write(true).open(point.join("null")).expect("a device");
-        null.write_all(b"x").expect("write");
+    let works = |point: &Path| {
+        let device = File::options().write(true).open(point.join("null")).and_then(|mut null| null.write_all(b"x"));
+        let (status, user) = of_user(&point.join("id"));
+        assert_eq!(status, 0, "{user}");
+        [user == "0\n", device.is_ok()]
+    };
+    assert_eq!(works(&whole), [false, false], "the mount of a local cluster");
+    with("suid,dev,nosuid,nosymfollow", &|point| assert_eq!(works(point), [false, true]));
+    with("defaults", &|point| {
+        assert_eq!(works(point), [false, false]);
+        // With this line, mount(8) does not repeat the present options in a remount.
+        fs::write("/etc/fstab", format!("work:/ {} cairn noauto 0 0\n", point.display())).expect("fstab");
+        for (options, expected) in
+            [("noatime", [false, false]), ("suid", [true, false]), ("dev", [true, true]), ("nosuid", [false, true])]
+        {
+            must(&mut remount(point, options));
+            assert_eq!(works(point), expected, "{options}");
+        }
     });
-    with("nosuid", &|point| assert_eq!(of_user(&point.join("id")), (0, format!("{USER}\n"))));
-    with("nodev", &|point| {
-        assert_eq!(error_of(File::options().write(true).open(point.join("null"))), ErrorKind::PermissionDenied);
-    });
+    let point = machine.files.mount_point("x");
+    fs::write("/etc/fstab", format!("work:/ {} cairn noauto,suid 0 0\n", point.display())).expect("fstab");
+    must(Command::new("mount").arg(&point));
+    assert_eq!(works(&point), [true, false]);
+    umount(&point);
+    with("rw", &|point| assert_eq!(works(point), [false, false], "mount(8) does not use fstab for this call"));
     with("noexec", &|point| {
         assert_eq!(error_of(Command::new(point.join("id")).output()), ErrorKind::PermissionDenied);
         assert!(fs::read(point.join("id")).is_ok(), "it can be read");
@@ -422,6 +440,10 @@ fn an_ordinary_user_mounts_and_is_told_where_that_is_not_allowed() {
         assert!(refusal.contains("chmod 666 /dev/fuse"), "{refusal}");
     }
     machine.files.open_fuse_to_users();
+    for option in ["suid", "dev", "read_ahead_kb=512"] {
+        let refusal = refused(32, as_user("/sbin/mount.cairn").arg(&source).arg(&point).args(["-o", option]));
+        assert!(refusal.contains("only root can mount with"), "{refusal}");
+    }
     let done = mount();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     fs::set_permissions(machine.cluster.mount(1), Permissions::from_mode(0o777)).expect("chmod");

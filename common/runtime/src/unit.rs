@@ -31,9 +31,12 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// Returns a value in this unit. A size is rounded up, and a duration must be a whole multiple.
+    /// Returns a value in this unit. A size within the range is rounded up, and a duration must be a whole multiple.
     pub fn parse<T: TryFrom<u64>>(self, text: &str, range: &RangeInclusive<u64>) -> Result<T, String> {
-        let size = |unit: u64| quantity::bytes(text).map(|bytes| bytes.div_ceil(unit));
+        let size = |unit: u64| {
+            let is_enough = |bytes: &u64| *bytes == 0 || bytes / unit >= (*range.start()).max(1);
+            quantity::bytes(text).filter(is_enough).map(|bytes| bytes.div_ceil(unit))
+        };
         let time = |unit: u64| quantity::seconds(text).filter(|all| all.is_multiple_of(unit)).map(|all| all / unit);
         let (converted, name, example) = match self {
             Self::Bytes => (size(1), "bytes", "500M"),
@@ -101,8 +104,8 @@ mod tests {
     #[test]
     fn a_plain_number_keeps_the_unit_of_its_option() {
         let mib = |text: &str| Unit::Mib.parse::<u32>(text, &(1..=1024)).ok();
-        assert_eq!(["1", "+64", "1 GiB", "1GB", "1K"].map(mib), [1, 64, 1024, 954, 1].map(Some));
-        assert_eq!(["0", "1025", "1025M", "1h", "1.5", ""].map(mib), [None; 6]);
+        assert_eq!(["1", "+64", "1 GiB", "1GB", "1024K"].map(mib), [1, 64, 1024, 954, 1].map(Some));
+        assert_eq!(["0", "1023K", "1025", "1025M", "1h", "1.5", ""].map(mib), [None; 7]);
         let hours = |text: &str| Unit::Hours.parse::<u32>(text, &ANY_U32).ok();
         assert_eq!(["24", "30 days", "120m", "90m"].map(hours), [Some(24), Some(720), Some(2), None]);
     }

@@ -76,8 +76,8 @@ impl MountOptions {
         let metrics = machine.metrics_address(Role::Mount, address);
         let metrics = metrics.map(|first| metrics_address(first, kept.as_deref(), &others)).transpose()?;
         let flags = [
-            (!self.allow_suid).then(|| "--nosuid".to_owned()),
-            (!self.allow_devices).then(|| "--nodev".to_owned()),
+            Some(if self.allow_suid { "--suid" } else { "--nosuid" }.to_owned()),
+            Some(if self.allow_devices { "--dev" } else { "--nodev" }.to_owned()),
             metrics.map(|metrics| format!("--metrics={metrics}")),
         ];
         let (instance, flags) = (program.instance.clone(), flags.into_iter().flatten().collect());
@@ -181,10 +181,7 @@ pub(crate) fn print_advice(machine: &Machine, name: &str) {
     }
     let is_found_by_name = machine.config_directory() == Path::new(CONFIG_DIRECTORY);
     let source = if is_found_by_name { name.into() } else { machine.file(name, "toml") };
-    output::line(format!(
-        "Mount with:  mkdir -p /mnt/cairn && mount -t cairn -o nosuid,nodev {}:/ /mnt/cairn",
-        ShellPath(&source)
-    ));
+    output::line(format!("Mount with:  mkdir -p /mnt/cairn && mount -t cairn {}:/ /mnt/cairn", ShellPath(&source)));
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 mod log_target;
 mod mount;
 mod options;
+mod original_options;
 mod remount;
 mod source;
 pub(crate) mod unmount;

@@ -14,7 +14,7 @@ use clap::Parser;
 use super::log_target::LogTarget;
 use super::options::Options;
 use super::source::Source;
-use super::{Failure, enter, remount};
+use super::{Failure, enter, original_options, remount};
 use crate::arguments::Arguments;
 use crate::{background, protected_directory};
 
@@ -51,7 +51,8 @@ pub(super) struct MountCall {
 }
 
 pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
-    let options = Options::parse(&call.options, call.sloppy).map_err(Failure::Call)?;
+    let mut options = Options::parse(&call.options, call.sloppy).map_err(Failure::Call)?;
+    options.add_omitted(&original_options::read(&call.source, &call.directory));
     enter(call.namespace.as_deref())?;
     if options.remounts {
         return if call.fake { Ok(()) } else { remount::remount(&call.directory, &options) };

@@ -66,8 +66,10 @@ pub(super) struct Options {
     pub(super) sync: bool,
     pub(super) nodiratime: bool,
     pub(super) nosymfollow: bool,
-    pub(super) nosuid: bool,
-    pub(super) nodev: bool,
+    /// Whether setuid programs work, or `None` if neither `suid` nor `nosuid` was given.
+    pub(super) suid: Option<bool>,
+    /// Whether device files work, or `None` if neither `dev` nor `nodev` was given.
+    pub(super) dev: Option<bool>,
     pub(super) noexec: bool,
     pub(super) allow_other: bool,
     pub(super) idmap: bool,
@@ -93,7 +95,7 @@ impl Options {
             }
             return Err(format!(
                 "the option {option:?} is not known; the supported options are ro, rw, noatime, strictatime, \
-                 nodiratime, lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, nocache, \
+                 nodiratime, lazytime, sync, dirsync, suid, dev, noexec, nosymfollow, allow_other, nocache, \
                  nocompress, idmap, noexport, log=FILE, {}=…, and the options for mount(8) and systemd",
                 VALUES.join("=…, ")
             ));
@@ -116,8 +118,8 @@ impl Options {
             ("sync" | "async", None) => self.sync = key == "sync",
             ("nodiratime" | "diratime", None) => self.nodiratime = key == "nodiratime",
             ("nosymfollow" | "symfollow", None) => self.nosymfollow = key == "nosymfollow",
-            ("nosuid" | "suid", None) => self.nosuid = key == "nosuid",
-            ("nodev" | "dev", None) => self.nodev = key == "nodev",
+            ("nosuid" | "suid", None) => self.suid = Some(key == "suid"),
+            ("nodev" | "dev", None) => self.dev = Some(key == "dev"),
             ("noexec" | "exec", None) => self.noexec = key == "noexec",
             ("allow_other", None) => self.allow_other = true,
             ("idmap", None) => self.idmap = true,
@@ -137,6 +139,13 @@ impl Options {
         true
     }
 
+    /// Adds `suid` and `dev` if they are in these lists. A `nosuid` or `nodev` that the helper has received prevails,
+    /// because mount(8) passes it on only if it came last.
+    pub(super) fn add_omitted(&mut self, lists: &[String]) {
+        let has = |name| lists.iter().flat_map(|list| list.split(',')).any(|option| option == name).then_some(true);
+        (self.suid, self.dev) = (self.suid.or(has("suid")), self.dev.or(has("dev")));
+    }
+
     /// Returns the equivalent flags of `cairn-mount`.
     pub(super) fn flags(&self) -> Vec<String> {
         let switches = [
@@ -149,8 +158,8 @@ impl Options {
             ("--sync", self.sync),
             ("--nodiratime", self.nodiratime),
             ("--nosymfollow", self.nosymfollow),
-            ("--nosuid", self.nosuid),
-            ("--nodev", self.nodev),
+            ("--suid", self.suid == Some(true)),
+            ("--dev", self.dev == Some(true)),
             ("--noexec", self.noexec),
             ("--allow-other", self.allow_other),
             ("--idmap", self.idmap),
@@ -200,9 +209,10 @@ mod tests {
     #[test]
     fn options_of_fstab_become_flags() {
         assert_eq!(flags("defaults,_netdev,nofail,x-systemd.automount,x-systemd.idle-timeout=1min,comment=a b"), "");
-        assert_eq!(flags("ro,noatime,nosuid,nodev,noexec,user=me"), "--read-only --noatime --nosuid --nodev --noexec");
+        assert_eq!(flags("ro,noatime,nosuid,nodev,noexec,user=me"), "--read-only --noatime --noexec");
+        assert_eq!([flags("nosuid,suid,dev"), flags("suid,dev,nosuid")], ["--suid --dev", "--dev"]);
         assert_eq!([flags("delay_names"), flags("dirsync")], ["--delay-names", "--delay-names=false"]);
-        assert_eq!(flags("ro,rw,nosuid,suid,noatime,relatime"), "", "the last one counts");
+        assert_eq!(flags("ro,rw,suid,nosuid,noatime,relatime"), "", "the last one counts");
         assert_eq!(flags("call-timeout-s=5,dirty_limit_mib=9"), "--call-timeout-s=5 --dirty-limit-mib=9");
         assert_eq!(flags("read_memory_mib=512,read_ahead_kb=64"), "--read-memory-mib=512 --read-ahead-kb=64");
         assert_eq!(flags("idmap,X-mount.idmap=b:0:1000:1,noexport"), "--idmap --noexport");

@@ -109,6 +109,8 @@ fn system_calls_do_what_they_do_on_ext4() {
     assert!(seen > 0, "no case of this test has CAIRN_CASE in its name");
     // What is looked at are the calls: a million names are made sooner where one server of each kind is enough.
     let cluster = DevCluster::with_shape(Shape::of(size(3, 3, 1)));
+    // The cases run setuid programs and open devices, so this clears `nosuid` and `nodev`.
+    rustix::mount::mount_remount(cluster.mount(1), rustix::mount::MountFlags::BIND, c"").expect("a remount");
     let mounted = observe_all(&cluster.mount(1), || cluster.add_mount());
     let mut faults = faults(&local, &mounted);
     let (mut cases, name) = (Cases::from_environment(), "unlinked by a mount that is killed");

@@ -28,8 +28,7 @@ pub(crate) fn config(settings: &MountSettings, is_transferable: bool) -> Config 
     config
 }
 
-/// Mounts the file system at a canonical path. If root mounts it, every user has access, and setuid programs and
-/// devices work unless the settings disable them.
+/// Mounts the file system at a canonical path. If root mounts it, every user has access.
 pub(crate) fn mount(
     adapter: Guarded,
     path: &Path,
@@ -40,17 +39,22 @@ pub(crate) fn mount(
     if is_root && (settings.no_symlinks || settings.no_directory_atime || settings.access_rule == AccessRule::Strict) {
         return mount_directly(adapter, path, settings, config);
     }
-    if settings.no_symlinks {
-        return Err(io::Error::other("only root can mount with nosymfollow: mount as root, or omit the option"));
+    let for_root = [
+        (settings.no_symlinks, "nosymfollow"),
+        (!settings.no_suid, "suid"),
+        (!settings.no_devices, "dev"),
+        (settings.kernel_read_ahead_kib != MountSettings::default().kernel_read_ahead_kib, "read-ahead-kb"),
+    ];
+    if let Some((_, option)) = for_root.iter().find(|(is_on, _)| *is_on && !is_root) {
+        return Err(io::Error::other(format!("only root can mount with {option}: mount as root, or omit the option")));
     }
     config.mount_options = vec![
         MountOption::FSName(settings.source.clone()),
         // This sets the file system type to `fuse.cairn`, which umount(8) uses to find its helper program.
         MountOption::Subtype("cairn".into()),
         MountOption::DefaultPermissions,
-        // Users other than root mount through fusermount, which allows neither `suid` nor `dev`.
-        if is_root && !settings.no_suid { MountOption::Suid } else { MountOption::NoSuid },
-        if is_root && !settings.no_devices { MountOption::Dev } else { MountOption::NoDev },
+        if settings.no_suid { MountOption::NoSuid } else { MountOption::Suid },
+        if settings.no_devices { MountOption::NoDev } else { MountOption::Dev },
     ];
     let switches = [
         (settings.noatime, MountOption::NoAtime),

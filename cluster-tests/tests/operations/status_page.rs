@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, require_program, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, program, require_program, wait_until};
 
 /// What a browser would run if it took a name for markup.
 const MARKUP: &str = "<img src=x onerror=document.title=1>";
@@ -28,11 +28,14 @@ fn seen(cluster: &DevCluster, server: &str) -> String {
 fn every_metadata_server_shows_the_cluster() {
     require_program("chromium", "chromium");
     let cluster = DevCluster::start();
-    let name = MARKUP.replace('/', "");
-    let _mount = OwnMount::with_flags(&cluster, &name, &[]);
+    let (name, mut client) = ("secret", Command::new("unshare"));
+    let (point, log) = (cluster.outside().join(name), cluster.outside().join("client.log"));
+    client.args(["--uts", "sh", "-c", r#"echo "$0" >/proc/sys/kernel/hostname && exec "$@""#, MARKUP]);
+    client.arg(program("cairn-mount")).arg("--config").arg(cluster.issue("marked")).arg(&point);
+    let _mount = OwnMount::start(point, log, client, |mut client| client.spawn().expect("unshare starts"));
     cluster.wait_healthy();
     cluster.administer(&["snapshot", "create", "/"]);
-    let limited = cluster.mount(1).join(&name);
+    let limited = cluster.mount(1).join(name);
     std::fs::create_dir(&limited).and_then(|()| std::fs::File::open(&limited)?.sync_all()).expect("mkdir");
     cluster.administer(&["quota", "set", &format!("/{name}"), "--inodes", "0"]);
     let follower = cluster.follower();
@@ -42,7 +45,8 @@ fn every_metadata_server_shows_the_cluster() {
             assert!(page.contains(part), "{part} is not on the page of {server}: {page}");
         }
         assert!(page.contains("<dt>Snapshots</dt><dd>1</dd>"), "{page}");
-        assert!(page.contains("<dt>Quotas full</dt><dd>1</dd>") && page.contains("there: /&lt;img"), "{page}");
+        assert!(page.contains("<dt>Quotas full</dt><dd>1</dd>") && page.contains("there: directory "), "{page}");
+        assert!(!page.contains(name), "anybody can read {page}");
         assert!(page.contains("&lt;img src=x") && !page.contains("<img"), "a name is text: {page}");
         assert!(page.contains("<title>Cairn") || page.contains("<title>⚠ Cairn"), "{page}");
     }

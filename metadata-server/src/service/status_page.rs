@@ -1,5 +1,5 @@
-//! The status page shows the output of `cairnctl status` in a browser. Every metadata server serves the page, and
-//! followers get the data from the leader. The page is a single file that refreshes its data automatically. The
+//! The status page shows the public part of `cairnctl status` in a browser. Every metadata server serves the page,
+//! and followers get the data from the leader. The page is a single file that refreshes its data automatically. The
 //! same endpoint tells whether servers may be stopped.
 
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cairn_admin::cluster_report::{Assessed, Details, MissingDetail, Report, json_text};
+use cairn_admin::cluster_report::{Details, MissingDetail, Report, public_json};
 use cairn_admin::machines::Machines;
 use cairn_admin::may_stop::{Verdict, chunk_servers, with_maintenance};
 use cairn_net::compat::if_supported;
@@ -47,7 +47,7 @@ impl StatusPage {
         match &*newest {
             Some((created, status_json)) if created.elapsed() < CACHE_TTL => status_json.clone(),
             _ => {
-                let status_json = json_text(&Assessed::of(&self.report().await));
+                let status_json = public_json(self.report().await);
                 *newest = Some((Instant::now(), status_json.clone()));
                 status_json
             }

@@ -42,6 +42,7 @@ fn a_missed_transfer_is_an_alert_until_a_transfer_confirms_the_copy() {
     assert!(code == Some(3) && text.contains("1 snapshot transfer is overdue: /copy"), "{code:?}: {text}");
     cluster.assert_prints(&["snapshot", "list"], "expected within 1 second (overdue)");
     let (_, page) = http(cluster.metrics_address("meta1"), "GET", "/status.json").expect("the page");
+    assert!(["/copy", "monday", "/mount1"].iter().all(|name| !page.contains(name)), "anybody can read {page}");
     let page: Value = serde_json::from_str(&page).expect("JSON");
     assert_eq!((&page["snapshot_health"]["overdue_transfers"], &page["failing_workers"]), (&json!(1), &json!([])));
 

@@ -48,6 +48,11 @@ impl Programs {
         Self(programs)
     }
 
+    /// Returns the names of all members.
+    pub(super) fn names_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.0.values_mut().flatten()
+    }
+
     /// Groups the members by Cairn version and wire protocol version, and describes each group. Returns an empty list
     /// if all members run the same versions.
     pub fn different(&self) -> Vec<String> {

@@ -64,7 +64,7 @@ metrics! {
     TRASH_ENTRIES = "cairn_trash_entries", Gauge, Count, "Removed names in the trash.";
     TRASH_BYTES = "cairn_trash_bytes", Gauge, Bytes, "Data of the files in the trash, before replication.";
     TRASH_OLDEST_SECONDS = "cairn_trash_oldest_seconds", Gauge, Seconds, "Age of the oldest entry in the trash.";
-    TRASH_AT_RISK = "cairn_trash_at_risk", Gauge, Count, "1 for a disk or a directory that makes entries of the trash expire early, now or soon.";
+    TRASH_AT_RISK = "cairn_trash_at_risk", Gauge, Count, "1 if a full disk or the number of entries makes entries of the trash expire early, now or soon.";
     TRASH_EXPIRED_EARLY = "cairn_trash_expired_early_total", Counter, Count, "Entries destroyed to make room.";
     SNAPSHOTS = "cairn_snapshots", Gauge, Count, "Snapshots of directories.";
     SNAPSHOT_HISTORY_RECORDS = "cairn_snapshot_history_records", Gauge, Count, "Old versions of metadata records that are stored for snapshots.";

@@ -18,8 +18,8 @@ pub(crate) const IDMAP: &str = "idmap";
 const IDMAP_FLAG: &str = "--idmap";
 /// The mount options, parameters and volume attributes that limit a rate.
 pub(crate) const LIMITS: [&str; 3] = ["read_limit", "write_limit", "op_limit"];
-/// The mount options that set a client's memory, in MiB.
-const MEMORY_OPTIONS: [&str; 2] = ["dirty_limit_mib", "read_memory_mib"];
+/// The mount options that set a client's memory, in MiB, each with its minimum.
+const MEMORY_OPTIONS: [(&str, u64); 2] = [("dirty_limit_mib", 8), ("read_memory_mib", 1)];
 /// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
 const OPTIONS: [(&str, Option<&str>); 15] = [
     ("ro", Some(READ_ONLY)),
@@ -98,10 +98,12 @@ impl Access {
                 limits.insert(name, limit_flag(name, value).map_err(refusal)?);
                 continue;
             }
-            if let Some((name, value)) = option.split_once('=').filter(|(name, _)| MEMORY_OPTIONS.contains(name)) {
-                let Ok(mib) = Unit::Mib.parse::<u16>(value, &(1..=9999)) else {
+            if let Some((name, value)) = option.split_once('=')
+                && let Some((_, least)) = MEMORY_OPTIONS.into_iter().find(|(known, _)| *known == name)
+            {
+                let Ok(mib) = Unit::Mib.parse::<u16>(value, &(least..=9999)) else {
                     return unsupported(&format!(
-                        "the mount option {name} must be a number from 1 to 9999, or a size such as 1Gi"
+                        "the mount option {name} must be a number from {least} to 9999, or a size such as 1Gi"
                     ));
                 };
                 limits.insert(name, format!("--{}={mib}", name.replace('_', "-")));
@@ -110,8 +112,8 @@ impl Access {
             // The specification forbids repeating the option, because it might be a secret.
             let Some((_, flag)) = OPTIONS.iter().find(|(known, _)| *known == option) else {
                 let known = OPTIONS.map(|(known, _)| known).join(", ");
-                let valued =
-                    format!("cached_files=N, {}=RATE, {}=N", LIMITS.join("=RATE, "), MEMORY_OPTIONS.join("=N, "));
+                let memory = MEMORY_OPTIONS.map(|(name, _)| name).join("=N, ");
+                let valued = format!("cached_files=N, {}=RATE, {memory}=N", LIMITS.join("=RATE, "));
                 return unsupported(&format!("a mount option is not supported; use only {known}, {valued}"));
             };
             flags.extend(flag.map(str::to_owned));
@@ -121,7 +123,7 @@ impl Access {
         if flags.contains("--noatime") && flags.contains("--strictatime") {
             return unsupported("the mount options noatime and strictatime exclude each other; remove one");
         }
-        if matches!(mode, SINGLE_NODE_READER_ONLY | MULTI_NODE_READER_ONLY) {
+        if only_reads(capability) {
             flags.insert(READ_ONLY.to_owned());
         }
         let group = match mount.volume_mount_group.as_str() {
@@ -147,6 +149,12 @@ impl Access {
     pub(crate) fn is_read_only(&self) -> bool {
         self.flags.contains(READ_ONLY)
     }
+}
+
+/// Returns whether the access mode of a capability forbids writing.
+pub(crate) fn only_reads(capability: &VolumeCapability) -> bool {
+    let mode = capability.access_mode.as_ref().map(|mode| mode.value);
+    matches!(mode, Some(SINGLE_NODE_READER_ONLY | MULTI_NODE_READER_ONLY))
 }
 
 /// Returns whether the parameters or the attributes of a volume allow ID-mapped mounts.
@@ -230,9 +238,9 @@ mod tests {
 
     #[test]
     fn the_memory_options_are_passed_on_within_their_bounds() {
-        let flags = access(5, "dirty_limit_mib=64,read_memory_mib=9999 dirty_limit_mib=1", "").unwrap().flags;
-        assert_eq!(Vec::from_iter(flags), ["--dirty-limit-mib=1", "--read-memory-mib=9999"]);
-        for options in ["dirty_limit_mib=0", "read_memory_mib=10000", "read_memory_mib=10G", "dirty_limit_mib"] {
+        let flags = access(5, "dirty_limit_mib=64,read_memory_mib=9999 dirty_limit_mib=8", "").unwrap().flags;
+        assert_eq!(Vec::from_iter(flags), ["--dirty-limit-mib=8", "--read-memory-mib=9999"]);
+        for options in ["dirty_limit_mib=7", "read_memory_mib=10000", "read_memory_mib=10G", "dirty_limit_mib"] {
             assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");
         }
     }

@@ -37,10 +37,12 @@ use crate::{controller, mounts, node};
 pub(crate) async fn run(command: Command) -> Result<(), Error> {
     match command {
         Command::Controller(arguments) => {
-            let Some(role) = Role::start(&arguments.common).await? else { return Ok(()) };
-            let session = Arc::new(Session::start(&role.config, "csi-controller")?);
+            let (signal, session) = (begin(&arguments.common)?, Arc::new(Session::default()));
+            // The sidecars exit unless they can connect within 30 s, and joining can take minutes.
             let (endpoint, listener) = SocketFile::listen(&arguments.service.endpoint)?;
             controller::start(identity(&arguments.service), session.clone()).serve(listener);
+            let Some(role) = Role::join(&arguments.common, signal).await? else { return Ok(()) };
+            session.start(&role.config, "csi-controller")?;
             let watched = session.clone();
             ready_if(&role.health, move || watched.is_open(), "the controller has no session with the cluster");
             role.stop.await;
@@ -49,9 +51,10 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
             Ok(())
         }
         Command::Node(arguments) => {
-            let Some(role) = Role::start(&arguments.common).await? else { return Ok(()) };
+            let Some(role) = Role::join(&arguments.common, begin(&arguments.common)?).await? else { return Ok(()) };
             let holder = role.holder(&arguments.common, &arguments.holding)?;
-            let session = Arc::new(Session::start(&role.config, "csi-node")?);
+            let session = Arc::new(Session::default());
+            session.start(&role.config, "csi-node")?;
             let launcher = mounts::Launcher::new(&arguments.common.state_dir, role.config_file);
             let parts = (holder, session.clone(), launcher);
             let result = node::run(&arguments, parts, identity(&arguments.service), role.stop).await;
@@ -59,7 +62,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
             result
         }
         Command::Mounts(arguments) => {
-            let Some(role) = Role::start(&arguments.common).await? else { return Ok(()) };
+            let Some(role) = Role::join(&arguments.common, begin(&arguments.common)?).await? else { return Ok(()) };
             let holder = role.holder(&arguments.common, &arguments.holding)?;
             let linger = Duration::from_secs(arguments.linger);
             arguments.cache.choose(&role.config).map_err(Misconfigured)?;
@@ -70,6 +73,13 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
         Command::Ready { state_dir, role } => check_ready(&state_dir, role).await,
         Command::Prepare { config, folder } => prepare(&config, &folder).await,
     }
+}
+
+/// Starts the log and the handling of signals.
+fn begin(common: &Common) -> Result<StopSignal, Error> {
+    let signal = StopSignal::install().map_err(Error::io("handle the signals of", Path::new("cairn-csi")))?;
+    telemetry::init("cairn-csi", &common.node_name());
+    Ok(signal)
 }
 
 /// What every role has once it has a certificate.
@@ -84,10 +94,8 @@ struct Role {
 
 impl Role {
     /// Returns `None` if the process is told to stop before it has joined the cluster.
-    async fn start(common: &Common) -> Result<Option<Self>, Error> {
-        let mut signal = StopSignal::install().map_err(Error::io("handle the signals of", Path::new("cairn-csi")))?;
+    async fn join(common: &Common, mut signal: StopSignal) -> Result<Option<Self>, Error> {
         let node = common.node_name();
-        telemetry::init("cairn-csi", &node);
         let metrics = match common.metrics {
             Some(address) => Some(telemetry::serve_metrics(address).await?),
             None => None,

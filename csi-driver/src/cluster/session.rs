@@ -2,6 +2,7 @@
 //! the cluster is unreachable.
 
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use cairn_client::api::Client;
@@ -24,20 +25,26 @@ const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A role's session with the cluster.
 pub(crate) struct Session {
-    pub(crate) cluster: ClusterId,
-    /// The client, or the reason why there is none yet.
-    state: watch::Receiver<Result<Client, String>>,
-    task: JoinHandle<()>,
+    /// The cluster and its client, or the reason why there is no client yet.
+    state: watch::Sender<Result<(ClusterId, Client), String>>,
+    task: OnceLock<JoinHandle<()>>,
+}
+
+impl Default for Session {
+    fn default() -> Self {
+        Self { state: watch::Sender::new(Err("it has not joined the cluster yet".to_owned())), task: OnceLock::new() }
+    }
 }
 
 impl Session {
     /// Starts to connect. Listings of sessions show `label` where they show the mount point of other clients.
-    pub(crate) fn start(config: &NodeConfig, label: &str) -> Result<Self, Error> {
+    pub(crate) fn start(&self, config: &NodeConfig, label: &str) -> Result<(), Error> {
         let cluster = read_certificate(&config.identity.certificate)?.cluster;
         // Without delegations, every change is durable when its call returns, and a crash delays no other client.
         let settings = MountSettings { relatime: Relatime::NEVER, delays_names: false, ..MountSettings::default() };
         let connector = Connector::new(config, Path::new("/"), Path::new(label), settings)?;
-        let (sender, state) = watch::channel(Err("the first attempt is in progress".to_owned()));
+        let sender = self.state.clone();
+        sender.send_modify(|state| *state = Err("the first attempt is in progress".to_owned()));
         let task = cairn_runtime::task::spawn(async move {
             let client = loop {
                 match Client::connect(&connector).await {
@@ -49,31 +56,33 @@ impl Session {
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             };
-            sender.send_modify(|state| *state = Ok(client.keep_session(connector)));
+            sender.send_modify(|state| *state = Ok((cluster, client.keep_session(connector))));
         });
-        Ok(Self { cluster, state, task })
+        self.task.set(task).expect("a role starts its session once");
+        Ok(())
     }
 
     /// Returns whether calls can be served now.
     pub(crate) fn is_open(&self) -> bool {
-        self.state.borrow().as_ref().is_ok_and(Client::has_session)
+        self.state.borrow().as_ref().is_ok_and(|(_, client)| client.has_session())
     }
 
     /// Returns the files of the cluster, after waiting briefly for the first session.
     pub(crate) async fn files(&self) -> Result<Files, Status> {
-        let mut state = self.state.clone();
+        let mut state = self.state.subscribe();
         // After a timeout, the state contains the reason.
         let _ = tokio::time::timeout(FIRST_SESSION_TIMEOUT, state.wait_for(Result::is_ok)).await;
-        let client = self.state.borrow().clone();
-        let client = client.map_err(|reason| Status::unavailable(format!("the driver has no session: {reason}")))?;
-        Ok(Files { cluster: self.cluster, client })
+        let opened = self.state.borrow().clone();
+        let (cluster, client) =
+            opened.map_err(|reason| Status::unavailable(format!("the driver has no session: {reason}")))?;
+        Ok(Files { cluster, client })
     }
 
     /// Closes the session.
     pub(crate) async fn close(&self) {
-        self.task.abort();
-        let client = self.state.borrow().clone();
-        if let Ok(client) = client
+        self.task.get().into_iter().for_each(JoinHandle::abort);
+        let opened = self.state.borrow().clone();
+        if let Ok((_, client)) = opened
             && let Err(unstored) = client.close().await
         {
             tracing::info!(%unstored, "discarded the data of an unfinished clone");

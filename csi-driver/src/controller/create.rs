@@ -15,7 +15,7 @@ use super::mark::Mark;
 use super::parameters::{DIRECTORY, Parameters};
 use super::snapshots::{self, Found};
 use super::state::{CREATING, Controller};
-use crate::access::{Access, IDMAP, LIMITS};
+use crate::access::{Access, IDMAP, LIMITS, only_reads};
 use crate::cluster::{Files, status_of};
 use crate::grpc::caller_has_left;
 use crate::handles::{VolumeHandle, file_name};
@@ -47,6 +47,13 @@ impl Wanted {
         }
         for capability in &request.volume_capabilities {
             Access::of(Some(capability)).map_err(|refusal| refusal.status(Status::invalid_argument))?;
+        }
+        // The kubelet mounts a volume with its first access mode, whatever the pod asks for.
+        if only_reads(&request.volume_capabilities[0]) && !request.volume_capabilities.iter().all(only_reads) {
+            return Err(Status::invalid_argument(
+                "the first access mode makes the volume read-only for all pods; list ReadOnlyMany last in the claim's \
+                 accessModes, and set `readOnly: true` in the pods that only read",
+            ));
         }
         if !request.mutable_parameters.is_empty() {
             return Err(Status::invalid_argument("a volume has no mutable parameters; remove its attributes class"));

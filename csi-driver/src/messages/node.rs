@@ -8,7 +8,6 @@ use super::shared::VolumeCapability;
 pub mod node_capability {
     pub const STAGE_UNSTAGE_VOLUME: i32 = 1;
     pub const GET_VOLUME_STATS: i32 = 2;
-    pub const VOLUME_CONDITION: i32 = 4;
     pub const SINGLE_NODE_MULTI_WRITER: i32 = 5;
     pub const VOLUME_MOUNT_GROUP: i32 = 6;
 }
@@ -52,13 +51,11 @@ pub struct VolumeAtPath {
     pub path: String,
 }
 
-/// The usage and the condition of a volume.
+/// The usage of a volume.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct NodeGetVolumeStatsResponse {
     #[prost(message, repeated, tag = "1")]
     pub usage: Vec<VolumeUsage>,
-    #[prost(message, optional, tag = "2")]
-    pub volume_condition: Option<VolumeCondition>,
 }
 
 /// The usage of bytes or of inodes.
@@ -78,15 +75,6 @@ pub struct VolumeUsage {
 pub mod unit {
     pub const BYTES: i32 = 1;
     pub const INODES: i32 = 2;
-}
-
-/// Whether a volume works.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct VolumeCondition {
-    #[prost(bool, tag = "1")]
-    pub abnormal: bool,
-    #[prost(string, tag = "2")]
-    pub message: String,
 }
 
 /// The name of the node.

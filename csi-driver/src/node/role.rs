@@ -19,7 +19,7 @@ use crate::grpc::Router;
 use crate::holding::Holder;
 use crate::holding::peer::{self, FETCH_INTERVAL};
 use crate::messages::node_capability::{
-    GET_VOLUME_STATS, SINGLE_NODE_MULTI_WRITER, STAGE_UNSTAGE_VOLUME, VOLUME_CONDITION, VOLUME_MOUNT_GROUP,
+    GET_VOLUME_STATS, SINGLE_NODE_MULTI_WRITER, STAGE_UNSTAGE_VOLUME, VOLUME_MOUNT_GROUP,
 };
 use crate::messages::{
     BoolValue, Capabilities, Empty, NodeGetInfoResponse, PluginInfo, ProbeResponse, RegistrationStatus,
@@ -101,8 +101,7 @@ fn save_abandoned_changes(holder: &Holder, launcher: Launcher, mounts: PathBuf) 
 }
 
 fn routes(router: Router, node: &Arc<Node>, node_id: String) -> Router {
-    let capabilities =
-        [STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, VOLUME_CONDITION, SINGLE_NODE_MULTI_WRITER, VOLUME_MOUNT_GROUP];
+    let capabilities = [STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, SINGLE_NODE_MULTI_WRITER, VOLUME_MOUNT_GROUP];
     // A node is ready even without the cluster, because it can still unmount volumes.
     router
         .constant("/csi.v1.Identity/Probe", ProbeResponse { ready: Some(BoolValue { value: true }) })

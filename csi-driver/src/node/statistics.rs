@@ -1,4 +1,4 @@
-//! `NodeGetVolumeStats`, which reports the usage and the condition of a volume.
+//! `NodeGetVolumeStats`, which reports the usage of a volume, or fails with the reason why it does not work.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::state::{Node, table_path};
 use crate::cluster::status_of;
 use crate::handles::require;
 use crate::holding::{Client, mount_table};
-use crate::messages::{NodeGetVolumeStatsResponse, VolumeAtPath, VolumeCondition, VolumeUsage, unit};
+use crate::messages::{NodeGetVolumeStatsResponse, VolumeAtPath, VolumeUsage, unit};
 
 pub(super) async fn volume_stats(node: Arc<Node>, request: VolumeAtPath) -> Result<NodeGetVolumeStatsResponse, Status> {
     let VolumeAtPath { volume_id, path } = request;
@@ -21,19 +21,18 @@ pub(super) async fn volume_stats(node: Arc<Node>, request: VolumeAtPath) -> Resu
     let Some(mount) = mount.filter(|mount| mount_table::is_of(mount, &volume_id)) else {
         return Err(Status::not_found(format!("the volume is not mounted at {path:?}")));
     };
-    let (usage, fault) = match node.holder.all().into_iter().find(|volume| volume.device == mount.device) {
-        None => (Vec::new(), Some("the mount has ended; restart the pods that use the volume on this node".to_owned())),
-        Some(volume) => match usage(&node, InodeId(volume.staging.inode)).await {
-            Ok(usage) => {
-                let waits = "the mount process is not running; calls wait until the mounts pod has started another";
-                (usage, (volume.client() == Client::Missing).then(|| waits.to_owned()))
-            }
-            Err(status) => (Vec::new(), Some(status.message().to_owned())),
-        },
+    let Some(volume) = node.holder.all().into_iter().find(|volume| volume.device == mount.device) else {
+        return Err(Status::failed_precondition(
+            "the mount has ended; restart the pods that use the volume on this node",
+        ));
     };
-    let condition =
-        VolumeCondition { abnormal: fault.is_some(), message: fault.unwrap_or_else(|| "the volume is mounted".into()) };
-    Ok(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
+    let usage = usage(&node, InodeId(volume.staging.inode)).await?;
+    if volume.client() == Client::Missing {
+        return Err(Status::unavailable(
+            "the mount process is not running; calls wait until the mounts pod has started another",
+        ));
+    }
+    Ok(NodeGetVolumeStatsResponse { usage })
 }
 
 async fn usage(node: &Node, inode: InodeId) -> Result<Vec<VolumeUsage>, Status> {

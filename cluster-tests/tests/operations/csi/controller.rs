@@ -68,6 +68,22 @@ fn check_bad_creations(driver: &Driver) {
     assert_eq!(names(&driver.volumes()), [""; 0]);
 }
 
+#[test]
+fn a_claim_that_may_write_must_not_list_a_read_only_mode_first() {
+    let driver = Driver::without_roles();
+    driver.start_controller();
+    let create = |modes: &[i32]| {
+        let volume_capabilities = modes.iter().copied().map(CsiClient::capability).collect();
+        driver
+            .controller
+            .create(CreateVolumeRequest { volume_capabilities, ..CsiClient::volume_request("a", MIB, None) })
+    };
+    let (reader, writer) = (access_mode::MULTI_NODE_READER_ONLY, access_mode::SINGLE_NODE_MULTI_WRITER);
+    let refusal = create(&[reader, writer]).expect_err("no pod could write");
+    assert!(refusal.code() == Code::InvalidArgument && refusal.message().contains("ReadOnlyMany last"), "{refusal}");
+    create(&[writer, reader]).and(create(&[reader])).expect("a volume");
+}
+
 fn check_validation(client: &CsiClient, id: &str) {
     let validate = |id: &str, volume_capabilities: Vec<VolumeCapability>, attributes| {
         let (volume_id, volume_context, parameters) = (id.to_owned(), map(attributes), BTreeMap::new());
@@ -163,6 +179,9 @@ fn the_controller_joins_once_and_needs_only_the_right_to_manage_its_directory() 
     fs::rename(&token_file, &later).expect("rename");
     let first = driver.launch(driver.prepare("controller", &[]));
     wait_until("a failed attempt", BOUND, || driver.log("controller").contains("cannot join"));
+    // The sidecars exit if they cannot connect in the meantime.
+    let probed = driver.controller.call::<_, ProbeResponse>("/csi.v1.Identity/Probe", ());
+    assert_eq!(probed.expect("a response before the join").ready, Some(BoolValue { value: false }));
     fs::rename(&later, &token_file).expect("rename");
     wait_until("the controller", BOUND, || driver.controller.is_ready());
     let volume = driver.controller.create_volume("data", MIB, None).expect("a volume");
@@ -180,7 +199,7 @@ fn the_controller_joins_once_and_needs_only_the_right_to_manage_its_directory() 
     assert_eq!(code(driver.controller.expand_volume(&outside, MIB)), Code::PermissionDenied);
     assert_eq!(code(driver.controller.delete_volume(&outside)), Code::PermissionDenied);
 
-    driver.cluster.administer(&["grant", "add", grant.split(' ').next().expect("a name"), "--folder", "/k8s/volumes"]);
+    driver.cluster.administer(&["grant", "add", grant.split(' ').next().expect("a name"), "--no-manage"]);
     let refusal = wait_for("an unhealthy controller", BOUND, || {
         let probed = driver.controller.call::<_, ProbeResponse>("/csi.v1.Identity/Probe", ());
         probed.err().filter(|status| status.message().contains("--manage"))

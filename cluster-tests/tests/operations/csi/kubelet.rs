@@ -111,10 +111,9 @@ impl NodeVolume {
         self.client.call("/csi.v1.Node/NodeGetVolumeStats", self.at(&self.target(pod)))
     }
 
-    /// Returns the message of an abnormal condition.
+    /// Returns the error with which the statistics say that the volume does not work.
     pub(super) fn fault(&self, pod: &str) -> Option<String> {
-        let condition = self.statistics(pod).expect("statistics").volume_condition.expect("a condition");
-        condition.abnormal.then_some(condition.message)
+        self.statistics(pod).err().map(|status| status.message().to_owned())
     }
 
     pub(super) fn at(&self, path: &Path) -> VolumeAtPath {

@@ -67,7 +67,7 @@ fn volumes_are_staged_and_published_as_the_specification_requires() {
     let info: NodeGetInfoResponse = volume.client.call("/csi.v1.Node/NodeGetInfo", ()).expect("the node's name");
     let offered: Capabilities = volume.client.call("/csi.v1.Node/NodeGetCapabilities", ()).expect("capabilities");
     let offered = Vec::from_iter(offered.capabilities.into_iter().map(|one| one.kind.expect("a kind").value));
-    assert_eq!((&*info.node_id, offered, volume.client.is_ready()), ("node-1", vec![1, 2, 4, 5, 6], true));
+    assert_eq!((&*info.node_id, offered, volume.client.is_ready()), ("node-1", vec![1, 2, 5, 6], true));
     check_bad_requests(&driver, &volume);
 
     let [a, again, b] = ["a", "a", "b"].map(|pod| volume.start_pod(pod));

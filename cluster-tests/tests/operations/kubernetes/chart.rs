@@ -140,7 +140,7 @@ fn only_the_mounts_get_the_cache_and_a_volume_cannot_move_it() {
         (cache("size: 1G, free: 0"), "- --cache-free=0\n"),
         (cache("size: 1G, free: 90%"), "- --cache-free=90%\n"),
         (option("nocache,cached_files=10000"), "nocache,cached_files=10000"),
-        (option("dirty_limit_mib=1,read_memory_mib=9999"), "dirty_limit_mib=1,read_memory_mib=9999"),
+        (option("dirty_limit_mib=8,read_memory_mib=9999"), "dirty_limit_mib=8,read_memory_mib=9999"),
         (option("cached_files=1048576"), "cached_files=1048576"),
     ] {
         let (status, text) = with_values(&values);
@@ -152,6 +152,7 @@ fn only_the_mounts_get_the_cache_and_a_volume_cannot_move_it() {
         ("cache: {directory: fast, size: 1G}".to_owned(), "schema"),
         (cache("size: 500"), "schema"),
         (cache("size: 16MB"), "schema"),
+        (option("dirty_limit_mib=7"), "at least 8 MiB"),
         (option("read_memory_mib=10Gi"), "refuses the mount option"),
         (cache("size: 15M"), "schema"),
         (cache("size: 1G, free: 91%"), "schema"),

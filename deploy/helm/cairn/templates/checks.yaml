@@ -36,6 +36,8 @@
     {{- if or (lt $files 10000) (gt $files 1048576) }}
       {{- fail (printf "the driver refuses the mount option %s. Use a number from 10000 to 1048576" .) }}
     {{- end }}
+  {{- else if regexMatch "^(dirty_limit_mib=([1-7]([Mm]i?[Bb]?)?|8[Mm][Bb])|read_memory_mib=1[Mm][Bb])$" . }}
+    {{- fail (printf "the driver refuses the mount option %s. Use at least 8 MiB for dirty_limit_mib, and 1 MiB for read_memory_mib" .) }}
   {{- else if not (or (has . $options) (regexMatch "^(read|write|op)_limit=[0-9]" .) (regexMatch "^(dirty_limit|read_memory)_mib=([1-9][0-9]{0,3}([Mm]i?[Bb]?)?|[1-9][Gg]i?[Bb]?)$" .)) }}
     {{- fail (printf "the driver refuses the mount option %s. Use only %s, cached_files=N, read_limit=RATE, write_limit=RATE, op_limit=RATE, dirty_limit_mib=N, read_memory_mib=N" . (join ", " $options)) }}
   {{- end }}

@@ -179,8 +179,13 @@ impl MetadataHost {
             timings: group_timings(planted),
         };
         let timings = self.timings.clone();
-        let service =
-            ServiceOptions { cluster: CLUSTER, partitions: PARTITIONS, replicas: REPLICAS, trash_keep_s: 0, timings };
+        let service = ServiceOptions {
+            cluster: CLUSTER,
+            partitions: PARTITIONS,
+            replicas: REPLICAS,
+            trash_keep_s: Some(0),
+            timings,
+        };
         let disks = Disks { log: self.log.clone(), state: self.state.opener() };
         let serve = async move {
             let Server { group, service } = disks.start(group, service).await.map_err(|error| error.to_string())?;

@@ -47,6 +47,8 @@ pub struct Shape {
     pub timeouts: Option<&'static str>,
     /// Whether the partition table has its real size below the release tier too.
     pub full_table: bool,
+    /// Whether the cluster starts with its trash. Many tests count the space that removals free, so it is off by default.
+    pub trash: bool,
 }
 
 impl Shape {
@@ -64,6 +66,7 @@ impl Shape {
             address: None,
             timeouts: None,
             full_table: false,
+            trash: false,
         }
     }
 
@@ -306,6 +309,9 @@ impl DevCluster {
             .envs(self.server_environment());
         if !self.shape.full_table && cairn_testing::scale() < cairn_testing::FULL {
             command.env("CAIRN_TEST_PARTITIONS", "2048");
+        }
+        if !self.shape.trash {
+            command.env("CAIRN_TEST_NO_TRASH", "1");
         }
         command
     }

@@ -18,6 +18,9 @@ use cairn_proto::protocol::trash::MAX_KEEP_S;
 /// clients of older releases reject the key and the flag.
 pub const RECOVERY_DIR_VARIABLE: &str = "CAIRN_RECOVERY_DIR";
 
+/// How long a new cluster keeps removed files, in seconds, unless `trash_keep_s` is set.
+pub const DEFAULT_TRASH_KEEP_S: u64 = 86_400;
+
 /// All settings of a configuration file. Command-line flags override the fields after [`load`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -4,6 +4,8 @@
 use std::time::{Duration, Instant};
 
 use cairn_proto::protocol::admin::{ClusterStatus, NodeState};
+use cairn_proto::protocol::trash::TrashAdminRequest;
+use cairn_proto::typed;
 
 use super::layout::Layout;
 use super::mount_point::{Probe, probe};
@@ -70,6 +72,19 @@ pub(crate) async fn cluster(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Waits until the leader of a new cluster has switched its trash on. It does so only while the cluster has no files.
+pub(crate) async fn trash(client: &AdminClient) -> Result<(), ControlError> {
+    let start = Instant::now();
+    while client.follow("report the trash", &typed!(TrashAdminRequest::Summary)).await?.period.enabled.is_none() {
+        if start.elapsed() > CLUSTER_TIMEOUT {
+            let reason = "the leader has not switched the trash on; `cairnctl workers` shows why".to_owned();
+            return Err(ControlError::NotReady(vec![Failure::new("the cluster", reason)]));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Returns the servers that are not running, each with the end of its log.

@@ -22,6 +22,8 @@ use crate::system::directories::{exists, is_unused};
 
 /// The variable with which tests give a new cluster fewer partitions, so that it starts faster.
 const TEST_PARTITIONS: &str = "CAIRN_TEST_PARTITIONS";
+/// The variable with which tests that count space leave the trash of a new cluster off.
+pub(super) const TEST_NO_TRASH: &str = "CAIRN_TEST_NO_TRASH";
 
 /// Name of the administrator's identity in a local cluster.
 pub(crate) const ADMIN: &str = "admin";
@@ -49,6 +51,7 @@ pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Contro
             config.partitions =
                 count.ok_or_else(|| ControlError::unusable(TEST_PARTITIONS, "it must be a power of two"))?;
         }
+        config.trash_keep_s = std::env::var_os(TEST_NO_TRASH).map(|_| 0);
         Ok(config)
     };
     let mut written = vec![configure(Role::Admin, ADMIN, None)?];

@@ -172,7 +172,8 @@ fn group_files(admin: &str, metadata: &[(String, SocketAddr)]) -> Result<Vec<New
     for (name, address) in metadata {
         let data = Some(Path::new(DATA_DIRECTORY).join(name));
         let (listen, status_page_hosts) = (Some(*address), Some(Vec::new()));
-        let config = NodeConfig { data, listen, status_page_hosts, ..identity_config(name, &addresses) };
+        let trash_keep_s = Some(cairn_runtime::config::DEFAULT_TRASH_KEEP_S);
+        let config = NodeConfig { data, listen, trash_keep_s, status_page_hosts, ..identity_config(name, &addresses) };
         files.push(config_file(name, &config)?);
     }
     Ok(files)

@@ -9,6 +9,7 @@ use cairn_proto::limits::DEFAULT_REPLICAS;
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::config::DEFAULT_TRASH_KEEP_S;
 use clap::Args;
 
 use super::installation::{self, PlannedProgram, Setup};
@@ -25,8 +26,6 @@ use crate::target::configured;
 
 /// The name of the record from which this command resumes after an interruption.
 const RECORD: &str = "create";
-/// How long a new cluster keeps removed files, in seconds.
-const TRASH_KEEP_S: u64 = 86_400;
 
 /// `cairnctl cluster create`
 #[derive(Args)]
@@ -67,7 +66,7 @@ fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), Cont
     let configure = |role| machine.configure(role, address, &metadata);
     let mut server = configure(Role::Metadata)?;
     (server.config.replicas, server.config.joining) = (replicas, Some(joining_files("")));
-    server.config.trash_keep_s = Some(TRASH_KEEP_S);
+    server.config.trash_keep_s = Some(DEFAULT_TRASH_KEEP_S);
     let (name, incarnation) = (server.config.name.clone(), Incarnation::random());
     let member = MetadataMember { node: MetadataNodeId(1), incarnation, name, address: metadata[0] };
     let programs = [server, configure(Role::Chunk)?, configure(Role::Admin)?];

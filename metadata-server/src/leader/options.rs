@@ -17,8 +17,9 @@ pub struct ServiceOptions {
     pub partitions: u32,
     /// The replication factor of a new cluster's default pool. An existing cluster keeps its replication factor.
     pub replicas: u8,
-    /// The retention time in seconds of a trash that has never been switched on. With 0, it stays off.
-    pub trash_keep_s: u64,
+    /// The retention time in seconds of a trash that has never been switched on. With 0, it stays off. With `None`, only
+    /// a cluster without files gets a trash.
+    pub trash_keep_s: Option<u64>,
     /// The timeouts and intervals.
     pub timings: ServiceTimings,
 }

@@ -110,7 +110,7 @@ impl MetadataServer {
             cluster: CLUSTER,
             partitions: 16,
             replicas: 1,
-            trash_keep_s: 0,
+            trash_keep_s: Some(0),
             timings: ServiceTimings::default(),
         };
         let starting = handle.spawn(self.disks.clone().start(self.group_options(), service));

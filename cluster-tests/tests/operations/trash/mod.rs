@@ -2,6 +2,7 @@
 
 mod browsing;
 mod commands;
+mod default;
 mod failures;
 mod programs;
 mod search;

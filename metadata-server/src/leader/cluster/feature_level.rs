@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::{Abilities, FeatureLevelStatus};
+use cairn_runtime::config::DEFAULT_TRASH_KEEP_S;
 use futures::future::join_all;
 
 use super::compat;
@@ -71,10 +72,11 @@ impl Worker for InitialFeatureLevel {
     const INTERVAL: Duration = Duration::from_secs(1);
 
     async fn run(&mut self, Term { context, .. }: &Term) -> Result<Next, Failure> {
-        if is_behind_and_empty(context).unwrap_or(true) {
+        let is_new = cluster::has_only_the_root(&*context.group.view()).map_err(broken)?;
+        if is_new && context.features()?.level < OFFERED_FEATURE_LEVEL {
             raise(context, RequestId::random()).await.map_err(Failure::expected)?;
         }
-        let keep_s = context.options.trash_keep_s;
+        let keep_s = context.options.trash_keep_s.unwrap_or(if is_new { DEFAULT_TRASH_KEEP_S } else { 0 });
         if keep_s > 0 && has_unused_trash(context)? {
             context.propose(Action::ChangeTrash(TrashChange::Set { keep_s })).await?;
         }
@@ -85,13 +87,6 @@ impl Worker for InitialFeatureLevel {
 fn has_unused_trash(context: &Context) -> Result<bool, ServiceError> {
     let summary = trash::summary(&*context.group.view(), context.clock.wall()).map_err(broken)?;
     Ok(context.features()?.has(Feature::Trash) && summary.period.enabled.is_none())
-}
-
-fn is_behind_and_empty(context: &Context) -> Result<bool, ServiceError> {
-    let view = context.group.view();
-    let record = cluster::cluster(&*view).map_err(broken)?;
-    let is_behind = record.is_some_and(|record| record.feature_level < OFFERED_FEATURE_LEVEL);
-    Ok(is_behind && cluster::has_only_the_root(&*view).map_err(broken)?)
 }
 
 /// Returns a member's name and the newest level that it supports. The level is None if the member does not respond.

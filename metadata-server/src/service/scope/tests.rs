@@ -32,8 +32,13 @@ async fn start_leader(data: &Path) -> (Arc<Context>, Arc<CurrentLeader>) {
         logic: Arc::new(crate::namespace::apply),
         timings: GroupTimings::default(),
     };
-    let options =
-        ServiceOptions { cluster, partitions: 64, replicas: 1, trash_keep_s: 0, timings: ServiceTimings::default() };
+    let options = ServiceOptions {
+        cluster,
+        partitions: 64,
+        replicas: 1,
+        trash_keep_s: Some(0),
+        timings: ServiceTimings::default(),
+    };
     let server = Disks::with_state(Arc::default()).start(group, options.clone()).await.unwrap();
     // The service does not show its leader, so the test runs its own.
     server.service.shutdown().await;

@@ -161,8 +161,13 @@ impl Cluster {
             logic: Arc::new(namespace::apply),
             timings,
         };
-        let options =
-            ServiceOptions { cluster, partitions: 64, replicas: 3, trash_keep_s: 0, timings: self.timings.clone() };
+        let options = ServiceOptions {
+            cluster,
+            partitions: 64,
+            replicas: 3,
+            trash_keep_s: Some(0),
+            timings: self.timings.clone(),
+        };
         if let Some(world) = &self.world {
             let peer = PeerIdentity { cluster, role: Role::Metadata, name };
             let transport = world.routes.link(Some(address), peer, WireVersion::ALL[0]);

@@ -2,7 +2,7 @@
 
 use crc_fast::{CrcAlgorithm, checksum_combine};
 use data_encoding::BASE64;
-use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Md5, Sha1, Sha256};
+use s3s::crypto::{self, Checksum as _, Md5};
 use s3s::dto::{self, ChecksumAlgorithm, ChecksumType};
 use serde::{Deserialize, Serialize};
 
@@ -17,10 +17,26 @@ pub(crate) enum Algorithm {
     Crc64Nvme,
     Sha1,
     Sha256,
+    Sha512,
+    Md5,
+    XxHash64,
+    XxHash3,
+    XxHash128,
 }
 
 impl Algorithm {
-    pub(crate) const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
+    pub(crate) const ALL: [Self; 10] = [
+        Self::Crc32,
+        Self::Crc32c,
+        Self::Crc64Nvme,
+        Self::Sha1,
+        Self::Sha256,
+        Self::Sha512,
+        Self::Md5,
+        Self::XxHash64,
+        Self::XxHash3,
+        Self::XxHash128,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -29,6 +45,11 @@ impl Algorithm {
             Self::Crc64Nvme => "CRC64NVME",
             Self::Sha1 => "SHA1",
             Self::Sha256 => "SHA256",
+            Self::Sha512 => "SHA512",
+            Self::Md5 => "MD5",
+            Self::XxHash64 => "XXHASH64",
+            Self::XxHash3 => "XXHASH3",
+            Self::XxHash128 => "XXHASH128",
         }
     }
 
@@ -39,6 +60,11 @@ impl Algorithm {
             Self::Crc64Nvme => "x-amz-checksum-crc64nvme",
             Self::Sha1 => "x-amz-checksum-sha1",
             Self::Sha256 => "x-amz-checksum-sha256",
+            Self::Sha512 => "x-amz-checksum-sha512",
+            Self::Md5 => "x-amz-checksum-md5",
+            Self::XxHash64 => "x-amz-checksum-xxhash64",
+            Self::XxHash3 => "x-amz-checksum-xxhash3",
+            Self::XxHash128 => "x-amz-checksum-xxhash128",
         }
     }
 
@@ -47,7 +73,8 @@ impl Algorithm {
             Some(algorithm) => Ok(algorithm),
             None => refuse!(
                 NotImplemented,
-                "The checksum algorithm {name} is not supported. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."
+                "The checksum algorithm {name} is not supported. Use one of {}.",
+                Self::ALL.map(Self::name).join(", ")
             ),
         }
     }
@@ -56,9 +83,11 @@ impl Algorithm {
     pub(crate) fn length(self) -> usize {
         match self {
             Self::Crc32 | Self::Crc32c => 4,
-            Self::Crc64Nvme => 8,
+            Self::Crc64Nvme | Self::XxHash64 | Self::XxHash3 => 8,
+            Self::Md5 | Self::XxHash128 => 16,
             Self::Sha1 => 20,
             Self::Sha256 => 32,
+            Self::Sha512 => 64,
         }
     }
 
@@ -67,7 +96,9 @@ impl Algorithm {
             Self::Crc32 => Some(CrcAlgorithm::Crc32IsoHdlc),
             Self::Crc32c => Some(CrcAlgorithm::Crc32Iscsi),
             Self::Crc64Nvme => Some(CrcAlgorithm::Crc64Nvme),
-            Self::Sha1 | Self::Sha256 => None,
+            Self::Sha1 | Self::Sha256 | Self::Sha512 | Self::Md5 | Self::XxHash64 | Self::XxHash3 | Self::XxHash128 => {
+                None
+            }
         }
     }
 
@@ -145,8 +176,12 @@ impl Checksum {
             checksum_crc64nvme: value(Algorithm::Crc64Nvme),
             checksum_sha1: value(Algorithm::Sha1),
             checksum_sha256: value(Algorithm::Sha256),
+            checksum_sha512: value(Algorithm::Sha512),
+            checksum_md5: value(Algorithm::Md5),
+            checksum_xxhash64: value(Algorithm::XxHash64),
+            checksum_xxhash3: value(Algorithm::XxHash3),
+            checksum_xxhash128: value(Algorithm::XxHash128),
             checksum_type: checksum.map(|sum| sum.scheme().kind()),
-            ..Default::default()
         }
     }
 }
@@ -161,54 +196,63 @@ macro_rules! with_checksum {
             checksum_crc64nvme: sums.checksum_crc64nvme,
             checksum_sha1: sums.checksum_sha1,
             checksum_sha256: sums.checksum_sha256,
-            checksum_sha512: None,
-            checksum_md5: None,
-            checksum_xxhash64: None,
-            checksum_xxhash3: None,
-            checksum_xxhash128: None,
+            checksum_sha512: sums.checksum_sha512,
+            checksum_md5: sums.checksum_md5,
+            checksum_xxhash64: sums.checksum_xxhash64,
+            checksum_xxhash3: sums.checksum_xxhash3,
+            checksum_xxhash128: sums.checksum_xxhash128,
             $($fields)*
         }
     }};
 }
 pub(crate) use with_checksum;
 
-enum Hasher {
-    Crc32(Crc32),
-    Crc32c(Crc32c),
-    Crc64Nvme(Crc64Nvme),
-    Sha1(Sha1),
-    Sha256(Sha256),
+/// Returns whether a header or a parameter is the checksum of an empty body.
+pub(crate) fn is_checksum_of_no_data(name: &str, value: &str) -> bool {
+    Algorithm::ALL.into_iter().any(|one| one.header() == name && Hasher::new(one).finish().value == value)
 }
+
+/// The hashers of `s3s`, behind one type.
+trait State: Send + Sync {
+    fn add(&mut self, data: &[u8]);
+    fn end(self: Box<Self>, algorithm: Algorithm) -> Checksum;
+}
+
+impl<T: crypto::Checksum + Send + Sync> State for T {
+    fn add(&mut self, data: &[u8]) {
+        self.update(data);
+    }
+
+    fn end(self: Box<Self>, algorithm: Algorithm) -> Checksum {
+        Checksum::new(algorithm, (*self).finalize().as_ref())
+    }
+}
+
+struct Hasher(Algorithm, Box<dyn State>);
 
 impl Hasher {
     fn new(algorithm: Algorithm) -> Self {
-        match algorithm {
-            Algorithm::Crc32 => Self::Crc32(Crc32::new()),
-            Algorithm::Crc32c => Self::Crc32c(Crc32c::new()),
-            Algorithm::Crc64Nvme => Self::Crc64Nvme(Crc64Nvme::new()),
-            Algorithm::Sha1 => Self::Sha1(Sha1::new()),
-            Algorithm::Sha256 => Self::Sha256(Sha256::new()),
-        }
+        let state: Box<dyn State> = match algorithm {
+            Algorithm::Crc32 => Box::new(crypto::Crc32::new()),
+            Algorithm::Crc32c => Box::new(crypto::Crc32c::new()),
+            Algorithm::Crc64Nvme => Box::new(crypto::Crc64Nvme::new()),
+            Algorithm::Sha1 => Box::new(crypto::Sha1::new()),
+            Algorithm::Sha256 => Box::new(crypto::Sha256::new()),
+            Algorithm::Sha512 => Box::new(crypto::Sha512::new()),
+            Algorithm::Md5 => Box::new(Md5::new()),
+            Algorithm::XxHash64 => Box::new(crypto::XxHash64::new()),
+            Algorithm::XxHash3 => Box::new(crypto::XxHash3::new()),
+            Algorithm::XxHash128 => Box::new(crypto::XxHash128::new()),
+        };
+        Self(algorithm, state)
     }
 
     fn update(&mut self, data: &[u8]) {
-        match self {
-            Self::Crc32(hasher) => hasher.update(data),
-            Self::Crc32c(hasher) => hasher.update(data),
-            Self::Crc64Nvme(hasher) => hasher.update(data),
-            Self::Sha1(hasher) => hasher.update(data),
-            Self::Sha256(hasher) => hasher.update(data),
-        }
+        self.1.add(data);
     }
 
     fn finish(self) -> Checksum {
-        match self {
-            Self::Crc32(hasher) => Checksum::new(Algorithm::Crc32, &hasher.finalize()),
-            Self::Crc32c(hasher) => Checksum::new(Algorithm::Crc32c, &hasher.finalize()),
-            Self::Crc64Nvme(hasher) => Checksum::new(Algorithm::Crc64Nvme, &hasher.finalize()),
-            Self::Sha1(hasher) => Checksum::new(Algorithm::Sha1, &hasher.finalize()),
-            Self::Sha256(hasher) => Checksum::new(Algorithm::Sha256, &hasher.finalize()),
-        }
+        self.1.end(self.0)
     }
 }
 
@@ -268,6 +312,22 @@ mod tests {
             let scheme = Scheme::new(algorithm, Some("FULL_OBJECT")).unwrap();
             let combined = scheme.combine(sums.iter().map(|(size, sum)| (*size, &sum[..])));
             assert_eq!(combined, checksum(algorithm, &parts.concat()));
+        }
+    }
+
+    #[test]
+    fn the_checksums_of_no_data_have_their_published_values() {
+        for (name, digits) in [
+            ("crc32", "00000000"),
+            ("md5", "d41d8cd98f00b204e9800998ecf8427e"),
+            ("xxhash64", "ef46db3751d8e999"),
+            ("xxhash3", "2d06800538d394c2"),
+            ("xxhash128", "99aa06d3014798d86001c324468d497f"),
+        ] {
+            let name = format!("x-amz-checksum-{name}");
+            let value = data_encoding::HEXLOWER.decode(digits.as_bytes()).unwrap();
+            assert!(is_checksum_of_no_data(&name, &BASE64.encode(&value)), "{name}");
+            assert!(!is_checksum_of_no_data(&name, &BASE64.encode(&vec![1; value.len()])), "{name}");
         }
     }
 

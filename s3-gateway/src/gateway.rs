@@ -24,10 +24,10 @@ use crate::operations::completions::without_trailers;
 use crate::request::access::{Admission, Routed};
 use crate::request::body::WatchedBody;
 use crate::request::form::{self, Form};
-use crate::request::host::Target;
+use crate::request::host::{Location, Target};
 use crate::request::signature::{Parameters, Signer, Unverified, text};
 use crate::request::xml::{self, Document};
-use crate::request::{owner, transit, withheld};
+use crate::request::{owner, withheld};
 use crate::store::bucket;
 use crate::store::files::Files;
 
@@ -173,9 +173,9 @@ impl Gateway {
             head.headers.remove(name);
         }
         let is_completion = head.method == Method::POST && query.has("uploadId");
-        // The checksums of these two calls do not describe their bodies.
-        if !is_completion && !head.headers.contains_key("x-amz-copy-source") {
-            transit::take_checks(&mut head.headers).into_iter().for_each(|check| body.add_check(check));
+        if is_completion {
+            let location = Location::of(&head, self.settings.is_tls);
+            head.extensions.insert(location);
         }
         let mut content = Body::http_body(body.clone());
         if let Some(signer) = signer {

@@ -17,7 +17,7 @@ use super::rules::{Rule, first_expiry, prefixes};
 use crate::accounts::{Bucket, Catalog, Lifecycle};
 use crate::failure::{Failure, Result, refuse};
 use crate::limits::{CALLS_AT_ONCE, PAGE_ENTRIES};
-use crate::listing::{Listed, Selection, list};
+use crate::listing::{Listed, Selection, list_reachable};
 use crate::store::bucket::OpenBucket;
 use crate::store::files::Files;
 use crate::store::key::Key;
@@ -142,7 +142,8 @@ impl Pass<'_> {
         while let Some(after) = next
             && let Some(open) = self.reopen().await?
         {
-            let page = list(&open, &Selection { prefix, delimiter: "", after: &after, limit: PAGE_ENTRIES }).await?;
+            let selection = Selection { prefix, delimiter: "", after: &after, limit: PAGE_ENTRIES };
+            let page = list_reachable(&open, &selection).await?;
             let due: Vec<String> =
                 page.objects.into_iter().filter(|listed| self.may_be_due(listed)).map(|listed| listed.key).collect();
             let attempt = |key: String| async move { (self.expire_object(&key).await, key) };

@@ -7,4 +7,4 @@ mod tests;
 mod tree;
 mod walk;
 
-pub(crate) use self::walk::{Listed, Page, Selection, list};
+pub(crate) use self::walk::{Listed, Page, Selection, list, list_reachable};

@@ -13,11 +13,12 @@ use futures::executor::block_on;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use s3s::{S3Error, S3ErrorCode};
 use tokio::time::Instant;
 
 use super::tree::Tree;
 use super::walk::EXAMINED_ENTRIES;
-use super::{Selection, list};
+use super::{Selection, list, list_reachable};
 use crate::failure::Result;
 use crate::store::label::{DELETED, EXPLICIT, IMPLICIT};
 
@@ -79,7 +80,7 @@ impl Memory {
             let name = text(random, 3);
             match random.random_range(0..10) {
                 0 => drop(self.add(directory, name.as_bytes(), NodeKind::Symlink, Bytes::new())),
-                1 => drop(self.add(directory, &[name.as_bytes(), b"\xff"].concat(), NodeKind::File, Bytes::new())),
+                1 => drop(self.add(directory, &[name.as_bytes(), b"\xff"].concat(), NodeKind::Fifo, Bytes::new())),
                 2..6 if depth < 3 => {
                     let label = [EXPLICIT, IMPLICIT, DELETED, Bytes::new()].choose(random).unwrap().clone();
                     let path = format!("{path}{name}/");
@@ -88,7 +89,7 @@ impl Memory {
                     };
                     self.fill(random, child, &path, depth + 1);
                     let has_keys = self.keys.range(path.clone()..).next().is_some_and(|key| key.starts_with(&path));
-                    if label == EXPLICIT || label.is_empty() || self.directories[child].is_empty() {
+                    if label == EXPLICIT || self.directories[child].is_empty() {
                         self.keys.insert(path);
                     } else if !has_keys {
                         // A directory without any key would appear as a common prefix, which the model cannot tell.
@@ -146,8 +147,8 @@ impl Tree for Memory {
         Ok(Some((entries, rest.next().is_none())))
     }
 
-    async fn may_list(&self, _: &Attributes) -> Result<bool> {
-        Ok(true)
+    async fn may_list(&self, directory: &Attributes) -> Result<bool> {
+        Ok(directory.mode != 0)
     }
 
     fn is_overdue(&self, _: Instant) -> bool {
@@ -206,15 +207,46 @@ fn a_page_reads_little_of_a_large_directory() {
 }
 
 #[test]
-fn many_entries_that_are_no_objects_end_a_page_early() {
-    for (links, pages) in [(EXAMINED_ENTRIES - 2, 1), (EXAMINED_ENTRIES, 2)] {
+fn an_overdue_page_fails_instead_of_being_empty() {
+    let all = Selection { prefix: "", delimiter: "", after: "", limit: 1000 };
+    let with_links = |links| {
         let mut tree = Memory::new(1000);
         for number in 0..links {
             tree.add(0, format!("link{number:05}").as_bytes(), NodeKind::Symlink, Bytes::new());
         }
         tree.add(0, b"z", NodeKind::File, Bytes::new());
-        let listed = tree.list_all(&Selection { prefix: "", delimiter: "", after: "", limit: 1000 });
-        assert_eq!(listed, (vec!["z".to_owned()], pages));
+        tree
+    };
+    assert_eq!(with_links(EXAMINED_ENTRIES - 2).list_all(&all), (vec!["z".to_owned()], 1));
+    let tree = with_links(EXAMINED_ENTRIES);
+    assert!(block_on(list(&tree, &all)).is_err_and(|failure| failure.has_code(&S3ErrorCode::ServiceUnavailable)));
+    let page = block_on(list_reachable(&tree, &all)).unwrap();
+    assert!(page.objects.is_empty() && page.next.is_some());
+}
+
+#[test]
+fn no_page_passes_what_cannot_be_listed() {
+    for (name, kind, named) in [
+        (&b"m-x"[..], NodeKind::Directory, "m-x/"),
+        (b"m-\xff", NodeKind::Directory, "m-\u{fffd}/"),
+        (b"m-\xff", NodeKind::File, "m-\u{fffd}"),
+    ] {
+        let mut tree = Memory::new(1000);
+        for (name, kind) in [(&b"a"[..], NodeKind::File), (name, kind), (b"z", NodeKind::File)] {
+            tree.add(0, name, kind, Bytes::new());
+        }
+        tree.directories[0].get_mut(name).unwrap().attributes.mode = 0;
+        let all = Selection { prefix: "", delimiter: "", after: "", limit: 1000 };
+        let first = block_on(list(&tree, &Selection { limit: 1, ..all })).unwrap();
+        assert_eq!(first.next.as_deref(), Some("a"));
+        for after in ["", "a"] {
+            let error = S3Error::from(block_on(list(&tree, &Selection { after, ..all })).err().unwrap());
+            assert!(error.message().unwrap().contains(named), "{error}");
+        }
+        assert_eq!(tree.list_all(&Selection { delimiter: "-", ..all }).0, ["a", "m-", "z"]);
+        assert_eq!(tree.list_all(&Selection { prefix: "a", ..all }).0, ["a"]);
+        assert_eq!(tree.list_all(&Selection { after: "n", ..all }).0, ["z"]);
+        assert_eq!(block_on(list_reachable(&tree, &all)).unwrap().objects.len(), 2);
     }
 }
 

@@ -1,19 +1,22 @@
-//! Walks through the directories of a bucket to fill one page of a listing.
+//! Walks through the directories of a bucket to fill one page of a listing. A listing is complete, or it fails, because
+//! clients that synchronize delete their copies of the keys that it lacks.
 
 use bytes::Bytes;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_proto::protocol::publication::ScannedEntry;
+use s3s::s3_error;
 use tokio::time::Instant;
 
 use super::level::{Level, is_directory};
-use super::tree::Tree;
-use crate::failure::Result;
+use super::tree::{Tree, unlistable};
+use crate::failure::{Failure, Result, refuse};
 use crate::limits::{KEY_BYTES, PAGE_ENTRIES};
 use crate::store::key::UPLOADS_DIRECTORY;
-use crate::store::label::is_transient;
+use crate::store::label::EXPLICIT;
 use crate::store::object::Object;
 
 /// After this many entries, a page ends even if it is not full. Only entries that are no objects can cause that. An
-/// empty page continues until it is overdue, because some clients take an empty page for the last one.
+/// empty page continues until it is overdue, and then fails, because some clients take an empty page for the last one.
 pub(super) const EXAMINED_ENTRIES: usize = if cfg!(test) { 50 } else { 20_000 };
 /// The size of a scan that may find few useful entries, and of the scans in deep directories, which all stay in memory.
 const SHORT_SCAN: usize = 64;
@@ -60,10 +63,21 @@ struct Walk<'a, T> {
     /// Everything up to this key has been listed.
     position: String,
     page: Page,
+    /// Whether the walk fails instead of leaving out a file.
+    must_be_complete: bool,
 }
 
 /// Returns one page of a listing.
 pub(crate) async fn list(tree: &impl Tree, selection: &Selection<'_>) -> Result<Page> {
+    walk(tree, selection, true).await
+}
+
+/// Works like [`list`], but leaves out what it cannot list. Any page may be empty.
+pub(crate) async fn list_reachable(tree: &impl Tree, selection: &Selection<'_>) -> Result<Page> {
+    walk(tree, selection, false).await
+}
+
+async fn walk(tree: &impl Tree, selection: &Selection<'_>, must_be_complete: bool) -> Result<Page> {
     let path = &selection.prefix[..selection.prefix.rfind('/').map_or(0, |slash| slash + 1)];
     let Some((directory, label)) = tree.directory(path).await?.filter(|_| selection.limit > 0) else {
         return Ok(Page::default());
@@ -74,7 +88,8 @@ pub(crate) async fn list(tree: &impl Tree, selection: &Selection<'_>) -> Result<
         None => [selection.after.as_bytes(), b"\0"].concat(),
     };
     let (lower, position) = (lower.max(selection.prefix.into()), selection.after.to_owned());
-    let mut walk = Walk { tree, selection, levels: Vec::new(), lower, position, page: Page::default() };
+    let mut walk =
+        Walk { tree, selection, levels: Vec::new(), lower, position, page: Page::default(), must_be_complete };
     walk.descend(path.to_owned(), directory, &label).await?;
     walk.run().await?;
     Ok(walk.page)
@@ -113,24 +128,62 @@ impl<T: Tree> Walk<'_, T> {
                 }
                 continue;
             }
-            let is_addressable = key.len() <= KEY_BYTES && entry.name.as_bytes() != UPLOADS_DIRECTORY.as_bytes();
-            match (String::from_utf8(key), entry.attributes.kind) {
-                (Ok(key), NodeKind::File) if is_addressable => self.add(key, entry.attributes, &entry.label),
-                (Ok(key), NodeKind::Directory) if is_addressable && self.selection.common_prefix(&key).is_some() => {
-                    self.add(key, entry.attributes, &entry.label);
-                }
-                (Ok(key), NodeKind::Directory) if is_addressable && self.tree.may_list(&entry.attributes).await? => {
-                    self.descend(key, entry.attributes, &entry.label).await?;
-                }
-                (Ok(key), _) => self.pass(&key),
-                (Err(error), _) => {
-                    self.pass(error.as_bytes().utf8_chunks().next().map_or("", |chunk| chunk.valid()));
-                }
+            self.visit(&key, &entry).await?;
+            if examined < EXAMINED_ENTRIES || (self.count() == 0 && !self.tree.is_overdue(started)) {
+                continue;
             }
-            let may_end = examined >= EXAMINED_ENTRIES && self.position != self.selection.after;
-            if may_end && (self.count() > 0 || self.tree.is_overdue(started)) {
+            if self.count() == 0 && self.must_be_complete {
+                refuse!(
+                    ServiceUnavailable,
+                    "No object was found among {examined} entries up to {:?}. Try again, or use a longer prefix.",
+                    self.position
+                );
+            }
+            if self.position != self.selection.after {
                 self.page.next = Some(self.position.clone());
             }
+        }
+        Ok(())
+    }
+
+    /// Handles a selected entry. Symbolic links, special files and multipart uploads are no objects.
+    async fn visit(&mut self, path: &[u8], entry: &ScannedEntry) -> Result<()> {
+        let text = path.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        // This is the whole path if that is a valid key.
+        let key = &text[..text.floor_char_boundary(KEY_BYTES)];
+        let ScannedEntry { name, attributes, label } = entry;
+        if !matches!(attributes.kind, NodeKind::File | NodeKind::Directory)
+            || name.as_bytes() == UPLOADS_DIRECTORY.as_bytes()
+        {
+            self.pass(key);
+        } else if self.selection.common_prefix(key).is_some() {
+            self.add(key.to_owned(), *attributes, label);
+        } else if key.len() < path.len() {
+            let fault = if text.len() < path.len() { "is not UTF-8" } else { "is too long for a key" };
+            let reason = format!("The path {fault}. Rename it on a mount.");
+            self.omit(key, unlistable(&String::from_utf8_lossy(path), &reason))?;
+        } else if !is_directory(entry) {
+            self.add(key.to_owned(), *attributes, label);
+        } else if self.tree.may_list(attributes).await? {
+            self.descend(key.to_owned(), *attributes, label).await?;
+        } else {
+            let denial = s3_error!(
+                AccessDenied,
+                "The user may not list the directory {key:?}. Change its mode or its ACL, or use another prefix."
+            );
+            self.omit(key, denial.into())?;
+        }
+        Ok(())
+    }
+
+    /// Handles a path that cannot be listed. If the page is already full, the next page fails instead.
+    fn omit(&mut self, key: &str, failure: Failure) -> Result<()> {
+        if !self.must_be_complete {
+            self.pass(key);
+        } else if self.count() == self.selection.limit {
+            self.page.next = Some(self.position.clone());
+        } else {
+            return Err(failure);
         }
         Ok(())
     }
@@ -163,7 +216,7 @@ impl<T: Tree> Walk<'_, T> {
             SHORT_SCAN
         });
         let mut level = Level::enter(self.tree, directory.inode, path.clone(), &self.lower).await?;
-        if is_selected && (!is_transient(label) || level.is_empty(self.tree, limit).await?) {
+        if is_selected && (*label == EXPLICIT || level.is_empty(self.tree, limit).await?) {
             self.add(path, directory, label);
         } else {
             self.pass(&path);

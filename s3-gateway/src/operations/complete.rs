@@ -7,19 +7,19 @@ use cairn_client::api::OpenFile;
 use cairn_client::cluster::ClientError;
 use cairn_proto::charge;
 use cairn_proto::protocol::FsError;
-use data_encoding::HEXLOWER;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use s3s::dto::{CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart};
 use s3s::{S3ErrorCode, S3Request, S3Response};
 
 use super::completions::{Identity, Running};
-use super::output::url_encode;
+use super::etag;
 use crate::accounts::Catalog;
-use crate::checksum::{Checksum, Digester, Scheme, with_checksum};
+use crate::checksum::{Checksum, Scheme, with_checksum};
 use crate::control_characters::is_forbidden;
 use crate::failure::{Failure, Result, contended, refuse};
 use crate::limits::{CALLS_AT_ONCE, PART_MIN_BYTES};
+use crate::request::host::Location;
 use crate::request::payload::{Declared, checksum_in};
 use crate::request::xml;
 use crate::store::bucket::OpenBucket;
@@ -32,6 +32,7 @@ use crate::store::object::{self, Object, retry_contended};
 use crate::store::part_table;
 use crate::store::permissions::{READ, permits, require};
 use crate::store::publish::Destination;
+use crate::store::sources::Sources;
 use crate::store::staging::Staged;
 use crate::store::uploads::Upload;
 
@@ -63,7 +64,7 @@ pub(super) async fn complete(
     let listed = in_order(request.input.multipart_upload.take().and_then(|upload| upload.parts).unwrap_or_default())?;
     let (input, expected) = (request.input, checksum_in(&request.headers)?);
     let (key, conditions) = (Key::parse(&input.key)?, Conditions::from_headers(&request.headers, "")?);
-    let names = (input.bucket.clone(), input.key.clone());
+    let names = (input.bucket.clone(), input.key.clone(), request.extensions.remove().unwrap_or_default());
     let completion = Completion { input, listed, expected, bucket, key, conditions };
     let mut running = Running::start_or_join(completion.identity(), completion.perform().boxed());
     let is_prompt = running.is_prompt().await;
@@ -79,12 +80,15 @@ pub(super) async fn complete(
     Ok(S3Response::new(CompleteMultipartUploadOutput { future: Some(Box::pin(result)), ..Default::default() }))
 }
 
-fn output((bucket, key): (String, String), label: &Label) -> CompleteMultipartUploadOutput {
+fn output(
+    (bucket, key, Location(location)): (String, String, Location),
+    label: &Label,
+) -> CompleteMultipartUploadOutput {
     let checksum = label.checksum.as_ref();
     with_checksum!(
         checksum,
         CompleteMultipartUploadOutput {
-            location: Some(format!("/{bucket}/{}", url_encode(&key))),
+            location: Some(location),
             bucket: Some(bucket),
             key: Some(key),
             e_tag: label.e_tag(),
@@ -101,29 +105,10 @@ fn in_order(parts: Vec<CompletedPart>) -> Result<Vec<CompletedPart>> {
             "The list of parts is incomplete. Send at least one part, each with its number and its ETag."
         );
     }
-    if parts.iter().any(has_unstored_checksum) {
-        refuse!(
-            MalformedXML,
-            "A part is listed with a kind of checksum that is not stored. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."
-        );
-    }
     if !parts.is_sorted_by(|earlier, later| earlier.part_number < later.part_number) {
         refuse!(InvalidPartOrder, "The parts are not in ascending order. Sort them, and list each number once.");
     }
     Ok(parts)
-}
-
-/// Returns whether a part is listed with a checksum that [`is_listed_as`] cannot compare.
-fn has_unstored_checksum(part: &CompletedPart) -> bool {
-    [
-        &part.checksum_sha512,
-        &part.checksum_md5,
-        &part.checksum_xxhash64,
-        &part.checksum_xxhash3,
-        &part.checksum_xxhash128,
-    ]
-    .iter()
-    .any(|checksum| checksum.is_some())
 }
 
 impl Completion {
@@ -160,11 +145,12 @@ impl Completion {
 
     async fn run(&self) -> Result<Label> {
         let (bucket, files) = (&self.bucket, &self.bucket.files);
-        let destination = Destination { bucket, key: &self.key, conditions: &self.conditions };
         let upload = Upload::open(bucket, &self.input.key, &self.input.upload_id).await?;
         upload.require_file_key()?;
         let parts = self.parts(&upload).await?;
         let (checksum, table) = self.checksum(upload.scheme, &parts)?;
+        let sources = sources_of(files, &parts).await?;
+        let destination = Destination { bucket, key: &self.key, conditions: &self.conditions, sources: &sources };
         destination.check().await?;
         let file = destination.create_file().await?;
         assemble(files, &file, &upload, &parts).await?;
@@ -219,13 +205,8 @@ impl Completion {
         (is_same && permits(&bucket.files, &attributes, READ).await.ok()?).then_some(label)
     }
 
-    /// Returns the MD5 of the parts' MD5s, followed by the number of parts.
     fn etag(&self) -> String {
-        let mut digester = Digester::new(None);
-        for etag in self.listed.iter().filter_map(|part| part.e_tag.as_ref()).map(|etag| etag.value().as_bytes()) {
-            digester.update(HEXLOWER.decode(etag).as_deref().unwrap_or(etag));
-        }
-        format!("{}-{}", HEXLOWER.encode(&digester.finish().md5), self.listed.len())
+        etag::of_upload(&Vec::from_iter(self.listed.iter().filter_map(|part| Some(part.e_tag.as_ref()?.value()))))
     }
 
     /// Returns the stored parts that the request lists.
@@ -309,9 +290,24 @@ fn is_listed_as(part: &Object, listed: &CompletedPart) -> bool {
         (&listed.checksum_crc64nvme, stored.checksum_crc64nvme),
         (&listed.checksum_sha1, stored.checksum_sha1),
         (&listed.checksum_sha256, stored.checksum_sha256),
+        (&listed.checksum_sha512, stored.checksum_sha512),
+        (&listed.checksum_md5, stored.checksum_md5),
+        (&listed.checksum_xxhash64, stored.checksum_xxhash64),
+        (&listed.checksum_xxhash3, stored.checksum_xxhash3),
+        (&listed.checksum_xxhash128, stored.checksum_xxhash128),
     ];
     listed.e_tag.as_ref().is_some_and(|etag| etag.value() == part.label.etag)
         && checksums.iter().all(|(sent, stored)| sent.as_deref().unwrap_or_default().is_empty() || *sent == stored)
+}
+
+async fn sources_of(files: &Files, parts: &[Object]) -> Result<Sources> {
+    let mut all = Sources::default();
+    for batch in parts.chunks(CALLS_AT_ONCE) {
+        for sources in try_join_all(batch.iter().map(|part| Sources::of_part(files, &part.attributes))).await? {
+            all.extend(sources);
+        }
+    }
+    Ok(all)
 }
 
 /// Makes the file share the blocks of all parts. Fails with [`contended`] if a part has changed in the meantime.

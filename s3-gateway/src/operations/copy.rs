@@ -14,6 +14,7 @@ use s3s::dto::{
 };
 use s3s::{S3Request, S3Response};
 
+use super::etag;
 use crate::accounts::Catalog;
 use crate::checksum::{Algorithm, Checksum, Digester, with_checksum};
 use crate::failure::{Result, refuse};
@@ -27,8 +28,10 @@ use crate::store::key::Key;
 use crate::store::label::Label;
 use crate::store::metadata::Metadata;
 use crate::store::object::{Object, Reader, describe, retry_contended};
+use crate::store::part_table;
 use crate::store::permissions::{owns, require_xattr_change};
 use crate::store::publish::{DIRECTORIES_HAVE_NO_DATA, Destination};
+use crate::store::sources::Sources;
 use crate::store::staging::Staged;
 use crate::store::uploads::{Upload, part_name};
 
@@ -148,7 +151,6 @@ pub(super) async fn copy_object(
     let [new_headers, new_tags] =
         ["x-amz-metadata-directive", "x-amz-tagging-directive"].map(|name| text(headers, name) == "REPLACE");
     key.require_writable()?;
-    let destination = Destination { bucket: &bucket, key: &key, conditions: &conditions };
     let copy = retry_contended(|| async {
         let (mut object, old) = source.describe().await?;
         let is_onto_itself = source.is_at(&bucket, &key).await?;
@@ -159,6 +161,8 @@ pub(super) async fn copy_object(
             headers: if new_headers { sent.headers.clone() } else { old.headers },
             tags: if new_tags { sent.tags.clone() } else { old.tags },
         };
+        let sources = Sources::of(&source.bucket, &source.key, &object.attributes).await?;
+        let destination = Destination { bucket: &bucket, key: &key, conditions: &conditions, sources: &sources };
         if key.is_directory {
             if object.size() > 0 {
                 refuse!(InvalidArgument, "{DIRECTORIES_HAVE_NO_DATA}");
@@ -194,12 +198,19 @@ pub(super) async fn upload_part_copy(
     let source = Source::new(&input.copy_source, headers, files, catalog).await?;
     let part = retry_contended(|| async {
         let (mut object, _) = source.describe().await?;
+        let sources = Sources::of(&source.bucket, &source.key, &object.attributes).await?;
         let reader = source.open(&mut object).await?;
         let range =
             input.copy_source_range.as_deref().map_or(Ok(0..object.size()), |text| range_in(text, object.size()))?;
         let algorithm = upload.scheme.map(|scheme| scheme.algorithm);
-        let (staged, label) = copy_range((&object, reader, range), algorithm, upload.create_file(files)).await?;
-        upload.add_part(files, &name, &staged, label).await
+        let (staged, mut label) =
+            copy_range((&object, reader, range.clone()), algorithm, upload.create_file(files)).await?;
+        if label.is_empty()
+            && let Some(number) = part_table::number_of(&source.bucket.files, &object, &range).await?
+        {
+            label = Label { etag: etag::of_shared_part(&object.label.etag, number), ..Label::default() }.encode();
+        }
+        upload.add_part(files, &name, &staged, label, &sources).await
     })
     .await?;
     let (e_tag, last_modified) = (part.label.e_tag(), Some(part.modified().into()));

@@ -187,7 +187,7 @@ impl Read<'_> {
         set(headers, "content-type", kind)
     }
 
-    /// Returns the requested range, unless it is the whole object, and the checksum of exactly the bytes to send.
+    /// Returns the range that the response states, if any, and the checksum of exactly the bytes to send.
     async fn select(&self, object: &Object, headers: &mut HeaderMap) -> Result<(Option<Range<u64>>, Option<Checksum>)> {
         let whole = (None, object.label.checksum.clone());
         match (self.range.filter(|_| self.is_range_current(object)), self.part) {
@@ -205,7 +205,8 @@ impl Read<'_> {
                     if number != 1 {
                         refuse!(InvalidPart, "The object was not uploaded in parts, so it has only part 1.");
                     }
-                    return Ok(whole);
+                    // The AWS Common Runtime needs the range. HTTP cannot express an empty one.
+                    return Ok(((object.size() > 0).then(|| 0..object.size()), whole.1));
                 };
                 let index = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
                 let Some((earlier, [part, ..])) = index.and_then(|index| parts.split_at_checked(index)) else {

@@ -8,6 +8,7 @@ pub(crate) mod completions;
 mod copy;
 mod delete;
 mod download;
+mod etag;
 mod get;
 mod lifecycle;
 mod list;
@@ -97,6 +98,7 @@ operations! {
         get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput = settings::get_cors;
         get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput = settings::get_bucket_tags;
         get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput = settings::get_object_tags;
+        list_object_annotations(ListObjectAnnotationsInput) -> ListObjectAnnotationsOutput = settings::list_annotations;
     }
     without_output {
         put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput = settings::put_cors;

@@ -21,6 +21,7 @@ use crate::store::label::Label;
 use crate::store::metadata::Metadata;
 use crate::store::object::Object;
 use crate::store::publish::Destination;
+use crate::store::sources::UPLOADED;
 use crate::store::staging::Staged;
 use crate::store::uploads::{Upload, part_name};
 
@@ -39,7 +40,7 @@ pub(super) async fn create(
         }
         (None, None) => None,
     };
-    Destination { bucket, key: &key, conditions: &Conditions::default() }.check().await?;
+    Destination { bucket, key: &key, conditions: &Conditions::default(), sources: &UPLOADED }.check().await?;
     let mut response = xml::response(&CreateMultipartUploadOutput {
         upload_id: Some(Upload::create(bucket, &input.key, scheme, &metadata).await?),
         bucket: Some(input.bucket),
@@ -65,7 +66,7 @@ pub(super) async fn upload_part(
     let (staged, digests) = Staged::receive(body, declared.algorithm, upload.create_file(&bucket.files)).await?;
     declared.verify(&digests)?;
     let label = Label::new(digests);
-    upload.add_part(&bucket.files, &name, &staged, label.encode()).await?;
+    upload.add_part(&bucket.files, &name, &staged, label.encode(), &UPLOADED).await?;
     Ok(with_checksum!(label.checksum.as_ref(), UploadPartOutput { e_tag: label.e_tag(), ..Default::default() }))
 }
 

@@ -27,7 +27,7 @@ pub(super) fn page_size(requested: Option<i32>) -> Result<usize> {
     }
 }
 
-pub(super) fn url_encode(key: &str) -> String {
+fn url_encode(key: &str) -> String {
     utf8_percent_encode(key, ENCODED).to_string()
 }
 

@@ -11,6 +11,7 @@ use crate::store::conditions::Conditions;
 use crate::store::key::Key;
 use crate::store::metadata::Metadata;
 use crate::store::publish::Destination;
+use crate::store::sources::UPLOADED;
 use crate::store::upload::store;
 
 /// The size from which a body is worth the queries that show whether its conditions can hold, in bytes.
@@ -20,7 +21,7 @@ pub(super) async fn put_object(mut request: S3Request<PutObjectInput>, bucket: &
     let (key, conditions) = (Key::parse(&request.input.key)?, Conditions::from_headers(&request.headers, "")?);
     let (declared, metadata) = (Declared::of(&request)?, Metadata::from_request(&request.headers)?);
     let body = data(&request.headers, request.input.body.take())?;
-    let destination = Destination { bucket, key: &key, conditions: &conditions };
+    let destination = Destination { bucket, key: &key, conditions: &conditions, sources: &UPLOADED };
     if request.input.content_length.is_none_or(|length| length >= CHECKED_EARLY_BYTES) {
         destination.check().await?;
     }

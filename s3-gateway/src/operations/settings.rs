@@ -1,4 +1,5 @@
-//! Implements the operations on tags and CORS rules. They need the permissions that extended attributes need.
+//! Implements the operations on tags, annotations and CORS rules. They need the permissions that extended attributes
+//! need.
 
 use bytes::Bytes;
 use s3s::S3Request;
@@ -75,6 +76,22 @@ pub(super) async fn get_object_tags(
     let (key, bucket) = (Key::of_object(&request.input.key)?, bucket.with_snapshots());
     let (_, metadata) = retry_contended(|| describe(&bucket, &key)).await?;
     Ok(GetObjectTaggingOutput { tag_set: decode_tags(&metadata.tags), version_id: None })
+}
+
+/// No object has annotations. The AWS CLI asks for them when it copies an object in parts.
+pub(super) async fn list_annotations(
+    request: S3Request<ListObjectAnnotationsInput>,
+    bucket: &OpenBucket,
+) -> Result<ListObjectAnnotationsOutput> {
+    let (input, key, bucket) = (&request.input, Key::of_object(&request.input.key)?, bucket.with_snapshots());
+    retry_contended(|| describe(&bucket, &key)).await?;
+    Ok(ListObjectAnnotationsOutput {
+        bucket: Some(input.bucket.clone()),
+        key: Some(input.key.clone()),
+        annotations: Some(Vec::new()),
+        annotation_count: Some(0),
+        ..Default::default()
+    })
 }
 
 pub(super) async fn put_object_tags(request: S3Request<PutObjectTaggingInput>, bucket: &OpenBucket) -> Result<()> {

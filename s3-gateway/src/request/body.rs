@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use futures::StreamExt;
 use hyper::HeaderMap;
@@ -16,8 +17,7 @@ use hyper::body::{Body as _, Frame, SizeHint};
 use parking_lot::Mutex;
 use s3s::{Body, S3Error, StdError, s3_error};
 
-use super::transit::Check;
-use crate::failure::Result;
+use crate::failure::{Result, wrong_hash};
 
 /// How much of an unused body is read, and for how long, before the connection is closed instead.
 const DISCARDED_BYTES: usize = 64 << 20;
@@ -38,7 +38,8 @@ struct State {
     decoder: Option<Box<dyn Decoder>>,
     /// The data that has passed `decoder`.
     ready: VecDeque<Bytes>,
-    checks: Vec<Check>,
+    /// The hash of the data so far, and the signed value that it must reach.
+    sha256: Option<(digest::Context, Vec<u8>)>,
     trailers: HeaderMap,
     failure: Option<S3Error>,
     /// Whether `source` has yielded anything. An empty body is never read.
@@ -63,8 +64,8 @@ impl WatchedBody {
         state.decoder.insert(Box::new(decoder)).feed(Bytes::new(), &mut state.ready)
     }
 
-    pub(crate) fn add_check(&self, check: Check) {
-        self.0.lock().checks.push(check);
+    pub(super) fn require_sha256(&self, signed: Vec<u8>) {
+        self.0.lock().sha256 = Some((digest::Context::new(&digest::SHA256), signed));
     }
 
     pub(super) async fn next_piece(&self) -> Result<Option<Bytes>> {
@@ -125,7 +126,9 @@ impl State {
                 return Poll::Ready(Err(s3_error!(IncompleteBody, "The body has failed. Send it again.").into()));
             }
             if let Some(piece) = self.ready.pop_front() {
-                self.checks.iter_mut().for_each(|check| check.update(&piece));
+                if let Some((hasher, _)) = &mut self.sha256 {
+                    hasher.update(&piece);
+                }
                 return Poll::Ready(Ok(Some(piece)));
             }
             let piece = if self.has_ended { None } else { ready!(self.source.poll_next_unpin(context)) };
@@ -149,7 +152,9 @@ impl State {
                 if let Some(mut decoder) = decoder.take() {
                     self.trailers = decoder.finish()?;
                 }
-                self.checks.drain(..).try_for_each(|check| check.verify(&self.trailers))?;
+                if self.sha256.take().is_some_and(|(hasher, signed)| hasher.finish().as_ref() != signed) {
+                    return Err(wrong_hash().into());
+                }
             }
         }
         Ok(())

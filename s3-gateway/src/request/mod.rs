@@ -12,6 +12,5 @@ pub(crate) mod payload;
 pub(crate) mod signature;
 mod signing;
 pub(crate) mod supported;
-pub(crate) mod transit;
 pub(crate) mod withheld;
 pub(crate) mod xml;

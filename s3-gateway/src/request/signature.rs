@@ -18,8 +18,8 @@ use super::body::WatchedBody;
 use super::chunks::{Chain, Chunks};
 use super::host::Target;
 use super::signing::{self, ALGORITHM, Credential, Version4, mismatch};
-use super::transit::{self, Check};
 use crate::accounts::{AccessKey, Catalog};
+use crate::checksum::is_checksum_of_no_data;
 use crate::failure::{Result, refuse};
 use crate::limits::{CLOCK_SKEW, PRESIGNED_VALIDITY};
 
@@ -161,7 +161,7 @@ impl Unverified<'_> {
     /// The JavaScript SDK computes a checksum when it signs a URL, although it does not have the data then.
     fn forget_checksum_of_no_data(&mut self) {
         let query = &mut self.query.0;
-        if query.extract_if(.., |name, value| transit::is_checksum_of_no_data(name, value)).count() > 0 {
+        if query.extract_if(.., |name, value| is_checksum_of_no_data(name, value)).count() > 0 {
             query.remove("x-amz-sdk-checksum-algorithm");
         }
     }
@@ -320,7 +320,7 @@ fn watch_payload(headers: &mut HeaderMap, body: &WatchedBody, chain: Option<Chai
             // Some clients of Amazon S3 send the hash in Base64.
             match HEXLOWER.decode(hash.as_bytes()).or_else(|_| BASE64.decode(hash.as_bytes())) {
                 _ if hash.is_empty() || hash == UNSIGNED => {}
-                Ok(hash) if hash.len() == 32 => body.add_check(Check::of_signed_hash(&hash)),
+                Ok(hash) if hash.len() == 32 => body.require_sha256(hash),
                 _ => refuse!(SignatureDoesNotMatch, "{PAYLOAD_HASH} is not a SHA-256. Send 64 digits, or {UNSIGNED}."),
             }
             return Ok(());

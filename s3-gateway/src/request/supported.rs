@@ -1,5 +1,6 @@
 //! Lists the operations that the gateway supports, with the headers and query parameters that each one obeys. Any other
 //! request for a feature is refused with status 501, so that no client can rely on a feature that does not exist.
+//! `cluster-tests/programs/s3/model.py` compares these tables with the API that the AWS SDKs know.
 
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
@@ -20,7 +21,7 @@ pub(super) struct Supported {
 /// Headers that belong to the signature or describe the client. `x-amz-te` offers a coding that a server need not use.
 const EVERYWHERE: Names = &["x-amz-content-sha256", "x-amz-date", "x-amz-user-agent", "x-amz-api-version", "x-amz-te"];
 /// Headers that the operations either obey, or in which they have no meaning, or that ask for what is true anyway. For
-/// example, no object is locked or archived, and no request costs money.
+/// example, no object is locked, archived or annotated, and no request costs money.
 const HARMLESS: Names = &[
     USER_PREFIX,
     "x-amz-acl",
@@ -28,6 +29,7 @@ const HARMLESS: Names = &[
     "x-amz-tagging",
     "x-amz-metadata-directive",
     "x-amz-tagging-directive",
+    "x-amz-object-annotation-directive",
     "x-amz-checksum-mode",
     "x-amz-checksum-type",
     "x-amz-checksum-algorithm",
@@ -38,6 +40,8 @@ const HARMLESS: Names = &[
     "x-amz-bypass-governance-retention",
     "x-amz-optional-object-attributes",
     "x-amz-bucket-object-lock-enabled",
+    "x-amz-bucket-namespace",
+    "x-amz-object-lock-event-hold",
     "x-amz-object-lock-legal-hold",
     "x-amz-object-ownership",
     "x-amz-server-side-encryption-bucket-key-enabled",
@@ -54,6 +58,11 @@ const CHECKSUMS: Names = &[
     "x-amz-checksum-crc64nvme",
     "x-amz-checksum-sha1",
     "x-amz-checksum-sha256",
+    "x-amz-checksum-sha512",
+    "x-amz-checksum-md5",
+    "x-amz-checksum-xxhash64",
+    "x-amz-checksum-xxhash3",
+    "x-amz-checksum-xxhash128",
     "x-amz-trailer",
     "x-amz-decoded-content-length",
 ];
@@ -73,6 +82,8 @@ const READ_PARAMETERS: Names = &["partNumber", "versionId"];
 const VALUES: &[(&str, Names)] = &[
     ("x-amz-acl", &["private", "bucket-owner-full-control", "bucket-owner-read"]),
     ("x-amz-object-ownership", &["ObjectWriter"]),
+    ("x-amz-bucket-namespace", &["global"]),
+    ("x-amz-object-lock-event-hold", &["OFF"]),
     ("x-amz-object-lock-legal-hold", &["OFF"]),
     ("x-amz-server-side-encryption-bucket-key-enabled", &["false", "False"]),
     ("x-amz-storage-class", &["STANDARD"]),
@@ -81,6 +92,7 @@ const VALUES: &[(&str, Names)] = &[
     ("x-amz-checksum-mode", &["ENABLED", "enabled"]),
     ("x-amz-metadata-directive", &["COPY", "REPLACE"]),
     ("x-amz-tagging-directive", &["COPY", "REPLACE"]),
+    ("x-amz-object-annotation-directive", &["COPY", "EXCLUDE"]),
     ("versionId", &["null"]),
     ("version-id-marker", &["null"]),
     ("encoding-type", &["url"]),
@@ -158,6 +170,11 @@ const OPERATIONS: &[Supported] = &[
     call("GetObjectTagging", &["tagging", "versionId"], &[]),
     call("PutObjectTagging", &["tagging", "versionId"], &[CHECKSUMS]),
     call("DeleteObjectTagging", &["tagging", "versionId"], &[]),
+    call(
+        "ListObjectAnnotations",
+        &["annotation", "annotation-prefix", "continuation-token", "max-annotation-results", "versionId"],
+        &[],
+    ),
     call("GetBucketAcl", &["acl"], &[]),
     call("PutBucketAcl", &["acl"], &[CHECKSUMS]),
     call("GetObjectAcl", &["acl", "versionId"], &[]),
@@ -223,7 +240,8 @@ pub(crate) fn ignorable_header(text: &str) -> Result<HeaderName, String> {
     let header = HeaderName::try_from(text).ok().filter(|name| name.as_str().starts_with("x-amz-"));
     let header = header.ok_or("give the name of a header that begins with x-amz-")?;
     let name = header.as_str();
-    let is_restricted = VALUES.iter().any(|(restricted, _)| *restricted == name) && !name.ends_with("-directive");
+    let is_restricted = VALUES.iter().any(|(restricted, _)| *restricted == name)
+        && !["x-amz-metadata-directive", "x-amz-tagging-directive"].contains(&name);
     let is_obeyed = !is_restricted && OPERATIONS.iter().any(|operation| operation.accepts(name));
     if is_obeyed || ["x-amz-write-offset-bytes", "x-amz-rename-source"].contains(&name) {
         return Err("a request without this header would have another meaning; remove the flag".into());

@@ -12,14 +12,14 @@ use crate::checksum::{Checksum, Digests};
 
 /// The label of a directory that exists only because a key leads through it.
 pub(crate) const IMPLICIT: Bytes = Bytes::from_static(IMPLICIT_LABEL);
-/// The label of a directory whose own key was deleted while it had entries.
+/// The label of a directory that is about to be removed, or whose own key was deleted while it had entries.
 pub(crate) const DELETED: Bytes = Bytes::from_static(DELETED_LABEL);
 /// The label of a directory that was uploaded as an object, under a key that ends with a slash.
 pub(crate) const EXPLICIT: Bytes = Bytes::from_static(b"explicit");
 /// The MD5 of no data.
 const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
-/// Returns whether a directory with this label is no object while it has entries, and is removed with the last one.
+/// Returns whether a directory with this label is one that S3 has made, and that exists only for its entries.
 pub(crate) fn is_transient(label: &[u8]) -> bool {
     label == IMPLICIT_LABEL || label == DELETED_LABEL
 }

@@ -57,10 +57,26 @@ impl Metadata {
                 && let Ok(value) = HeaderValue::from_bytes(line[colon + 1..].trim_ascii())
                 && is_stored(name.as_str())
             {
-                response.insert(name, value);
+                let value = if name.as_str().starts_with(USER_PREFIX) { in_ascii(value) } else { Some(value) };
+                response.extend(value.map(|value| (name, value)));
             }
         }
     }
+}
+
+/// Encodes user metadata as RFC 2047 does, unless it is ASCII. Bytes that are not UTF-8 count as Latin-1.
+fn in_ascii(value: HeaderValue) -> Option<HeaderValue> {
+    let bytes = value.as_bytes();
+    if bytes.is_ascii() {
+        return Some(value);
+    }
+    let text = String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect());
+    HeaderValue::from_str(&s3s_rfc2047::encode(&text).ok()?).ok()
+}
+
+/// Returns the size of user metadata without the encoding of [`in_ascii`], so that a client can send back what it got.
+fn decoded_length(value: &[u8]) -> usize {
+    str::from_utf8(value).ok().and_then(|text| s3s_rfc2047::decode(text).ok()).map_or(value.len(), |text| text.len())
 }
 
 fn is_stored(name: &str) -> bool {
@@ -79,7 +95,7 @@ fn encode_headers(headers: &HeaderMap) -> Result<Bytes> {
             value = codings.trim_ascii();
         }
         match name.as_str().strip_prefix(USER_PREFIX) {
-            Some(name) => user_bytes += name.len() + value.len(),
+            Some(name) => user_bytes += name.len() + decoded_length(value),
             None if value.is_empty() => continue,
             None => {}
         }

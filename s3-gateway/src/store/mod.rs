@@ -15,6 +15,7 @@ mod protection;
 pub(crate) mod publish;
 pub(crate) mod remove;
 mod snapshots;
+pub(crate) mod sources;
 pub(crate) mod staging;
 pub(crate) mod upload;
 mod upload_places;

@@ -13,7 +13,7 @@ use super::binding;
 use super::bucket::OpenBucket;
 use super::files::Files;
 use super::key::Key;
-use super::label::{Label, is_transient};
+use super::label::{EXPLICIT, Label};
 use super::layout::Layout;
 use super::metadata::{HEADERS_XATTR, Metadata, TAGS_XATTR};
 use super::permissions::{READ, require};
@@ -36,15 +36,15 @@ impl Object {
         Self { label: Label::of(&attributes, label), attributes }
     }
 
-    /// Returns the object that a directory entry stands for. A directory is an object unless it is transient and has
-    /// entries. Symbolic links and special files are not objects.
+    /// Returns the object that a directory entry stands for. A directory is an object if it was uploaded as one, or is
+    /// empty. Symbolic links and special files are not objects.
     pub(crate) async fn of_entry(files: &Files, entry: &Attributes, key: &Key) -> Result<Option<Self>> {
         if entry.kind != if key.is_directory { NodeKind::Directory } else { NodeKind::File } {
             return Ok(None);
         }
         // A caller that gets this error looks up the name again.
         let (attributes, label) = files.label(entry.inode).await?.ok_or_else(contended)?;
-        let is_object = !key.is_directory || !is_transient(&label) || files.is_empty(entry.inode).await?;
+        let is_object = !key.is_directory || label == EXPLICIT || files.is_empty(entry.inode).await?;
         Ok(is_object.then(|| Self::new(attributes, &label)))
     }
 

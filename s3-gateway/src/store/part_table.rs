@@ -1,6 +1,8 @@
 //! Stores the size and the checksum of each part with a completed object, for requests that name a part. The table is
 //! split over several extended attributes. It counts only while the object's label says that it has parts.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes};
 
 use super::files::Files;
@@ -8,7 +10,7 @@ use super::object::Object;
 use crate::checksum::Checksum;
 use crate::failure::{Result, refuse};
 
-/// The number of parts in one attribute. With SHA-256, such an attribute has 20,000 bytes.
+/// The number of parts in one attribute. With SHA-512, such an attribute has 36,000 bytes.
 const PARTS_PER_XATTR: usize = 500;
 
 /// The size and the checksum of each part. The checksums are empty if the object has none.
@@ -35,6 +37,20 @@ pub(crate) fn encode(parts: &[(u64, Vec<u8>)]) -> Vec<(String, Bytes)> {
         (xattr_name(index), value.into())
     };
     parts.chunks(PARTS_PER_XATTR).enumerate().map(page).collect()
+}
+
+/// Returns the number of the part that has exactly this range of an object, if there is one.
+pub(crate) async fn number_of(files: &Files, object: &Object, range: &Range<u64>) -> Result<Option<usize>> {
+    let parts = match read(files, object).await {
+        Err(failure) if failure.has_code(&s3s::S3ErrorCode::InvalidPart) => None,
+        parts => parts?,
+    };
+    let mut end = 0;
+    let index = parts.unwrap_or_default().iter().position(|part| {
+        end += part.size;
+        (end - part.size..end) == *range
+    });
+    Ok(index.map(|index| index + 1))
 }
 
 /// Returns the parts of an object, or `None` if it was not uploaded in parts.

@@ -19,7 +19,8 @@ use super::label::{EXPLICIT, IMPLICIT};
 use super::metadata::Metadata;
 use super::object::Object;
 use super::permissions::{SEARCH, WRITE, is_limited_to_own, require, require_removal, require_xattr_change};
-use super::remove::prune;
+use super::remove::{BareTree, prune};
+use super::sources::Sources;
 use crate::failure::{Failure, Result, contended, custom, if_present};
 use crate::limits::ATTEMPTS;
 
@@ -31,6 +32,8 @@ pub(crate) struct Destination<'a> {
     pub(crate) bucket: &'a OpenBucket,
     pub(crate) key: &'a Key,
     pub(crate) conditions: &'a Conditions,
+    /// What the object is a copy of.
+    pub(crate) sources: &'a Sources,
 }
 
 impl Destination<'_> {
@@ -75,10 +78,15 @@ impl Destination<'_> {
                 let directory = self.make_directories(&mut trail).await?;
                 let condition = self.condition(&directory).await?;
                 let publication = bucket.files.publication(directory.inode, &self.key.name, content.clone(), condition);
-                Ok(bucket
-                    .files
-                    .publish(Publication { xattrs: xattrs.clone(), label: label.clone(), ..publication })
-                    .await?)
+                let publication = Publication { xattrs: xattrs.clone(), label: label.clone(), ..publication };
+                let published = self.sources.publish(&bucket.files, &trail, publication).await;
+                if matches!(published, Err(Failure::Client(ClientError::Fs(FsError::IsDirectory | FsError::Exists))))
+                    && let Some(bare) = self.directories_in_the_way(&directory).await?
+                {
+                    // The next attempt finds the name free.
+                    return Err(if bare.remove(&bucket.files).await? { contended() } else { clash() }.into());
+                }
+                published
             };
             let failure: Failure = match attempt.await {
                 Ok(attributes) => return Ok(attributes),
@@ -88,9 +96,7 @@ impl Destination<'_> {
                 prune(&bucket.files, &trail.directories, &self.key.parents).await;
             }
             match failure {
-                Failure::Client(ClientError::Fs(FsError::IsDirectory | FsError::NotDirectory)) => {
-                    return Err(clash().into());
-                }
+                Failure::Client(ClientError::Fs(FsError::NotDirectory)) => return Err(clash().into()),
                 Failure::Client(ClientError::Fs(FsError::Exists)) if self.leaves_absence_to_cluster() => {
                     return Err(precondition_failed().into());
                 }
@@ -145,6 +151,15 @@ impl Destination<'_> {
         Ok(*trail.deepest())
     }
 
+    /// Returns the directories that a file would replace. Fails if its name belongs to a directory that must stay.
+    async fn directories_in_the_way(&self, parent: &Attributes) -> Result<Option<BareTree>> {
+        let entry = self.bucket.files.lookup(parent.inode, &self.key.name).await?;
+        let Some(entry) = entry.filter(|entry| entry.kind == NodeKind::Directory && !self.key.is_directory) else {
+            return Ok(None);
+        };
+        Ok(Some(BareTree::at(self.bucket, parent, &self.key.name, &entry).await?.ok_or_else(clash)?))
+    }
+
     fn leaves_absence_to_cluster(&self) -> bool {
         !self.key.is_directory && self.conditions.requires_only_absence()
     }
@@ -169,8 +184,12 @@ impl Destination<'_> {
         let Some(entry) = files.lookup(directory.inode, &self.key.name).await? else {
             return self.conditions.require(None).map(|()| Condition::Absent);
         };
-        if self.key.is_directory != (entry.kind == NodeKind::Directory) {
+        if self.key.is_directory && entry.kind != NodeKind::Directory {
             return Err(clash().into());
+        }
+        if !self.key.is_directory && entry.kind == NodeKind::Directory {
+            self.directories_in_the_way(directory).await?;
+            return self.conditions.require(None).map(|()| Condition::Absent);
         }
         require_removal(files, directory, &entry).await?;
         if self.key.is_directory {
@@ -188,12 +207,13 @@ impl Destination<'_> {
 
 /// Returns whether another client has changed the entry or removed a directory since it was looked up.
 fn is_race(failure: &Failure) -> bool {
-    matches!(failure, Failure::Client(ClientError::Fs(FsError::NotFound | FsError::Stale | FsError::Exists)))
+    use FsError::{Exists, IsDirectory, NotFound, Stale};
+    matches!(failure, Failure::Client(ClientError::Fs(NotFound | Stale | Exists | IsDirectory)))
         || failure.has_code(&S3ErrorCode::SlowDown)
 }
 
 fn clash() -> S3Error {
     let message = "A key is a path, so the same name cannot be both an object and a prefix, as in `a` and `a/b`. \
-                   Delete the other one, or use another key.";
+                   Delete the other one, or use another key. A directory that has a setting needs `rmdir` on a mount.";
     custom("PathConflict", StatusCode::CONFLICT, message.into())
 }

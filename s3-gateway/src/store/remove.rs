@@ -1,11 +1,11 @@
-//! Deletes objects, and then the transient directories that have become empty. A directory with settings always stays.
+//! Deletes objects, and then the directories that have become empty. A directory with settings always stays.
 
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
-use cairn_proto::protocol::publication::{Condition, Content, Publication};
+use cairn_proto::protocol::publication::{Condition, Content, Publication, ScannedEntry};
 use cairn_runtime::boxed;
 use hyper::StatusCode;
 
@@ -13,13 +13,16 @@ use super::bucket::{OpenBucket, Trail};
 use super::conditions::Conditions;
 use super::files::Files;
 use super::key::{Key, UPLOADS_DIRECTORY, is_snapshots, snapshots_are_read_only};
-use super::label::{DELETED, EXPLICIT, IMPLICIT, is_transient};
+use super::label::{DELETED, is_transient};
 use super::metadata::Metadata;
 use super::object::{Object, retry_contended};
 use super::permissions::{READ, SEARCH, permits, require_removal};
 use super::protection::Candidate;
+use super::upload_places::is_refusal;
 use crate::failure::{Failure, Result, contended, custom, if_present};
 use crate::limits::PAGE_ENTRIES;
+
+type LabelFilter = fn(&[u8]) -> bool;
 
 /// Deletes an object. A key that does not exist is no error, unless a condition needs it.
 pub(crate) async fn delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> Result<()> {
@@ -55,30 +58,24 @@ async fn try_delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> 
         Err(ClientError::Fs(FsError::IsDirectory)) => {}
         removed => removed?,
     }
-    prune_for(files, &trail.directories, &key.parents, entry.uid).await;
+    prune_if(files, &trail.directories, &key.parents, is_unrequested).await;
     Ok(())
 }
 
 /// Deletes the object `name/`. If other objects still need the directory, it goes with the last of them.
 #[boxed]
 async fn delete_directory(files: &Files, trail: &Trail, key: &Key, entry: &Attributes) -> Result<()> {
-    let (parent, (directory, label)) = (trail.deepest(), files.label(entry.inode).await?.ok_or_else(contended)?);
+    let (directory, label) = files.label(entry.inode).await?.ok_or_else(contended)?;
+    let candidate = Candidate { directory, label, parent: *trail.deepest(), is_top: key.parents.is_empty() };
     if files.is_empty(directory.inode).await? {
-        let candidate = Candidate { directory: &directory, parent, is_top: key.parents.is_empty() };
-        if let Some(setting) = candidate.setting(files).await? {
-            return Err(protected(setting));
-        }
-        // The data version of a directory changes with its entries, but the object that it stands for does not.
-        match files.remove_if(parent.inode, key.name.clone(), Condition::Labeled(label.clone())).await {
-            Err(ClientError::Fs(FsError::NotEmpty)) => {}
-            Err(ClientError::Fs(FsError::NotPermitted)) if !has_flags(files, [parent, &directory]).await? => {
-                return Err(protected("settings of its own"));
-            }
-            removed => {
-                removed?;
-                prune_for(files, &trail.directories, &key.parents, directory.uid).await;
+        match remove_empty(files, &key.name, candidate.clone(), false).await {
+            Ok(None) => {
+                prune_if(files, &trail.directories, &key.parents, is_unrequested).await;
                 return Ok(());
             }
+            Ok(Some(setting)) => return Err(protected(setting)),
+            Err(Failure::Client(ClientError::Fs(FsError::NotEmpty))) => {}
+            Err(failure) => return Err(failure),
         }
     }
     for (xattr, _) in Metadata::default().named() {
@@ -86,12 +83,64 @@ async fn delete_directory(files: &Files, trail: &Trail, key: &Key, entry: &Attri
             files.set_xattr(directory.inode, xattr, Bytes::new()).await?;
         }
     }
-    let publication = files.publication(parent.inode, &key.name, Content::Directory, Condition::Labeled(label));
-    let directory = files.publish(Publication { label: DELETED, ..publication }).await?;
+    let directory = label_as_deleted(files, &key.name, &candidate).await?;
     // The last entry may have been removed in the meantime.
     let names: Vec<Name> = key.names().cloned().collect();
-    prune(files, &[&trail.directories[..], &[directory]].concat(), &names).await;
+    prune_if(files, &[&trail.directories[..], &[directory]].concat(), &names, is_unrequested).await;
     Ok(())
+}
+
+/// Returns whether a directory with this label was made by a mount or for its entries, and not uploaded as an object.
+fn is_unrequested(label: &[u8]) -> bool {
+    label.is_empty() || is_transient(label)
+}
+
+async fn label_as_deleted(files: &Files, name: &Name, candidate: &Candidate) -> Result<Attributes> {
+    let condition = Condition::Labeled(candidate.label.clone());
+    let publication = files.publication(candidate.parent.inode, name, Content::Directory, condition);
+    match files.publish(Publication { label: DELETED, ..publication }).await {
+        // A file has taken the name.
+        Err(ClientError::Fs(FsError::NotDirectory)) => Err(contended().into()),
+        labeled => Ok(labeled?),
+    }
+}
+
+/// Removes an empty directory, or names the setting because of which it stays.
+#[boxed]
+async fn remove_empty(
+    files: &Files,
+    name: &Name,
+    mut candidate: Candidate,
+    must_be_plain: bool,
+) -> Result<Option<&'static str>> {
+    loop {
+        require_removal(files, &candidate.parent, &candidate.directory).await?;
+        if must_be_plain && !candidate.is_plain(files).await? {
+            return Ok(Some("an owner or attributes of its own"));
+        }
+        if let Some(setting) = candidate.setting(files).await? {
+            return Ok(Some(setting));
+        }
+        if !candidate.label.is_empty() {
+            break;
+        }
+        // Any change ends this label, so the removal fails unless the directory is still as the next round finds it.
+        match label_as_deleted(files, name, &candidate).await {
+            Ok(directory) => candidate = Candidate { directory, label: DELETED, ..candidate },
+            // A full cluster or the gateway's grant may allow only the removal.
+            Err(Failure::Client(ClientError::NoSpace { .. } | ClientError::Fs(FsError::NoSpace))) => break,
+            Err(failure) if is_refusal(&failure) => break,
+            Err(failure) => return Err(failure),
+        }
+    }
+    // The data version of a directory changes with its entries, but the object that it stands for does not.
+    let Candidate { directory, label, parent, .. } = candidate;
+    match files.remove_if(parent.inode, name.clone(), Condition::Labeled(label)).await {
+        Err(ClientError::Fs(FsError::NotPermitted)) if !has_flags(files, [&parent, &directory]).await? => {
+            Ok(Some("settings of its own"))
+        }
+        removed => Ok(removed.map(|()| None)?),
+    }
 }
 
 /// Refuses to remove a bucket that has a quota or snapshots. A key could otherwise shed them by creating it again.
@@ -107,47 +156,77 @@ pub(crate) async fn require_unprotected(bucket: &OpenBucket) -> Result<()> {
     Ok(())
 }
 
-/// Removes the directories of a bucket that holds nothing else, because some clients never delete their keys. Removes
-/// none if one of them was uploaded, or if there are more than [`PAGE_ENTRIES`].
+/// Removes the directories of a bucket that holds nothing else, because some clients never delete their keys.
 #[boxed]
 pub(crate) async fn remove_bare_directories(bucket: &OpenBucket) -> Result<()> {
-    let (files, mut unread, mut found) = (&bucket.files, vec![bucket.root], Vec::new());
-    while let Some(parent) = unread.pop() {
-        let is_top = parent.inode == bucket.root.inode;
-        if !permits(files, &parent, READ | SEARCH).await? {
-            return Ok(());
-        }
-        let (entries, is_last) = files.scan(parent.inode, Bytes::new(), PAGE_ENTRIES + 1).await?;
-        for entry in entries {
-            if is_top && entry.name.as_bytes() == UPLOADS_DIRECTORY.as_bytes() {
-                continue;
-            }
-            let is_bare = entry.attributes.kind == NodeKind::Directory && entry.label != EXPLICIT;
-            if !is_bare || !is_last || found.len() == PAGE_ENTRIES {
-                return Ok(());
-            }
-            unread.push(entry.attributes);
-            found.push((parent, entry, is_top));
-        }
+    let Some(bare) = BareTree::below(bucket, bucket.root, Vec::new()).await? else { return Ok(()) };
+    match bare.remove(&bucket.files).await {
+        Err(Failure::Client(ClientError::Fs(FsError::Stale))) => Ok(()),
+        removed => removed.map(drop),
     }
-    for (parent, entry, is_top) in &found {
-        require_removal(files, parent, &entry.attributes).await?;
-        let candidate = Candidate { directory: &entry.attributes, parent, is_top: *is_top };
-        if candidate.setting(files).await?.is_some() {
-            return Ok(());
+}
+
+/// Up to [`PAGE_ENTRIES`] directories that hold nothing else, have no setting, and were not uploaded. Parents come
+/// first.
+pub(super) struct BareTree(Vec<(Name, Candidate)>);
+
+impl BareTree {
+    /// Returns a directory with those below it, if they are bare.
+    pub(super) async fn at(
+        bucket: &OpenBucket,
+        parent: &Attributes,
+        name: &Name,
+        entry: &Attributes,
+    ) -> Result<Option<Self>> {
+        let (directory, label) = bucket.files.label(entry.inode).await?.ok_or_else(contended)?;
+        if !is_unrequested(&label) {
+            return Ok(None);
         }
+        let top = Candidate { directory, label, parent: *parent, is_top: parent.inode == bucket.root.inode };
+        Self::below(bucket, directory, vec![(name.clone(), top)]).await
     }
-    for (parent, entry, _) in found.into_iter().rev() {
-        match files.remove_if(parent.inode, entry.name, Condition::Labeled(entry.label)).await {
-            Err(ClientError::Fs(FsError::NotEmpty | FsError::Stale)) => break,
-            Err(ClientError::Fs(FsError::NotPermitted)) if !has_flags(files, [&parent, &entry.attributes]).await? => {
-                break;
+
+    #[boxed]
+    async fn below(bucket: &OpenBucket, top: Attributes, mut found: Vec<(Name, Candidate)>) -> Result<Option<Self>> {
+        let (files, mut unread) = (&bucket.files, vec![top]);
+        while let Some(parent) = unread.pop() {
+            let is_top = parent.inode == bucket.root.inode;
+            if !permits(files, &parent, READ | SEARCH).await? {
+                return Ok(None);
             }
-            Err(ClientError::Fs(FsError::NotFound)) => {}
-            removed => removed?,
+            let (entries, is_last) = files.scan(parent.inode, Bytes::new(), PAGE_ENTRIES + 1).await?;
+            for ScannedEntry { name, attributes: directory, label } in entries {
+                if is_top && name.as_bytes() == UPLOADS_DIRECTORY.as_bytes() {
+                    continue;
+                }
+                let is_bare = directory.kind == NodeKind::Directory && is_unrequested(&label);
+                if !is_bare || !is_last || found.len() == PAGE_ENTRIES {
+                    return Ok(None);
+                }
+                unread.push(directory);
+                found.push((name, Candidate { directory, label, parent, is_top }));
+            }
         }
+        for (_, candidate) in &found {
+            require_removal(files, &candidate.parent, &candidate.directory).await?;
+            if candidate.setting(files).await?.is_some() {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Self(found)))
     }
-    Ok(())
+
+    /// Returns `false` if a directory has got an entry, or has a setting that only the cluster sees.
+    pub(super) async fn remove(self, files: &Files) -> Result<bool> {
+        for (name, candidate) in self.0.into_iter().rev() {
+            match remove_empty(files, &name, candidate, false).await {
+                Ok(None) | Err(Failure::Client(ClientError::Fs(FsError::NotFound))) => {}
+                Ok(Some(_)) | Err(Failure::Client(ClientError::Fs(FsError::NotEmpty))) => return Ok(false),
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(true)
+    }
 }
 
 /// Tells a refusal because of `chattr` from one because of a setting. The cluster reports both in the same way.
@@ -160,35 +239,30 @@ fn protected(setting: &str) -> Failure {
     custom("DirectoryProtected", StatusCode::CONFLICT, message).into()
 }
 
-/// Removes the empty transient directories at the end of a trail. A directory that stays is listed as an object.
+/// Removes the empty directories at the end of a trail that uploads have made for their objects.
 pub(crate) async fn prune(files: &Files, directories: &[Attributes], names: &[Name]) {
-    prune_for(files, directories, names, files.user.uid).await;
+    prune_if(files, directories, names, is_transient).await;
 }
 
-/// Works like [`prune`] after the removal of an entry with this owner.
-async fn prune_for(files: &Files, directories: &[Attributes], names: &[Name], mut owner: u32) {
+/// Removes the empty directories at the end of a trail that have certain labels. One that stays is listed as an object.
+#[boxed]
+async fn prune_if(files: &Files, directories: &[Attributes], names: &[Name], may_go: LabelFilter) {
     for depth in (0..names.len().min(directories.len().saturating_sub(1))).rev() {
-        let (name, parent, directory) = (&names[depth], &directories[depth], &directories[depth + 1]);
-        match prune_one(files, name, &Candidate { directory, parent, is_top: depth == 0 }, owner).await {
-            Ok(true) => owner = directory.uid,
+        let (name, parent) = (&names[depth], directories[depth]);
+        let removal = async {
+            let Some((directory, label)) = files.label(directories[depth + 1].inode).await? else { return Ok(false) };
+            // A query is cheaper than a removal that fails.
+            if !may_go(&label) || !files.is_empty(directory.inode).await? {
+                return Ok(false);
+            }
+            let must_be_plain = label != DELETED;
+            let candidate = Candidate { directory, label, parent, is_top: depth == 0 };
+            Result::<_>::Ok(remove_empty(files, name, candidate, must_be_plain).await?.is_none())
+        };
+        match removal.await {
+            Ok(true) => {}
             Ok(false) => return,
-            Err(error) => return tracing::debug!(%error, ?name, "a transient directory was not removed"),
+            Err(error) => return tracing::debug!(%error, ?name, "an emptied directory was not removed"),
         }
     }
-}
-
-#[boxed]
-async fn prune_one(files: &Files, name: &Name, candidate: &Candidate<'_>, owner: u32) -> Result<bool> {
-    let Some((directory, label)) = files.label(candidate.directory.inode).await? else { return Ok(false) };
-    // A query is cheaper than a removal that fails.
-    if !is_transient(&label) || !files.is_empty(directory.inode).await? {
-        return Ok(false);
-    }
-    let candidate = Candidate { directory: &directory, parent: candidate.parent, is_top: candidate.is_top };
-    require_removal(files, candidate.parent, &directory).await?;
-    if (label == IMPLICIT && !candidate.is_as_made(files, owner).await?) || candidate.setting(files).await?.is_some() {
-        return Ok(false);
-    }
-    files.remove_if(candidate.parent.inode, name.clone(), Condition::Labeled(label)).await?;
-    Ok(true)
 }

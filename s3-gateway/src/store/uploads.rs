@@ -23,6 +23,7 @@ use super::metadata::Metadata;
 use super::object::Object;
 use super::permissions::owns;
 use super::publish::DIRECTORIES_HAVE_NO_DATA;
+use super::sources::Sources;
 use super::staging::Staged;
 use super::upload_places::{Place, depth_for_quotas, is_refusal, may_lie_deeper};
 use crate::checksum::{Algorithm, Scheme};
@@ -211,10 +212,18 @@ impl Upload {
     }
 
     /// Adds a part, or replaces the part with the same number.
-    pub(crate) async fn add_part(&self, files: &Files, name: &Name, data: &Staged, label: Bytes) -> Result<Object> {
+    pub(crate) async fn add_part(
+        &self,
+        files: &Files,
+        name: &Name,
+        data: &Staged,
+        label: Bytes,
+        sources: &Sources,
+    ) -> Result<Object> {
         self.require_file_key()?;
         let publication = files.publication(self.directory.inode, name, data.content(), Condition::Any);
-        let published = if_present(files.publish(Publication { label: label.clone(), ..publication }).await)?;
+        let publication = Publication { label: label.clone(), xattrs: sources.xattrs(), ..publication };
+        let published = if_present(files.publish(publication).await)?;
         Ok(Object::new(published.ok_or_else(no_such_upload)?, &label))
     }
 

@@ -21,7 +21,7 @@ use self::policy::Policy;
 use self::reader::{Fields, FormReader};
 use self::success::Success;
 use super::body::{Decoder, WatchedBody};
-use super::host::Target;
+use super::host::{Location, Target};
 use super::signature::{Parameters, Signer, text};
 use super::signing::{self, ALGORITHM, Credential, Version4, encode_path};
 use super::supported::POST_OBJECT;
@@ -80,9 +80,8 @@ impl Form {
         body.decode_with(reader)?;
 
         let key = encode_path(&fields["key"]);
-        let scheme = if is_tls || text(&head.headers, "x-forwarded-proto") == "https" { "https" } else { "http" };
-        let (host, path) = (text(&head.headers, "host"), head.uri.path().trim_end_matches('/'));
-        let success = Success::new(&fields, format!("{scheme}://{host}{path}/{key}"));
+        let Location(url) = Location::of(head, is_tls);
+        let success = Success::new(&fields, format!("{}/{key}", url.trim_end_matches('/')));
         Ok(Self { signer, target: Target::at(format!("/{bucket}/{key}")), headers: headers(fields)?, success })
     }
 }

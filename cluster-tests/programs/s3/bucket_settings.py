@@ -101,7 +101,7 @@ class Anonymous(SettingsTest):
         self.assertEqual(self.get(".snapshots/s/old"), b"data")
         for query in "", "list-type=2", "versions", "delimiter=/":
             self.assertEqual(self.listing(query), ["k"])
-        self.assertEqual(self.listing("prefix=.") + self.listing("prefix=link/"), [])
+        self.assertEqual((self.listing("prefix=."), self.status("?prefix=link/")), ([], 409))
         self.assertEqual(self.status("link/old"), 404)
         for rest in (
             ".snapshots/s/old",
@@ -236,6 +236,10 @@ class Expiry(SettingsTest):
             self.put(name, s3=ann)
         self.put("all/roots/k")
         self.put("all/sticky/k")
+        (self.directory / "all/0-closed").mkdir(0o700)
+        (self.directory / "all/mounted").mkdir()
+        os.chown(self.directory / "all/mounted", 1000, 1000)
+        (self.directory / "all/mounted/k").touch()
         (self.directory / "all/sticky").chmod(0o1777)
         cairnctl("s3", "bucket", "add", unique(), f"/{self.bucket}/all/inner")
         (self.directory / "all/from-a-mount").write_text("gone")
@@ -255,7 +259,7 @@ class Expiry(SettingsTest):
         )
         wait_until("the expiry of the upload", lambda: self.uploads() == ["stays"])
         self.await_expiry("all/a")
-        self.assertEqual([name for name in self.keys() if not name.endswith("/")], kept)
+        self.assertEqual(self.keys(), sorted([*kept, "all/0-closed/", "all/mounted/"]))
         self.assertEqual(self.listed()["expiry"], {"day_s": 1, "has_rules": True, "key": key["name"]})
 
     def test_immutable_and_append_only_files_resist_requests_and_rules(self):
@@ -290,7 +294,7 @@ class Expiry(SettingsTest):
         self.put("k")
         cairnctl("s3", "key", "remove", key["name"])
         cairnctl("s3", "key", "create", key["name"], "--user", "0")
-        self.administer("allow-expiry", "--day-seconds", "1")
+        self.administer("allow-expiry", "--day-seconds", "1", "--yes")
         time.sleep(MAX_AGE + 2)
         self.assertNotIn("Expiration", self.head("k"))
         self.assertEqual(self.listed()["expiry"], {"day_s": 1, "has_rules": True, "key": None})

@@ -51,7 +51,8 @@ class Clients(ProgramTest):
         shutil.copytree(self.local / "source", self.directory / "posix")
         aws("sync", f"{url}/posix", "down")
         self.has_files(self.local / "down")
-        shutil.rmtree(self.directory / "posix")
+        aws("rm", "--recursive", f"{url}/posix")
+        self.assertEqual(os.listdir(self.directory), ["moved"])
         aws("rb", "--force", url)
         self.assertFalse(self.directory.exists())
 

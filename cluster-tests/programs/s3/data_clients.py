@@ -1,5 +1,6 @@
 """PyArrow and Delta Lake. Each writes what a mount then reads, and reads what a mount has written."""
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pyarrow
@@ -37,9 +38,8 @@ class DataClients(BucketTest):
             self.assertTrue(numbers(found.to_table(filter=pyarrow.dataset.field("part") == "p1")) == rows[1::3])
             s3.move(f"{self.bucket}/large", f"{self.bucket}/set/moved")
             s3.delete_dir(f"{self.bucket}/set")
-            self.assertEqual([key for key in self.keys() if not key.startswith("posix/")], [])
-            for path in (self.directory / "posix").rglob("*.parquet"):
-                path.unlink()
+            s3.delete_dir(f"{self.bucket}/posix")
+            self.assertEqual(os.listdir(self.directory), [])
 
     def test_concurrent_delta_lake_writers_on_s3_and_on_the_mount_lose_no_commit(self):
         options = {

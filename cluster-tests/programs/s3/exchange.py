@@ -90,6 +90,13 @@ class Exchange:
         self.remove_bucket()
         self.assertFalse(self.directory.exists())
 
+    def test_a_tree_of_a_mount_is_moved(self):
+        files = {"top": b"top", "one/two/deep": b"deep", "one/other/deep": b"other"}
+        write_tree(self.directory / "posix", files)
+        self.move("posix", "moved")
+        self.has_tree(self.directory / "moved", files)
+        self.assertEqual(os.listdir(self.directory), ["moved"])
+
 
 class Synchronizes:
     """For clients that store a file's time or digest as user metadata, and compare it later."""

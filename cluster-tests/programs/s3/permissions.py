@@ -96,11 +96,11 @@ class Permissions(BucketTest):
         self.assertEqual([self.over_s3(f"s3-{number}") for number in range(len(CASES))], kernel)
         self.assertGreater(len(set(kernel)), 7)
 
-    def test_a_listing_omits_directories_that_the_user_may_not_read(self):
+    def test_a_closed_directory_does_not_tell_which_keys_it_has(self):
         self.put("open/k")
         self.put("secret/k")
         (self.directory / "secret").chmod(0o700)
-        self.assertEqual(self.keys(ANN), ["open/k"])
+        self.refused("AccessDenied", self.keys, ANN)
         self.refused("AccessDenied", self.get, "secret/missing", ANN)
 
     def test_new_files_inherit_as_on_a_mount(self):

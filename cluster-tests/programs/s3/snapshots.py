@@ -50,7 +50,7 @@ class Snapshots(BucketTest):
         for prefix in ("", "d/"):
             self.assertEqual(self.keys(Prefix=prefix), ["d/1", "d/2"])
         self.assertEqual(self.keys(Prefix="."), [])
-        expected = [f".snapshots/{rest}" for rest in ("", "b-2/", "b-2/d/1", "b-2/d/2", "b/", "b/d/1")]
+        expected = [f".snapshots/{rest}" for rest in ("b-2/d/1", "b-2/d/2", "b/d/1")]
         for size in (1, 2, 1000):
             self.assertEqual(self.keys(Prefix=".snapshots/", PaginationConfig={"PageSize": size}), expected)
         names = S3.list_objects_v2(Bucket=self.bucket, Prefix=".snapshots/", Delimiter="/")["CommonPrefixes"]
@@ -72,7 +72,7 @@ class Snapshots(BucketTest):
         self.assertEqual(self.get(".snapshots/one/open", OTHER), b"data")
         for key in ("mode", "acl", "closed/k"):
             self.refused("AccessDenied", self.get, f".snapshots/one/{key}", OTHER)
-        self.assertNotIn(".snapshots/one/closed/k", self.keys(OTHER, Prefix=".snapshots/"))
+        self.refused("AccessDenied", self.keys, OTHER, Prefix=".snapshots/")
         self.directory.chmod(0o700)
         self.refused("AccessDenied", self.get, ".snapshots/one/open", OTHER)
 
@@ -92,7 +92,7 @@ class Snapshots(BucketTest):
     def test_a_real_entry_of_that_name_can_be_read_and_deleted(self):
         (self.directory / ".snapshots").mkdir()
         (self.directory / ".snapshots/k").write_bytes(b"real")
-        self.assertEqual((self.keys(), self.get(".snapshots/k")), ([".snapshots/", ".snapshots/k"], b"real"))
+        self.assertEqual((self.keys(), self.get(".snapshots/k")), ([".snapshots/k"], b"real"))
         for key in (".snapshots/missing", *self.keys()):
             S3.delete_object(**self.at(key))
         self.assertEqual(os.listdir(self.directory), [])

@@ -1,6 +1,6 @@
 //! Other programs that speak S3 work against the gateway, and exchange files with a mount.
 
-use cairn_cluster_tests::harness::require_program;
+use cairn_cluster_tests::harness::{own_network, require_program};
 
 use super::support::{Gateways, pass};
 
@@ -22,6 +22,12 @@ fn the_aws_cli_exchanges_odd_keys() {
 }
 
 #[test]
+fn aws_cli_2_works() {
+    own_network();
+    pass(&mut Gateways::start().python("aws_cli_2"));
+}
+
+#[test]
 fn the_rclone_of_debian_works() {
     require_program("rclone", "rclone");
     pass(&mut Gateways::start().python("clients.Rclone"));
@@ -39,6 +45,8 @@ fn the_javascript_sdk_works() {
 
 /// Only the release tier installs these programs.
 mod large_tools {
+    use std::path::PathBuf;
+
     use cairn_cluster_tests::harness::{own_network, require_program};
 
     use crate::s3::support::{Gateways, pass};
@@ -56,6 +64,13 @@ mod large_tools {
     #[test]
     fn s5cmd_works() {
         passes("clients.S5cmd");
+    }
+
+    #[test]
+    fn pandas_and_zarr_work() {
+        own_network();
+        let clients = PathBuf::from(std::env::var_os("CAIRN_S3_CLIENTS").expect("the directory of the clients"));
+        pass(Gateways::start().python("data_frames").env("PYTHONPATH", clients.join("frames")));
     }
 
     #[test]

@@ -371,7 +371,7 @@ class Access(Case):
 
     def granted(self, *grant):
         cairnctl("grant", "add", "mount3", *grant)
-        self.addCleanup(cairnctl, "grant", "add", "mount3")
+        self.addCleanup(cairnctl, "grant", "add", "mount3", "--folder", "//", "--read-write", "--users", "all")
         return self.second_server()
 
     def test_a_read_only_grant_applies(self):
@@ -526,7 +526,7 @@ class Failures(Case):
 
     def test_a_flush_reports_lost_writes(self):
         server = self.second_server()
-        self.addCleanup(cairnctl, "grant", "add", "mount3")
+        self.addCleanup(cairnctl, "grant", "add", "mount3", "--folder", "//", "--read-write", "--users", "all")
         opened = {client: client.create(f"{self.directory}/{client.name}") for client in self.connect(server)}
         for client, file in opened.items():
             client.write(file, 0, b"old")

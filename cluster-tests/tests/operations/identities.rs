@@ -6,7 +6,8 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    any_file_contains, cairnctl, program, released_programs, run, wait_for, wait_until, write_config, write_synced,
+    DevCluster, Shape, any_file_contains, cairnctl, program, released_programs, run, wait_for, wait_until,
+    write_config, write_synced,
 };
 use cairn_net::identity::{ClusterAuthority, Identity, MemberKey, Validity};
 use cairn_net::transport::request;
@@ -143,7 +144,7 @@ fn a_name_has_one_holder_and_a_restriction_needs_a_known_name() {
     let root = machines.authority();
     renew(&issue(&machines, &root, Role::Mount, "m3-mount", Validity::MEMBER)).expect("it is admitted");
     let take = |name: &str, role: &str| {
-        let token = machines.token(&["--for", role]);
+        let token = machines.token(&Vec::from_iter(["--for"].into_iter().chain(role.split(' '))));
         let mut command = cairnctl(&["join", &token, "--no-start", "--address", "127.0.0.1", "--name", name]);
         let directory = tempfile::tempdir_in(machines.path("")).expect("a directory").keep();
         command.arg("--config-dir").arg(directory.join("etc")).arg("--data-dir").arg(directory.join("var"));
@@ -159,8 +160,42 @@ fn a_name_has_one_holder_and_a_restriction_needs_a_known_name() {
     assert_eq!(winners.iter().filter(|has_won| **has_won).count(), 1);
 
     revoke(&machines, "mount", "m2-mount");
+    machines.administer(&["grant", "add", "m2-mount", "--read-only", "--users", "5-6"]);
+    let refused = failed(&take("m2", "mount").output().expect("cairnctl starts"));
+    assert!(refused.contains("this token lacks (--read-only, --squash-root or --users)"), "{refused}");
+    succeeded(&take("m2", "mount --read-only --users 5-6").output().expect("cairnctl starts"));
+    revoke(&machines, "mount", "m2-mount");
+    machines.administer(&["grant", "remove", "m2-mount"]);
     succeeded(&take("m2", "mount").output().expect("cairnctl starts"));
     assert!(renew(&machines.config(2, "mount")).expect_err("the old key").contains("revoked"));
+}
+
+#[test]
+fn a_change_of_a_grant_keeps_what_it_does_not_name() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let add = |options: &'static str| Vec::from_iter("grant add guest --unused".split(' ').chain(options.split(' ')));
+    let check = |options, expected: &str| {
+        cluster.administer(&add(options));
+        assert_eq!(cluster.administer(&["grant", "list"]), format!("guest  {expected}\n"), "{options}");
+    };
+    let [team, renamed] = ["team", "renamed"].map(|name| cluster.mount(1).join(name));
+    fs::create_dir(&team).expect("mkdir");
+    check("--folder /team --users 5-6 --gateway", "/team  S3 gateway  users 5-6");
+    check("--read-only", "/team  read-only  S3 gateway  users 5-6");
+    cluster.assert_refused(&add("--manage"), "--read-write");
+    check("--folder // --no-gateway", "/  read-only  users 5-6");
+    check("--read-write --users all --manage", "/  manages quotas and snapshots");
+    check("--folder /team", "/team  manages quotas and snapshots");
+
+    fs::rename(&team, &renamed).and_then(|()| fs::create_dir(&team)).expect("another directory takes the name");
+    run(Command::new("sync").arg(cluster.mount(1)));
+    check("--squash-root", "/renamed  root is mapped to nobody");
+    fs::remove_dir(&renamed).expect("rmdir");
+    run(Command::new("sync").arg(cluster.mount(1)));
+    cluster.assert_refused(&add("--read-only"), "give --folder");
+    check("--folder /team", "/team  root is mapped to nobody");
+    cluster.administer(&["grant", "remove", "guest"]);
+    cluster.assert_refused(&add("--read-only"), "give --folder");
 }
 
 #[test]
@@ -185,7 +220,7 @@ fn a_restored_backup_widens_nothing() {
         assert_eq!(machines.json(&["token", "list"]), serde_json::json!([]));
         said
     };
-    assert!(restore(&mut machines, &[]).contains("--access-list"));
+    assert!(restore(&mut machines, &[Path::new("--no-access-list")]).contains("--access-list"));
     assert!(renew(&guest).expect_err("it joined after the backup").contains("no record"));
     succeeded(&admit(&machines, &guest));
     assert_eq!(machines.administer(&["grant", "list"]).trim(), "m3-mount  no access");

@@ -1,4 +1,4 @@
-//! `cairnctl` reads paths on mounts, and paths from the cluster's root keep their meaning.
+//! `cairnctl` reads a path in one way for all commands, and refuses one that has two meanings.
 
 use std::path::Path;
 
@@ -6,14 +6,13 @@ use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, program
 
 use crate::quotas::du_as_user;
 
-/// `c` runs a command, `p` prints the path that it reports, and `typing ANSWER` runs it at a terminal. `guest` describes
-/// a path with the certificate of a confined client. `without_proc` runs a command as in a chroot.
+/// `c` runs a command, and `p` prints the path that it reports. `guest` describes a path with the certificate of a
+/// confined client. `without_proc` runs a command as in a chroot.
 const FUNCTIONS: &str = r#"
     c() { "$CTL" "$@" --data "$DATA"; }
     path() { sed -n 's/^  "path": "\(.*\)",$/<\1>/p'; }
     p() { c "$@" --json | path; }
     guest() { "$CTL" info "$1" --json --client-config "$OUT/guest.toml" | path; }
-    typing() { answer=$1; shift; echo $answer | script -qec "$CTL $* --data $DATA" /dev/null; }
     hiding_proc() { unshare --mount sh -ec 'mount -t tmpfs none /proc; exec "$@"' sh "$@"; }
     without_proc() { hiding_proc "$CTL" "$@" --data "$DATA"; }
 "#;
@@ -24,15 +23,14 @@ fn cluster() -> DevCluster {
     cluster
 }
 
-/// Runs scripts that must succeed and print a text. A remark about an ambiguous path must appear only where expected.
+/// Runs scripts that must succeed and print a text.
 fn check(cluster: &DevCluster, directory: &Path, cases: &[(&str, &str)]) {
     let mut faults = Vec::new();
     for (script, expected) in cases {
         let mut command = shell(directory, &format!("{FUNCTIONS}{script}"));
         command.env("CTL", program("cairnctl")).env("DATA", cluster.data()).env("OUT", cluster.outside());
         let (code, text) = said(command.env("M", cluster.mount(1)));
-        if code != 0 || !text.contains(*expected) || text.contains("cairnctl: reading") != expected.contains("reading")
-        {
+        if code != 0 || !text.contains(*expected) {
             faults.push(format!("`{script}` should print {expected:?}, and ended with {code}:\n{text}"));
         }
     }
@@ -40,42 +38,58 @@ fn check(cluster: &DevCluster, directory: &Path, cases: &[(&str, &str)]) {
 }
 
 #[test]
-fn commands_read_paths_on_a_mount_and_report_ambiguous_ones() {
+fn a_relative_path_starts_in_the_working_directory() {
     let cluster = cluster();
     let cases = [
         ("p du $M/a; p du $M; p du .; p du ../a/b/; p du /n; p du //n", "</a>\n</>\n</a>\n</a/b>\n</n>\n</n>"),
         ("p info link; p du link; ln -s $M/a $OUT/in; p info $OUT/in/f", "</a/link>\n</a/b>\n</a/f>"),
-        ("cd /; p du a; cd $M; p du n", "</a>\n</n>"),
+        ("cd $M; p du n; cd ..; p du $(basename $M)/a", "</n>\n</a>"),
+        ("cd /; ! c du a", "it is relative, and not on a Cairn mount"),
+        ("cd /; ! c grant add other --unused --folder a", "it is relative"),
+        ("cd /; ! c token create --for mount --folder .", "it is relative"),
         (r#"odd=$(printf 'x\377'); mkdir $odd; cd $odd; touch g; p info g"#, r"</a/x\\xff/g>"),
-        ("p info .", "</>\ncairnctl: reading . as / in the cluster, not as /a; write //a for that"),
-        ("p quota set n --bytes '10 GB'", "</n>\ncairnctl: reading n as /n in the cluster, not as /a/n"),
-        ("typing n snapshot create n s && exit 1; typing y snapshot create n s; ls $M/n/.snapshots/s", "reading n"),
-        ("c snapshot create n second", "of /n\ncairnctl: reading n"),
+        ("p info .; p quota set n --bytes '10 GB'", "</a>\n</a/n>"),
+        ("c snapshot create //n s; c snapshot create n s", "of /a/n"),
+        ("! c snapshot create empty s", "/a/empty"),
         ("! c du $OUT", "not on a Cairn mount"),
-        ("typing n du n; typing n replicas set n 1 --dry-run", "reading n"),
-        ("typing n snapshot rollback n s | tee $OUT/said; grep 'nothing was changed' $OUT/said", "reading n as /n"),
-        ("c snapshot create // s; touch $M/kept; c snapshot rollback . s && exit 1; ls $M/kept", "write //a or //"),
-        ("cd $M/.snapshots/s/a; c snapshot rollback . s && exit 1; ls $M/kept", "lies in a snapshot"),
-        ("! c snapshot rollback ./n s", "write //a/n or //n"),
-        ("cd $M; touch n/x; c snapshot rollback ./n s; test ! -e n/x", ""),
-        ("typing n snapshot create b s; touch b/x; c snapshot rollback b s; test ! -e b/x", "of /a/b"),
+        ("c snapshot create // s; cd $M/.snapshots/s/a; ! c snapshot rollback . s", "lies in a snapshot"),
+        ("touch n/x $M/n/kept; c snapshot rollback n s; test ! -e n/x; test -e $M/n/kept", "/a/n"),
+        ("c snapshot delete n s; test -d $M/n/.snapshots/s", "deleted"),
+        ("c snapshot create b s; mkdir $M/vault; ! c snapshot send b s --to vault", "may mean a cluster"),
+        ("mkdir vault; c snapshot send b s --to vault; test -d vault/.snapshots/s", "/a/vault"),
         ("c snapshot clone b s $M/a/copy; test -d copy", "/a/copy"),
-        ("c leases --path f; c locks --path $M/a/f; c grant add other --unused --folder .", "access to /a;"),
+        ("c leases --path f; c locks --path $M/a/f; c grant add other --unused --folder n", "access to /a/n\n"),
         ("! c du b/.snapshots/s", "lies in a snapshot"),
         ("mkdir -p gone/too; cd gone/too; rm -r $M/a/gone; p du ../../b", "</a/b>"),
-        ("mkdir gone; cd gone; rmdir $M/a/gone; c info .", "reading . as / in the cluster, not as /a/gone"),
+        ("mkdir gone; cd gone; rmdir $M/a/gone; ! c info .", "/a/gone"),
         ("cd /; ! c trash list a", "not on a Cairn mount"),
-        ("without_proc du /n --json | path", "</n>\ncairnctl: reading /n as /n in the cluster, although it may be on"),
-        ("without_proc quota set n --bytes 1G", "reading n as /n in the cluster, although it may be on"),
+        ("without_proc du /n --json | path", "</n>"),
+        ("! without_proc quota set n --bytes 1G", "/proc does not list the mounts"),
         ("without_proc du //n --json | path", "</n>"),
         ("! without_proc quota set . --bytes 1G", "/proc does not list the mounts"),
         ("! without_proc trash list $M/a", "/proc does not list the mounts"),
     ];
     check(&cluster, &cluster.mount(1).join("a"), &cases);
+
+    // The cluster gets a directory whose path from the root equals that of the mount point.
+    let mount = cluster.mount(1).display().to_string();
+    let both = format!("write //n for its place on the mount, or /{mount}/n for the other");
+    let only_rooted = format!("<{mount}/only>");
+    let cases = [
+        ("mkdir -p $M$M/n $M$M/only; p du $M/a; p du n", "</a>\n</n>"),
+        ("p du $M/only", only_rooted.as_str()),
+        ("! c du $M/n", &both),
+        ("! c info $M/n", &both),
+        ("! c snapshot delete $M/n s", &both),
+        ("! c grant add other --unused --folder $M/n", &both),
+        ("! c snapshot clone //n s $M/new", "two meanings"),
+        ("! c trash purge $M/only/removed", "two meanings"),
+    ];
+    check(&cluster, &cluster.mount(1), &cases);
 }
 
 #[test]
-fn a_place_that_cannot_be_checked_without_proc_causes_a_warning() {
+fn a_place_that_cannot_be_checked_without_proc_is_refused() {
     let cluster = cluster();
     let disk = format!("! hiding_proc $CTL disk add $M/a --server {}", cluster.config("chunk1").display());
     let cache = format!(
@@ -84,13 +98,14 @@ fn a_place_that_cannot_be_checked_without_proc_causes_a_warning() {
         program("cairn-mount").display(),
         cluster.config("mount1").display()
     );
+    let unknown = "it may be on a Cairn mount, and /proc does not list the mounts";
     let cases = [
-        ("without_proc meta backup saved; test -s saved", "saved is not on a mount of this cluster; this was not"),
-        ("without_proc meta backup - >redirected", "is not on a mount of this cluster; this was not checked"),
-        ("without_proc meta backup $OUT/saved 2>$OUT/said; ! grep warning $OUT/said", "contains the metadata"),
-        ("! without_proc watch //missing --cursor cursor --exec true", "is not in the watched directory; this was not"),
-        ("! c watch //missing --cursor cursor --exec true 2>&1 | grep 'not checked'", ""),
-        (disk.as_str(), "a is not on a Cairn mount; this was not checked"),
+        ("without_proc meta backup saved && exit 1; test ! -e saved", unknown),
+        ("! without_proc meta backup - >redirected", unknown),
+        ("without_proc meta backup $OUT/saved", "contains the metadata"),
+        ("! without_proc watch //missing --cursor cursor --exec true", unknown),
+        ("! c watch //missing --cursor cursor --exec true 2>&1 | grep /proc", ""),
+        (disk.as_str(), unknown),
         (cache.as_str(), "cache is not on a Cairn mount; this was not checked"),
     ];
     check(&cluster, &cluster.mount(1).join("a"), &cases);
@@ -123,7 +138,7 @@ fn a_mount_may_show_a_subdirectory_or_another_cluster() {
     check(&cluster, part.point(), &cases);
     let cases = [
         ("! c du $PWD/b", "another cluster"),
-        ("p du n", "reading n as /n in the cluster, although"),
+        ("! c du n", "another cluster"),
         ("! c snapshot rollback . s", "another cluster"),
     ];
     check(&cluster, &other.mount(1).join("a"), &cases);

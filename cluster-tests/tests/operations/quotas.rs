@@ -57,7 +57,7 @@ fn check_managers(cluster: &DevCluster) {
     assert_prints(cluster, "grant add provisioner --unused --folder /home --manage", "may set quotas");
     assert_prints(cluster, "grant list", "provisioner  /home  manages quotas and snapshots");
     assert_eq!(cluster.json(&["grant", "list"])[0]["manager"], true);
-    assert_prints(cluster, "grant add provisioner --unused --folder /home", "now authorizes");
+    assert_prints(cluster, "grant add provisioner --unused --no-manage", "no longer manages");
     assert_eq!(cluster.json(&["grant", "list"])[0]["manager"], false);
 }
 

@@ -139,6 +139,8 @@ fn files_are_converted_in_both_directions_and_fail_clearly_beyond_their_parity()
     set_class(&cluster, "/data", &["2+1", "--after", "1w"]);
     assert_eq!(first_class(&cluster)["waiting_bytes"], bytes.len());
     set_class(&cluster, "/data", &["2+1"]);
+    assert_eq!(first_class(&cluster)["after_s"], 7 * 86_400, "an omitted option keeps its value");
+    set_class(&cluster, "/data", &["2+1", "--after", "none"]);
     until_space(&cluster, bytes.len(), 1.5, 1.52);
     assert_eq!(cluster.json(&["replicas", "list"])["folders"], json!([{ "folder": "/data", "replicas": 2 }]));
     cluster.assert_refused(&["node", "drain", "chunk1", "chunk2"], "needs its own server");
@@ -176,6 +178,10 @@ fn labelled_disks_store_only_the_classes_that_name_them() {
     cluster.assert_refused(&["class", "set", "/fast", "2", "--after", "1h"], "a delay needs");
     cluster.administer(&["disk", "label", "2", "ssd"]);
     set_class(&cluster, "/fast", &["2", "--disks", "ssd"]);
+    for command in ["class", "replicas"] {
+        cluster.administer(&[command, "set", "/fast", "2"]);
+        assert_eq!(first_class(&cluster)["disks"], "ssd", "`{command} set` keeps the label");
+    }
     wait_until("the moves off the labelled disks", BOUND, || cluster.status().moving_partitions == Some(0));
     cluster.wait_healthy();
     let status = cluster.json(&["status"]);

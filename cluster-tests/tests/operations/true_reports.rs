@@ -225,7 +225,9 @@ fn whatever_a_report_allows_to_fail_leaves_the_data_readable() {
             site.offer(&format!("disk label {} {}", disks[disk], ["hdd", "none"][label]));
         }
         site.snapshot(directory);
-        site.offer(&format!("class set {directory} {class}"));
+        let omitted = ["--disks", "--after"].into_iter().filter(|option| !class.contains(option));
+        let reset = String::from_iter(omitted.map(|option| format!(" {option} none")));
+        site.offer(&format!("class set {directory} {class}{reset}"));
         site.classes();
         reports.shuffle(&mut site.rng);
         // Data is being moved, converted and repaired, so the report may allow nothing.

@@ -199,7 +199,7 @@ async fn admit(target: &Target, shown: ShownCertificate) -> Result<(), ControlEr
     output::line(format!("{name} is admitted with the role {}.", role.as_str()));
     if role == Role::Mount && shown.is_delegated {
         output::line(format!(
-            "If its grant was lost, it can access nothing until you run `cairnctl grant add {name}`."
+            "If its grant was lost, it can access nothing until you run `cairnctl grant add {name} --folder DIR`."
         ));
     }
     Ok(())

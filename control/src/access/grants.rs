@@ -1,9 +1,13 @@
 //! `cairnctl grant …`: manages grants, the access rules for client certificates. The JSON field names are a stable
 //! interface: fields may be added, but are never renamed.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::Role;
-use cairn_proto::protocol::access::GrantStatus;
+use cairn_proto::protocol::access::{Grant, GrantStatus};
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::catalog::CatalogRequest;
 use cairn_proto::typed;
@@ -12,6 +16,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::known_names::NameCheck;
+use super::rights::{Changes, Rights};
 use crate::admin::{AdminClient, catalog, path_bytes};
 use crate::error::ControlError;
 use crate::paths::{ClusterPath, Reading, Scope};
@@ -21,13 +26,13 @@ use crate::{compat, output, quotas};
 /// `cairnctl grant …`
 #[derive(Subcommand)]
 pub(crate) enum GrantCommand {
-    /// Set a client certificate's grant, the rule that determines what the client may access.
+    /// Set or change a client certificate's grant, the rule that determines what the client may access.
     ///
-    /// The grant replaces any earlier grant for the certificate. Clients that use the certificate start new sessions
-    /// under the new grant.
+    /// An option that is not given keeps its value. A certificate without a grant starts with unrestricted access.
     #[command(after_help = examples(&[
         ("Restrict a client to one directory", "cairnctl grant add laptop-mount --folder /teams/one"),
-        ("Let a client read the whole file system but change nothing", "cairnctl grant add laptop-mount --read-only"),
+        ("Also make it read-only", "cairnctl grant add laptop-mount --read-only"),
+        ("Lift all restrictions", "cairnctl grant add laptop-mount --folder // --read-write --users all"),
         (
             "Let a client set quotas and create snapshots below a directory",
             "cairnctl grant add provisioner-mount --folder /volumes --manage",
@@ -40,7 +45,7 @@ pub(crate) enum GrantCommand {
     /// A certificate that is not listed has unrestricted access.
     #[command(after_help = examples(&[("Show the grants in effect", "cairnctl grant list")]))]
     List(Listing),
-    /// Deny all access to a client certificate until you give it a new grant with `cairnctl grant add`.
+    /// Deny all access to a client certificate until you give it a new grant with `cairnctl grant add --folder`.
     #[command(after_help = examples(&[("Deny a client all access", "cairnctl grant remove laptop-mount")]))]
     Remove {
         #[command(flatten)]
@@ -59,26 +64,12 @@ pub(crate) struct AddArguments {
     target: Target,
     /// The name in the certificate.
     certificate: String,
-    /// The directory that the client sees as its root, given as a path on a mount or from the cluster's root.
-    #[arg(long, value_name = "PATH", default_value = "/", help_heading = "Restrictions")]
-    folder: ClusterPath,
-    /// Allow only read access.
-    #[arg(long, help_heading = "Restrictions")]
-    read_only: bool,
-    /// Give root on the client's machine no special privileges. Files that root creates belong to the user `nobody`.
-    #[arg(long, conflicts_with = "users", help_heading = "Restrictions")]
-    squash_root: bool,
-    /// The range of user and group IDs that the client may use. All other IDs are mapped to `nobody` [default: all IDs]
-    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_users, help_heading = "Restrictions")]
-    users: Option<(u32, u32)>,
-    /// Let the client set quotas and create snapshots on the directories below its root, but not on the root itself. A
-    /// later grant without this option withdraws the right.
-    #[arg(long, conflicts_with_all = ["read_only", "squash_root", "users"])]
-    manage: bool,
-    /// Let the certificate run an S3 gateway. It can then read the secrets of all access keys that allow nothing beyond
-    /// this grant. A later grant without this option withdraws the right.
-    #[arg(long)]
-    gateway: bool,
+    /// The directory that the client sees as its root, given as a path on a mount or from the cluster's root. `//` is
+    /// the whole file system [default: unchanged]
+    #[arg(long, value_name = "PATH", help_heading = "Restrictions")]
+    folder: Option<ClusterPath>,
+    #[command(flatten)]
+    changes: Changes,
     #[command(flatten)]
     check: NameCheck,
 }
@@ -123,10 +114,8 @@ impl GrantView {
         if self.gateway {
             text.push_str("  S3 gateway");
         }
-        match (self.first_user, self.last_user) {
-            (0, u32::MAX) => {}
-            (1, u32::MAX) => text.push_str("  root is mapped to nobody"),
-            (first, last) => text.push_str(&format!("  users {first}-{last}")),
+        if let Some(users) = users_text((self.first_user, self.last_user)) {
+            text.push_str(&format!("  {users}"));
         }
         text
     }
@@ -135,43 +124,7 @@ impl GrantView {
 /// Runs a `grant` command.
 pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
     match command {
-        GrantCommand::Add(arguments) => {
-            let client = arguments.target.client()?;
-            let folder = arguments.folder.for_change(Scope::Administrator(&client), Reading::Directory).await?;
-            let message = typed!(AdminRequest::Grant {
-                certificate: arguments.certificate.clone(),
-                folder: Some(path_bytes(&folder)),
-                read_only: arguments.read_only,
-                users: arguments.users.unwrap_or((u32::from(arguments.squash_root), u32::MAX)),
-            });
-            arguments.check.check(&client, Role::Mount, &arguments.certificate).await?;
-            let appoint = "make the certificate a manager";
-            if arguments.manage {
-                // The grant must stay unchanged if the cluster does not support managers yet.
-                quotas::usage(&client, appoint, &folder).await?;
-            }
-            let appoint_gateway = "make the certificate a gateway";
-            if arguments.gateway {
-                // The same holds for gateways.
-                catalog::keys(&client, appoint_gateway).await?;
-            }
-            client.request("change the grant", &message).await?;
-            let (name, folder) = (&arguments.certificate, folder.display().to_string());
-            output::line(format!(
-                "{name} now authorizes {} to {}; its clients will start new sessions",
-                if arguments.read_only { "read-only access" } else { "access" },
-                Printable(&folder)
-            ));
-            if arguments.manage {
-                client.request(appoint, &typed!(AdminRequest::AppointManager { certificate: name.clone() })).await?;
-                output::line("it may set quotas and create snapshots below that directory");
-            }
-            if arguments.gateway {
-                client.request(appoint_gateway, &typed!(CatalogRequest::AppointGateway(name.clone()))).await?;
-                output::line("it may run an S3 gateway");
-            }
-            Ok(())
-        }
+        GrantCommand::Add(arguments) => add(arguments).await,
         GrantCommand::Remove { target, certificate, check } => {
             let client = target.client()?;
             check.check(&client, Role::Mount, certificate).await?;
@@ -182,11 +135,7 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             Ok(())
         }
         GrantCommand::List(Listing { target, json }) => {
-            let client = target.client()?;
-            let request = typed!(AdminRequest::Grants);
-            let (grants, managers, catalog) =
-                tokio::join!(client.request("list grants", &request), managers(&client), catalog::summary(&client));
-            let (grants, managers, gateways) = (grants?, managers?, catalog?.certificates);
+            let (grants, managers, gateways) = fetch(&target.client()?).await?;
             let grants = Vec::from_iter(grants.into_iter().map(|grant| GrantView::of(grant, &managers, &gateways)));
             output::write_list(&grants, *json, GrantView::text);
             Ok(())
@@ -194,22 +143,81 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
     }
 }
 
+async fn add(
+    AddArguments { target, certificate: name, folder, changes, check }: &AddArguments,
+) -> Result<(), ControlError> {
+    let client = target.client()?;
+    let given = match folder {
+        Some(folder) => Some(folder.resolve(Scope::Administrator(&client), Reading::Directory).await?),
+        None => None,
+    };
+    check.check(&client, Role::Mount, name).await?;
+    let (grants, managers, gateways) = fetch(&client).await?;
+    let present = grants.into_iter().find(|status| status.certificate == *name);
+    let (grant, path) = present.map_or((Some(Grant::ALL), Some(Vec::new())), |status| (status.grant, status.path));
+    let refusal = |reason: &str| ControlError::failed(format!("the grant of {name} was not changed"), reason);
+    let folder = given.or_else(|| Some(Path::new("/").join(OsStr::from_bytes(&path?)))).ok_or_else(|| {
+        refusal("it has no access, or its directory is gone; give --folder, or `--folder //` for the whole file system")
+    })?;
+    let Grant { read_only, users, .. } = grant.unwrap_or(Grant::ALL);
+    let before = Rights { read_only, users, is_manager: managers.contains(name), is_gateway: gateways.contains(name) };
+    let Rights { read_only, users, is_manager, is_gateway } = changes.apply(before).map_err(refusal)?;
+
+    let (appoint, appoint_gateway) = ("make the certificate a manager", "make the certificate a gateway");
+    // The grant must stay unchanged if the cluster does not support managers or gateways yet.
+    if is_manager {
+        quotas::usage(&client, appoint, &folder).await?;
+    }
+    if is_gateway {
+        catalog::keys(&client, appoint_gateway).await?;
+    }
+    let message =
+        typed!(AdminRequest::Grant { certificate: name.clone(), folder: Some(path_bytes(&folder)), read_only, users });
+    client.request("change the grant", &message).await?;
+    output::line(format!(
+        "{name} now authorizes {} to {}{}",
+        if read_only { "read-only access" } else { "access" },
+        Printable(&folder.to_string_lossy()),
+        users_text(users).map(|text| format!("; {text}")).unwrap_or_default()
+    ));
+    // A new grant ends both appointments.
+    if is_manager {
+        client.request(appoint, &typed!(AdminRequest::AppointManager { certificate: name.clone() })).await?;
+        output::line("it may set quotas and create snapshots below that directory");
+    } else if before.is_manager {
+        output::line("it no longer manages quotas and snapshots");
+    }
+    if is_gateway {
+        client.request(appoint_gateway, &typed!(CatalogRequest::AppointGateway(name.clone()))).await?;
+        output::line("it may run an S3 gateway");
+    }
+    Ok(())
+}
+
+/// Returns the grants, the names of the managers and the names of the gateways.
+async fn fetch(client: &AdminClient) -> Result<(Vec<GrantStatus>, Vec<String>, Vec<String>), ControlError> {
+    let request = typed!(AdminRequest::Grants);
+    let (grants, managers, catalog) =
+        tokio::join!(client.request("list grants", &request), managers(client), catalog::summary(client));
+    Ok((grants?, managers?, catalog?.certificates))
+}
+
 /// Returns the names of the managers. A cluster whose leader predates managers has none.
 async fn managers(client: &AdminClient) -> Result<Vec<String>, ControlError> {
     compat::or_empty(client.request("list the managers", &typed!(AdminRequest::Managers)).await)
 }
 
-/// Parses `FIRST-LAST`.
-fn parse_users(text: &str) -> Result<(u32, u32), String> {
-    let parsed = text.split_once('-').and_then(|(first, last)| Some((first.parse().ok()?, last.parse().ok()?)));
-    let range = parsed.filter(|(first, last)| first <= last);
-    range.ok_or_else(|| "expected a range of user IDs, such as 1000-1999".to_owned())
+fn users_text(users: (u32, u32)) -> Option<String> {
+    match users {
+        (0, u32::MAX) => None,
+        (1, u32::MAX) => Some("root is mapped to nobody".to_owned()),
+        (first, last) => Some(format!("users {first}-{last}")),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use cairn_proto::ids::InodeId;
-    use cairn_proto::protocol::access::Grant;
 
     use super::*;
 
@@ -228,13 +236,5 @@ mod tests {
     #[tokio::test]
     async fn an_older_leader_has_no_managers() {
         assert!(managers(&crate::admin::tests::client_of_old_leader()).await.unwrap().is_empty());
-    }
-
-    #[test]
-    fn users_are_two_numbers() {
-        assert_eq!(parse_users("1000-1999"), Ok((1000, 1999)));
-        for wrong in ["1000", "2-1", "a-b", "1-2-3", "-1"] {
-            assert!(parse_users(wrong).is_err(), "{wrong}");
-        }
     }
 }

@@ -12,7 +12,6 @@ use cairn_proto::typed;
 use clap::Args;
 
 use crate::admin::{AdminClient, BUSY_TIMEOUT};
-use crate::compat;
 use crate::error::ControlError;
 use crate::files::locations::AUTHORITY;
 
@@ -67,10 +66,7 @@ impl NameCheck {
         if self.unused || client.certificate_directory().is_some_and(|directory| is_issued_in(directory, role, name)) {
             return Ok(());
         }
-        let Some(Known { names, .. }) = compat::if_supported(Known::fetch(client).await)? else {
-            eprintln!("warning: the leader runs an earlier release and cannot check that the name {name} exists");
-            return Ok(());
-        };
+        let Known { names, .. } = Known::fetch(client).await?;
         if names.contains(&(role, name.to_owned())) {
             return Ok(());
         }

@@ -3,4 +3,5 @@
 pub(crate) mod certificates;
 pub(crate) mod grants;
 mod known_names;
+mod rights;
 pub(crate) mod tokens;

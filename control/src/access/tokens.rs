@@ -16,6 +16,7 @@ use cairn_runtime::unit::Unit;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
+use super::rights::parse_users;
 use crate::admin::{AdminClient, RETRY_DELAY, catalog, path_bytes, repeat};
 use crate::error::ControlError;
 use crate::paths::{ClusterPath, Reading, Scope};
@@ -109,9 +110,13 @@ pub(crate) struct CreateArguments {
     /// Give root on the clients' machines no special privileges. Files that root creates belong to the user `nobody`.
     #[arg(long, help_heading = "Restrictions for clients")]
     squash_root: bool,
+    /// The range of user and group IDs that the clients may use. Other IDs are mapped to `nobody` [default: all IDs]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_users, conflicts_with = "squash_root")]
+    #[arg(help_heading = "Restrictions for clients")]
+    users: Option<(u32, u32)>,
     /// Let the clients set quotas and create snapshots on the directories below their root. This requires `--for
     /// mount`.
-    #[arg(long, conflicts_with_all = ["read_only", "squash_root"])]
+    #[arg(long, conflicts_with_all = ["read_only", "squash_root", "users"])]
     manage: bool,
 }
 
@@ -166,10 +171,11 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
     match command {
         TokenCommand::Create(arguments) => {
             let CreateArguments { uses, read_only, programs, .. } = *arguments;
-            let (valid_s, users) = (arguments.hours * 3600, (u32::from(arguments.squash_root), u32::MAX));
+            let users = arguments.users.unwrap_or((u32::from(arguments.squash_root), u32::MAX));
+            let valid_s = arguments.hours * 3600;
             let client = arguments.target.client()?;
             let folder =
-                path_bytes(&arguments.folder.for_change(Scope::Administrator(&client), Reading::Directory).await?);
+                path_bytes(&arguments.folder.resolve(Scope::Administrator(&client), Reading::Directory).await?);
             let message = match programs {
                 TokenRole::Mount if arguments.manage => {
                     typed!(AdminRequest::CreateManagerToken { uses, valid_s, folder })

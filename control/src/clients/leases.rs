@@ -221,7 +221,7 @@ pub(crate) async fn show(arguments: &LeasesArguments) -> Result<(), ControlError
     let client = arguments.target.client()?;
     let of = match (&arguments.path, arguments.session) {
         (Some(path), _) => {
-            LeasesOf::Path(path_bytes(&path.for_viewing(Scope::Administrator(&client), Reading::Entry).await?))
+            LeasesOf::Path(path_bytes(&path.resolve(Scope::Administrator(&client), Reading::Entry).await?))
         }
         (None, Some(session)) => LeasesOf::Session(SessionId(session)),
         (None, None) => LeasesOf::Cluster,

@@ -125,7 +125,7 @@ impl fmt::Display for Locks {
 pub(crate) async fn show(arguments: &LocksArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
     let path = match &arguments.path {
-        Some(path) => Some(path_bytes(&path.for_viewing(Scope::Administrator(&client), Reading::Entry).await?)),
+        Some(path) => Some(path_bytes(&path.resolve(Scope::Administrator(&client), Reading::Entry).await?)),
         None => None,
     };
     let (leader, _) = client.status(BUSY_TIMEOUT).await?;

@@ -61,6 +61,14 @@ pub(super) async fn start(
 ) -> Result<String, ControlError> {
     let Credentials { id, secret } = provide_key(layout, gateway, client).await?;
     if !catalog::summary(client).await?.certificates.contains(&gateway.name) {
+        let grants = client.request(WHAT, &typed!(AdminRequest::Grants)).await?;
+        if grants.iter().any(|status| status.certificate == gateway.name && status.grant != Some(Grant::ALL)) {
+            let (name, data) = (&gateway.name, ShellPath(layout.dir()));
+            return Err(ControlError::failed(
+                format!("the grant of {name} is restricted, and does not allow a gateway"),
+                format!("run `cairnctl grant add {name} --gateway --data {data}`, and then this command again"),
+            ));
+        }
         let (certificate, folder, users) = (gateway.name.clone(), Some(b"/".to_vec()), Grant::ALL.users);
         client.request(WHAT, &typed!(AdminRequest::Grant { certificate, folder, read_only: false, users })).await?;
         client.request(WHAT, &typed!(CatalogRequest::AppointGateway(gateway.name.clone()))).await?;

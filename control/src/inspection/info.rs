@@ -1,7 +1,6 @@
 //! `cairnctl info`: explains one file or directory.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
 
 use cairn_admin::cluster_report::{UsageView, bytes, counted};
 use cairn_proto::clock::Timestamp;
@@ -109,8 +108,7 @@ pub(crate) async fn run(arguments: &InfoArguments) -> Result<(), ControlError> {
 }
 
 async fn fetch(connection: &mut Connection<'_>, arguments: &InfoArguments) -> Result<InfoView, ControlError> {
-    let given = arguments.path.for_viewing(connection.scope(), Reading::Described).await?;
-    let absolute = path_bytes(&PathBuf::from_iter(Path::new("/").join(given).components()));
+    let absolute = path_bytes(&arguments.path.resolve(connection.scope(), Reading::Entry).await?);
     let path = directory_text(&absolute);
     let not_found = || {
         let remedy =

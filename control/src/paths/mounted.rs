@@ -15,6 +15,7 @@ use rustix::io::Errno;
 use super::local::{self, Place};
 use super::scope::Scope;
 use crate::error::ControlError;
+use crate::system::cairn_mounts;
 
 /// How long a mount may take to respond.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,8 +24,6 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) enum Mounted {
     /// It is not on a Cairn mount.
     Outside,
-    /// The mount table cannot be read, as in a chroot without /proc.
-    Unknown(io::Error),
     /// It is on a mount of another cluster.
     Foreign(ClusterId),
     /// It has this path from the root of the scope.
@@ -66,7 +65,10 @@ pub(super) async fn directory(typed: &Path) -> Result<Option<OnMount>, ControlEr
 pub(super) async fn find(scope: Scope<'_>, typed: &Path, follows_last: bool) -> Result<Mounted, ControlError> {
     let mounts = match mount_table::all() {
         Ok(mounts) => mounts,
-        Err(error) => return Ok(Mounted::Unknown(error)),
+        Err(error) if probe(typed, |path| Ok(cairn_mounts::may_be_cairn(path))).await? => {
+            return Err(ControlError::failed("it may be on a Cairn mount, and /proc does not list the mounts", error));
+        }
+        Err(_) => return Ok(Mounted::Outside),
     };
     let Some(Place { point, directory, inside, rest }) =
         probe(typed, move |path| local::find(&mounts, path, follows_last)).await?

@@ -112,7 +112,7 @@ async fn from_leader(
 }
 
 async fn total(client: &AdminClient, directory: &ClusterPath) -> Result<(DirectoryUsage, bool), ControlError> {
-    let path = directory.for_viewing(Scope::Administrator(client), Reading::Directory).await?;
+    let path = directory.resolve(Scope::Administrator(client), Reading::Directory).await?;
     requests::usage(client, WHAT, &path).await
 }
 

@@ -148,7 +148,7 @@ async fn change(
     inodes: Option<Limit>,
 ) -> Result<(), ControlError> {
     let client = target.client()?;
-    let directory = &directory.for_change(Scope::Administrator(&client), Reading::Directory).await?;
+    let directory = &directory.resolve(Scope::Administrator(&client), Reading::Directory).await?;
     let (before, counting) = usage(&client, what, directory).await?;
     let changed = |given: Option<Limit>, old| given.map_or(old, |Limit(new)| new);
     let quota = Quota { bytes: changed(bytes, before.quota.bytes), inodes: changed(inodes, before.quota.inodes) };

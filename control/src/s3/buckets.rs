@@ -63,7 +63,7 @@ pub(super) async fn run(command: &BucketCommand) -> Result<(), ControlError> {
     match command {
         BucketCommand::Add { target, name, path } => {
             let client = target.client()?;
-            let path = &path.for_change(Scope::Administrator(&client), Reading::Directory).await?;
+            let path = &path.resolve(Scope::Administrator(&client), Reading::Directory).await?;
             let request = typed!(CatalogRequest::AddBucket { name: name.clone(), path: path_bytes(path) });
             client.request("add the bucket", &request).await?;
             output::line(format!("the gateways serve {} as s3://{name}", Printable(&path.to_string_lossy())));

@@ -158,7 +158,7 @@ pub(super) async fn run(command: &KeyCommand) -> Result<(), ControlError> {
 async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
     let CreateArguments { target, name, user: (uid, gid), groups, folder, read_only, json, .. } = arguments;
     let client = target.client()?;
-    let folder = &folder.for_change(Scope::Administrator(&client), Reading::Directory).await?;
+    let folder = &folder.resolve(Scope::Administrator(&client), Reading::Directory).await?;
     let credentials = Credentials::random();
     let creation = match (arguments.no_create_buckets, arguments.allow_expiry) {
         (true, _) => BucketCreation::Refused,

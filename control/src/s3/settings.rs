@@ -12,17 +12,22 @@ use serde::Serialize;
 
 use super::values::{day_text, parse_day, parse_id, parse_user};
 use crate::admin::{AdminClient, catalog};
+use crate::confirmation::Consent;
 use crate::error::ControlError;
 use crate::target::Target;
 use crate::{compat, output};
+
+const LIST: &str = "list the settings of the buckets";
+const SET_ANONYMOUS: &str = "change the anonymous reads of the bucket";
+const SET_EXPIRY: &str = "change the expiry of the bucket";
 
 /// The commands of `cairnctl s3 bucket` that change settings.
 #[derive(Subcommand)]
 pub(crate) enum SettingsCommand {
     /// Let everybody read the objects of a bucket without an access key.
     ///
-    /// Anonymous readers have the permissions of one user, and never see snapshots. The command replaces the bucket's
-    /// earlier user and prefixes.
+    /// Anonymous readers have the permissions of one user, and never see snapshots. An option that is not given keeps
+    /// its value. At first, all keys are open, and listings are not.
     #[command(after_help = examples(&[
         ("Serve the objects below img/", "cairnctl s3 bucket allow-anonymous site --user 65534 --prefix img/"),
         ("Let everybody list and read a bucket", "cairnctl s3 bucket allow-anonymous lake --user 65534 --list"),
@@ -38,9 +43,12 @@ pub(crate) enum SettingsCommand {
     AllowExpiry {
         #[command(flatten)]
         bucket: Named,
-        /// For tests: shorten the day of the bucket's rules to this many seconds.
-        #[arg(long, value_name = "SECONDS", default_value_t = DAY_SECONDS, value_parser = parse_day)]
-        day_seconds: u32,
+        /// For tests: shorten the day of the bucket's rules to this many seconds [default: unchanged, and at first
+        /// 86400]
+        #[arg(long, value_name = "SECONDS", value_parser = parse_day)]
+        day_seconds: Option<u32>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Remove the lifecycle rules of a bucket, and refuse new ones.
     #[command(after_help = examples(&[("Stop the expiry in s3://logs", "cairnctl s3 bucket deny-expiry logs")]))]
@@ -62,19 +70,52 @@ pub(crate) struct AnonymousArguments {
     #[command(flatten)]
     bucket: Named,
     /// The user ID and the group ID with which anonymous requests run. Without GID, the group ID equals the user ID.
+    /// Required unless the bucket already allows anonymous reads.
     #[arg(long, value_name = "UID[:GID]", value_parser = parse_user, help_heading = "Permissions")]
-    user: (u32, u32),
-    /// The user's supplementary group IDs, separated by commas [default: none]
+    user: Option<(u32, u32)>,
+    /// The user's supplementary group IDs, separated by commas [default: unchanged]
     #[arg(long, value_name = "GID", value_delimiter = ',', value_parser = parse_id, help_heading = "Permissions")]
     groups: Vec<u32>,
-    /// Open only the keys that begin with this text. Repeat the option for further prefixes [default: all keys]
+    /// Remove the supplementary groups.
+    #[arg(long, conflicts_with = "groups", help_heading = "Permissions")]
+    no_groups: bool,
+    /// Open only the keys that begin with this text, in place of the earlier prefixes. Repeat the option for further
+    /// prefixes [default: unchanged]
     // An empty value, such as an unset variable of the shell, must not open the whole bucket.
     #[arg(long, value_name = "PREFIX", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     #[arg(help_heading = "Permissions")]
     prefix: Vec<String>,
+    /// Open all keys.
+    #[arg(long, conflicts_with = "prefix", help_heading = "Permissions")]
+    all_keys: bool,
     /// Also let everybody list these keys.
     #[arg(long, help_heading = "Permissions")]
     list: bool,
+    /// Refuse listings again.
+    #[arg(long, conflicts_with = "list", help_heading = "Permissions")]
+    no_list: bool,
+}
+
+impl AnonymousArguments {
+    /// Returns the changed setting, or `None` if it has no user.
+    fn apply(&self, before: Option<AnonymousReads>) -> Option<AnonymousReads> {
+        let all_keys = vec![String::new()];
+        let (user, groups, prefixes, may_list) = match before {
+            Some(AnonymousReads { user, prefixes, may_list }) => {
+                (Some((user.uid, user.gid)), user.groups, prefixes, may_list)
+            }
+            None => (None, Vec::new(), all_keys.clone(), false),
+        };
+        let (uid, gid) = self.user.or(user)?;
+        let groups = if self.groups.is_empty() && !self.no_groups { groups } else { self.groups.clone() };
+        let prefixes = match self.prefix.as_slice() {
+            [] if self.all_keys => all_keys,
+            [] => prefixes,
+            given => given.to_vec(),
+        };
+        let may_list = self.list || (may_list && !self.no_list);
+        Some(AnonymousReads { user: KeyUser { uid, gid, groups, read_only: true }, prefixes, may_list })
+    }
 }
 
 /// The settings of a bucket. A field is present only if its setting is on.
@@ -144,20 +185,30 @@ impl SettingsView {
 
 /// Returns the settings by the names of their buckets.
 pub(super) async fn all(client: &AdminClient) -> Result<HashMap<String, SettingsView>, ControlError> {
-    let (what, page_after) = ("list the settings of the buckets", |after| typed!(CatalogRequest::Settings { after }));
-    let all = compat::or_empty(catalog::all_pages(client, what, page_after, |(name, _)| name.clone()).await)?;
+    let all = compat::or_empty(stored(client, LIST).await)?;
     let has_rules = all.iter().any(|(_, settings)| settings.lifecycle.is_some());
-    let keys = if has_rules { catalog::keys(client, what).await? } else { Vec::new() };
+    let keys = if has_rules { catalog::keys(client, LIST).await? } else { Vec::new() };
     Ok(all.into_iter().map(|(name, settings)| (name, SettingsView::of(settings, &keys))).collect())
+}
+
+async fn stored(client: &AdminClient, what: &'static str) -> Result<Vec<(String, BucketSettings)>, ControlError> {
+    catalog::all_pages(client, what, |after| typed!(CatalogRequest::Settings { after }), |(name, _)| name.clone()).await
+}
+
+/// Returns the present settings of a bucket.
+async fn present(Named { target, name }: &Named, what: &'static str) -> Result<BucketSettings, ControlError> {
+    let found = stored(&target.client()?, what).await?.into_iter().find(|(bucket, _)| bucket == name);
+    Ok(found.map(|(_, settings)| settings).unwrap_or_default())
 }
 
 /// Runs one of the commands.
 pub(super) async fn run(command: &SettingsCommand) -> Result<(), ControlError> {
     match command {
-        SettingsCommand::AllowAnonymous(AnonymousArguments { bucket, user: (uid, gid), groups, prefix, list }) => {
-            let user = KeyUser { uid: *uid, gid: *gid, groups: groups.clone(), read_only: true };
-            let prefixes = if prefix.is_empty() { vec![String::new()] } else { prefix.clone() };
-            let reads = AnonymousReads { user, prefixes, may_list: *list };
+        SettingsCommand::AllowAnonymous(arguments) => {
+            let bucket = &arguments.bucket;
+            let reads = arguments.apply(present(bucket, SET_ANONYMOUS).await?.anonymous).ok_or_else(|| {
+                ControlError::failed(format!("s3://{} allows no anonymous reads yet", bucket.name), "give --user")
+            })?;
             set_anonymous(bucket, Some(reads.clone())).await?;
             let (name, allowed) = (&bucket.name, AnonymousView::of(reads).text());
             output::line(format!("s3://{name} allows {allowed}, as far as modes and ACLs let that user read"));
@@ -166,9 +217,14 @@ pub(super) async fn run(command: &SettingsCommand) -> Result<(), ControlError> {
             set_anonymous(bucket, None).await?;
             output::line(format!("the gateways refuse anonymous reads of s3://{} within 2 seconds", bucket.name));
         }
-        SettingsCommand::AllowExpiry { bucket, day_seconds } => {
-            set_expiry(bucket, Some(*day_seconds)).await?;
-            let (name, day) = (&bucket.name, day_text(*day_seconds));
+        SettingsCommand::AllowExpiry { bucket, day_seconds, consent } => {
+            let before = present(bucket, SET_EXPIRY).await?;
+            let day_s = day_seconds.or(before.day_s).unwrap_or(DAY_SECONDS);
+            if before.lifecycle.is_some() && before.day_s.is_some_and(|before| day_s < before) {
+                consent.require(format!("the shorter day makes the rules of s3://{} delete sooner", bucket.name))?;
+            }
+            set_expiry(bucket, Some(day_s)).await?;
+            let (name, day) = (&bucket.name, day_text(day_s));
             output::line(format!("s3://{name} allows lifecycle rules{day}; they also delete the files of mounts"));
         }
         SettingsCommand::DenyExpiry(bucket) => {
@@ -181,10 +237,10 @@ pub(super) async fn run(command: &SettingsCommand) -> Result<(), ControlError> {
 
 async fn set_anonymous(Named { target, name }: &Named, anonymous: Option<AnonymousReads>) -> Result<(), ControlError> {
     let request = typed!(CatalogRequest::SetAnonymous { bucket: name.clone(), anonymous });
-    target.client()?.request("change the anonymous reads of the bucket", &request).await
+    target.client()?.request(SET_ANONYMOUS, &request).await
 }
 
 async fn set_expiry(Named { target, name }: &Named, day_s: Option<u32>) -> Result<(), ControlError> {
     let request = typed!(CatalogRequest::SetExpiry { bucket: name.clone(), day_s });
-    target.client()?.request("change the expiry of the bucket", &request).await
+    target.client()?.request(SET_EXPIRY, &request).await
 }

@@ -38,7 +38,7 @@ pub(crate) struct ExpectArguments {
 /// Sets or ends the expectation of transfers.
 pub(super) async fn expect(arguments: &ExpectArguments) -> Result<(), ControlError> {
     let (client, within_s) = (arguments.target.client()?, arguments.within);
-    let directory = arguments.directory.for_change(Scope::Administrator(&client), Reading::Directory).await?;
+    let directory = arguments.directory.resolve(Scope::Administrator(&client), Reading::Directory).await?;
     let request = typed!(AdminRequest::ExpectTransfers { path: path_bytes(&directory), within_s });
     let health = Leader::find(&client).await?.request("change the expectation of transfers", &request).await?;
     let path = Printable(&directory.to_string_lossy()).to_string();

@@ -182,7 +182,7 @@ impl Connection<'_> {
     pub(super) async fn find(&mut self, wanted: &Wanted<'_>) -> Result<(InodeId, SnapshotView), ControlError> {
         let (directories, text) = match *wanted {
             Wanted::Named(path, name) => {
-                let path = &path.for_change(self.scope(), Reading::Directory).await?;
+                let path = &path.resolve(self.scope(), Reading::Directory).await?;
                 (self.directories(Some(path)).await?, format!("{name:?} of {}", path_text(path)))
             }
             Wanted::Id(id) => (self.directories(None).await?, format!("with the ID {id}")),

@@ -146,7 +146,7 @@ pub(super) async fn list(arguments: &ListArguments) -> Result<(), ControlError> 
     let find = async |connection: &mut Connection<'_>| {
         let directory = match &arguments.directory {
             Some(path) => {
-                let path = path.for_viewing(connection.scope(), Reading::Directory).await?;
+                let path = path.resolve(connection.scope(), Reading::Directory).await?;
                 connection.directories(Some(&path)).await?.first().map(|found| InodeId(found.inode))
             }
             None => None,

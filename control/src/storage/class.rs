@@ -5,14 +5,13 @@ use cairn_proto::limits::MAX_REPLICAS;
 use cairn_proto::pools::{Code, DiskLabel};
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::plan::Change;
-use cairn_proto::storage_class::StorageClass;
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::class_list::ClassesView;
 use super::plan::Preview;
-use super::replicas::DirectoryArguments;
+use super::replicas::{DirectoryArguments, NewClass};
 use crate::error::ControlError;
 use crate::output;
 use crate::snapshots::interval;
@@ -23,7 +22,8 @@ use crate::target::{Listing, Target};
 pub(crate) enum ClassCommand {
     /// Set the storage class for the files in a directory and its subdirectories.
     ///
-    /// The cluster converts existing files in the background.
+    /// The cluster converts existing files in the background. An option that is not given keeps the value in the
+    /// directory's own class.
     #[command(after_help = examples(&[
         ("Survive two failures in 1.5 times the space", "cairnctl class set /data 4+2"),
         ("Keep three replicas on SSDs", "cairnctl class set /db 3 --disks ssd"),
@@ -36,11 +36,11 @@ pub(crate) enum ClassCommand {
         /// chunk server.
         #[arg(value_parser = parse_pool)]
         class: PoolId,
-        /// Use the disks that have this label.
-        #[arg(long, value_name = "LABEL", default_value = "none")]
-        disks: Label,
-        /// Keep data as replicas on the disks without a label for this long, such as 12h or 7d. This needs an erasure
-        /// code or a label [default: no delay]
+        /// Use the disks that have this label [default: unchanged, and at first `none`]
+        #[arg(long, value_name = "LABEL")]
+        disks: Option<Label>,
+        /// Keep data as replicas on the disks without a label for this long, such as 12h or 7d, or `none`. This needs
+        /// an erasure code or a label [default: unchanged, and at first `none`]
         #[arg(long, value_name = "INTERVAL", value_parser = parse_delay)]
         after: Option<u32>,
     },
@@ -88,6 +88,9 @@ fn parse_pool(text: &str) -> Result<PoolId, String> {
 }
 
 fn parse_delay(text: &str) -> Result<u32, String> {
+    if text == "none" {
+        return Ok(0);
+    }
     u32::try_from(interval::parse(text)?).map_err(|_| "the delay must be shorter than 136 years".to_owned())
 }
 
@@ -95,8 +98,7 @@ fn parse_delay(text: &str) -> Result<u32, String> {
 pub(crate) async fn run(command: &ClassCommand) -> Result<(), ControlError> {
     match command {
         ClassCommand::Set { directory, class, disks, after } => {
-            let class = StorageClass { pool: class.with_label(disks.stored()), after_s: after.unwrap_or(0) };
-            change(directory, Some(class)).await
+            change(directory, Some(NewClass { pool: *class, label: disks.map(Label::stored), after_s: *after })).await
         }
         ClassCommand::Unset(directory) => change(directory, None).await,
         ClassCommand::List(Listing { target, json }) => {
@@ -106,8 +108,8 @@ pub(crate) async fn run(command: &ClassCommand) -> Result<(), ControlError> {
     }
 }
 
-async fn change(directory: &DirectoryArguments, class: Option<StorageClass>) -> Result<(), ControlError> {
-    let request = |path| typed!(AdminRequest::SetClass { path, class });
+async fn change(directory: &DirectoryArguments, class: Option<NewClass>) -> Result<(), ControlError> {
+    let request = |path, class| typed!(AdminRequest::SetClass { path, class });
     let Some(client) = directory.change("change the storage class", class, request).await? else { return Ok(()) };
     let view = ClassesView::fetch(&client).await?;
     output::show(&view, false);

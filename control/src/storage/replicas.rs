@@ -4,7 +4,9 @@
 use std::fmt;
 
 use cairn_admin::cluster_report::bytes;
+use cairn_proto::ids::PoolId;
 use cairn_proto::limits::MAX_REPLICAS;
+use cairn_proto::pools::DiskLabel;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::admin::AdminRequest;
@@ -22,7 +24,7 @@ use crate::error::ControlError;
 use crate::output::progress::Progress;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
-use crate::{output, snapshots};
+use crate::{compat, output, snapshots};
 
 const LIST: &str = "list the replication factors";
 /// The warning about a directory with one replica.
@@ -34,7 +36,8 @@ const ONE_REPLICA: &str =
 pub(crate) enum ReplicasCommand {
     /// Set the replication factor for the files in a directory and its subdirectories.
     ///
-    /// The cluster converts existing files to the new replication factor in the background.
+    /// The cluster converts existing files to the new replication factor in the background. The disk label of the
+    /// directory's own class stays.
     #[command(after_help = examples(&[
         ("Keep two replicas of temporary data", "cairnctl replicas set /scratch 2"),
         ("Keep five replicas, and wait until they exist", "cairnctl replicas set --wait /archive 5"),
@@ -69,6 +72,24 @@ pub(crate) struct DirectoryArguments {
     wait: bool,
     #[command(flatten)]
     preview: Preview,
+}
+
+/// The parts of a class that a command names.
+#[derive(Clone, Copy)]
+pub(super) struct NewClass {
+    /// The replication factor or the code.
+    pub(super) pool: PoolId,
+    pub(super) label: Option<Option<DiskLabel>>,
+    pub(super) after_s: Option<u32>,
+}
+
+impl NewClass {
+    /// Takes the other parts from the present class. Its delay ends if there is nothing left to delay.
+    fn complete(self, present: Option<StorageClass>) -> StorageClass {
+        let pool = self.pool.with_label(self.label.unwrap_or(present.and_then(|class| class.pool.label())));
+        let delay = present.filter(|_| pool.needs_classes()).map_or(0, |class| class.after_s);
+        StorageClass { pool, after_s: self.after_s.unwrap_or(delay) }
+    }
 }
 
 #[derive(Serialize)]
@@ -132,29 +153,36 @@ pub(crate) async fn run(command: &ReplicasCommand) -> Result<(), ControlError> {
 }
 
 async fn change(folder: &DirectoryArguments, replicas: Option<u8>) -> Result<(), ControlError> {
-    let class = replicas.map(StorageClass::with_replicas);
-    let request = |path| typed!(AdminRequest::SetReplicas { folder: path, replicas });
+    let class = replicas.map(|replicas| NewClass { pool: PoolId::with_replicas(replicas), label: None, after_s: None });
+    let request = |path, class: Option<StorageClass>| match class.is_some_and(|class| class.pool.needs_classes()) {
+        true => typed!(AdminRequest::SetClass { path, class }),
+        false => typed!(AdminRequest::SetReplicas { folder: path, replicas }),
+    };
     let Some(client) = folder.change("change the replication factor", class, request).await? else { return Ok(()) };
     show(&client, fetch_view(&client).await?, false).await
 }
 
 impl DirectoryArguments {
-    /// Gives the directory a class, with the request that `request` builds from its path. Returns the client, or `None`
-    /// if the change was only previewed.
+    /// Gives the directory a class, with the request that `request` builds from the path and the class. Returns the
+    /// client, or `None` if the change was only previewed.
     pub(super) async fn change(
         &self,
         what: &'static str,
-        class: Option<StorageClass>,
-        request: impl FnOnce(Vec<u8>) -> Typed<AdminRequest, ()>,
+        class: Option<NewClass>,
+        request: impl FnOnce(Vec<u8>, Option<StorageClass>) -> Typed<AdminRequest, ()>,
     ) -> Result<Option<AdminClient>, ControlError> {
-        let (client, changes) = (self.target.client()?, !self.preview.dry_run);
-        let path = path_bytes(&self.path.read(Scope::Administrator(&client), Reading::Directory, changes).await?);
+        let client = self.target.client()?;
+        let path = path_bytes(&self.path.resolve(Scope::Administrator(&client), Reading::Directory).await?);
+        let class = match class {
+            Some(class) => Some(class.complete(own_class(&client, what, &path).await?)),
+            None => None,
+        };
         if !self.preview.show(&client, Change::Class(path.clone(), class)).await? {
             return Ok(None);
         }
         // To create a pool, the leader needs to know the versions of the clients, and a client that has just connected
         // takes a second to report its version. Retry until it has done so.
-        let request = request(path);
+        let request = request(path, class);
         let attempt = || client.request(what, &request);
         repeat(STATUS_TIMEOUT, POLL_INTERVAL, attempt, |done| done.as_ref().is_err_and(ControlError::is_unavailable))
             .await?;
@@ -166,6 +194,19 @@ impl DirectoryArguments {
         }
         Ok(Some(client))
     }
+}
+
+/// Returns the class that a directory has of its own.
+async fn own_class(
+    client: &AdminClient,
+    what: &'static str,
+    path: &[u8],
+) -> Result<Option<StorageClass>, ControlError> {
+    let report = client.request(what, &typed!(AdminRequest::Classes)).await;
+    let mut classes = compat::or_empty(report.map(|report| report.directories))?.into_iter();
+    // The report has an empty path for the root.
+    let path = path.strip_suffix(b"/").unwrap_or(path);
+    Ok(classes.find(|(listed, _)| listed == path).map(|(_, class)| class))
 }
 
 /// Waits until everything that is due has been converted, and shows the progress.

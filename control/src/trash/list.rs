@@ -203,7 +203,7 @@ pub(super) async fn run(arguments: &ListArguments) -> Result<(), ControlError> {
     interruption::end_quietly();
     Site::with(options.load()?, None, async |site| {
         let path = match path {
-            Some(path) => path.for_viewing(Scope::Client(&site.client), Reading::LocalEntry).await?,
+            Some(path) => path.resolve(Scope::Client(&site.client), Reading::Removed).await?,
             None => PathBuf::from("/"),
         };
         let mut printer = Printer { json: options.json, ..Printer::default() };

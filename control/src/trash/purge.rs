@@ -114,7 +114,7 @@ async fn purge(arguments: &PurgeArguments, site: &Site, admin: &AdminClient) -> 
     }
     let (scope, dry_run) = (Scope::Client(&site.client), arguments.dry_run);
     let path = match &arguments.path {
-        Some(path) => path.read(scope, Reading::LocalEntry, !dry_run).await?,
+        Some(path) => path.resolve(scope, Reading::Removed).await?,
         None => PathBuf::from("/"),
     };
     let selected = select_for_purge(&site.client, &path, arguments.id).await.map_err(refusal)?;

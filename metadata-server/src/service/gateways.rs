@@ -35,10 +35,7 @@ pub(super) async fn serve(
     let view = context.fresh_view().await?;
     let Some(grant) = access::gateway_grant(&*view, &peer.name).map_err(broken)? else {
         let name = &peer.name;
-        let reason = format!(
-            "the certificate {name} is not a gateway; run `cairnctl grant add {name} --gateway`, and repeat the \
-             restrictions that `cairnctl grant list` shows for it"
-        );
+        let reason = format!("the certificate {name} is not a gateway; run `cairnctl grant add {name} --gateway`");
         return Err(forbidden(reason));
     };
     let change = match message {

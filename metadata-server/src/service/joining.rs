@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use cairn_net::identity::{AccessList, ShownCertificate, key_id};
 use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::access_list::{AccessEntry, NamedKey};
 use cairn_proto::protocol::join_token::TokenSecret;
 use cairn_proto::protocol::joining::{Joined, JoiningReply, JoiningRequest, TokenTerms};
@@ -123,6 +125,8 @@ async fn join(
     }
     let list = access_lists::current(context).await?.whole;
     keys.iter().try_for_each(|key| check_free(context, &list, key))?;
+    let mut mounts = keys.iter().filter(|key| key.role == Role::Mount);
+    mounts.try_for_each(|key| check_restrictions_stay(context, &key.name, terms.grant))?;
     // The certificates are issued before the use of the token is recorded, because a request with a malformed key must
     // not consume the token.
     let issued = programs.iter().map(|(role, name, key)| own.issue(|authority| authority.issue_to(*role, name, key)));
@@ -215,6 +219,25 @@ fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<()
     Err(invalid(format!(
         "the name {name} is taken by another certificate with the role {role}; choose a different name with --name. \
          If this machine replaces the machine with that name, {replace}"
+    )))
+}
+
+/// Rejects a token that would lift a restriction of the name's earlier grant, which the token's grant replaces.
+fn check_restrictions_stay(context: &Context, name: &str, new: Grant) -> Result<(), ServiceError> {
+    let Some(old) = namespace::access::grant_of(&*context.group.view(), name).map_err(broken)? else { return Ok(()) };
+    let lifted = [
+        (old.folder != InodeId::ROOT && new.folder == InodeId::ROOT, "--folder"),
+        (old.read_only && !new.read_only, "--read-only"),
+        (new.users.0 < old.users.0 || old.users.1 < new.users.1, "--squash-root or --users"),
+    ];
+    let lifted = Vec::from_iter(lifted.into_iter().filter_map(|(is_lifted, option)| is_lifted.then_some(option)));
+    if lifted.is_empty() {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "the grant of {name} has restrictions that this token lacks ({}); create a token with the restrictions that \
+         `cairnctl grant list` shows, or discard them first with `cairnctl grant remove {name}`",
+        lifted.join(", ")
     )))
 }
 

@@ -104,14 +104,15 @@ fn locks_quotas_and_snapshots_are_shown_as_far_as_the_certificate_allows() {
 #[test]
 fn a_client_that_hangs_is_named_and_a_file_name_stays_text() {
     let (cluster, name) = (DevCluster::with_shape(Shape::of(1)), "a\n\x1b[2J");
+    let path = format!("/{name}");
     write_synced(cluster.mount(1).join(name), "");
-    assert!(!cluster.administer(&["info", name]).contains('\x1b'));
+    assert!(!cluster.administer(&["info", &path]).contains('\x1b'));
     let second = cluster.add_mount();
     let file = File::options().write(true).open(second.join(name)).expect("open");
     file.write_all_at(b"buffered", 0).expect("write");
     // A child would inherit the descriptor, and wait for the frozen client when it closes it.
     let mut asker = shell(&cluster.outside(), "kill -STOP $0; trap \"kill -CONT $0\" EXIT; \"$@\"; sleep 16; \"$@\"");
-    let command = cluster.command(&["info", name, "--json"]);
+    let command = cluster.command(&["info", &path, "--json"]);
     asker.arg(cluster.pid("mount2").expect("a client").to_string()).arg(command.get_program()).args(command.get_args());
     // The second answer comes after the lease has been revoked.
     for info in serde_json::Deserializer::from_str(&run(&mut asker)).into_iter::<Value>() {

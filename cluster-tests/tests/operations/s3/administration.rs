@@ -208,13 +208,34 @@ fn anonymous_reads_and_expiry_obey_the_grant_and_expiry_is_counted() {
 
     cluster.administer(&["grant", "add", "gateway1", "--gateway", "--squash-root"]);
     wait_until("the new grant", BOUND, || anonymous() == 403);
-    cluster.administer(&["s3", "bucket", "allow-expiry", "logs", "--day-seconds", "1"]);
+    cluster.assert_refused(&["s3", "bucket", "allow-expiry", "logs", "--day-seconds", "1"], "--yes");
+    cluster.administer(&["s3", "bucket", "allow-expiry", "logs", "--day-seconds", "1", "--yes"]);
+    cluster.assert_prints(&["s3", "bucket", "allow-expiry", "logs"], "with a day of 1 s");
     wait_until("some passes", BOUND, || cluster.counter("gateway1", S3_EXPIRY_FAILURES, "no_key") >= 4.0);
     assert!(file.exists());
 
-    cluster.administer(&["grant", "add", "gateway1", "--gateway"]);
+    cluster.administer(&["grant", "add", "gateway1", "--no-squash-root"]);
     wait_until("the expiry", BOUND, || cluster.counter("gateway1", S3_EXPIRED, r#"kind="object""#) == 1.0);
     assert!(!file.exists());
+}
+
+#[test]
+fn a_change_of_anonymous_reads_keeps_what_it_does_not_name() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    cluster.administer(&["s3", "bucket", "add", "site", "/"]);
+    for (options, (uid, groups, prefix, list)) in [
+        ("--user 7 --groups 8 --prefix img/", (7, vec![8], "img/", false)),
+        ("--user 9 --list", (9, vec![8], "img/", true)),
+        ("--prefix css/ --no-groups", (9, vec![], "css/", true)),
+        ("--all-keys --no-list", (9, vec![], "", false)),
+    ] {
+        cluster.administer(&Vec::from_iter(format!("s3 bucket allow-anonymous site {options}").split(' ')));
+        let expected =
+            serde_json::json!({ "uid": uid, "gid": uid, "groups": groups, "prefixes": [prefix], "list": list });
+        assert_eq!(cluster.json(&["s3", "bucket", "list"])[0]["anonymous"], expected, "{options}");
+    }
+    cluster.administer(&["s3", "bucket", "deny-anonymous", "site"]);
+    cluster.assert_refused(&["s3", "bucket", "allow-anonymous", "site", "--list"], "give --user");
 }
 
 #[test]
@@ -236,7 +257,9 @@ fn only_a_gateway_reads_secrets_and_only_within_its_grant() {
 
     let readiness = || http(s3.metrics, "GET", "/readyz").expect("the gateway responds");
     assert_eq!(readiness().0, 200);
-    cluster.administer(&["grant", "add", "gateway1", "--folder", "/teams"]);
+    cluster.administer(&["grant", "add", "gateway1", "--no-gateway"]);
+    assert!(!cluster.output(&["dev", "up"]).status.success(), "it must not lift the restriction");
+    assert_eq!(cluster.administer(&["grant", "list"]), "gateway1  /teams\n");
     sleep(MAX_AGE);
     assert!(team.request(s3.address, "GET", "/lake/a", "").status >= 400);
     let refused = readiness();

@@ -22,19 +22,25 @@ fn sending_back_restores_the_files_and_names_the_destination() {
     populate(&home);
     let original = archive(&home);
     cluster.administer(&words("create /home receiving-dock"));
-    let sent = cluster.json(&words("send home --to ./vault/"));
+    let sent = cluster.json(&words("send /home --to /vault/"));
     assert_eq!(json!([sent["source_path"], sent["path"], sent["same_cluster"]]), json!(["/home", "/vault", true]));
     cluster.assert_refused(&words("delete /home receiving-dock"), "is held by");
     cluster.assert_prints(&words("holds /home"), "sent to");
 
     fs::remove_dir_all(home.join("docs")).expect("rm -r");
     let (back, id) = (words("send /vault --to /home --verify"), sent["cluster"].as_str().expect("the cluster"));
-    cluster.assert_prints(&back, &format!("/home in the same cluster {id} differed from it and was rolled back"));
+    let changed = archive(&home);
+    cluster.assert_refused(&back, "add --yes");
+    assert!(archive(&home) == changed);
+    cluster.assert_prints(
+        &[&back[..], &["--yes"]].concat(),
+        &format!("/home in the same cluster {id} differed from it and was rolled back"),
+    );
     assert!(archive(&home) == original);
     cluster.assert_prints(&back, "is up to date");
     let listed = cluster.json(&words("list /home"));
     assert_eq!(listed[0]["snapshots"].as_array().map(Vec::len), Some(2), "{listed}");
-    cluster.assert_prints(&words("clone /home receiving-dock test"), &format!("to /test in cluster {id}"));
+    cluster.assert_prints(&words("clone /home receiving-dock /test"), &format!("to /test in cluster {id}"));
     cluster.assert_prints(&words("rollback /home receiving-dock"), &format!("/home in cluster {id}"));
 }
 

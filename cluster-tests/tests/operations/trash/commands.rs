@@ -33,7 +33,7 @@ fn a_removed_tree_is_listed_restored_and_purged() {
     cluster
         .assert_prints(&["trash", "restore", "/tree", "--dry-run"], &format!("would restore /tree: {entries} entries"));
     cluster.assert_refused(
-        &["trash", "restore", "/tree", "--to", cluster.outside().to_str().expect("UTF-8")],
+        &["trash", "restore", "/tree", "--to", cluster.outside().join("new").to_str().expect("UTF-8")],
         "--to needs a directory in Cairn",
     );
     cluster.assert_refused(&["trash", "restore", "--id", "9999"], "--id 9999");
@@ -139,9 +139,9 @@ fn a_restore_and_a_purge_say_where_the_data_is() {
     settle(&cluster, &mount);
     cluster.administer(&["snapshot", "create", "/keys", "after"]);
 
-    for (destination, is_ambiguous) in [("/tmp", true), ("//tmp", false), ("/no-local-directory", false)] {
-        let text = cluster.administer(&["trash", "restore", "/keys/key", "--to", destination, "--dry-run"]);
-        assert_eq!(text.contains("in the cluster, not as the directory of this machine"), is_ambiguous, "{text}");
+    cluster.assert_refused(&["trash", "restore", "/keys/key", "--to", "/tmp"], "it is a directory of this machine");
+    for destination in ["//tmp", "/no-local-directory"] {
+        cluster.administer(&["trash", "restore", "/keys/key", "--to", destination, "--dry-run"]);
     }
     assert_eq!(cluster.json(&["trash", "purge", "/keys/key", "--dry-run"])["backups"], 0);
     cluster.administer(&["meta", "backup", cluster.outside().join("backup").to_str().expect("UTF-8")]);
@@ -156,6 +156,8 @@ fn excluded_directories_and_the_work_of_a_rollback_leave_no_entries() {
     let cluster = with_trash(Shape::of(1));
     let mount = cluster.mount(1);
     run(&mut shell(&mount, "mkdir -p scratch/a scratch/b site; touch scratch/a/file site/old; sync ."));
+    cluster.assert_refused(&["trash", "exclude", "/scratch"], "add --yes");
+    cluster.administer(&["trash", "exclude", "/scratch", "--yes"]);
     cluster.assert_prints(&["trash", "exclude", "/scratch"], "removals below /scratch are final");
     assert_eq!(cluster.json(&["trash", "exclude"])[0]["path"], "/scratch");
     remove_synced(&mount.join("scratch/a"));
@@ -173,8 +175,36 @@ fn excluded_directories_and_the_work_of_a_rollback_leave_no_entries() {
     let (code, text) = said(&mut shell(&mount, &format!("echo n | script -qec '{line}' /dev/null")));
     assert!(code != 0 && text.contains("nothing was changed"), "{text}");
     assert_eq!(summary(&cluster)["keep_s"], 86_400);
+    cluster.assert_prints(&["trash", "set", "--keep", "off", "--yes"], "the trash is off");
     cluster.assert_prints(&["trash", "set", "--keep", "off"], "the trash is off");
     wait_until("an empty trash", BOUND, || summary(&cluster)["entries"] == 0);
+}
+
+#[test]
+fn a_script_must_confirm_a_shorter_retention() {
+    let cluster = with_trash(Shape::of(1));
+    for time in ["off", "23h"] {
+        cluster.assert_refused(&["trash", "set", "--keep", time], "add --yes");
+    }
+    assert_eq!(cluster.json(&["trash", "set", "--browse", "on"])["keep_s"], 86_400);
+    for time in ["24h", "25h"] {
+        assert_eq!(cluster.json(&["trash", "set", "--keep", time])["browse"], true);
+    }
+}
+
+#[test]
+fn a_restore_opens_private_files_only_with_consent() {
+    let cluster = with_trash(Shape::of(1));
+    let (mount, work) = (cluster.mount(1), cluster.mount(1).join("work"));
+    run(&mut shell(&mount, "mkdir -m 755 open; mkdir -m 700 work; echo 2 >work/report; sync ."));
+    settle(&cluster, &mount);
+    run(&mut shell(&work, "rm report; sync ."));
+    cluster.assert_refused(&["trash", "restore", "/work/report", "--to", "/open"], "more users can enter");
+    assert!(names(&mount.join("open")).is_empty());
+    for consent in [&["--yes"][..], &[]] {
+        cluster.administer(&[&["trash", "restore", "/work/report", "--to", "/open"], consent].concat());
+    }
+    assert_eq!(names(&mount.join("open")), ["report"]);
 }
 
 #[test]

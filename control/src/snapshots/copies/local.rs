@@ -108,7 +108,7 @@ impl DifferenceView {
 pub(super) async fn diff(arguments: &DiffArguments) -> Result<(), ControlError> {
     let location = Location::local(arguments.directory.typed())?;
     let differences = Site::with(arguments.options.load()?, None, async |site| {
-        let path = location.read(&site.client, Reading::Directory, false).await?;
+        let path = location.read(&site.client, Reading::Directory).await?;
         let directory = Directory::open(&site.client, path).await?;
         let (old, new) = (directory.snapshot(&arguments.old).await?, directory.snapshot(&arguments.new).await?);
         let (old, new) = (directory.at(old.id), directory.at(new.id));
@@ -131,14 +131,14 @@ pub(super) async fn clone(arguments: &CloneArguments) -> Result<(), ControlError
     let from = directory.as_ref().map(|path| Location::local(path.typed())).transpose()?;
     let view = Site::with(options.load()?, None, async |site| {
         let whole = if let (Some(from), Some(name)) = (&from, name) {
-            let path = from.read(&site.client, Reading::Directory, true).await?;
+            let path = from.read(&site.client, Reading::Directory).await?;
             let directory = Directory::open(&site.client, path).await?;
             directory.at(directory.snapshot(name).await?.id)
         } else {
             site.tree_by_id(SnapshotId(id.expect("the parser requires an ID if there is no name"))).await?
         };
         let source = whole.subtree(path).await?;
-        to.read(&site.client, Reading::Destination, true).await?;
+        to.read(&site.client, Reading::Destination).await?;
         let copy = async |to: &Directory| {
             with_progress(async |progress| cairn_transfer::clone(&source, to, progress).await).await
         };
@@ -157,7 +157,7 @@ pub(super) async fn clone(arguments: &CloneArguments) -> Result<(), ControlError
 pub(super) async fn roll_back(arguments: &RollbackArguments) -> Result<(), ControlError> {
     let location = Location::local(arguments.directory.typed())?;
     let view = Site::with(arguments.options.load()?, None, async |site| {
-        let path = location.read(&site.client, Reading::Directory, true).await?;
+        let path = location.read(&site.client, Reading::Directory).await?;
         let directory = Directory::open(&site.client, path).await?;
         let (id, admin) = (directory.snapshot(&arguments.name).await?.id, site.admin());
         let (preserved, amount) =

@@ -78,13 +78,13 @@ impl<'a> Location<'a> {
         parts_of(self.typed).len() == 1 && !bytes.starts_with(b"/") && !bytes.starts_with(b"./")
     }
 
-    /// Decides which directory is meant, as [`ClusterPath::read`] does. CLUSTER:DIR never leads into a mount.
-    pub(super) async fn read(&self, client: &Client, reading: Reading, changes: bool) -> Result<&Path, ControlError> {
+    /// Decides which directory is meant, as [`ClusterPath::resolve`] does. CLUSTER:DIR never leads into a mount.
+    pub(super) async fn read(&self, client: &Client, reading: Reading) -> Result<&Path, ControlError> {
         if self.cluster.is_some() {
             return Ok(self.typed);
         }
         let typed = ClusterPath::from(self.typed.as_os_str().to_owned());
-        let path = typed.read(Scope::Client(client), reading, changes).await?;
+        let path = typed.resolve(Scope::Client(client), reading).await?;
         Ok(self.resolved.get_or_init(|| path).as_path())
     }
 

@@ -114,8 +114,7 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<ExitCode, ControlE
             let opened = if let Some(feed) = earlier.take() {
                 feed.resume(&site.client)
             } else {
-                let path =
-                    arguments.directory.for_viewing(Scope::Client(&site.client), Reading::LocalDirectory).await?;
+                let path = arguments.directory.resolve(Scope::Client(&site.client), Reading::Directory).await?;
                 if let Some(cursor) = cursor {
                     check_outside(&site.client, cursor, &path).await?;
                 }
@@ -242,11 +241,9 @@ fn check_patterns(excluded: &[Exclusion], place: &Whereabouts) -> Result<(), Con
 
 /// Refuses a cursor in the watched directory, where each batch would cause another one.
 async fn check_outside(client: &Client, cursor: &Cursor, directory: &Path) -> Result<(), ControlError> {
-    cairn_mounts::warn_if_unknown(&cursor.path, "in the watched directory");
+    cairn_mounts::check_known(&cursor.path)?;
     let file = ClusterPath::from(cursor.path.clone().into_os_string());
-    let found = file.for_viewing(Scope::Client(client), Reading::LocalEntry).await;
-    // A path that is on no mount of the cluster stays as it is.
-    match found.is_ok_and(|found| found != cursor.path && found.starts_with(directory)) {
+    match file.through_mount(Scope::Client(client)).await.is_some_and(|found| found.starts_with(directory)) {
         true => Err(ControlError::unusable(&cursor.path, "it lies in the watched directory: choose another place")),
         false => Ok(()),
     }

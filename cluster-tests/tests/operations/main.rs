@@ -19,6 +19,7 @@ mod exit_status;
 mod file_handles;
 mod folder_replicas;
 mod former_servers;
+mod grant_changes;
 mod grants;
 mod growing;
 mod hadoop;

@@ -52,6 +52,13 @@ pub fn grant_of(view: &dyn ReadView, certificate: &str) -> Result<Option<Grant>,
     Ok(granted.map_or(Some(Grant::ALL), |granted| granted.grant))
 }
 
+/// Returns whether a session that was opened under `old` can continue under `new`. A client learns its grant only once,
+/// and leaves just the decisions about further users to the leader.
+pub fn is_extension(old: Option<Grant>, new: &Grant) -> bool {
+    let outline = |grant: &Grant| (grant.folder, grant.read_only, grant.has_root());
+    old.is_some_and(|old| outline(&old) == outline(new) && new.users.0 <= old.users.0 && old.users.1 <= new.users.1)
+}
+
 /// Returns the granted directory of a certificate that is a manager.
 pub fn managed_directory(view: &dyn ReadView, certificate: &str) -> Result<Option<InodeId>, StorageError> {
     let granted = read::plain::<Granted>(view, &keys::granted(certificate))?;
@@ -78,6 +85,19 @@ pub fn gateway_grant(view: &dyn ReadView, certificate: &str) -> Result<Option<Gr
 pub fn session_owner(view: &dyn ReadView, session: SessionId) -> Result<Option<String>, StorageError> {
     let owner = read::plain::<Opaque>(view, &keys::session_owner(session))?;
     owner.map(|Opaque(name)| text(&name)).transpose()
+}
+
+/// Returns the sessions that a certificate has opened, including those that have expired but can be resumed.
+pub fn sessions_of(view: &dyn ReadView, certificate: &str) -> Result<Vec<SessionId>, StorageError> {
+    let mut sessions = Vec::new();
+    read::scan(view, keys::table_range(Table::SessionOwner, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
+        let Opaque(owner) = records::decode(value)?;
+        if owner == certificate.as_bytes() {
+            sessions.push(SessionId(KeyFields::of(key).u64()?));
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(sessions)
 }
 
 pub(super) fn text(bytes: &[u8]) -> Result<String, StorageError> {

@@ -476,6 +476,15 @@ pub enum Action {
         /// The servers in maintenance that the check has counted as stopped.
         counted: Vec<String>,
     },
+    // The following actions require feature level 10. Below that level they change nothing.
+    /// Works like `Grant`, but the certificate's sessions continue. Outcome: `Done`, or `NotApplicable` unless the new
+    /// grant is an [extension](crate::access::is_extension) of the present one.
+    ExtendGrant {
+        /// The name in the certificate.
+        certificate: String,
+        /// The grant.
+        grant: Grant,
+    },
 }
 
 /// A use of an inode that can conflict with the changes that another session has buffered for it.

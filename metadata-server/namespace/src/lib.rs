@@ -93,6 +93,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         }
         Action::Revoke(revocation) => ops::revoke(state, revocation).map(|()| Outcome::Done),
         Action::Grant { certificate, grant } => ops::grant(state, certificate, *grant).map(|()| Outcome::Done),
+        Action::ExtendGrant { certificate, grant } => ops::extend_grant(state, certificate, *grant),
         Action::IndexNames { limit } => ops::index_names(state, *limit as usize).map(|()| Outcome::Done),
         Action::EndSession { session } => ops::end_session(state, *session).map(|()| Outcome::Done),
         Action::RevokeLeases { session, inodes } => ops::revoke_leases(state, *session, inodes).map(|()| Outcome::Done),

@@ -9,12 +9,10 @@ use cairn_proto::protocol::access::{Grant, GrantStatus, SessionOrigin};
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_runtime::config::check_name;
 
-use super::{lease_report, mutations};
+use super::{grant_change, lease_report, mutations};
 use crate::errors::{invalid, unavailable};
-use crate::leader::access::access_lists;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, ancestry, cluster};
 use crate::storage::ReadView;
@@ -58,14 +56,7 @@ pub(super) async fn grant(
             users: wanted.users,
         }),
     };
-    let certificate = wanted.certificate;
-    tracing::warn!(request = request.0, by = by.name, certificate, ?grant, "changing the grant of a certificate");
-    let changing = leader.keys.lock().await;
-    context.group.propose(request, Action::Grant { certificate, grant }).await?;
-    leader.access.forget_grants();
-    // Several grants can share one refresh.
-    drop(changing);
-    access_lists::refresh(context, true).await.map(drop)
+    grant_change::change(context, leader, (request, by), wanted.certificate, grant).await
 }
 
 /// Resolves the path of a directory for a setting that applies to its whole subtree.

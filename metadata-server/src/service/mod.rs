@@ -20,6 +20,7 @@ mod expected_transfers;
 mod folder_replicas;
 mod full_metadata;
 mod gateways;
+mod grant_change;
 mod heartbeats;
 mod holds;
 mod identities;

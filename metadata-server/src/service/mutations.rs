@@ -36,6 +36,7 @@ use crate::namespace::command::{Action, Outcome};
 use crate::namespace::plan::{self, AffectedInode};
 use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError};
+use crate::write_reserve::Level;
 
 /// The interval between attempts to determine the outcome of a command.
 const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -86,7 +87,9 @@ pub(super) async fn mutate(
     let turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
     let source = snapshot_reads::find_source(context, &sent.mutation).await?;
     let mut refused = BTreeSet::new();
-    let may_take = full_metadata::admit_leases(context, leader, &mut sent.mutation);
+    let permit = leader.access.permit(&sent.author.certificate);
+    let is_allowed = permit.is_some() && leader.metadata_space.level(context) == Level::Ample;
+    let may_take = admit_leases(&mut sent.mutation, is_allowed);
     let mut affected = affected(context, &sent, &refused, may_take)?;
     let mut fence =
         MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent, turn))?;
@@ -159,6 +162,15 @@ pub(super) async fn mutate(
             return Err(unavailable("the set of inodes that this operation affects keeps changing"));
         }
     }
+}
+
+/// Returns whether a mutation may take exclusive leases. If not, it no longer asks for the lease on an inode that it
+/// creates. A client has already acknowledged the operations of a batch, so their leases are recalled afterwards.
+fn admit_leases(mutation: &mut Mutation, is_allowed: bool) -> bool {
+    if let Mutation::Create { exclusive_lease, .. } | Mutation::CreateUnnamed { exclusive_lease, .. } = mutation {
+        *exclusive_lease &= is_allowed;
+    }
+    is_allowed || matches!(mutation, Mutation::Batch { .. })
 }
 
 /// Returns the inodes that the mutation affects in the leader's current state, plus the inodes in `refused`. These are

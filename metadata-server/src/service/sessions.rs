@@ -42,6 +42,7 @@ pub(super) async fn open(
         leader.second_group.wait_for_first_lineage().await;
     }
     leader.second_group.check()?;
+    let _permit = leader.access.permit(&peer.name).ok_or_else(|| unavailable("the client's grant is being changed"))?;
     // The name appears in listings and logs, so it must be printable.
     let mut client = Printable(&client).to_string();
     client.truncate(client.floor_char_boundary(CLIENT_NAME_MAX_BYTES));

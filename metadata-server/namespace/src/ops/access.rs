@@ -1,5 +1,6 @@
 //! Revokes certificates and sets their grants.
 
+use cairn_proto::clock::Timestamp;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::revocation::Revocation;
@@ -9,10 +10,10 @@ use super::stamps;
 use crate::command::Outcome;
 use crate::feature_level::Feature;
 use crate::keys::{self, Counter};
-use crate::read;
 use crate::records::{Granted, RevokedCertificates, Stamp};
 use crate::state::State;
 use crate::storage::StorageError;
+use crate::{access, read};
 
 /// Revokes certificates. If the same name was revoked before, the certificates that were already revoked stay revoked.
 pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
@@ -41,8 +42,28 @@ pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation)
 
 /// Sets what a certificate authorizes. `None` authorizes nothing.
 pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<Grant>) -> Result<(), StorageError> {
+    let at = state.time;
+    put_grant(state, certificate, grant, at)
+}
+
+/// Extends the grant of a certificate. The grant keeps its time, so that no session becomes older than it.
+pub(crate) fn extend_grant(state: &mut State<'_, '_>, certificate: &str, new: Grant) -> Result<Outcome, StorageError> {
+    let is_extension = access::is_extension(access::grant_of(state.view(), certificate)?, &new);
+    if !is_extension || !state.features()?.has(Feature::ExtendedGrants) {
+        return Ok(Outcome::NotApplicable);
+    }
+    let at = read::plain::<Granted>(state.view(), &keys::granted(certificate))?.map(|granted| granted.at);
+    put_grant(state, certificate, Some(new), at.unwrap_or_default()).map(|()| Outcome::Done)
+}
+
+fn put_grant(
+    state: &mut State<'_, '_>,
+    certificate: &str,
+    grant: Option<Grant>,
+    at: Timestamp,
+) -> Result<(), StorageError> {
     if state.features()?.has(Feature::AccessControl) {
-        let (at, since) = (state.time, beginning(state, certificate, grant)?);
+        let since = beginning(state, certificate, grant)?;
         state.put(keys::granted(certificate), &Granted { grant, at, is_manager: false, is_gateway: false, since });
     }
     if state.features()?.has(Feature::KeyRecords) {

@@ -55,7 +55,7 @@ mod usage;
 mod weights;
 mod xattr;
 
-pub(crate) use access::{appoint_manager, grant, revoke, revoke_by_date};
+pub(crate) use access::{appoint_manager, extend_grant, grant, revoke, revoke_by_date};
 pub(crate) use backups::{begin as begin_backup, end as end_backup, forget as forget_backup};
 pub(crate) use block_conversion::{convert_blocks, keep_replicas};
 pub(crate) use block_gc::{close as close_condemned, condemn};

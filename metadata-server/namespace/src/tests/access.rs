@@ -109,6 +109,27 @@ fn what_was_said_of_certificates_is_kept_and_grows() {
 }
 
 #[test]
+fn only_an_extension_of_a_grant_keeps_its_time() {
+    let mut machine = Machine::at_level(Feature::ExtendedGrants.level() - 1);
+    let old = Grant { folder: InodeId(7), read_only: false, users: (5, 9) };
+    let extend = |grant| Action::ExtendGrant { certificate: "laptop".into(), grant };
+    machine.act(Action::Grant { certificate: "laptop".into(), grant: Some(old) });
+    let (_, _, at) = access::grants(&machine.base).unwrap().remove(0);
+    assert_eq!(machine.act(extend(old)), Outcome::NotApplicable, "below the level");
+    machine.raise_to(Feature::ExtendedGrants.level());
+    let others = [(6, 9), (5, 8), (0, 9)].map(|users| Grant { users, ..old });
+    for other in others.into_iter().chain([Grant { read_only: true, ..old }, Grant { folder: InodeId::ROOT, ..old }]) {
+        assert_eq!(machine.act(extend(other)), Outcome::NotApplicable, "{other:?}");
+    }
+    for grant in [old, Grant { users: (1, 10), ..old }] {
+        assert_eq!(machine.act(extend(grant)), Outcome::Done);
+        assert_eq!(access::grants(&machine.base).unwrap(), [("laptop".to_owned(), Some(grant), at)]);
+    }
+    machine.act(Action::Grant { certificate: "laptop".into(), grant: None });
+    assert_eq!(machine.act(extend(old)), Outcome::NotApplicable, "the grant was removed");
+}
+
+#[test]
 fn a_token_is_used_as_often_and_as_long_as_it_says() {
     let mut machine = Machine::new();
     let grant = Grant { folder: InodeId(7), read_only: true, users: (1, 9) };

@@ -3,11 +3,13 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::Grant;
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 
 use super::locations::Locations;
 use crate::errors::forbidden;
@@ -23,6 +25,8 @@ pub(crate) struct Access {
     grants: RwLock<HashMap<String, Option<Grant>>>,
     owners: RwLock<HashMap<SessionId, Option<String>>>,
     addresses: Mutex<HashMap<SessionId, SocketAddr>>,
+    /// A lock for each certificate, which a change of its grant holds exclusively.
+    pauses: Mutex<HashMap<String, Arc<tokio::sync::RwLock<()>>>>,
     pub(crate) locations: Locations,
 }
 
@@ -100,6 +104,21 @@ impl Access {
         Ok(Some(is_allowed))
     }
 
+    /// Returns the permit that a request holds while it may open a session or take exclusive leases, or None if the
+    /// certificate's grant is being changed.
+    pub(crate) fn permit(&self, certificate: &str) -> Option<OwnedRwLockReadGuard<()>> {
+        self.pause_lock(certificate).try_read_owned().ok()
+    }
+
+    /// Waits until no request of a certificate has a permit. None gets one until the result is dropped.
+    pub(crate) async fn pause(&self, certificate: &str) -> OwnedRwLockWriteGuard<()> {
+        self.pause_lock(certificate).write_owned().await
+    }
+
+    fn pause_lock(&self, certificate: &str) -> Arc<tokio::sync::RwLock<()>> {
+        self.pauses.lock().entry(certificate.to_owned()).or_default().clone()
+    }
+
     /// Records the address from which a client has renewed its session.
     pub(crate) fn record_address(&self, session: SessionId, from: Option<SocketAddr>) {
         if let Some(from) = from {
@@ -116,6 +135,7 @@ impl Access {
     pub(crate) fn retain(&self, is_open: impl Fn(SessionId) -> bool) {
         self.owners.write().retain(|session, _| is_open(*session));
         self.addresses.lock().retain(|session, _| is_open(*session));
+        self.pauses.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
     }
 
     /// Clears the cache of grants. Must be called after a grant has changed.

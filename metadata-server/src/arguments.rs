@@ -67,10 +67,14 @@ pub struct RestoreArguments {
     /// Configuration file (TOML) of the new server. The server's data directory must be empty.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// The file `access-list.json` from the data directory of a chunk server. The file supplies the revocations, grants
-    /// and machines that were added after the backup was taken [default: only what the backup contains]
+    /// The file `access-list.json` from the data directory of a chunk server that ran until the failure. It has the
+    /// revocations, grants and machines since the backup. Required unless `--no-access-list` is given.
     #[arg(long, value_name = "FILE")]
     pub access_list: Option<PathBuf>,
+    /// Restore without a list, because no server has kept one. Certificates that were revoked after the backup become
+    /// valid again, and narrowed grants become wide again.
+    #[arg(long, conflicts_with = "access_list")]
+    pub no_access_list: bool,
 }
 
 /// `cairn-meta recover`

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use cairn_net::exit_status::{self, Misconfigured};
-use cairn_net::identity::{ACCESS_FILE, Identity, read_access_list};
+use cairn_net::identity::{ACCESS_FILE, Identity};
 use cairn_net::membership::{LeaderSearch, RENEWED, follow_access_list, keep_renewed};
 use cairn_net::transport::quic::{QuicServer, QuicTransport, close_before_exit};
 use cairn_proto::clock::SystemClock;
@@ -161,13 +161,22 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
         false => Box::new(BufReader::new(File::open(&arguments.backup).with_context(within)?)),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let access_list = arguments.access_list.as_deref().map(|file| read_access_list(cluster, file)).transpose()?;
+    let access_list = match &arguments.access_list {
+        Some(file) => Some(restore::newest_access_list(cluster, file, data)?),
+        None if arguments.no_access_list => None,
+        None => bail!(
+            "a restore without the newest access list would make revoked certificates valid again. Give \
+             --access-list with the file {ACCESS_FILE} from the data directory of a chunk server that ran until the \
+             failure, or --no-access-list if no server has kept one"
+        ),
+    };
     let restoring = restore::restore(data, file, access_list.as_ref(), cluster, config.name.clone(), address);
     let head = runtime.block_on(restoring).with_context(within)?;
     let mut text = format!(
         "{} has the metadata of the backup made at {}. Disable the former metadata servers and start this server. \
          Then add other servers, with empty data directories, using `cairnctl join` or `cairnctl node add`. Changes \
-         made since the backup are lost, and all tokens were removed.\n",
+         made since the backup are lost, and all tokens were removed. Before you start an S3 gateway, remove again \
+         the access keys and the public access that you removed after the backup.\n",
         config.name, head.made
     );
     if access_list.is_none() {
@@ -290,7 +299,7 @@ impl Server {
             cluster: node.cluster,
             partitions: config.partitions,
             replicas: config.replicas,
-            trash_keep_s: config.trash_keep_s.unwrap_or(0),
+            trash_keep_s: config.trash_keep_s,
             timings,
         };
         let service = {

@@ -77,7 +77,7 @@ fn a_backup_passes_through_pipes() {
         said(command.env("CTL", program("cairnctl")).env("DATA", cluster.data()).env("CONFIG", cluster.config("meta1")))
     };
     let backup = r#""$CTL" meta backup --data "$DATA" -"#;
-    let restore = r#""$CTL" meta restore --config "$CONFIG" -"#;
+    let restore = r#""$CTL" meta restore --no-access-list --config "$CONFIG" -"#;
     for (script, cause) in [
         (format!("{backup} >/dev/full"), "No space left"),
         (format!("{backup} | true"), "Broken pipe"),
@@ -113,7 +113,7 @@ fn what_cannot_be_restored_is_refused_and_does_no_harm() {
     cluster.assert_refused(&["meta", "backup", utf8(&backup)], "exists");
 
     let refusal = |from: &Path| {
-        let mut restore = cairnctl(&["meta", "restore", "--config"]);
+        let mut restore = cairnctl(&["meta", "restore", "--no-access-list", "--config"]);
         failed(&restore.arg(cluster.config("meta1")).arg(from).output().expect("cairnctl starts"))
     };
     cluster.kill9("meta1");
@@ -129,4 +129,36 @@ fn what_cannot_be_restored_is_refused_and_does_no_harm() {
     // What the attempt has left is in nobody's way.
     cluster.restore_metadata(&backup);
     wait_for("the file", FOUND_WITHIN, || (fs::read(&file).ok()? == b"content").then_some(()));
+}
+
+#[test]
+fn a_restore_needs_the_newest_access_list() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let [backup, older, stale] = ["backup", "older", "stale"].map(|name| cluster.outside().join(name));
+    let newest = cluster.data().join("chunk1/access-list.json");
+    let grant = |name: &str| {
+        cluster.administer(&["grant", "add", "--unused", name, "--read-only"]);
+        wait_for("the list", FOUND_WITHIN, || fs::read_to_string(&newest).ok().filter(|list| list.contains(name)))
+    };
+    fs::write(&older, grant("first-guest")).expect("write");
+    fs::write(&stale, grant("second-guest")).expect("write");
+    cluster.administer(&["meta", "backup", utf8(&backup)]);
+    grant("third-guest");
+    cluster.down();
+    cluster.lose_metadata();
+    let restore = |options: &[&str]| {
+        said(cairnctl(&["meta", "restore", utf8(&backup), "--config"]).arg(cluster.config("meta1")).args(options))
+    };
+    let assert_refused = |options: &[&str], reason: &str| {
+        let (code, text) = restore(options);
+        assert!(code != 0 && text.contains(reason), "{options:?}: {text}");
+    };
+    assert_refused(&[], "--no-access-list");
+    assert_refused(&["--access-list", utf8(&stale)], "chunk1/access-list.json instead");
+    let moved = cluster.outside().join("moved");
+    fs::copy(&newest, &moved).and_then(|_| fs::remove_file(&newest)).expect("mv");
+    assert_refused(&["--access-list", utf8(&older)], "older than the backup");
+    assert_eq!(restore(&["--access-list", utf8(&moved)]).0, 0);
+    cluster.up();
+    cluster.assert_prints(&["grant", "list"], "third-guest");
 }

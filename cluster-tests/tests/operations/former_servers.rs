@@ -18,7 +18,10 @@ fn restore(cluster: &DevCluster, backup: &Path, access_list: Option<&Path>) {
     fs::remove_dir_all(cluster.data().join("meta1")).unwrap();
     let mut command = Command::new(program("cairn-meta"));
     command.arg("restore").arg(backup).arg("--config").arg(cluster.config("meta1"));
-    run(command.args(access_list.into_iter().flat_map(|list| [Path::new("--access-list"), list])));
+    run(match access_list {
+        Some(list) => command.arg("--access-list").arg(list),
+        None => command.arg("--no-access-list"),
+    });
     cluster.prepare_start("meta1").go();
 }
 

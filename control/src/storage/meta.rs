@@ -72,10 +72,14 @@ pub(crate) enum MetaCommand {
         /// The configuration file of the new metadata server. The server's data directory must be empty.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The file `access-list.json` from the data directory of a chunk server. The file contains the revocations,
-        /// grants and machines that were added after the backup was taken [default: only what the backup contains]
+        /// The file `access-list.json` from the data directory of a chunk server that ran until the failure. It has the
+        /// revocations, grants and machines since the backup. Required unless `--no-access-list` is given.
         #[arg(long, value_name = "FILE")]
         access_list: Option<PathBuf>,
+        /// Restore without a list, because no server has kept one. Certificates that were revoked after the backup
+        /// become valid again, and narrowed grants become wide again.
+        #[arg(long, conflicts_with = "access_list")]
+        no_access_list: bool,
     },
 }
 
@@ -136,13 +140,15 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
             output::line("the cluster no longer retains data for this backup");
             Ok(())
         }
-        MetaCommand::Restore { file, config, access_list } => restore(file, config, access_list.as_deref()),
+        MetaCommand::Restore { file, config, access_list, no_access_list } => {
+            restore(file, config, access_list.as_deref(), *no_access_list)
+        }
     }
 }
 
 async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
-    cairn_mounts::warn_if_unknown(&arguments.file, "on a mount of this cluster");
+    cairn_mounts::check_known(&arguments.file)?;
     if let Some(device) = BackupOutput::device(&arguments.file).filter(|device| cairn_mounts::is_cairn(*device))
         && cairn_mounts::has_session(device, &client.status(BUSY_TIMEOUT).await?.1.sessions)
     {
@@ -185,7 +191,7 @@ async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32)
 
 /// Runs `cairn-meta restore`, and then transfers the ownership of the restored data to the user that the server runs
 /// as. The restore itself does not run as that user, because that user may be unable to read the backup.
-fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(), ControlError> {
+fn restore(file: &Path, config: &Path, access_list: Option<&Path>, has_no_list: bool) -> Result<(), ControlError> {
     let program = program("cairn-meta")?;
     let data = config::load(config)?.data()?.to_owned();
     let owner = match directories::absolute(config)?.parent().is_some_and(units::are_used_for) {
@@ -197,6 +203,7 @@ fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(),
     if let Some(list) = access_list {
         command.arg("--access-list").arg(list);
     }
+    command.args(has_no_list.then_some("--no-access-list"));
     let status = command.arg("--").arg(file).status();
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
     // Change the owner whenever restored data exists, even if `cairn-meta restore` has just failed. An earlier restore

@@ -4,10 +4,10 @@
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_admin::backup_file::BackupReader;
-use cairn_net::identity::AccessList;
+use cairn_net::identity::{ACCESS_FILE, AccessList, read_access_list};
 use cairn_proto::ids::{ClusterId, Incarnation};
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_proto::protocol::backups::BackupHead;
@@ -56,15 +56,33 @@ pub enum RestoreError {
     /// contains.
     #[error(
         "the access list is older than the backup; use the list from a server that was running until the cluster \
-         stopped, or omit the list"
+         stopped"
     )]
     OlderAccessList,
+    /// Another server of this machine has kept a newer access list than the given one.
+    #[error("the access list is not the newest one; use {} instead", .0.display())]
+    NewerAccessList(PathBuf),
+    /// The access list is damaged, or belongs to another cluster.
+    #[error(transparent)]
+    AccessList(#[from] cairn_net::identity::IdentityError),
     /// The state cannot be written or is inconsistent.
     #[error("cannot write the metadata: {0}")]
     State(#[from] StorageError),
     /// A file operation failed.
     #[error("cannot write to the data directory: {0}")]
     Io(#[from] io::Error),
+}
+
+/// Reads the access list for a restore into `data`. Fails if a data directory beside that one has a newer list.
+pub fn newest_access_list(cluster: ClusterId, file: &Path, data: &Path) -> Result<AccessList, RestoreError> {
+    let given = read_access_list(cluster, file)?;
+    let rank = |list: &AccessList| (list.version().lineage, list.version().changes);
+    let neighbors = data.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
+    let files = neighbors.map(|neighbor| neighbor.path().join(ACCESS_FILE));
+    match files.filter_map(|file| Some((rank(&read_access_list(cluster, &file).ok()?), file))).max() {
+        Some((newest, file)) if newest > rank(&given) => Err(RestoreError::NewerAccessList(file)),
+        _ => Ok(given),
+    }
 }
 
 /// Fills the data directory for a server with this name and address, and returns the header of the backup. The server
@@ -97,12 +115,16 @@ pub async fn restore(
     feature_level::check_state(&*view)?;
     let mut tx = Transaction::new(&*view);
     if let Some(list) = access_list {
-        if list.version().changes < cairn_meta_namespace::access::revocation_count(&*view)? {
+        let changes = cairn_meta_namespace::access::revocation_count(&*view)?;
+        if list.version().lineage < of_backup || list.version().changes < changes {
             return Err(RestoreError::OlderAccessList);
         }
         cairn_meta_namespace::restored::update_access(&mut tx, head.made, list)?;
     }
     let node = cairn_meta_namespace::restored::start_new_group(&mut tx, head.made, latest - of_backup + 1)?;
+    if let Some(list) = access_list.filter(|list| list.version().lineage == of_backup) {
+        cairn_meta_namespace::restored::skip_fewer_inodes(&mut tx, head.made, &*view, list.version().changes)?;
+    }
     let changes = tx.into_changes();
     let incarnation = Incarnation::random();
     applied.membership = StoredMembership::new(last, alone(MetadataMember { node, incarnation, name, address })?);

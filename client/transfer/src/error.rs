@@ -1,6 +1,9 @@
 //! The errors of this crate. Every message names the cause and the remedy.
 
+use std::path::PathBuf;
+
 use cairn_client::cluster::ClientError;
+use cairn_proto::clock::Timestamp;
 use cairn_proto::protocol::FsError;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -71,6 +74,12 @@ pub enum Error {
         /// The name of the base at the source.
         name: String,
     },
+    /// Others have changed the destination, and the transfer may not overwrite that. Nothing has been changed.
+    #[error(
+        "the destination has changes that no transfer has made, and they would be rolled back; check that the source \
+        and the destination are not swapped"
+    )]
+    Changed,
     /// The destination has an unrelated snapshot with the name of the transferred one.
     #[error("the destination has a different snapshot named {name:?}; delete it, or send another snapshot")]
     NameTaken {
@@ -148,6 +157,31 @@ pub enum Error {
         path: String,
         /// The cause and the remedy.
         reason: &'static str,
+    },
+    /// A restore of the latest removal cannot tell whether an earlier one belongs to it.
+    #[error(
+        "{earlier:?} was removed shortly before {later:?}, and may or may not belong to the same removal; choose the \
+        last one with `--since \"{last}\"`, both with `--since \"{first}\"`, or a line of `cairnctl trash list` with \
+        `--id`"
+    )]
+    SeveralRemovals {
+        /// A path that was removed before a pause.
+        earlier: PathBuf,
+        /// The path that was removed last.
+        later: PathBuf,
+        /// When the first removal began.
+        first: Timestamp,
+        /// When the last removal began.
+        last: Timestamp,
+    },
+    /// A restore would let more users reach the files, and may not do so. Nothing has been changed.
+    #[error(
+        "more users can enter {path:?} than the directory that held the files; restrict it with `chmod`, or choose a \
+        private directory with `--to`"
+    )]
+    MoreOpen {
+        /// The directory that would receive the files.
+        path: PathBuf,
     },
     /// The period of a search ends before it begins.
     #[error("the time of `--since` is later than that of `--before`, so nothing can match; swap them")]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cairn_client::api::Client;
 use cairn_proto::block::BlockHash;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
-use cairn_proto::protocol::holds::{HoldError, HoldMode, HoldRequest, MAX_HOLD_TEXT, NewHolds, check_tag};
+use cairn_proto::protocol::holds::{HoldError, HoldId, HoldMode, HoldRequest, MAX_HOLD_TEXT, NewHolds, check_tag};
 use cairn_proto::typed;
 
 use crate::directory::Directory;
@@ -31,16 +31,20 @@ impl Directory {
 
     /// Returns the tags of the lasting holds that the client's certificate has on the snapshots of this directory.
     pub async fn hold_tags(&self) -> Result<Vec<String>> {
-        let (mut tags, mut after) = (BTreeSet::new(), None);
+        Ok(Vec::from_iter(BTreeSet::from_iter(self.lasting_holds().await?.into_iter().map(|hold| hold.tag))))
+    }
+
+    pub(crate) async fn lasting_holds(&self) -> Result<Vec<HoldId>> {
+        let (mut holds, mut after) = (Vec::new(), None);
         loop {
             let request = typed!(HoldRequest::List { directory: Some(self.inode), after });
             let page = match self.client.snapshot_holds("list holds", request).await {
                 Err(error) if error.is_unsupported() => Vec::new(),
                 page => page?,
             };
-            let Some(last) = page.last() else { return Ok(Vec::from_iter(tags)) };
+            let Some(last) = page.last() else { return Ok(holds) };
             after = Some(last.id.clone());
-            tags.extend(page.into_iter().filter(|hold| hold.id.session.is_none()).map(|hold| hold.id.tag));
+            holds.extend(page.into_iter().map(|hold| hold.id).filter(|hold| hold.session.is_none()));
         }
     }
 }

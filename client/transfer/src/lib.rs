@@ -26,6 +26,7 @@ mod protection;
 mod ranges;
 mod receive;
 mod replaced;
+mod resumption;
 mod returning;
 mod rights;
 mod room;

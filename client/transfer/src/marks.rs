@@ -8,6 +8,8 @@ use cairn_proto::protocol::snapshots::VisibleSnapshot;
 pub(crate) const EMPTY: &str = "receiving-empty";
 /// The state in which a transfer has found the directory.
 pub(crate) const START: &str = "receiving-start";
+/// The prefix of the marker, which is the state before the first change of a transfer. It stays after an interruption.
+const BEGUN: &str = "receiving-begun-";
 /// The state after a transfer has returned the directory to the base.
 pub(crate) const BASE: &str = "receiving-base";
 /// The state after the last change, until it has been verified.
@@ -50,6 +52,16 @@ impl Mark {
     pub(crate) fn is_on(self, snapshot: &VisibleSnapshot) -> bool {
         self.matches(snapshot.name.as_bytes(), snapshot.uuid)
     }
+}
+
+/// Returns the name of the marker for a transfer of the snapshot with this UUID.
+pub(crate) fn marker_name(sent: SnapshotUuid) -> String {
+    format!("{BEGUN}{sent}")
+}
+
+/// Returns whether the snapshot shows that an unfinished transfer has begun to change the directory.
+pub(crate) fn is_marker(snapshot: &VisibleSnapshot) -> bool {
+    Mark::Temporary.is_on(snapshot) && snapshot.name.as_bytes().starts_with(BEGUN.as_bytes())
 }
 
 /// Returns whether release 0.3.0, which set no marks, may have left this snapshot. A user may also have created it.

@@ -14,15 +14,16 @@ use crate::directory::name_of;
 use crate::equality::are_equal;
 use crate::error::{Error, Result};
 use crate::holds::SessionHold;
-use crate::marks::{BASE, BEFORE_RECEIVE, Mark, RESULT, START, is_empty_base, may_be_old_leftover};
+use crate::marks::{BASE, BEFORE_RECEIVE, Mark, RESULT, START, is_empty_base, is_marker, may_be_old_leftover};
 use crate::metadata::Metadata;
 use crate::producer::{Data, produce};
 use crate::progress::Amount;
 use crate::protection;
 use crate::replaced::Replaced;
+use crate::resumption::explains;
 use crate::rights::require_owners;
 use crate::room::{Incoming, Room};
-use crate::route::Options;
+use crate::route::{Options, last_received};
 use crate::send_file::Header;
 use crate::tree::Tree;
 use crate::workspace::Workspace;
@@ -53,6 +54,8 @@ pub(crate) trait Feed: Send {
     async fn amount(&mut self) -> Result<Amount>;
     /// Describes the changes for the checks that precede them.
     fn incoming(&mut self) -> Incoming<'_>;
+    /// Returns the source's tree that the transfer with this marker was sending, if it is known and still exists.
+    async fn interrupted(&mut self, marker: &VisibleSnapshot) -> Result<Option<Tree>>;
     /// Is called when the transfer has passed these checks.
     async fn accept(&mut self) -> Result<()>;
     /// Pushes all changes. `attempts` are the states that earlier transfers from `base` may have left.
@@ -124,13 +127,15 @@ async fn find_base(workspace: &mut Workspace<'_>, header: &Header) -> Result<Tre
     if directory.attributes().await?.size > 0 {
         return Err(Error::NoCommonSnapshot);
     }
-    workspace.require_slots(1 + SLOTS_TO_CHECK + 1).await?;
+    workspace.require_slots(1 + SLOTS_TO_CHECK + SLOTS_TO_CHANGE).await?;
     let empty = workspace.take_empty().await?;
     if empty.attributes(empty.top).await?.size == 0 { Ok(empty) } else { Err(Error::NoCommonSnapshot) }
 }
 
-/// Every transfer has a snapshot of the first state and one of the last. Each stage that changes something adds one.
+/// Every transfer has a snapshot of the first state and one of the last.
 const SLOTS_TO_CHECK: u64 = 2;
+/// A transfer that changes something also has its marker and a snapshot of the result. A second stage adds another one.
+const SLOTS_TO_CHANGE: u64 = 2;
 
 /// The steps between finding the base and naming the result.
 struct Transfer<'a, 'b> {
@@ -146,13 +151,15 @@ struct Transfer<'a, 'b> {
 impl Transfer<'_, '_> {
     /// Returns a verified temporary snapshot that equals the live directory, and the amount of the last stage.
     async fn run(mut self) -> Result<(Tree, Amount)> {
-        let slots = SLOTS_TO_CHECK + u64::from(!self.is_present);
-        self.workspace.require_slots(slots).await?;
+        self.workspace.require_slots(SLOTS_TO_CHECK + if self.is_present { 0 } else { SLOTS_TO_CHANGE }).await?;
         let mut start = self.workspace.take(START).await?;
         let has_changed = !are_equal(self.base, &start).await?;
         if has_changed {
+            if !self.options.overwrites && !self.is_left_by_transfer(&start).await? {
+                return Err(Error::Changed);
+            }
             self.workspace.discard(&start).await;
-            self.workspace.require_slots(slots + 1).await?;
+            self.workspace.require_slots(SLOTS_TO_CHECK + SLOTS_TO_CHANGE + u64::from(!self.is_present)).await?;
             start = self.workspace.preserve(BEFORE_RECEIVE).await?;
         }
         let room = self.check(&start, has_changed).await?;
@@ -162,6 +169,25 @@ impl Transfer<'_, '_> {
         self.feed.verify(&result).await?;
         self.workspace.require_still(&result).await?;
         Ok((result, amount))
+    }
+
+    /// Returns whether the directory is as the last transfer has left it, whether that succeeded or was interrupted.
+    #[boxed]
+    async fn is_left_by_transfer(&mut self, start: &Tree) -> Result<bool> {
+        let (directory, base) = (self.workspace.directory, self.base);
+        if let Some(last) = last_received(directory).await?.filter(|last| *last != base.snapshot)
+            && are_equal(&directory.at(last), start).await?
+        {
+            return Ok(true);
+        }
+        let marker = self.workspace.snapshots.iter().rfind(|one| is_marker(one) && one.id > base.snapshot);
+        let Some(marker) = marker else { return Ok(false) };
+        let sent = self.feed.interrupted(marker).await?;
+        let incoming = match (self.feed.incoming(), &sent) {
+            (Incoming::Trees { old, .. }, Some(new)) => Incoming::Trees { old, new },
+            (incoming, _) => incoming,
+        };
+        explains(marker, base, start, incoming).await
     }
 
     /// Refuses a transfer that cannot succeed.
@@ -193,6 +219,9 @@ impl Transfer<'_, '_> {
     #[boxed]
     async fn change(&mut self, mut start: Tree, has_changed: bool) -> Result<(Tree, Amount)> {
         self.feed.accept().await?;
+        if has_changed || !self.is_present {
+            self.workspace.take_marker(self.header.uuid).await?;
+        }
         let (directory, progress) = (self.workspace.directory, self.workspace.progress);
         let is_attempt = |one: &&VisibleSnapshot| one.id > self.base.snapshot && Mark::Preserved.is_on(one);
         let mut attempts =

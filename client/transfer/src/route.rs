@@ -21,6 +21,8 @@ pub struct Options {
     pub is_same_cluster: bool,
     /// Whether all files are compared with the source, and not only those that were sent.
     pub verifies_all: bool,
+    /// Whether changes that others have made at the destination may be rolled back.
+    pub overwrites: bool,
 }
 
 /// The addresses of two directories. An address names the cluster and the path, and is the same in every transfer.
@@ -62,6 +64,12 @@ impl Route {
         }
         release_others(to, tags, [format!("{RECEIVE}-"), prefix(SEND, &self.source)]).await
     }
+}
+
+/// Returns the snapshot that the last transfer into a directory has brought, if the client's certificate holds it.
+pub(crate) async fn last_received(directory: &Directory) -> Result<Option<SnapshotId>> {
+    let mut holds = directory.lasting_holds().await?.into_iter();
+    Ok(holds.find(|hold| is_of_transfer(&hold.tag) && hold.tag.starts_with(RECEIVE)).map(|hold| hold.snapshot))
 }
 
 async fn hold(

@@ -15,7 +15,7 @@ use crate::directory::{Directory, name_of};
 use crate::error::{Error, Result};
 use crate::holds::SessionHold;
 use crate::loader::{Arrived, Skip, add_arrived, produce_loaded};
-use crate::marks::{Mark, may_be_old_leftover};
+use crate::marks::{Mark, marker_name, may_be_old_leftover};
 use crate::metadata::Metadata;
 use crate::progress::{Amount, Progress, Stage};
 use crate::receive::{Feed, Received, estimate, receive};
@@ -51,7 +51,7 @@ pub async fn choose(source: &Directory, name: Option<&str>) -> Result<(VisibleSn
     }
 }
 
-/// Works like [`send_with`] without any option.
+/// Works like [`send_with`] with [`Options::overwrites`] as the only option.
 pub async fn send(
     source: &Directory,
     snapshot: &VisibleSnapshot,
@@ -59,7 +59,7 @@ pub async fn send(
     admin: &dyn SnapshotAdmin,
     progress: &Progress,
 ) -> Result<Received> {
-    send_with(source, snapshot, destination, admin, &Options::default(), progress).await
+    send_with(source, snapshot, destination, admin, &Options { overwrites: true, ..Options::default() }, progress).await
 }
 
 /// Transfers a snapshot to a directory of any cluster. The base is the newest earlier snapshot that both directories
@@ -162,7 +162,7 @@ pub fn check_file(input: impl Read) -> Result<Amount> {
     if is_complete { Ok(amount) } else { Err(Error::INCONSISTENT) }
 }
 
-/// Works like [`receive_file_with`] without any option.
+/// Works like [`receive_file_with`] with [`Options::overwrites`] as the only option.
 pub async fn receive_file(
     input: impl Read + Seek + Send,
     amount: Amount,
@@ -170,7 +170,8 @@ pub async fn receive_file(
     admin: &dyn SnapshotAdmin,
     progress: &Progress,
 ) -> Result<Received> {
-    receive_file_with(input, amount, destination, admin, &Options::default(), progress).await
+    receive_file_with(input, amount, destination, admin, &Options { overwrites: true, ..Options::default() }, progress)
+        .await
 }
 
 /// Receives the snapshot in a send file. `amount` is the result of [`check_file`], which refuses a damaged file before
@@ -270,6 +271,11 @@ impl Feed for Sender<'_> {
         Incoming::Trees { old: self.changes.old.as_ref(), new: &self.changes.new }
     }
 
+    async fn interrupted(&mut self, marker: &VisibleSnapshot) -> Result<Option<Tree>> {
+        let is_sent = |one: &VisibleSnapshot| name_of(marker).starts_with(&marker_name(one.uuid));
+        Ok(self.source.snapshots().await?.into_iter().find(is_sent).map(|one| self.source.at(one.id)))
+    }
+
     async fn accept(&mut self) -> Result<()> {
         let Some(route) = &self.options.holds else { return Ok(()) };
         route.hold_at_source(self.source, &self.held, self.changes.progress).await.map(drop)
@@ -323,6 +329,10 @@ impl<R: Read + Seek + Send> Feed for FileFeed<'_, R> {
 
     fn incoming(&mut self) -> Incoming<'_> {
         Incoming::File { top: self.top, changes: self }
+    }
+
+    async fn interrupted(&mut self, _: &VisibleSnapshot) -> Result<Option<Tree>> {
+        Ok(None)
     }
 
     async fn accept(&mut self) -> Result<()> {

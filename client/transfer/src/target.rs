@@ -23,6 +23,8 @@ use crate::tree::Tree;
 
 /// The modes of new inodes until they are finished. Only root can use an incomplete copy.
 pub(crate) const PRIVATE_DIRECTORY: u32 = 0o700;
+/// The start of the name of the directory in which moved inodes wait.
+pub(crate) const STAGING_PREFIX: &str = ".cairn-moving-";
 const PRIVATE_FILE: u32 = 0o600;
 
 /// The directory that is being changed.
@@ -154,7 +156,7 @@ impl Target {
 
     async fn parking_place(&self, source: InodeId) -> Result<(InodeId, Name)> {
         let create = || async {
-            let name = Name::new(format!(".cairn-moving-{}", SnapshotUuid::random()))?;
+            let name = Name::new(format!("{STAGING_PREFIX}{}", SnapshotUuid::random()))?;
             let made = self.client.make_node(self.directory, name.clone(), NewNode::Directory, PRIVATE_DIRECTORY);
             Ok::<_, ClientError>((made.await?.inode, name))
         };

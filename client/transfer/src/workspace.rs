@@ -7,7 +7,7 @@ use std::io::{BufReader, BufWriter, Seek};
 use async_trait::async_trait;
 use cairn_proto::block::BlockHash;
 use cairn_proto::clock::{Clock, SystemClock};
-use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::snapshots::{VisibleSnapshot, name_for_time};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
@@ -17,7 +17,7 @@ use crate::change::{Action, Change, Content, Sink};
 use crate::checker::{Checker, require_unchanged};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
-use crate::marks::{EMPTY, END, Mark, is_empty_base};
+use crate::marks::{EMPTY, END, Mark, is_empty_base, is_marker, marker_name};
 use crate::producer::{Data, produce};
 use crate::progress::{Amount, Progress, Stage};
 use crate::replaced::Replaced;
@@ -54,7 +54,7 @@ impl<'a> Workspace<'a> {
         progress: &'a Progress,
     ) -> Result<Self> {
         require_writable(directory)?;
-        let is_leftover = |one: &VisibleSnapshot| Mark::Temporary.is_on(one) && !is_empty_base(one);
+        let is_leftover = |one: &VisibleSnapshot| Mark::Temporary.is_on(one) && !is_empty_base(one) && !is_marker(one);
         let (leftovers, snapshots): (Vec<_>, _) = directory.own_snapshots().await?.into_iter().partition(is_leftover);
         let (temporary, tentative) = (Vec::new(), Vec::new());
         let this =
@@ -109,6 +109,15 @@ impl<'a> Workspace<'a> {
         let (_, tree) = self.create(EMPTY, Mark::Temporary).await?;
         self.tentative.push(tree.snapshot);
         Ok(tree)
+    }
+
+    /// Takes the snapshot that lets the next transfer recognize the changes of this one, in place of earlier ones.
+    pub(crate) async fn take_marker(&self, sent: SnapshotUuid) -> Result<()> {
+        self.create(&marker_name(sent), Mark::Temporary).await?;
+        for earlier in self.snapshots.iter().filter(|one| is_marker(one)) {
+            self.delete(earlier.id).await;
+        }
+        Ok(())
     }
 
     /// Preserves the present state in a snapshot whose name consists of a prefix and the time.
@@ -177,10 +186,12 @@ impl<'a> Workspace<'a> {
         };
         let is_superseded = self.temporary.iter().any(|id| existing.iter().all(|one| one.id != *id));
         let outcome = outcome.map_err(|error| if is_superseded { Error::Superseded } else { error });
+        // After another program has written, the changes are not only those of a transfer.
+        let ends_markers = matches!(outcome, Ok(_) | Err(Error::Differs { .. }));
         for one in existing {
             // The result of a transfer has lost its mark.
             let is_temporary = self.temporary.contains(&one.id) && Mark::Temporary.is_on(&one);
-            if is_temporary || self.tentative.contains(&one.id) {
+            if is_temporary || self.tentative.contains(&one.id) || (ends_markers && is_marker(&one)) {
                 self.delete(one.id).await;
             }
         }

@@ -187,7 +187,7 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
 /// Writes and removes files on a single disk with a trash. `pace` is called with the disk before each file.
 fn overflow_the_trash(disk_mib: u32, file_mib: usize, files: usize, pace: impl Fn(&Path)) {
     let cluster = DevCluster::with_shape(Shape { replicas: 1, disk_mib: Some(disk_mib), ..Shape::of(1) });
-    cluster.administer(&["trash", "set", "--keep", "1h"]);
+    cluster.administer(&["trash", "set", "--keep", "24h"]);
     let note = cluster.mount(1).join("note");
     write_synced(&note, b"frees no block");
     fs::remove_file(&note).expect("rm");

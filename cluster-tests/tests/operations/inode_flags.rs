@@ -169,7 +169,10 @@ fn a_transfer_changes_nothing_if_it_would_change_a_protected_file() {
     cluster.administer(&["snapshot", "create", "/d", "two"]);
     let file = file.to_str().expect("UTF-8");
     cluster.administer(&["snapshot", "send", "/d", "two", "--base", "one", "--file", file]);
-    let commands = [&["snapshot", "send", "/d", "two", "--to", "/copy"][..], &["snapshot", "receive", file, "/copy"]];
+    let commands = [
+        &["snapshot", "send", "/d", "two", "--to", "/copy", "--yes"][..],
+        &["snapshot", "receive", file, "/copy", "--yes"],
+    ];
     // A destination that has changed is first rolled back to the base.
     for change in ["true", "rm copy/a; echo local >copy/z"] {
         sh(change);

@@ -13,7 +13,7 @@ impl Machines {
     /// The configuration of the first server must not override the administrator's choice.
     fn switch_the_trash_off_and_restart(&mut self) {
         wait_until("the trash", BOUND, || self.json(&["status"])["trash"]["keep_s"] == 86_400);
-        self.administer(&["trash", "set", "--keep", "off"]);
+        self.administer(&["trash", "set", "--keep", "off", "--yes"]);
         self.stop(&self.config(1, "meta"));
         self.start_first_metadata_server();
     }

@@ -281,7 +281,7 @@ fn servers_of_0_5_0_show_a_new_client_no_trash() {
     let trash = cluster.path("mount1/.cairn-trash");
     assert_eq!(fs::metadata(&trash).map_err(|error| error.kind()).err(), Some(ErrorKind::NotFound));
     fs::create_dir(&trash).expect("mkdir");
-    cluster.now(&["trash", "set", "--keep", "1h"]);
+    cluster.now(&["trash", "set", "--keep", "1h", "--yes"]);
 }
 
 /// Updates a release that has erasure codes and holds.

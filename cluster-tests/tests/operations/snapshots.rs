@@ -40,6 +40,7 @@ fn check_bad_input(cluster: &DevCluster) {
         ("delete --id 999999999", "there is no snapshot with the ID 999999999"),
         ("schedule /home --every 10 --daily 1", "such as 10m"),
         ("schedule /home --every 10m", "--keep-last"),
+        ("schedule /home --daily 1", "give its interval with --every"),
         ("schedule /home --every 10m --daily 1001", "lower the total to 1000"),
         ("create /home receiving-start", "is reserved for the temporary snapshots of transfers"),
         ("hold /home other", "there is no snapshot \"other\" of /home"),
@@ -188,6 +189,7 @@ fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
         format!("{} {} --data {}", program("cairnctl").display(), fewer[..7].join(" "), cluster.data().display());
     let (code, text) = said(&mut shell(&mount, &format!("echo n | script -qec '{line}' /dev/null")));
     assert!(code != 0 && text.contains("keeping 2 newest") && text.contains("nothing was changed"), "{text}");
+    cluster.assert_refused(&fewer[..7], "add --yes");
     cluster.administer(&["snapshot", "hold", "/home", &created[1], "--tag", "kept"]);
     cluster.assert_prints(&fewer, "would delete 0 scheduled snapshots");
     cluster.administer(&["snapshot", "release", "/home", &created[1]]);
@@ -195,6 +197,16 @@ fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
 
     cluster.administer(&["snapshot", "schedule", "/home", "--off"]);
     assert_eq!(cluster.json(&["snapshot", "list", "/home"])[0]["schedule"], Value::Null);
+    cluster.assert_refused(&fewer[..7], "delete 1 scheduled snapshot");
+
+    // An omitted option keeps its value, and only a shorter retention needs consent.
+    let busy =
+        |options: &'static str| Vec::from_iter(["snapshot", "schedule", "/busy"].into_iter().chain(options.split(' ')));
+    for _ in 0..2 {
+        cluster.assert_prints(&busy("--daily 3"), "every 1s, keeping 2 newest, 3 daily");
+    }
+    cluster.assert_refused(&busy("--daily 0"), "add --yes");
+    cluster.assert_prints(&busy("--keep-last 0 --yes"), "every 1s, keeping 3 daily");
     assert_eq!(names(&cluster, "/home", true), created[1..]);
     let totals = &cluster.json(&["status"])["snapshots"];
     assert!(totals["directories"] == 2 && totals["schedules"] == 1, "{totals}");

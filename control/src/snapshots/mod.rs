@@ -6,32 +6,25 @@ pub(crate) mod copies;
 mod holds;
 pub(crate) mod interval;
 pub(crate) mod requests;
+mod schedule;
 mod session;
 mod view;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use cairn_admin::snapshot_retention;
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
-use cairn_proto::protocol::snapshots::{Schedule, SnapshotRequest, SnapshotsOf, check_new_name, name_for_time};
-use cairn_proto::typed;
+use cairn_proto::protocol::snapshots::{check_new_name, name_for_time};
 use cairn_runtime::boxed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
 use self::connection::{Connection, Selection, Wanted, path_text};
-use self::requests::Leader;
 pub(crate) use self::requests::count;
-use self::view::{DirectoryView, SnapshotView, schedule_text};
-use crate::admin::{AdminClient, path_bytes};
+use self::view::{DirectoryView, SnapshotView};
 use crate::error::ControlError;
-use crate::paths::{ClusterPath, Reading, Scope};
-use crate::target::Target;
-use crate::{confirmation, output};
-
-const CHANGE_SCHEDULE: &str = "change the snapshot schedule";
+use crate::output;
+use crate::paths::{ClusterPath, Reading};
 
 /// `cairnctl snapshot …`
 #[derive(Subcommand)]
@@ -86,9 +79,9 @@ pub(crate) enum SnapshotCommand {
     Release(holds::ReleaseArguments),
     /// Create and delete the snapshots of a directory automatically.
     ///
-    /// The schedule replaces any earlier schedule of the directory, and needs at least one retention rule. It deletes
-    /// every scheduled snapshot that no rule keeps, but never a manual or a held one. No snapshot is created while the
-    /// directory is unchanged. If the new rules delete existing snapshots, the command says so, and asks at a terminal.
+    /// An omitted option keeps its value, and 0 removes a retention rule. The schedule needs at least one rule. It
+    /// deletes every scheduled snapshot that no rule keeps, but never a manual or a held one. No snapshot is created
+    /// while the directory is unchanged. If the new rules delete snapshots or keep them for less time, the command asks.
     #[command(after_help = examples(&[
         (
             "Create a snapshot every 10 minutes, and keep fewer of them as they age",
@@ -96,7 +89,7 @@ pub(crate) enum SnapshotCommand {
         ),
         ("Remove the schedule, and keep its snapshots", "cairnctl snapshot schedule /home --off"),
     ]))]
-    Schedule(ScheduleArguments),
+    Schedule(schedule::ScheduleArguments),
     /// Report a problem if a directory stops receiving snapshots.
     ///
     /// Run this on the receiving cluster. `cairnctl status` and the alerts then report the directory if no transfer
@@ -159,40 +152,6 @@ pub(crate) struct DeleteArguments {
     json: bool,
 }
 
-/// `cairnctl snapshot schedule`
-#[derive(Args)]
-pub(crate) struct ScheduleArguments {
-    #[command(flatten)]
-    target: Target,
-    /// The directory, given as a path on a mount or from the cluster's root.
-    #[arg(value_name = "DIR")]
-    directory: ClusterPath,
-    /// The time between two snapshots, such as 10m or "2 days". Required unless `--off` is given.
-    #[arg(long, value_name = "INTERVAL", value_parser = interval::parse, required_unless_present = "off")]
-    every: Option<u64>,
-    /// Remove the schedule. Its snapshots remain.
-    #[arg(long, conflicts_with_all = ["every", "keep_last", "hourly", "daily", "weekly", "monthly"])]
-    off: bool,
-    /// Show how many snapshots the new rules would delete, and change nothing.
-    #[arg(long)]
-    dry_run: bool,
-    /// Keep the N newest snapshots.
-    #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Retention rules")]
-    keep_last: u32,
-    /// Keep the newest snapshot of each of the last N hours that have one.
-    #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Retention rules")]
-    hourly: u32,
-    /// Keep the newest snapshot of each of the last N days that have one. Days begin at midnight UTC.
-    #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Retention rules")]
-    daily: u32,
-    /// Keep the newest snapshot of each of the last N weeks that have one. Weeks begin on Monday.
-    #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Retention rules")]
-    weekly: u32,
-    /// Keep the newest snapshot of each of the last N months that have one.
-    #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Retention rules")]
-    monthly: u32,
-}
-
 /// Runs a `snapshot` command.
 pub(crate) async fn run(command: &SnapshotCommand) -> Result<(), ControlError> {
     match command {
@@ -202,7 +161,7 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<(), ControlError> {
         SnapshotCommand::Hold(arguments) => holds::hold(arguments).await,
         SnapshotCommand::Holds(arguments) => holds::list(arguments).await,
         SnapshotCommand::Release(arguments) => holds::release(arguments).await,
-        SnapshotCommand::Schedule(arguments) => schedule(arguments).await,
+        SnapshotCommand::Schedule(arguments) => schedule::run(arguments).await,
         SnapshotCommand::Expect(arguments) => backup_health::expect(arguments).await,
         SnapshotCommand::Copy(command) => copies::run(command).await,
     }
@@ -213,7 +172,7 @@ async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
     let CreateArguments { selection, directory, name, json } = arguments;
     let name = name.clone().unwrap_or_else(|| name_for_time(SystemClock.wall()));
     let create = async |connection: &mut Connection<'_>| {
-        let directory = directory.for_change(connection.scope(), Reading::Directory).await?;
+        let directory = directory.resolve(connection.scope(), Reading::Directory).await?;
         Ok((SnapshotView::of(connection.create(&directory, name).await?), directory))
     };
     let (view, directory) = selection.with(create).await?;
@@ -226,7 +185,7 @@ async fn list(arguments: &ListArguments) -> Result<(), ControlError> {
     let ListArguments { selection, directory, json } = arguments;
     let find = async |connection: &mut Connection<'_>| {
         let directory = match directory {
-            Some(path) => Some(path.for_viewing(connection.scope(), Reading::Directory).await?),
+            Some(path) => Some(path.resolve(connection.scope(), Reading::Directory).await?),
             None => None,
         };
         let (mut views, mut holds) = (connection.directories(directory.as_deref()).await?, BTreeMap::new());
@@ -271,56 +230,6 @@ async fn delete(arguments: &DeleteArguments) -> Result<(), ControlError> {
     Ok(())
 }
 
-async fn schedule(arguments: &ScheduleArguments) -> Result<(), ControlError> {
-    let ScheduleArguments { ref target, ref directory, every, keep_last, hourly, daily, weekly, monthly, .. } =
-        *arguments;
-    let schedule = every.map(|every_s| Schedule { every_s, keep_last, hourly, daily, weekly, monthly });
-    schedule.iter().try_for_each(Schedule::check).map_err(|reason| ControlError::BadSchedule { reason })?;
-    let client = target.client()?;
-    let directory = &directory.for_change(Scope::Administrator(&client), Reading::Directory).await?;
-    let request = typed!(SnapshotRequest::SetSchedule { path: path_bytes(directory), schedule });
-    let (doomed, replaced) = match &schedule {
-        Some(schedule) => consequences(&client, directory, schedule).await?,
-        None => (0, None),
-    };
-    if let Some(old) = replaced {
-        output::remark(format!("cairnctl: the present schedule is {}", schedule_text(&old)));
-    }
-    let loss = output::quantity(doomed, "scheduled snapshot", "scheduled snapshots");
-    if arguments.dry_run {
-        output::line(format!("this would delete {loss} of {}", path_text(directory)));
-        return Ok(());
-    }
-    if doomed > 0 {
-        output::remark(format!("cairnctl: the new rules delete {loss}"));
-        confirmation::ask("Continue?", "the schedule")?;
-    }
-    Leader::find(&client).await?.request(CHANGE_SCHEDULE, &request).await?;
-    output::line(match schedule {
-        Some(schedule) => format!("scheduled snapshots of {} {}", path_text(directory), schedule_text(&schedule)),
-        None => format!("{} has no schedule now; its snapshots remain until you delete them", path_text(directory)),
-    });
-    Ok(())
-}
-
-/// Returns how many of the existing snapshots a schedule deletes, and the other schedule that it replaces.
-#[boxed(?Send)]
-async fn consequences(
-    client: &AdminClient,
-    directory: &Path,
-    new: &Schedule,
-) -> Result<(u64, Option<Schedule>), ControlError> {
-    let mut leader = Leader::find(client).await?;
-    let request = typed!(SnapshotRequest::List(SnapshotsOf::Path(path_bytes(directory))));
-    let (found, snapshots) = leader.request(CHANGE_SCHEDULE, &request).await?;
-    let mut doomed = snapshot_retention::expired(new, &snapshots);
-    if !doomed.is_empty() {
-        let holds = Connection::Administrator(leader).holds(Some(found.directory)).await?;
-        doomed.retain(|id| holds.iter().all(|hold| hold.id.snapshot != *id));
-    }
-    Ok((doomed.len() as u64, found.schedule.filter(|old| old != new)))
-}
-
 fn parse_name(text: &str) -> Result<String, String> {
     check_new_name(text, SnapshotUuid::random()).map(|()| text.to_owned())
 }
@@ -361,8 +270,6 @@ mod tests {
             "delete /a",
             "delete /a --id 1",
             "delete /a b --id 1",
-            "schedule /a",
-            "schedule /a --daily 1",
             "schedule /a --every 10 --daily 1",
             "schedule /a --off --every 1h",
             "schedule /a --off --keep-last 1",

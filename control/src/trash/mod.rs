@@ -25,14 +25,16 @@ pub(crate) enum TrashCommand {
     /// Set how long the cluster keeps removed files, and whether users can recover them.
     ///
     /// The time also applies to what the trash already holds, so a shorter time destroys the older entries. The command
-    /// says so, and asks at a terminal.
+    /// asks before it shortens the time.
     #[command(after_help = examples(&[
         ("Keep removed files for a week", "cairnctl trash set --keep 7d"),
         ("Let users copy their files from .cairn-trash", "cairnctl trash set --browse on"),
-        ("Empty the trash, and switch it off", "cairnctl trash set --keep off"),
+        ("Empty the trash, and switch it off", "cairnctl trash set --keep off --yes"),
     ]))]
     Set(settings::SetArguments),
     /// Make removals below a directory final, or list such directories.
+    ///
+    /// The command asks before it ends the protection of a directory.
     #[command(after_help = examples(&[("Keep temporary files out of the trash", "cairnctl trash exclude /scratch")]))]
     Exclude(settings::ExcludeArguments),
     /// List removed files and trees, oldest first. A tree takes one line, unless you search inside it.
@@ -46,6 +48,9 @@ pub(crate) enum TrashCommand {
     /// The command replaces nothing, and can be repeated. It leaves out locks and other working files of programs, and
     /// prints the commands that bring them back. The exit code is 4 if a name was taken, a file may be
     /// incomplete, or a part of the removal has expired or was left out.
+    ///
+    /// If several removals may be meant, choose with `--since` or `--id`. The command asks before it restores files
+    /// into a directory that more users can enter than their former one.
     #[command(after_help = examples(&[
         ("Undo the removal of a tree", "cairnctl trash restore /home/ann/thesis"),
         ("Get the files as they were 20 minutes ago", "cairnctl trash restore /home/ann --before 20m --to /earlier"),

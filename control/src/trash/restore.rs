@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::left_out::{self, LeftOutView};
 use super::moment;
 use super::text::{amount, text_of};
+use crate::confirmation::Consent;
 use crate::error::ControlError;
 use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
@@ -46,6 +47,8 @@ pub(crate) struct RestoreArguments {
     /// Show what would be restored, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     options: ClientOptions,
 }
@@ -150,29 +153,35 @@ pub(super) async fn run(arguments: &RestoreArguments) -> Result<bool, ControlErr
     Site::with(arguments.options.load()?, None, async |site| {
         let (scope, mut paths) = (Scope::Client(&site.client), Vec::new());
         for path in &arguments.path {
-            paths.push(path.read(scope, Reading::LocalEntry, !dry_run).await?);
+            paths.push(path.resolve(scope, Reading::Removed).await?);
         }
         if paths.is_empty() {
             paths.push(PathBuf::from("/"));
         }
-        let mut options = Options { selection, to: None, dry_run, counts_all: arguments.options.json };
+        let mut options = Options { selection, to: None, dry_run, counts_all: arguments.options.json, widens: false };
         if let Some(to) = &arguments.to {
-            options.to = Some(to.read(scope, Reading::LocalDestination, !dry_run).await?);
+            to.check_not_local().await?;
+            options.to = Some(to.resolve(scope, Reading::Destination).await?);
         }
         let (mut is_complete, mut failure) = (true, None);
         for path in &paths {
-            let (restored, warnings) = with_progress(async |progress| {
-                (trash::restore(&site.client, path, &options, progress).await, progress.warnings())
-            })
-            .await;
-            match restored {
-                Ok(restored) => {
+            let restore = async |widens| {
+                let options = Options { widens, ..options.clone() };
+                with_progress(async |progress| {
+                    let restored = trash::restore(&site.client, path, &options, progress).await;
+                    restored.map(|restored| (restored, progress.warnings()))
+                })
+                .await
+            };
+            let outcome = arguments.consent.attempt(restore).await;
+            match outcome.and_then(|outcome| outcome.map_err(|error| explain(error, &options))) {
+                Ok((restored, warnings)) => {
                     let view = RestoredView::of(&restored, dry_run, warnings, &arguments.options.suffix());
                     output::show_as(&view, arguments.options.json, view.text());
                     is_complete &= view.complete;
                 }
                 Err(error) => {
-                    if let Some(earlier) = failure.replace(explain(error, &options)) {
+                    if let Some(earlier) = failure.replace(error) {
                         output::remark(format!("cairnctl: {FAILURE}: {earlier}"));
                     }
                 }

@@ -1,5 +1,6 @@
 //! `cairnctl trash set` and `exclude`, which decide what the trash keeps.
 
+use std::path::Path;
 use std::time::Duration;
 
 use cairn_admin::cluster_report::retention;
@@ -14,11 +15,12 @@ use serde::Serialize;
 
 use super::text::{amount, text_of};
 use crate::admin::path_bytes;
+use crate::confirmation::Consent;
 use crate::error::ControlError;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::snapshots::requests::Leader;
 use crate::target::Listing;
-use crate::{compat, confirmation, output};
+use crate::{compat, output};
 
 /// `cairnctl trash set`
 #[derive(Args)]
@@ -34,6 +36,8 @@ pub(crate) struct SetArguments {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     listing: Listing,
 }
 
@@ -46,6 +50,8 @@ pub(crate) struct ExcludeArguments {
     /// Remove the directory's exclusion.
     #[arg(long, requires = "directory")]
     remove: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     listing: Listing,
 }
@@ -88,9 +94,9 @@ pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
         output::show_as(&json, arguments.listing.json, text);
         return Ok(());
     }
-    if let Some(loss) = loss {
-        output::remark(format!("cairnctl: this destroys {loss}"));
-        confirmation::ask("Continue?", "the retention time")?;
+    if keep_s < summary.period.keep_s {
+        let (old, loss) = (retention(summary.period.keep_s), loss.as_deref().unwrap_or("nothing yet"));
+        arguments.consent.require(format!("this shortens the retention time of {old}, and destroys {loss}"))?;
     }
     // Browsing needs the higher feature level, so its refusal leaves both settings as they were.
     if browse != was_browsable {
@@ -148,7 +154,10 @@ pub(super) async fn exclude(arguments: &ExcludeArguments) -> Result<(), ControlE
     let client = arguments.listing.target.client()?;
     let (mut leader, mut lines) = (Leader::find(&client).await?, Vec::new());
     if let Some(directory) = &arguments.directory {
-        let path = directory.for_change(Scope::Administrator(&client), Reading::LocalDirectory).await?;
+        let path = directory.resolve(Scope::Administrator(&client), Reading::Directory).await?;
+        if !arguments.remove && is_protected(&mut leader, &text_of(&path)).await? {
+            arguments.consent.require(format!("this makes removals below {} final", Printable(&text_of(&path))))?;
+        }
         let request = typed!(TrashAdminRequest::Exclude { path: path_bytes(&path), excluded: !arguments.remove });
         leader.request("change an exclusion from the trash", &request).await?;
         if arguments.remove {
@@ -165,6 +174,13 @@ pub(super) async fn exclude(arguments: &ExcludeArguments) -> Result<(), ControlE
     }
     output::show_as(&all, arguments.listing.json, lines.join("\n"));
     Ok(())
+}
+
+/// Returns whether the trash keeps what is removed below a path.
+async fn is_protected(leader: &mut Leader<'_>, path: &str) -> Result<bool, ControlError> {
+    let summary = leader.request("configure the trash", &typed!(TrashAdminRequest::Summary)).await?;
+    let mut excluded = exclusions(leader).await?.into_iter().filter_map(|exclusion| exclusion.path);
+    Ok(summary.period.keep_s > 0 && !excluded.any(|above| Path::new(path).starts_with(above)))
 }
 
 async fn exclusions(leader: &mut Leader<'_>) -> Result<Vec<ExclusionView>, ControlError> {

@@ -41,6 +41,8 @@ pub struct Restored {
     pub possibly_incomplete: Vec<PathBuf>,
     /// Whether a part of what was asked for may have expired.
     pub expired: bool,
+    /// Whether a later version, or a part of the removal, may never have been kept. A warning gives the reason.
+    pub is_doubtful: bool,
     /// The time of the latest removal that has expired anywhere in the cluster, if `expired` is set.
     pub expired_until: Timestamp,
     /// The directories that are known to have lost entries of the selected period, whose names are unknown.
@@ -57,6 +59,7 @@ impl Restored {
     /// Returns whether all that was asked for is known to be back.
     pub fn is_complete(&self) -> bool {
         let has_gap = self.expired || !self.expired_in.is_empty() || self.left_out.iter().any(|left| left.is_missing);
+        let has_gap = has_gap || self.is_doubtful;
         self.taken.is_empty() && self.unavailable.is_empty() && self.possibly_incomplete.is_empty() && !has_gap
     }
 }

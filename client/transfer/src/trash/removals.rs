@@ -99,7 +99,7 @@ pub(super) fn groups(contents: &Contents, top: Option<u64>) -> Vec<Group<'_>> {
 /// Returns the selected entries, newest first, followed by the logs of the databases among them.
 pub(super) fn select(contents: &Contents, selection: Selection) -> Vec<&Found> {
     let mut selected = match selection {
-        Selection::Latest => latest(contents),
+        Selection::Latest => latest(contents).concat(),
         // `period::turn_back` has dropped the later versions.
         Selection::Since(start) | Selection::Before(start) => {
             let is_recent = |found: &Found| found.entry.removed >= start.time(contents.period.now);
@@ -174,7 +174,8 @@ fn prefer_old(contents: &Contents, groups: &mut Vec<Group<'_>>) {
 }
 
 /// Returns the last removal. It has many groups if the directory still exists, as after `rm -r *` or an interruption.
-fn latest(contents: &Contents) -> Vec<&Found> {
+/// The result is divided where a pause between two groups leaves open whether they belong together, newest part first.
+pub(super) fn latest(contents: &Contents) -> Vec<Vec<&Found>> {
     let is_whole = |group: &Group<'_>| group.members[0].path == contents.path;
     let mut all = candidates(contents);
     all.retain(|group| is_whole(group) || (group.around.is_none() && !group.members[0].entry.replaced));
@@ -182,16 +183,20 @@ fn latest(contents: &Contents) -> Vec<&Found> {
         all.truncate(index + 1);
     }
     prefer_old(contents, &mut all);
-    let (mut selected, mut start, mut paths) = (Vec::<&Found>::new(), None::<Timestamp>, HashSet::<&Path>::new());
+    let (mut parts, mut start, mut paths) = (Vec::<Vec<&Found>>::new(), None::<Timestamp>, HashSet::<&Path>::new());
     for group in all {
         // Rules 1 and 5.
         let (top, pause) = (group.members[0], if group.is_young { SHORT_PAUSE } else { PAUSE });
         if start.is_none_or(|start| between(top.entry.removed, start) <= pause) && paths.insert(&top.path) {
+            let continues = start.is_some_and(|start| between(top.entry.removed, start) <= SHORT_PAUSE);
             start = Some(start.map_or(group.start, |start| start.min(group.start)));
-            selected.extend(group.members);
+            match parts.last_mut().filter(|_| continues) {
+                Some(part) => part.extend(group.members),
+                None => parts.push(group.members),
+            }
         }
     }
-    selected
+    parts
 }
 
 /// Counts the removed names at and below `top` that are not among the selected ones.

@@ -20,7 +20,7 @@ use super::exposure::is_more_open;
 use super::left_out::{Choice, Reason};
 use super::period;
 use super::plan::{Item, Plan, Restored};
-use super::removals::{PAUSE, SHORT_PAUSE, Selection, count_others, select};
+use super::removals::{PAUSE, SHORT_PAUSE, Selection, count_others, latest, select};
 use super::staging::{STAGING, Staging};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
@@ -41,6 +41,8 @@ pub struct Options {
     pub dry_run: bool,
     /// Whether to read the entries before the selected period even if they are many, so that the report counts all.
     pub counts_all: bool,
+    /// Whether the files may return into a directory that more users can enter than their former one.
+    pub widens: bool,
 }
 
 /// Restores what is missing at and below a path. It replaces nothing, leaves the trash as it is, and can be repeated.
@@ -64,6 +66,9 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     let top = if matches!(options.selection, Selection::Id(_)) { &selected[0].path } else { &contents.path };
     let (wanted, to) = (contents.with_ancestors(&selected), options.to.as_deref());
     let mut plan = Plan::make(&client, &wanted, top, to).await.map_err(explain_change)?;
+    if options.selection == Selection::Latest {
+        require_one_removal(&contents, &plan, since)?;
+    }
     let period = period_of(&contents, options.selection, since);
     plan.report.left_out = Choice { top, to, selected: &wanted, refused: &plan.refused, period }.left_out(&contents);
     if matches!(options.selection, Selection::Before(_)) {
@@ -71,20 +76,22 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     }
     note_expired(&contents, &gaps, period, &mut plan.report);
     plan.report.unavailable.extend(lost);
-    if let Some(to) = to {
-        warn_of_destination(&client, &wanted, (top, &Path::new("/").join(to)), &plan, progress).await?;
+    if let Some(to) = to.map(|to| Path::new("/").join(to))
+        && check_destination(&client, &wanted, (top, &to), &plan, progress).await?
+    {
+        plan.wider.push(to);
     }
-    if let Some(path) = plan.wider.first() {
-        progress.warn(format!("existing directories keep their modes, and {path:?} is more open than the removed one"));
+    let gains_files = |directory: &&PathBuf| plan.items.iter().any(|item| item.path.starts_with(directory));
+    if let Some(path) = plan.wider.iter().find(gains_files).filter(|_| !options.widens) {
+        return Err(Error::MoreOpen { path: path.clone() });
     }
     if contents.is_excluded {
         let last = selected[0].entry.removed;
+        plan.report.is_doubtful = true;
         progress.warn(format!("the path is now excluded from the trash, so this is the earlier removal of {last}"));
     }
-    if selected[0].entry.was_excluded {
-        plan.report.unavailable.push(selected[0].path.clone());
-    }
-    let expired = check_period(&contents, &selected, (top, since), options.selection, progress);
+    plan.report.unavailable.extend(selected.iter().filter(|it| it.entry.was_excluded).map(|it| it.path.clone()));
+    let expired = check_period(&contents, &selected, (top, since), options.selection, &mut plan.report, progress);
     let taken = if options.dry_run {
         check(&client, &plan).await.map(|_| HashSet::new())?
     } else {
@@ -93,6 +100,19 @@ pub async fn restore(client: &Client, path: &Path, options: &Options, progress: 
     let expired_until = contents.period.expired.max(contents.period.short_lived_expired).unwrap_or_default();
     let older = count_others(&contents, top, &selected);
     Ok(Restored { expired, expired_until, since, older, ..plan.into_report(&taken) })
+}
+
+/// Fails if the plan brings back something that may have been removed on purpose, shortly before the last removal.
+fn require_one_removal(contents: &Contents, plan: &Plan, first: Timestamp) -> Result<()> {
+    let parts = latest(contents);
+    let Some((last, others)) = parts.split_first() else { return Ok(()) };
+    let planned: HashSet<u64> = plan.items.iter().filter_map(|item| Some(item.entry.as_ref()?.key.id)).collect();
+    let Some(earlier) = others.iter().flatten().find(|found| planned.contains(&found.entry.key.id)) else {
+        return Ok(());
+    };
+    let (earlier, later) = (earlier.path.clone(), last[0].path.clone());
+    let last = last.iter().map(|found| found.entry.removed).min().unwrap_or(first);
+    Err(Error::SeveralRemovals { earlier, later, first, last })
 }
 
 /// Reports a restore that has only found entries which do not return unless they are named.
@@ -122,14 +142,14 @@ fn note_expired(contents: &Contents, gaps: &[Found], (length, end): (Duration, T
     report.expired_in = BTreeSet::from_iter(directories).into_iter().map(Path::to_owned).collect();
 }
 
-/// Warns if the files will not be where, or as private as, a user may expect.
-async fn warn_of_destination(
+/// Warns if a file will not be where a user may expect. Returns whether more users can reach the files in `to`.
+async fn check_destination(
     client: &Client,
     wanted: &[&Found],
     (top, to): (&PathBuf, &Path),
     plan: &Plan,
     progress: &Progress,
-) -> Result<()> {
+) -> Result<bool> {
     let named = wanted.iter().find(|found| found.path.starts_with(top)).filter(|found| found.path == *top);
     let is_file = named.is_some_and(|found| found.entry.kind != NodeKind::Directory);
     if let [directory, file, ..] = plan.items.as_slice()
@@ -141,10 +161,7 @@ async fn warn_of_destination(
         progress.warn(format!("--to names a directory, so the file's path is {:?}", file.path));
     }
     let base = if is_file { top.parent().unwrap_or(top) } else { top.as_path() };
-    if is_more_open(client, wanted, base, to).await? {
-        progress.warn(format!("more users can enter {to:?} than could enter {base:?}, so check its permissions"));
-    }
-    Ok(())
+    is_more_open(client, wanted, base, to).await
 }
 
 /// Returns a duration and a time. A removal that preceded the time by more than that is no part of the selection.
@@ -209,12 +226,14 @@ fn check_period(
     selected: &[&Found],
     (top, since): (&PathBuf, Timestamp),
     selection: Selection,
+    report: &mut Restored,
     progress: &Progress,
 ) -> bool {
     let period = contents.period;
     if selected[0].path == *top && selected[0].entry.kind != NodeKind::Directory {
         // Below feature level 9, a short-lived file can expire before its predecessors.
         if !matches!(selection, Selection::Id(_)) && period.short_lived_expired >= Some(selected[0].entry.removed) {
+            report.is_doubtful = true;
             progress.warn("if a later version existed for less than a minute, it may have expired already".to_owned());
         }
         return false;
@@ -229,6 +248,7 @@ fn check_period(
         Selection::Latest | Selection::Id(_) => enabled.plus(SHORT_PAUSE) >= since && has_older(*enabled),
     };
     if let Some(enabled) = period.enabled.filter(is_late) {
+        report.is_doubtful |= matches!(selection, Selection::Latest | Selection::Id(_));
         progress.warn(format!("the trash has only been on since {enabled}, and lacks what was removed before"));
     }
     for Found { path, .. } in selected.iter().filter(|found| found.entry.was_excluded) {
@@ -304,7 +324,9 @@ mod tests {
             let period =
                 TrashPeriod { now: at(4000), keep_s: 86_400, enabled: None, expired: None, short_lived_expired };
             let contents = Contents { path: path.clone(), period, ..Contents::default() };
-            assert!(!check_period(&contents, &[&found], (&path, at(100)), selection, &progress));
+            let mut report = Restored::default();
+            assert!(!check_period(&contents, &[&found], (&path, at(100)), selection, &mut report, &progress));
+            assert_eq!(report.is_complete(), warnings == 0);
             assert_eq!(progress.warnings().len(), warnings, "{seconds} s, {selection:?}");
         }
     }

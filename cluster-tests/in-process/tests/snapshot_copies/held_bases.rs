@@ -14,9 +14,13 @@ async fn held(site: &Site, directory: &Directory) -> Vec<String> {
     holds.into_iter().map(|hold| hold.name).collect()
 }
 
+fn route(source: &str, destination: &str) -> Route {
+    Route { source: source.to_owned(), destination: destination.to_owned() }
+}
+
 /// Sends the newest snapshot between two directories, each of which is given with its address.
 async fn pull(from: (&str, &Directory), to: (&str, &Directory), admin: &dyn SnapshotAdmin) -> Result<Received, Error> {
-    let holds = Some(Route { source: from.0.to_owned(), destination: to.0.to_owned() });
+    let holds = Some(route(from.0, to.0));
     let (snapshot, hold) = choose(from.1, None).await?;
     let options = Options { holds, ..Options::default() };
     let outcome = send_with(from.1, &snapshot, to.1, admin, &options, &Progress::default()).await;
@@ -52,7 +56,10 @@ async fn recoveries_leave_no_hold_once_the_pulls_continue() {
     pull(main, offsite, &there).await.expect("the first pull");
     pull(offsite, ("third", &third), &there).await.expect("a copy of the copy");
     site.write(source.inode(), "changed", 0, data(7, 5)).await;
-    pull(offsite, main, &site).await.expect("the recovery");
+    assert!(matches!(pull(offsite, main, &site).await, Err(Error::Changed)));
+    let options = Options { holds: Some(route(offsite.0, main.0)), overwrites: true, ..Options::default() };
+    let copy = vault.snapshot("new").await.expect("listed");
+    send_with(&vault, &copy, &source, &site, &options, &Progress::default()).await.expect("the recovery");
     site.snapshot(&source, "next").await;
     pull(main, offsite, &there).await.expect("the next pull");
     assert_eq!(held(&site, &source).await, ["next"]);
@@ -67,4 +74,18 @@ async fn recoveries_leave_no_hold_once_the_pulls_continue() {
     pull(offsite, ("third", &third), &there).await.expect("a copy of the copy");
     assert_eq!(held(&rebuilt, &home).await, ["last"]);
     assert_eq!(held(&there, &vault).await, ["last", "last"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_destination_that_equals_its_last_snapshot_needs_no_consent_for_an_older_base() {
+    let (Setup { site, source, new, old }, there) = (Setup::new(100).await, Site::start().await);
+    let vault = there.directory("/vault").await;
+    let options = Options { holds: Some(route("main", "vault")), ..Options::default() };
+    let send = async |snapshot| send_with(&source, snapshot, &vault, &there, &options, &Progress::default()).await;
+    for snapshot in [&old, &new, &old, &new] {
+        send(snapshot).await.expect("send");
+    }
+    there.walk_live(&vault).await.assert_same(&site.walk(&source, new.id).await, "sent");
+    there.write(vault.inode(), "own", 0, data(0, 1)).await;
+    assert!(matches!(send(&old).await, Err(Error::Changed)));
 }

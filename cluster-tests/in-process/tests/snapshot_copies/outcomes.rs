@@ -52,6 +52,55 @@ async fn a_destination_that_has_the_snapshot_is_restored_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn changes_of_others_are_refused_without_a_trace_even_after_an_interruption() {
+    let setup = Setup::new(100).await;
+    let (Setup { site, source, old, new }, options) = (&setup, Options::default());
+    // The first three changes concern names that the interrupted transfer leaves alone.
+    let cases = [0, 5, 8].map(|kind| (kind, true)).into_iter().chain((0..TAMPERINGS).map(|kind| (kind, false)));
+    for (kind, is_interrupted) in cases {
+        let copy = site.directory(&format!("/copy-{kind}-{is_interrupted}")).await;
+        setup.send(old, &copy, site).await.expect("the base");
+        let admin = Disturbed::new(site, RESULT, None, is_interrupted);
+        assert_eq!(setup.send(new, &copy, &admin).await.is_err(), is_interrupted);
+        tamper(site, copy.inode(), kind).await;
+        let (before, mut names) = (site.walk_live(&copy).await, site.names(&copy).await);
+        names.retain(|name| name != RESULT);
+        for _ in 0..2 {
+            let refused = send_with(source, new, &copy, site, &options, &Progress::default()).await;
+            assert!(matches!(refused, Err(Error::Changed)), "change {kind}, {is_interrupted}: {refused:?}");
+        }
+        site.walk_live(&copy).await.assert_same(&before, "refused");
+        assert_eq!(site.names(&copy).await, names);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfers_need_no_consent_after_their_own_interruptions() {
+    let (site, options) = (Site::start().await, Options::default());
+    let (home, vault) = (site.directory("/home").await, site.directory("/vault").await);
+    let mut changes = RandomChanges { rng: StdRng::seed_from_u64(4), directories: vec![home.inode()] };
+    let mut resumed = 0;
+    // Each night has a new snapshot, and most transfers end early.
+    for night in 0..24 {
+        changes.make(&site.user, 15).await;
+        let (snapshot, progress) = (site.snapshot(&home, &format!("night {night}")).await, Progress::default());
+        let mut polls = 0;
+        let stops = || {
+            polls += u32::from(matches!(progress.status().stage, Stage::RollingBack | Stage::Copying));
+            night % 3 != 2 && polls > 2 + night
+        };
+        let outcome = run_until(pin!(send_with(&home, &snapshot, &vault, &site, &options, &progress)), stops).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if let Some(outcome) = outcome {
+            resumed += u32::from(outcome.unwrap_or_else(|error| panic!("night {night}: {error}")).preserved.is_some());
+            site.walk_live(&vault).await.assert_same(&site.walk(&home, snapshot.id).await, "sent");
+            assert!(site.names(&vault).await.iter().all(|name| !name.starts_with("receiving-")));
+        }
+    }
+    assert!(resumed > 0, "no interruption has left a change");
+}
+
+#[tokio::test(start_paused = true)]
 async fn files_that_have_returned_with_new_inodes_are_no_change() {
     for seed in [2, 3] {
         let limits = if seed % 2 == 1 { Tunables::small(seed) } else { Tunables::PRODUCTION };
@@ -180,18 +229,19 @@ async fn a_second_transfer_makes_the_first_one_fail() {
 
 #[tokio::test(start_paused = true)]
 async fn an_operation_needs_its_snapshot_slots_before_it_begins() {
-    Tunables { snapshots_per_directory: 6, ..Tunables::PRODUCTION }.install();
+    Tunables { snapshots_per_directory: 7, ..Tunables::PRODUCTION }.install();
     let setup = Setup::new(100).await;
     let (site, copy) = (&setup.site, setup.site.directory("/copy").await);
     let base = setup.send(&setup.old, &copy, site).await.expect("the base").snapshot;
     site.write(copy.inode(), "own", 0, data(0, 1)).await;
     let before = site.walk_live(&copy).await;
     let mut fillers = Vec::new();
-    for text in ["a", "b", "c"] {
+    for text in ["a", "b", "c", "d"] {
         fillers.push(site.snapshot(&copy, text).await.id);
     }
     let refused = roll_back(&copy, base, site, &Progress::default()).await;
     assert!(matches!(refused, Err(Error::TooManySnapshots { excess: 1, .. })), "{refused:?}");
+    site.cluster.delete_snapshot(fillers[3]).await;
     site.cluster.delete_snapshot(fillers[2]).await;
     let refused = setup.send(&setup.new, &copy, site).await;
     assert!(matches!(refused, Err(Error::TooManySnapshots { excess: 1, .. })), "{refused:?}");
@@ -199,7 +249,6 @@ async fn an_operation_needs_its_snapshot_slots_before_it_begins() {
     site.walk_live(&copy).await.assert_same(&before, "refused");
     site.cluster.delete_snapshot(fillers[1]).await;
     setup.assert_arrives(&copy).await;
-    site.cluster.delete_snapshot(fillers[0]).await;
     roll_back(&copy, base, site, &Progress::default()).await.expect("three slots are enough");
 }
 

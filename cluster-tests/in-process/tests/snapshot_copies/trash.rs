@@ -200,6 +200,29 @@ async fn an_earlier_removal_is_listed_separately_and_returns_only_on_request() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removals_from_a_live_directory_return_together_only_without_a_pause() {
+    for (pause_ms, expected) in [(800, Some(2)), (1200, None), (20_000, None), (62_000, Some(1))] {
+        let scene = Scene::new().await;
+        scene.file(scene.tree, "job", 1).await;
+        scene.file(scene.tree, "report", 2).await;
+        pass(60).await;
+        scene.unlink(scene.tree, "job").await;
+        sleep(Duration::from_millis(pause_ms)).await;
+        scene.unlink(scene.tree, "report").await;
+        match scene.attempt(TREE, Options::default()).await {
+            Err(Error::SeveralRemovals { last, .. }) if expected.is_none() => {
+                assert!(scene.names(TREE).await.is_empty());
+                scene.restore(TREE, Options { selection: Selection::Since(trash::Moment::At(last)), ..since(0) }).await;
+                assert_eq!(scene.names(TREE).await, ["report"]);
+                scene.restore(TREE, since(30)).await;
+                assert_eq!(scene.restore(TREE, Options::default()).await.present, 2, "nothing is left to choose");
+            }
+            outcome => assert_eq!(Some(outcome.expect("restore").entries), expected, "{pause_ms} ms"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_name_returns_with_its_tree_unless_its_directory_gained_another() {
     // How long the file lives, the pause before the tree follows, and whether a rename lies between them.
     for case @ (life, pause, renames, returns) in
@@ -500,13 +523,13 @@ async fn files_do_not_return_into_a_directory_of_another_user() {
     scene.file(scene.tree, "a", 1).await;
     scene.remove(usize::MAX).await;
     let successor = scene.site.mkdir(scene.top, "tree", 0o777).await;
-    for (uid, path, counts) in [(7, TREE, (1, 0, 0)), (7, "/top/tree/a", (1, 0, 0)), (0, TREE, (0, 1, 1))] {
-        let (changes, progress) =
-            (AttributeChanges { uid: Some(uid), ..AttributeChanges::default() }, Progress::default());
+    for (uid, path, counts) in [(7, TREE, (1, 0)), (7, "/top/tree/a", (1, 0)), (0, TREE, (0, 1))] {
+        let changes = AttributeChanges { uid: Some(uid), ..AttributeChanges::default() };
         scene.user.set_attributes(successor, changes).await.expect("chown");
-        let restored = trash::restore(&scene.site.copier, Path::new(path), &Options::default(), &progress).await;
-        let (restored, warnings) = (restored.expect("restore"), progress.warnings());
-        assert_eq!((restored.taken.len(), restored.entries, warnings.len()), counts, "{restored:?} {warnings:?}");
+        // The successor is more open than the removed directory.
+        assert_eq!(matches!(scene.attempt(path, Options::default()).await, Err(Error::MoreOpen { .. })), uid == 0);
+        let restored = scene.attempt(path, Options { widens: true, ..Options::default() }).await.expect("restore");
+        assert_eq!((restored.taken.len(), restored.entries), counts, "{restored:?}");
     }
 }
 
@@ -556,7 +579,8 @@ async fn a_removal_that_may_have_begun_without_the_trash_returns_with_a_warning(
         scene.site.mkdir(scene.tree, "new", 0o755).await;
         scene.user.remove_directory(scene.tree, name(removed)).await.expect("rmdir");
         scene.user.sync().await.expect("sync");
-        trash::restore(&scene.site.copier, Path::new(TREE), &Options::default(), &progress).await.expect("restore");
+        let restored = trash::restore(&scene.site.copier, Path::new(TREE), &Options::default(), &progress).await;
+        assert_eq!(restored.expect("restore").is_doubtful, warns, "{case:?}");
         assert_eq!(progress.warnings().concat().contains("only been on"), warns, "{case:?}: {progress:?}");
     }
 }
@@ -585,7 +609,8 @@ async fn a_removal_from_before_an_exclusion_returns_with_a_warning() {
     let (scene, progress) = (Scene::new().await, Progress::default());
     scene.remove(usize::MAX).await;
     scene.administer(TrashAdminRequest::Exclude { path: "/top".into(), excluded: true }).await;
-    trash::restore(&scene.site.copier, Path::new(TREE), &Options::default(), &progress).await.expect("restore");
+    let restored = trash::restore(&scene.site.copier, Path::new(TREE), &Options::default(), &progress).await;
+    assert!(!restored.expect("restore").is_complete());
     assert!(progress.warnings().concat().contains("earlier removal"), "{progress:?}");
 }
 
@@ -613,7 +638,7 @@ async fn small_files_that_are_kept_open_return_without_a_commit_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restore_to_another_place_warns_of_wider_access_and_of_a_directory_in_the_place_of_a_file() {
+async fn a_restore_to_another_place_needs_consent_for_wider_access_and_warns_of_a_directory_in_the_place_of_a_file() {
     let scene = Scene::new().await;
     scene.file(scene.site.mkdir(scene.site.mkdir(scene.tree, "private", 0o700).await, "d", 0o755).await, "a", 1).await;
     scene.site.mkdir(InodeId::ROOT, "closed", 0o700).await;
@@ -629,9 +654,12 @@ async fn a_restore_to_another_place_warns_of_wider_access_and_of_a_directory_in_
         ("private/d/a", "/closed/a.old", false, true),
     ] {
         let (path, progress) = (Path::new(TREE).join(path), Progress::default());
-        trash::restore(&scene.site.copier, &path, &to(destination), &progress).await.expect("restore");
-        let warned = |text| progress.warnings().concat().contains(text);
-        assert_eq!((warned("more users can enter"), warned("/a.old/a")), (is_wider, is_nested), "{case:?}");
+        let outcome = trash::restore(&scene.site.copier, &path, &to(destination), &progress).await;
+        assert_eq!(matches!(outcome, Err(Error::MoreOpen { .. })), is_wider, "{case:?}: {outcome:?}");
+        let options = Options { widens: true, ..to(destination) };
+        let restored = trash::restore(&scene.site.copier, &path, &options, &progress).await.expect("restore");
+        assert_eq!(restored.entries > 0, is_wider, "{case:?}");
+        assert_eq!(progress.warnings().concat().contains("/a.old/a"), is_nested, "{case:?}");
     }
 }
 

@@ -191,7 +191,7 @@ fn a_feed_outlasts_its_session_and_the_leader_but_not_a_restore_of_the_metadata(
 fn a_conversion_is_no_change_and_a_restored_file_is_added_within_the_quota() {
     let cluster = DevCluster::with_shape(Shape { chunk: 2, ..Shape::of(1) });
     let top = make_top(&cluster);
-    cluster.administer(&["trash", "set", "--keep", "1h"]);
+    cluster.administer(&["trash", "set", "--keep", "24h"]);
     cluster.administer(&["quota", "set", "/top", "--bytes", "1M"]);
     write_synced(top.join("file"), vec![7; 700_000]);
     let mut watcher = Watcher::start(&cluster, &mut cluster.command(&["watch", "/top"]));

@@ -9,7 +9,8 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Seed, Shape, cairnctl, repository, require_program, require_sqlite, run, shell, size, sync, wait_until,
+    DevCluster, Seed, Shape, cairnctl, repository, require_program, require_sqlite, run, said, shell, size, sync,
+    wait_until,
 };
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -146,6 +147,10 @@ impl Project {
     /// Restores the project, and runs the printed commands for what the user had removed.
     fn restore(&mut self, cluster: &DevCluster, selection: &[&str]) {
         let path = format!("//{}", self.name);
+        // A slow machine can pause within a removal, and the user must then name a period.
+        let is_ambiguous =
+            said(&mut cluster.command(&["trash", "restore", &path, "--dry-run"])).1.contains("may or may not");
+        let selection = if is_ambiguous { &["--since", "24h"] } else { selection };
         let report = cluster.try_json(&[&["trash", "restore", &path], selection].concat()).expect("a report");
         self.history.push(format!("restore {selection:?}: {report}"));
         for file in self.removed.iter().filter(|file| !self.directory.join(file).exists()) {

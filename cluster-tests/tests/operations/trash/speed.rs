@@ -43,7 +43,7 @@ fn fill(tree: &Path, files: usize) {
 fn compare(what: &str, pairs: usize, measure: impl Fn(&DevCluster, &Path) -> f64) {
     let (cluster, mut times) = (DevCluster::start(), [Vec::new(), Vec::new()]);
     for (number, is_on) in [false, true, true, false].into_iter().cycle().take(2 * pairs).enumerate() {
-        cluster.administer(&["trash", "set", "--keep", if is_on { "24h" } else { "off" }]);
+        cluster.administer(&["trash", "set", "--yes", "--keep", if is_on { "24h" } else { "off" }]);
         wait_until("an empty trash", BOUND, || is_on || summary(&cluster)["entries"] == 0);
         times[usize::from(is_on)].push(measure(&cluster, &cluster.mount(1).join(number.to_string())));
         assert_eq!(summary(&cluster)["entries"] != 0, is_on);

@@ -47,8 +47,9 @@ pub(crate) enum CopyCommand {
     /// Copy a snapshot to another cluster or to a file.
     ///
     /// Only the changes since the newest snapshot that both directories have are sent to a cluster. Run the command
-    /// again to resume an interrupted transfer. Changes at the destination are preserved in a snapshot and rolled back.
-    /// The snapshot stays held on both sides, as the base of the next transfer.
+    /// again to resume an interrupted transfer. If others have changed the destination, the command asks before it
+    /// preserves their changes in a snapshot and rolls them back. The snapshot stays held on both sides, as the base of
+    /// the next transfer.
     ///
     /// A directory of another cluster is written as CLUSTER:/DIR. CLUSTER is the configuration file of a client, the
     /// directory that contains this file, or the directory of a local cluster. A name without a slash stands for
@@ -62,7 +63,7 @@ pub(crate) enum CopyCommand {
     /// Create a snapshot from a file that `cairnctl snapshot send` has written.
     ///
     /// The directory gets the contents of the snapshot. It must have the snapshot on which the file is based. If the
-    /// file has no base, the directory must be new or empty.
+    /// file has no base, the directory must be new or empty. If others have changed it, the command asks.
     #[command(after_help = examples(&[
         ("Receive a snapshot into a directory", "cairnctl snapshot receive tue.send /home"),
     ]))]

@@ -76,10 +76,10 @@ impl Site {
     }
 
     /// Runs `work` on a directory that is created if necessary. A refusal leaves no new directory behind.
-    pub(super) async fn fill<T>(
+    pub(super) async fn fill<T, E: Into<ControlError>>(
         &self,
         location: &Location<'_>,
-        work: impl AsyncFnOnce(&Directory) -> Result<T, cairn_transfer::Error>,
+        work: impl AsyncFnOnce(&Directory) -> Result<T, E>,
     ) -> Result<T, ControlError> {
         let directory = Directory::open_or_create(&self.client, location.path()).await?;
         let outcome = work(&directory).await;
@@ -88,7 +88,7 @@ impl Site {
         {
             eprintln!("warning: the new directory {location} remains: {}", PrintableLines(error));
         }
-        Ok(outcome?)
+        outcome.map_err(Into::into)
     }
 
     pub(super) fn admin(&self) -> &dyn SnapshotAdmin {

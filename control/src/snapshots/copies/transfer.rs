@@ -13,6 +13,7 @@ use super::display::{CopyView, Done, PlaceView, step_with, with_progress};
 use super::location::{Location, MAY_BE_CLUSTER};
 use super::send_input;
 use super::site::Site;
+use crate::confirmation::Consent;
 use crate::error::ControlError;
 use crate::paths::{ClusterPath, Reading};
 use crate::system::backup_output::BackupOutput;
@@ -41,6 +42,8 @@ pub(crate) struct SendArguments {
     #[arg(long, value_name = "NAME", conflicts_with = "to")]
     base: Option<String>,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     options: ClientOptions,
 }
 
@@ -55,6 +58,8 @@ pub(crate) struct ReceiveArguments {
     /// Do not keep the snapshot held as the base of the next transfer.
     #[arg(long)]
     no_hold: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     options: ClientOptions,
 }
@@ -73,7 +78,7 @@ pub(super) async fn send(arguments: &SendArguments) -> Result<(), ControlError> 
     let to = arguments.to.as_ref().map(|path| Location::parse(path.typed())).transpose()?;
     let file = || arguments.file.as_deref().expect("the parser requires a directory or a file");
     let work = async |site: &Site| {
-        let path = from.read(&site.client, Reading::Directory, true).await?;
+        let path = from.read(&site.client, Reading::Directory).await?;
         let directory = Directory::open(&site.client, path).await?;
         let (snapshot, hold) = cairn_transfer::choose(&directory, arguments.name.as_deref()).await?;
         let source = Source { directory, snapshot, place: site.place(&from), address: site.address(&from) };
@@ -94,21 +99,31 @@ pub(super) async fn send(arguments: &SendArguments) -> Result<(), ControlError> 
 async fn send_to_cluster(source: Source, to: &Location<'_>, arguments: &SendArguments) -> Result<(), ControlError> {
     let Source { directory, snapshot, place, address } = source;
     let view = Site::with(to.configs(&arguments.options)?, Some(("receive", to.key())), async |site| {
-        if to.is_bare_name() && matches!(Directory::open(&site.client, to.typed).await, Err(Error::NoDirectory { .. }))
-        {
+        let is_missing = match to.read(&site.client, Reading::Destination).await {
+            Ok(path) if to.is_bare_name() => {
+                matches!(Directory::open(&site.client, path).await, Err(Error::NoDirectory { .. }))
+            }
+            Err(ControlError::Unusable { .. }) if to.is_bare_name() => true,
+            found => found.map(|_| false)?,
+        };
+        if is_missing {
             return Err(ControlError::unusable(to.typed, MAY_BE_CLUSTER));
         }
-        to.read(&site.client, Reading::Destination, true).await?;
         let options = Options {
             holds: (!arguments.no_hold).then(|| Route { source: address, destination: site.address(to) }),
             is_same_cluster: place.cluster == site.cluster.to_string(),
             verifies_all: arguments.verify,
+            overwrites: false,
         };
         let copy = async |destination: &Directory| {
-            with_progress(async |progress| {
-                cairn_transfer::send_with(&directory, &snapshot, destination, site.admin(), &options, progress).await
-            })
-            .await
+            let send = async |overwrites| {
+                let (admin, options) = (site.admin(), Options { overwrites, ..options.clone() });
+                with_progress(async |progress| {
+                    cairn_transfer::send_with(&directory, &snapshot, destination, admin, &options, progress).await
+                })
+                .await
+            };
+            arguments.consent.attempt(send).await?.map_err(ControlError::from)
         };
         Ok(view(site.fill(to, copy).await?, Some(place), site.place(to)))
     })
@@ -163,14 +178,18 @@ async fn receive_file(arguments: &ReceiveArguments, to: &Location<'_>) -> Result
     let amount = cairn_transfer::check_file(&file)?;
     checking.finish();
     Site::with(configs, Some(("receive", to.key())), async |site| {
-        to.read(&site.client, Reading::Destination, true).await?;
+        to.read(&site.client, Reading::Destination).await?;
         let route = Route { source: "a file".to_owned(), destination: site.address(to) };
         let options = Options { holds: (!arguments.no_hold).then_some(route), ..Options::default() };
         let copy = async |destination: &Directory| {
-            with_progress(async |progress| {
-                cairn_transfer::receive_file_with(&file, amount, destination, site.admin(), &options, progress).await
-            })
-            .await
+            let receive = async |overwrites| {
+                let (admin, options) = (site.admin(), Options { overwrites, ..options.clone() });
+                with_progress(async |progress| {
+                    cairn_transfer::receive_file_with(&file, amount, destination, admin, &options, progress).await
+                })
+                .await
+            };
+            arguments.consent.attempt(receive).await?.map_err(ControlError::from)
         };
         Ok(view(site.fill(to, copy).await?, None, site.place(to)))
     })

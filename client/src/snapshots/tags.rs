@@ -1,8 +1,7 @@
-//! Gives the inodes of snapshots their own numbers. The cluster's inode numbers have 48 bits, and the client puts a tag
-//! into the upper 16 bits. Tag 0 means a live inode, and the highest tag means the `.snapshots` directory of the inode
-//! in the lower bits. Every other tag stands for one snapshot in one `.snapshots` directory, or for one
-//! `.cairn-trash`. When the tags run low, this module chooses the directories that the kernel should drop. It performs
-//! no I/O.
+//! Gives the inodes of snapshots their own numbers, by adding a tag of 16 bits to those of the cluster. Tag 0 means a
+//! live inode, and the highest tag means the `.snapshots` directory of the inode in the lower bits. Every other tag
+//! stands for one snapshot in one `.snapshots` directory, or for one `.cairn-trash`. When the tags run low, this module
+//! chooses the directories that the kernel should drop. It performs no I/O.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -11,12 +10,12 @@ use std::time::Duration;
 use cairn_proto::ids::{DataVersion, InodeId, SnapshotId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_proto::protocol::trash::WITHHELD_INODE;
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::trash::WITHHELD_INODE;
 use crate::cluster::{ClientError, MetadataClient};
 use crate::handover::{Entry, JournalLink, SavedTag};
 
@@ -31,20 +30,37 @@ const RELEASED_WITHIN: Duration = Duration::from_secs(2);
 /// The interval at which a waiting request looks for a free tag.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const TAG_SHIFT: u32 = 48;
+/// The cluster's inode numbers have up to this many bits, and a tag takes the remaining ones.
+const WIDE_BITS: u32 = 48;
+/// A number of up to this many bits gets its tag directly above them, and [`NARROW`] above the tag. The result is below
+/// 2^53, up to which the numbers of JavaScript are exact.
+const NARROW_BITS: u32 = 36;
+const NARROW: u64 = 1 << (NARROW_BITS + u16::BITS);
 const SNAPSHOTS_TAG: u16 = u16::MAX;
+/// The number of tags that are [usable](is_usable).
+const USABLE_TAGS: u16 = 65_503;
+/// Stands for a `.cairn-trash` that this mount no longer shows.
+const HIDDEN: SnapshotId = SnapshotId(MetadataClient::TRASH.0 - 1);
 
 fn split(number: InodeId) -> (u16, InodeId) {
-    ((number.0 >> TAG_SHIFT) as u16, InodeId(number.0 & ((1 << TAG_SHIFT) - 1)))
+    let bits = if (NARROW..2 * NARROW).contains(&number.0) { NARROW_BITS } else { WIDE_BITS };
+    ((number.0 >> bits) as u16, InodeId(number.0 & ((1 << bits) - 1)))
 }
 
-fn join(tag: u16, inode: InodeId) -> InodeId {
-    InodeId((u64::from(tag) << TAG_SHIFT) | inode.0)
+fn join(tag: u16, InodeId(inode): InodeId) -> InodeId {
+    let tag = u64::from(tag);
+    InodeId(inode | if inode >> NARROW_BITS == 0 { NARROW | (tag << NARROW_BITS) } else { tag << WIDE_BITS })
+}
+
+/// Returns whether a tag can stand for a snapshot. With the tags 16 to 31, a wide number would look like a narrow one
+/// whose tag is a multiple of 4,096. Neither is used, so a wide number from before a handover never names another file.
+fn is_usable(tag: u16) -> bool {
+    !(16..32).contains(&tag) && !tag.is_multiple_of(4096) && tag != SNAPSHOTS_TAG
 }
 
 /// Returns whether a number belongs to `.snapshots`, to `.cairn-trash`, or to an inode below them.
 pub fn is_tagged(number: InodeId) -> bool {
-    split(number).0 != 0
+    number.0 >> WIDE_BITS != 0
 }
 
 /// If the number is that of a `.snapshots` directory, returns the live directory that contains it.
@@ -133,7 +149,7 @@ impl Tags {
     pub(super) fn restore(&self, tags: &[SavedTag]) {
         let mut table = self.0.lock();
         *table = Table { journal: table.journal.clone(), shortage: table.shortage.clone(), ..Table::default() };
-        for &SavedTag { value, snapshot, top, users } in tags {
+        for &SavedTag { value, snapshot, top, users } in tags.iter().filter(|tag| is_usable(tag.value)) {
             table.slots.insert(value, Slot { snapshot, top, users, last_use: 0 });
             table.by_meaning.insert((snapshot, top), value);
             if users == 0 {
@@ -142,9 +158,13 @@ impl Tags {
         }
     }
 
-    /// Returns the tag of a snapshot in the `.snapshots` directory of `top`, and assigns one if necessary.
+    /// Returns the tag of a snapshot in the `.snapshots` directory of `top`, and assigns one if necessary. Fails with
+    /// `NotFound` for a hidden trash.
     pub(super) fn assign(&self, snapshot: SnapshotId, top: InodeId) -> Result<Tag, ClientError> {
         let mut table = self.0.lock();
+        if snapshot == MetadataClient::TRASH && table.by_meaning.contains_key(&(HIDDEN, top)) {
+            return Err(FsError::NotFound.into());
+        }
         let was_low = table.is_low();
         let value = match table.by_meaning.get(&(snapshot, top)) {
             Some(value) => *value,
@@ -169,7 +189,7 @@ impl Tags {
         let deadline = Instant::now() + RELEASED_WITHIN;
         loop {
             let assigned = self.assign(snapshot, top);
-            if assigned.is_ok() || Instant::now() >= deadline {
+            if !matches!(assigned, Err(ClientError::NoSpace { .. })) || Instant::now() >= deadline {
                 return assigned;
             }
             self.0.lock().shortage.notify_one();
@@ -193,7 +213,20 @@ impl Tags {
     pub(super) fn resolve(&self, number: InodeId) -> Result<(Tag, InodeId), FsError> {
         let (value, inode) = split(number);
         let (snapshot, top) = self.0.lock().acquire(value).ok_or(FsError::Stale)?;
-        Ok((Tag { tags: self.clone(), value, snapshot, top }, inode))
+        let tag = Tag { tags: self.clone(), value, snapshot, top };
+        if snapshot == HIDDEN { Err(FsError::Stale) } else { Ok((tag, inode)) }
+    }
+
+    /// If the number is that of a `.cairn-trash`, makes its tag stand for a hidden one.
+    pub(super) fn hide(&self, number: InodeId) {
+        let Ok((tag, inode)) = self.resolve(number) else { return };
+        if tag.is_trash() && inode == tag.top {
+            let mut table = self.0.lock();
+            table.by_meaning.remove(&(tag.snapshot, tag.top));
+            table.by_meaning.insert((HIDDEN, tag.top), tag.value);
+            table.slots.entry(tag.value).and_modify(|slot| slot.snapshot = HIDDEN);
+            table.journal.put(Entry::Tag(tag.value, HIDDEN, tag.top));
+        }
     }
 
     /// Records that the kernel has dropped `lookups` references to an inode.
@@ -217,7 +250,7 @@ impl Tags {
 
 impl Table {
     fn limit() -> usize {
-        tunables().snapshot_tags.min(SNAPSHOTS_TAG - 1).into()
+        tunables().snapshot_tags.min(USABLE_TAGS).into()
     }
 
     fn is_low(&self) -> bool {
@@ -249,8 +282,11 @@ impl Table {
 
     fn free_tag(&mut self) -> Result<u16, ClientError> {
         let limit = Self::limit();
-        if self.slots.len() < limit {
-            return Ok(self.slots.len() as u16 + 1);
+        let is_new = |value: &u16| is_usable(*value) && !self.slots.contains_key(value);
+        if self.slots.len() < limit
+            && let Some(value) = (self.slots.len() as u16..SNAPSHOTS_TAG).find(is_new)
+        {
+            return Ok(value);
         }
         let Some((_, value)) = self.unused.pop_first() else {
             let reason = format!(
@@ -345,6 +381,53 @@ impl Node {
         if tag.is_trash() && kind == NodeKind::File {
             let count = table.removed_files.get(&inode).map_or(0, |(_, count)| *count);
             table.removed_files.insert(inode, (data_version, count + 1));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_tags_give_distinct_numbers_that_are_below_2_to_the_53_while_those_of_the_cluster_are_small() {
+        let (tags, mut numbers) = (Tags::new(JournalLink::default()), BTreeSet::new());
+        let assign = |snapshot| tags.assign(SnapshotId(snapshot), InodeId::ROOT);
+        let held = Vec::from_iter((0..).map_while(|snapshot| assign(snapshot).ok()));
+        assert_eq!(held.len(), usize::from(USABLE_TAGS));
+        for inode in [0, 1, (1 << NARROW_BITS) - 1, 1 << NARROW_BITS, (1 << WIDE_BITS) - 1].map(InodeId) {
+            for tag in held.iter().map(|tag| tag.value).chain([SNAPSHOTS_TAG]) {
+                let number = join(tag, inode);
+                assert!(is_tagged(number) && split(number) == (tag, inode) && numbers.insert(number));
+                assert!(number.0 < 1 << 53 || inode.0 >= 1 << NARROW_BITS);
+            }
+            assert!(!is_tagged(inode));
+        }
+    }
+
+    #[test]
+    fn a_wide_number_from_before_a_handover_keeps_its_meaning_or_is_stale() {
+        let saved = |value| SavedTag { value, snapshot: SnapshotId(u64::from(value)), top: InodeId::ROOT, users: 1 };
+        let tags = Tags::new(JournalLink::default());
+        tags.restore(&Vec::from_iter((1..5000).map(saved)));
+        for value in 1..100 {
+            let found = tags.resolve(InodeId((value << WIDE_BITS) | 7)).map(|(tag, inode)| (tag.snapshot.0, inode.0));
+            assert_eq!(found, if (16..32).contains(&value) { Err(FsError::Stale) } else { Ok((value, 7)) });
+        }
+        assert_eq!(tags.assign(SnapshotId(0), InodeId::ROOT).unwrap().value, 5000);
+    }
+
+    #[test]
+    fn a_trash_is_hidden_only_through_its_top_and_stays_so_after_a_handover() {
+        let (tags, [layer, other]) = (Tags::new(JournalLink::default()), [InodeId(2), InodeId(3)]);
+        let [hidden, shown] = [layer, other].map(|top| tags.assign(MetadataClient::TRASH, top).unwrap());
+        tags.hide(hidden.number(layer));
+        tags.hide(shown.number(layer));
+        let successor = Tags::new(JournalLink::default());
+        successor.restore(&tags.save());
+        for tags in [&tags, &successor] {
+            assert_eq!([&hidden, &shown].map(|tag| tags.resolve(tag.number(InodeId(9))).is_ok()), [false, true]);
+            assert_eq!([layer, other].map(|top| tags.assign(MetadataClient::TRASH, top).is_ok()), [false, true]);
         }
     }
 }

@@ -1,24 +1,17 @@
 //! Finds and lists the names in `.cairn-trash` and in the removed directories below it (`docs/design/trash.md`). The
 //! leader decides what they show. This module adds the file `WITHHELD`, and positions for a kernel's listings.
 
-use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::{DataVersion, InodeId, RequestId};
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, NodeKind, XattrPresence};
-use cairn_proto::protocol::trash::{ShownPage, TRASH_DIRECTORY, TrashRequest};
+use cairn_proto::protocol::metadata::Attributes;
+use cairn_proto::protocol::trash::{ShownPage, TRASH_DIRECTORY, TrashRequest, WITHHELD, withheld};
 use cairn_proto::typed;
 
 use super::reader::SnapshotReader;
 use crate::cluster::ClientError;
 
 type Result<T> = std::result::Result<T, ClientError>;
-
-/// The name of the unreadable file that stands for everything that a directory withholds, so that a copy fails. A
-/// removed file of this name is withheld too.
-const WITHHELD: &str = "WITHHELD";
-/// The number of that file. No inode of the cluster has it.
-pub(super) const WITHHELD_INODE: InodeId = InodeId(0);
 
 /// The position of a listing between two pages.
 #[derive(Clone, Debug, Default)]
@@ -32,28 +25,7 @@ pub(super) struct Position {
 /// A name with its cookie and its attributes.
 pub(super) type Shown = (u64, Name, Attributes);
 
-/// Returns the attributes of the file `WITHHELD`.
-pub(super) fn withheld() -> Attributes {
-    let time = Timestamp::default();
-    Attributes {
-        inode: WITHHELD_INODE,
-        kind: NodeKind::File,
-        mode: 0,
-        links: 1,
-        uid: 0,
-        gid: 0,
-        device: 0,
-        size: 0,
-        allocated: 0,
-        atime: time,
-        mtime: time,
-        ctime: time,
-        btime: time,
-        data_version: DataVersion(0),
-        xattrs: XattrPresence::default(),
-    }
-}
-
+/// A removed file with the name of the marker is withheld too.
 fn is_marker(name: &Name) -> bool {
     name.as_bytes() == WITHHELD.as_bytes()
 }

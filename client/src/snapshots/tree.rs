@@ -12,14 +12,13 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, XattrPresence};
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
-use cairn_proto::protocol::trash::TRASH_DIRECTORY;
+use cairn_proto::protocol::trash::{TRASH_DIRECTORY, WITHHELD_INODE, withheld};
 use parking_lot::Mutex;
 
 use super::file::SnapshotFile;
 use super::listing::{Listing, SnapshotEntry};
 use super::reader::SnapshotReader;
 use super::tags::{Node, Tags, is_made_up, is_tagged, owner_of_snapshots, snapshots_of};
-use super::trash::{WITHHELD_INODE, withheld};
 use crate::cluster::{ClientError, MetadataClient};
 use crate::handover::{Entry, Journal, JournalLink, Key, SavedSnapshots};
 
@@ -104,7 +103,7 @@ impl SnapshotTree {
     }
 
     /// Returns the `.cairn-trash` of a live directory, or `None` if users cannot browse the trash. The caller must have
-    /// checked that there is no real entry of that name.
+    /// checked that there is no real entry of that name. Fails with `NotFound` after [`Self::hide_trash`].
     pub async fn trash_directory(
         &self,
         reader: &SnapshotReader,
@@ -116,6 +115,12 @@ impl SnapshotTree {
         }
         let tag = self.tags.assign_or_wait(MetadataClient::TRASH, directory).await?;
         Ok(Some(tag.node(reader.attributes(request, None, directory).await?)))
+    }
+
+    /// If the number is that of a `.cairn-trash`, removes that name from its directory in this mount. All numbers
+    /// below it become stale.
+    pub fn hide_trash(&self, number: InodeId) {
+        self.tags.hide(number);
     }
 
     /// Looks up a name in a tagged directory.

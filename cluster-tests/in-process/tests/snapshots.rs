@@ -212,7 +212,7 @@ async fn the_idlest_snapshots_leave_the_kernel_when_the_tags_run_low() {
         if cached.insert(directory, node.attributes.inode).is_none() {
             node.count_lookup();
         }
-        assert_eq!(BTreeSet::from_iter(cached.values().map(|number| number.0 >> 48)).len(), cached.len());
+        assert_eq!(BTreeSet::from_iter(cached.values().map(|number| number.0 >> 36)).len(), cached.len());
     };
     // Applications keep the files of the first directories open.
     let (busy, favorite) = (&directories[..4], directories[4]);

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Shape, errno, repository, require_program, require_sqlite, run, shell,
+    DevCluster, OwnMount, Shape, errno, program, repository, require_program, require_sqlite, run, shell,
 };
 
 use super::support::{settle, summary, with_trash};
@@ -270,6 +270,7 @@ fn what_has_changed_is_withheld_and_nothing_removed_grants_privileges() {
         rm $ONE/private/linked; sync $ONE/private
         refused 'No such file' bob cat .cairn-trash/tree/linked
         refused "WITHHELD' for reading: Permission denied" ann cp -a .cairn-trash/tree .
+        refused "WITHHELD.linked' for reading: Permission denied" cp -a .cairn-trash/tree named
         prints kept ls tree
         refused 'Permission denied' cp -a .cairn-trash/tree by-root
 
@@ -284,7 +285,7 @@ fn what_has_changed_is_withheld_and_nothing_removed_grants_privileges() {
     );
 
     site.prepare("mkdir -p build/scratch; touch build/scratch/file; echo old >again; ln again private/again");
-    site.0.administer(&["trash", "exclude", "/build/scratch"]);
+    site.0.administer(&["trash", "exclude", "/build/scratch", "--yes"]);
     site.run("rm -r again build; refused WITHHELD cp -a .cairn-trash/build .");
 
     // The file enters the trash a second time, with other bytes and in a private directory.
@@ -307,20 +308,88 @@ fn what_has_changed_is_withheld_and_nothing_removed_grants_privileges() {
 }
 
 #[test]
-fn the_trash_does_not_disturb_an_overlay() {
+fn an_overlay_shows_nothing_that_was_removed_from_its_layers() {
     let site = Site::start();
-    site.prepare("mkdir -p lower/docs upper work merged; echo old | tee lower/docs/old >lower/docs/kept");
-    let isolate = format!("{:?} {:?}", repository("cluster-tests/programs/drop-other-mounts"), site.0.mount(1));
-    let script = format!(
-        "{PRELUDE}{isolate}; rm lower/docs/old
-        mount -t overlay overlay -o lowerdir=lower,upperdir=upper,workdir=work merged; cd merged
-        prints old bob cat docs/.cairn-trash/old
-        touch docs/new
-        prints '. .. kept new' ls -a docs
-        rm -r docs; mkdir docs
-        refused 'No such file' cat docs/.cairn-trash/old
-        rmdir docs
-        prints '. ..' ls -a"
+    let point = site.0.outside().join("unseen");
+    let mut client = Command::new("unshare");
+    client.args(["--pid", "--fork", "--kill-child"]).arg(program("cairn-mount")).args(["--metrics", "127.0.0.1:0"]);
+    client.arg("--config").arg(site.0.config("mount1")).arg(&point);
+    let log = point.with_extension("log");
+    let unseen = OwnMount::start(point, log, client, |mut client| client.spawn().expect("unshare starts"));
+    site.prepare(
+        "for at in seen/1 seen/2 seen/3 seen/4 unseen/1 unseen/2 unseen/3 unseen/4; do
+            mkdir -p $at/lower/docs $at/upper $at/work $at/merged $at/local
+            echo old | tee $at/lower/docs/old >$at/lower/docs/kept
+        done",
     );
-    run(Command::new("unshare").args(["--mount", "sh", "-c", &script]).current_dir(site.0.mount(1)));
+    site.0.administer(&["snapshot", "create", "/seen/1/lower", "first"]);
+    let in_overlays = |mount: &Path, top: &str, checks: &str| {
+        let isolate = format!("{:?} {mount:?}", repository("cluster-tests/programs/drop-other-mounts"));
+        let script = format!(
+            "{PRELUDE}{isolate}; at=0
+            for layers in lowerdir=lower,upperdir=upper,workdir=work lowerdir=upper:lower \
+                lowerdir=lower,upperdir=local/upper,workdir=local/work userxattr,lowerdir=lower:upper
+            do
+                at=$((at + 1)); cd $at
+                mount -t tmpfs tmpfs local; mkdir local/upper local/work
+                rm lower/docs/old
+                prints old bob cat lower/docs/.cairn-trash/old
+                mount -t overlay overlay -o $layers merged
+                prints old bob cat merged/docs/kept
+                {checks}
+                cd ..
+            done"
+        );
+        run(Command::new("unshare").args(["--mount", "sh", "-c", &script]).current_dir(mount.join(top)));
+    };
+    in_overlays(
+        &site.0.mount(1),
+        "seen",
+        "refused 'No such file' ls -d merged/docs/.cairn-trash
+        refused 'No such file' ls -d merged/.snapshots
+        prints old bob cat lower/docs/.cairn-trash/old
+        if [ $at = 1 ]; then
+            cd merged; touch docs/new
+            prints '. .. kept new' ls -a docs
+            rm -r docs; mkdir docs
+            refused 'No such file' cat docs/.cairn-trash/old
+            rmdir docs
+            prints '. ..' ls -a
+            cd ..; mount -t overlay overlay -o lowerdir=local:lower/.snapshots/first merged
+            prints old cat merged/docs/old
+        fi",
+    );
+    in_overlays(
+        unseen.point(),
+        "unseen",
+        "refused .cairn-trash cat merged/docs/.cairn-trash/old
+        refused 'No such file' cat merged/docs/.cairn-trash/old
+        ls .cairn-trash",
+    );
+}
+
+#[test]
+fn notebooks_rsync_and_programs_with_narrow_numbers_get_what_they_expect() {
+    let site = Site::start();
+    site.prepare("mkdir $(seq 40); echo notes >notes; seq 20000 >book");
+    site.run(
+        r#"saves() {
+            exec 3>.~book; cat book >&3; rm .~book notes
+            prints notes ls -A .cairn-trash
+            prints '' cp -an .cairn-trash/. .
+            prints notes cat notes
+        }
+        access_times() {
+            cp book copy; touch -d @1600000000 copy
+            for at in $ONE $ONE $TWO $TWO; do : <$at/copy; prints 1600000000 stat -c %X $at/copy; done
+            cat copy >/dev/null
+            [ $(stat -c %X copy) != 1600000000 ] || wrong 'a read has kept the access time'
+        }
+        numbers() {
+            [ $(stat -c %i */.cairn-trash | awk '$1 < 2^53' | sort -u | wc -l) = 40 ] || wrong 'numbers are too large'
+        }
+        totals() { [ $(stat -f -c %c .) -lt 4294967296 ] || wrong 'there are too many inodes'; }
+        for check in saves access_times numbers totals; do ($check) || failed=1; done
+        [ -z "$failed" ]"#,
+    );
 }

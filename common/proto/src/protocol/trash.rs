@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Timestamp;
 use crate::extent::Extent;
-use crate::ids::InodeId;
+use crate::ids::{DataVersion, InodeId};
 use crate::name::Name;
 use crate::protocol::attributes::{Attributes, NodeKind};
 use crate::protocol::query::{Query, QueryResult};
+use crate::protocol::xattr_presence::XattrPresence;
 
 /// The name under which every live directory shows what has been removed from it.
 pub const TRASH_DIRECTORY: &str = ".cairn-trash";
@@ -18,6 +19,34 @@ pub const MAX_KEEP_S: u64 = 3650 * 86_400;
 
 /// The name of the entry that stands for the short-lived entries which its directory has lost early.
 pub const GAP: &str = ".cairn-expired";
+
+/// The name of the unreadable file that stands for everything that a directory withholds, so that a copy fails. With a
+/// dot and a removed name appended, it stands for that name.
+pub const WITHHELD: &str = "WITHHELD";
+/// The number of these files. No inode of the cluster has it.
+pub const WITHHELD_INODE: InodeId = InodeId(0);
+
+/// Returns the attributes of a [`WITHHELD`] file.
+pub fn withheld() -> Attributes {
+    let time = Timestamp::default();
+    Attributes {
+        inode: WITHHELD_INODE,
+        kind: NodeKind::File,
+        mode: 0,
+        links: 1,
+        uid: 0,
+        gid: 0,
+        device: 0,
+        size: 0,
+        allocated: 0,
+        atime: time,
+        mtime: time,
+        ctime: time,
+        btime: time,
+        data_version: DataVersion(0),
+        xattrs: XattrPresence::default(),
+    }
+}
 
 /// Identifies one removal of a name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -85,7 +114,8 @@ pub struct TrashDirectory {
 /// A page of what `.cairn-trash`, or a removed directory below it, lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShownPage {
-    /// The names in byte order, with the attributes of their inodes. It may be empty even if another page follows.
+    /// The names in byte order, with the attributes of their inodes. It may be empty even if another page follows. A
+    /// withheld name that is no secret has the prefix [`WITHHELD`], which does not affect the order.
     pub entries: Vec<(Name, Attributes)>,
     /// Whether a name in the range of this page is withheld, so that only root can restore it.
     pub withholds: bool,

@@ -1,4 +1,4 @@
-//! Tells from a thread's kernel stack why it asks for the attributes of a directory.
+//! Tells from a thread's kernel stack why it asks for the attributes of a directory, or for a name.
 //!
 //! Linux checks the permissions of a directory before it uses an entry in it, and again under the directory's lock
 //! before it changes the directory. Both checks send the same GETATTR. Only the functions that are known to make the
@@ -19,6 +19,8 @@ use super::procfs;
 
 /// The pauses between checks of a thread that has sent its request, but does not sleep yet.
 const POLL_INTERVALS: Backoff = Backoff::new(Duration::from_micros(100), Duration::from_millis(5));
+/// The longest wait for the stack of a lookup. A kernel without symbols never shows one.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The functions between a check of permissions and `fuse_permission`.
 const WRAPPERS: [&str; 2] = ["inode_permission", "do_inode_permission"];
 /// The functions that check permissions after the call has resolved its paths, and their callers, which take their place
@@ -103,6 +105,14 @@ impl KernelStacks {
             _ => Purpose::Unknown,
         }
     }
+}
+
+/// Returns whether a thread is known to look a name up in a layer of overlayfs.
+pub(crate) async fn looks_up_in_layer(thread: u32) -> bool {
+    let stack = tokio::time::timeout(LOOKUP_TIMEOUT, stack_of_request(thread)).await;
+    // Other functions of overlayfs resolve the paths of the layers, which may lie in a snapshot.
+    let functions = [" ovl_lookup", " ovl_dentry_revalidate", " ovl_revalidate"];
+    matches!(stack, Ok(Some(stack)) if functions.iter().any(|function| stack.contains(function)))
 }
 
 /// Returns the stack of a thread that has sent a request, or None if it cannot be read.

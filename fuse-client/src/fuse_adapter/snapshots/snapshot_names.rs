@@ -15,6 +15,7 @@ use cairn_proto::protocol::trash::TRASH_DIRECTORY;
 use fuser::{Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyEntry, ReplyOpen};
 
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::callers::kernel_stack::looks_up_in_layer;
 use crate::fuse_adapter::convert::{file_attr, name};
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::handlers::listing_reply::ListingReply;
@@ -108,11 +109,14 @@ impl FuseAdapter {
     }
 
     /// Handles a LOOKUP of a reserved name in a live directory. Creating a snapshot recalls no shared lease, so a
-    /// lease proves only that there is no real entry.
+    /// lease proves only that there is no real entry. An overlay must not show what its layers once contained.
     fn look_up_snapshots(&self, call: Call, parent: InodeId, child: Name, reply: ReplyEntry) {
         let (caller, ttls, thread, wanted) = (call.caller, self.cache_ttls(), call.thread, child.clone());
         let tree = self.snapshots.clone();
-        let work = async move |core: Core| find(&core, &tree, caller, parent, wanted).await;
+        let work = async move |core: Core| match find(&core, &tree, caller, parent, wanted).await? {
+            Found::Virtual(_) if looks_up_in_layer(thread).await => Ok(Found::Nothing),
+            found => Ok(found),
+        };
         self.perform(call, work, move |result| match result {
             Ok(Found::Real(attributes)) => reply_lookup(reply, &ttls, (parent, &child), thread, Ok(attributes)),
             Ok(Found::Virtual(node)) => {

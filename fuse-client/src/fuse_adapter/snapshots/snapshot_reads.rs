@@ -20,6 +20,16 @@ use crate::fuse_adapter::replies::{reply_data, reply_offset, reply_xattr};
 /// The kernel adds this flag (`__FMODE_EXEC`) when it opens a file to execute it.
 const OPENED_TO_EXECUTE: i32 = 0x20;
 
+/// The extended attributes by which overlayfs and fuse-overlayfs examine a directory that they have found in a layer.
+/// They reveal an overlay even if the client cannot see the stack of its caller.
+const OVERLAY_XATTRS: [&str; 5] = [
+    "trusted.overlay.opaque",
+    "trusted.overlay.origin",
+    "user.overlay.opaque",
+    "user.overlay.origin",
+    "user.fuseoverlayfs.opaque",
+];
+
 /// Handles SETLK without the cluster. Shared locks always succeed, because no exclusive lock is ever granted. Only
 /// flock(2) can request an exclusive lock on a file that is not open for writing.
 pub(crate) fn lock_in_snapshot(kind: LockType, reply: ReplyEmpty) {
@@ -47,6 +57,9 @@ impl FuseAdapter {
 
     pub(crate) fn snapshot_xattr(&self, call: Call, ino: INodeNo, key: &OsStr, size: u32, reply: ReplyXattr) {
         let (tree, request) = (self.snapshots.clone(), call.caller.request);
+        if OVERLAY_XATTRS.iter().any(|name| key == *name) {
+            tree.hide_trash(InodeId(ino.0));
+        }
         let key = bytes(key);
         let work = async move |core: Core| tree.xattr(core.snapshots(), request, InodeId(ino.0), key).await;
         self.perform(call, work, move |result| reply_xattr(reply, size, result));

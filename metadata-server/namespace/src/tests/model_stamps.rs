@@ -174,7 +174,10 @@ impl Run {
         if may(&view, user, directory, READ) {
             let page = shown(files, Viewer::UNCONFINED, directory, None);
             self.counts[1] += usize::from(page.withholds);
-            assert!(page.entries.iter().all(|(name, _)| last(name).rights[&user][1]), "{user} lists {page:?}");
+            for (name, _) in &page.entries {
+                let name = named(String::from_utf8_lossy(name.as_bytes()).trim_start_matches("WITHHELD."));
+                assert!(last(&name).rights[&user][1], "{user} lists {page:?}");
+            }
         }
         for name in ["a", "ab", "b"].map(named).into_iter().filter(|_| may(&view, user, directory, SEARCH)) {
             let Some((_, found)) = shown(files, Viewer::UNCONFINED, directory, Some(name.clone())).entries.pop() else {

@@ -10,7 +10,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::{Mutation, NewNode, OpenMode, Query};
-use cairn_proto::protocol::trash::{ShownPage, TRASH_DIRECTORY, TrashReply, TrashRequest};
+use cairn_proto::protocol::trash::{ShownPage, TRASH_DIRECTORY, TrashReply, TrashRequest, WITHHELD_INODE};
 use cairn_proto::tunables::Tunables;
 
 use super::model_stamps::{ask, browsable, chown, grant, listed, set_acl, shown};
@@ -142,7 +142,7 @@ fn a_removed_link_shows_nothing_that_was_changed_through_another() {
             if is_last_gone {
                 remove(&mut files, two, "b");
             }
-            assert_eq!(ls(&files, one), if withholds { "WITHHELD" } else { "a" }, "change {number}");
+            assert_eq!(ls(&files, one), if withholds { "WITHHELD.a WITHHELD" } else { "a" }, "change {number}");
             assert_eq!(is_readable(&files, Viewer::UNCONFINED, file), !withholds, "change {number}");
         }
         files.check();
@@ -153,12 +153,13 @@ fn a_removed_link_shows_nothing_that_was_changed_through_another() {
 fn a_name_that_was_removed_during_writes_is_withheld_but_a_later_one_is_not() {
     let mut files = browsable();
     let file = files.machine.create(files.session, ROOT, "a", NewNode::File, Some(OpenMode::Write)).inode;
+    files.machine.clock += 100;
     files.batch(vec![link(file, ROOT, "b"), unlink(ROOT, "a")]);
-    assert!(ls(&files, ROOT) == "WITHHELD" && !is_readable(&files, Viewer::UNCONFINED, file));
+    assert!(ls(&files, ROOT) == "WITHHELD.a WITHHELD" && !is_readable(&files, Viewer::UNCONFINED, file));
     files.write(file, 0);
     files.mutate(Mutation::Release { opens: vec![(file, OpenMode::Write)] });
     remove(&mut files, ROOT, "b");
-    assert!(ls(&files, ROOT) == "b WITHHELD" && is_readable(&files, Viewer::UNCONFINED, file));
+    assert!(ls(&files, ROOT) == "WITHHELD.a b WITHHELD" && is_readable(&files, Viewer::UNCONFINED, file));
 }
 
 #[test]
@@ -210,7 +211,7 @@ fn a_listing_lacks_the_working_files_of_programs() {
         assert_eq!(shown(&files, Viewer::UNCONFINED, top, Some(named(name))).entries.len(), count, "{name}");
     }
     files.file(top, "app.db");
-    assert_eq!(ls(&files, top), ".-wal app.db WITHHELD", "the log would lie beside a new database");
+    assert_eq!(ls(&files, top), ".-wal app.db WITHHELD.app.db-wal WITHHELD", "the log would lie beside a new database");
 
     let tree = files.directory(ROOT, "tree");
     make_old(&mut files, tree, "early.lock kept.lock saved replaced");
@@ -228,7 +229,7 @@ fn a_listing_lacks_the_working_files_of_programs() {
     assert_eq!(ls(&files, tree), "kept.lock last saved");
 
     make_and_remove(&mut files, ROOT, "travel-journal");
-    assert_eq!(ls(&files, ROOT), "tree WITHHELD");
+    assert_eq!(ls(&files, ROOT), "WITHHELD.travel-journal tree WITHHELD");
 }
 
 #[test]
@@ -243,23 +244,24 @@ fn a_tree_lists_no_log_or_lock_that_a_copy_would_merge_into_a_new_one() {
     let new = files.directory(top, "app");
     assert_eq!(ls(&files, old), "db db-wal index.lock");
     files.file(new, "other");
-    assert_eq!(ls(&files, old), "db db-wal WITHHELD");
+    assert_eq!(ls(&files, old), "db db-wal WITHHELD.index.lock WITHHELD");
     files.file(new, "db");
-    assert_eq!(ls(&files, old), "db WITHHELD");
+    assert_eq!(ls(&files, old), "db WITHHELD.db-wal WITHHELD.index.lock WITHHELD");
 }
 
 #[test]
 fn a_tree_says_if_it_lacks_a_part_of_its_removal() {
     type Fill = fn(&mut Files, InodeId);
-    let cases: [(Fill, &str); 8] = [
+    let cases: [(Fill, &str); 9] = [
         (|files, directory| change(files, TrashChange::Exclude { directory, excluded: true }), "WITHHELD"),
-        (|files, tree| _ = make_and_remove(files, tree, "results.tmp"), "WITHHELD"),
+        (|files, tree| _ = make_and_remove(files, tree, "results.tmp"), "WITHHELD.results.tmp WITHHELD"),
         (|files, tree| age_and_remove(files, tree, "a.lock", 100, 1), "a.lock"),
-        (|files, tree| age_and_remove(files, tree, "a.lock", 100, 2), "WITHHELD"),
+        (|files, tree| age_and_remove(files, tree, "a.lock", 100, 2), "WITHHELD.a.lock WITHHELD"),
         (|files, tree| age_and_remove(files, tree, "a.lock", 60, 1), "a.lock"),
-        (|files, tree| age_and_remove(files, tree, "a.lock", 59, 1), "WITHHELD"),
+        (|files, tree| age_and_remove(files, tree, "a.lock", 59, 1), "WITHHELD.a.lock WITHHELD"),
+        (|files, tree| age_and_remove(files, tree, "a.lock", 59, 60), ""),
         (|files, tree| remove_both_young(files, tree, "db-journal db"), "db"),
-        (|files, tree| remove_both_young(files, tree, "db db-journal"), "db WITHHELD"),
+        (|files, tree| remove_both_young(files, tree, "db db-journal"), "db WITHHELD.db-journal WITHHELD"),
     ];
     for (number, (fill, expected)) in cases.into_iter().enumerate() {
         let mut files = browsable();
@@ -315,7 +317,64 @@ fn a_log_that_may_be_incomplete_makes_the_copy_of_its_database_fail() {
     files.file(ROOT, "db");
     files.machine.create(files.session, ROOT, "db-wal", NewNode::File, Some(OpenMode::Write));
     remove(&mut files, ROOT, "db db-wal");
-    assert_eq!(ls(&files, ROOT), "db WITHHELD");
+    assert_eq!(ls(&files, ROOT), "db WITHHELD.db-wal WITHHELD");
+}
+
+/// Removes a file that is still open for writing, after a life of some seconds.
+fn remove_while_writing(files: &mut Files, parent: InodeId, name: &str, life_s: i64) {
+    files.machine.create(files.session, parent, name, NewNode::File, Some(OpenMode::Write));
+    files.machine.clock += life_s - 1;
+    remove(files, parent, name);
+}
+
+#[test]
+fn an_incomplete_file_is_missed_only_if_it_was_old_or_went_with_its_tree() {
+    for (life_s, tree_follows_s, is_missed) in [
+        (59, None, false),
+        (60, None, true),
+        (0, Some(1), true),
+        (1, Some(2), false),
+        (2, Some(2), true),
+        (59, Some(100), false),
+        (60, Some(100), true),
+    ] {
+        let mut files = browsable();
+        let tree = files.directory(ROOT, "tree");
+        remove_while_writing(&mut files, tree, "any", life_s);
+        if let Some(pause_s) = tree_follows_s {
+            files.machine.clock += pause_s - 1;
+            files.mutate(remove_directory(ROOT, "tree"));
+        }
+        let expected = if is_missed { "WITHHELD.any WITHHELD" } else { "" };
+        assert_eq!(ls(&files, tree), expected, "{life_s} {tree_follows_s:?}");
+    }
+
+    let mut files = browsable();
+    make_old(&mut files, ROOT, "saved");
+    files.machine.create(files.session, ROOT, "new", NewNode::File, Some(OpenMode::Write));
+    files.mutate(rename_in(ROOT, "new", "saved"));
+    remove(&mut files, ROOT, "saved");
+    assert_eq!(ls(&files, ROOT), "WITHHELD.saved WITHHELD", "a document is older than its inode");
+}
+
+#[test]
+fn a_marker_names_a_withheld_file_unless_that_name_may_be_private() {
+    let mut files = browsable();
+    let top = files.directory(ROOT, "top");
+    make_old(&mut files, top, "WITHHELD.b shown");
+    for name in ["a", "b", &"long".repeat(63)] {
+        remove_while_writing(&mut files, top, name, 100);
+    }
+    remove(&mut files, top, "WITHHELD.b shown");
+    assert_eq!(ls(&files, top), "WITHHELD.b WITHHELD.a shown WITHHELD");
+    let is_marker = |files: &Files, name: &str| {
+        let page = shown(files, Viewer::UNCONFINED, top, Some(named(name)));
+        page.entries.first().map(|(_, found)| found.inode == WITHHELD_INODE)
+    };
+    let names = ["WITHHELD.a", "WITHHELD.b", "WITHHELD.shown", "WITHHELD.", "a"];
+    assert_eq!(names.map(|name| is_marker(&files, name)), [Some(true), Some(false), None, None, None]);
+    files.mutate(chmod(top, 0o777));
+    assert_eq!((ls(&files, top).as_str(), is_marker(&files, "WITHHELD.a")), ("WITHHELD", None));
 }
 
 /// Counts the reads and the keys that scans visit.

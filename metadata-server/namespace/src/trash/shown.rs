@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, InodeId};
 use cairn_proto::leftovers::{SHORT_LIFE, between, called_at, database_name, fits, has_temporary_name, life};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query};
-use cairn_proto::protocol::trash::{ShownPage, TrashEntry, TrashKey, TrashReply};
+use cairn_proto::protocol::trash::{ShownPage, TrashEntry, TrashKey, TrashReply, WITHHELD, withheld};
 
 use super::exclusion::is_full;
 use super::reads::Subtree;
@@ -120,6 +119,15 @@ struct Version {
     removal: Removal,
 }
 
+/// What users get of a version.
+enum Verdict {
+    Shown(Attributes),
+    /// Nobody misses it.
+    Omitted,
+    /// A copy that lacks it must fail.
+    Withheld,
+}
+
 /// A directory whose entries are listed.
 pub(super) struct Listing<'l, 'v> {
     view: &'l dyn ReadView,
@@ -127,8 +135,8 @@ pub(super) struct Listing<'l, 'v> {
     directory: InodeId,
     /// How many names the directory has ever gained.
     additions: u64,
-    /// The time of the directory's own removal, unless it still exists.
-    removed: Option<Timestamp>,
+    /// The directory's own removal, unless it still exists.
+    removed: Option<Removal>,
     /// The stamps of the switch, of the directory and of all its ancestors.
     stamps: Vec<Stamp>,
 }
@@ -137,7 +145,7 @@ impl<'l, 'v> Listing<'l, 'v> {
     pub(super) fn of(view: &'l dyn ReadView, granted: &'l mut Subtree<'v>, directory: InodeId) -> Result<Self, Fault> {
         let mut stamps = vec![switched_on(view)?.ok_or(FsError::NotSupported)?];
         granted.require(directory)?;
-        let (inode, removal) = index::directory(view, directory)?.ok_or(FsError::Stale)?;
+        let (inode, removed) = index::directory(view, directory)?.ok_or(FsError::Stale)?;
         let mut visited = BTreeSet::new();
         ancestry::walk::<()>(directory, usize::MAX, |at| {
             let Some((ancestor, _)) = index::directory(view, at)?.filter(|_| visited.insert(at)) else {
@@ -148,7 +156,6 @@ impl<'l, 'v> Listing<'l, 'v> {
             }
             Ok(Step::Up(ancestor.parent))
         })?;
-        let removed = removal.map(|removal| removal.stored);
         Ok(Self { view, granted, directory, additions: inode.additions(), removed, stamps })
     }
 
@@ -157,7 +164,17 @@ impl<'l, 'v> Listing<'l, 'v> {
         name.check()?;
         let mut page = ShownPage::default();
         if let Some(version) = self.last_version(name)? {
-            self.add(&mut page, version)?;
+            match self.judge(&version)? {
+                Verdict::Shown(attributes) => page.entries.push((name.clone(), attributes)),
+                Verdict::Omitted => {}
+                Verdict::Withheld => page.withholds = true,
+            }
+        } else if let Some(marked) = name.as_bytes().strip_prefix(format!("{WITHHELD}.").as_bytes())
+            && let Ok(marked) = Name::new(Bytes::copy_from_slice(marked))
+            && let Some(version) = self.last_version(&marked)?
+            && matches!(self.judge_in_listing(&version)?, Verdict::Withheld)
+        {
+            page.entries.extend(self.marker(&version)?);
         }
         Ok(page)
     }
@@ -171,12 +188,15 @@ impl<'l, 'v> Listing<'l, 'v> {
         while !is_full(examined, 0) {
             let from = after.map_or_else(|| start.clone(), |name| keys::trash_versions(self.directory, &name).1);
             let Some(TrashKey { name, .. }) = self.granted.first((from, end.clone()))? else { return Ok(page) };
-            match self.last_version(&name)? {
-                Some(version) if self.is_leftover(&version.entry)? => {
-                    page.withholds |= self.is_missed(&version.entry)?
+            if let Some(version) = self.last_version(&name)? {
+                match self.judge_in_listing(&version)? {
+                    Verdict::Shown(attributes) => page.entries.push((name.clone(), attributes)),
+                    Verdict::Omitted => {}
+                    Verdict::Withheld => {
+                        page.withholds = true;
+                        page.entries.extend(self.marker(&version)?);
+                    }
                 }
-                Some(version) => self.add(&mut page, version)?,
-                None => {}
             }
             (after, examined) = (Some(name), examined + 1);
         }
@@ -191,7 +211,7 @@ impl<'l, 'v> Listing<'l, 'v> {
             return Ok(false);
         };
         let expired = index::totals(self.view)?.expired.filter(|expired| *expired >= inode.btime);
-        Ok(trashed.was_excluded || expired.is_some_and(|expired| between(expired, removed) <= SHORT_LIFE))
+        Ok(trashed.was_excluded || expired.is_some_and(|expired| between(expired, removed.stored) <= SHORT_LIFE))
     }
 
     fn last_version(&mut self, name: &Name) -> Result<Option<Version>, StorageError> {
@@ -200,19 +220,55 @@ impl<'l, 'v> Listing<'l, 'v> {
         Ok(self.granted.describe(key, &stored)?.map(|entry| Version { entry, removal }))
     }
 
-    fn add(&self, page: &mut ShownPage, version: Version) -> Result<(), StorageError> {
-        if !matches!(version.entry.kind, NodeKind::CharDevice | NodeKind::BlockDevice) {
-            match self.attributes(&version)? {
-                Some(attributes) => page.entries.push((version.entry.key.name, attributes)),
-                None => page.withholds = true,
-            }
+    fn judge(&self, version: &Version) -> Result<Verdict, StorageError> {
+        if matches!(version.entry.kind, NodeKind::CharDevice | NodeKind::BlockDevice) {
+            return Ok(Verdict::Omitted);
         }
-        Ok(())
+        Ok(match self.attributes(version)? {
+            Some(attributes) => Verdict::Shown(attributes),
+            None if self.was_being_written(version)? && self.was_short_lived(version)? => Verdict::Omitted,
+            None => Verdict::Withheld,
+        })
+    }
+
+    fn judge_in_listing(&mut self, version: &Version) -> Result<Verdict, Fault> {
+        if !self.is_leftover(&version.entry)? {
+            return Ok(self.judge(version)?);
+        }
+        let is_missed = self.is_missed(&version.entry)? && !self.was_short_lived(version)?;
+        Ok(if is_missed { Verdict::Withheld } else { Verdict::Omitted })
+    }
+
+    fn was_being_written(&self, version: &Version) -> Result<bool, StorageError> {
+        let stamps = index::trashed(self.view, version.entry.inode)?.and_then(|trashed| trashed.stamps);
+        Ok(stamps.is_some_and(|stamps| stamps.baseline == Baseline::Unsettled))
+    }
+
+    /// Returns whether a version has come and gone as a working file does, whatever its name. In a removed directory, it
+    /// must have been gone for longer than it had existed, because `rm -r` also takes files that are new.
+    fn was_short_lived(&self, Version { entry, removal }: &Version) -> Result<bool, StorageError> {
+        let Some(known) = entry.attributes.filter(|_| database_of(entry).is_none()) else { return Ok(false) };
+        let gone = self.removed.map_or(SHORT_LIFE, |removed| between(removal.called, removed.called));
+        Ok(gone > MOMENT
+            && between(known.btime, removal.called) < gone.min(SHORT_LIFE)
+            && (entry.replaced || !self.was_saved(&entry.key)?))
+    }
+
+    /// Returns the file that tells users the name of a withheld version. There is none if that name may have been
+    /// private, or if the file's own name is taken or too long.
+    fn marker(&self, Version { entry, removal }: &Version) -> Result<Option<(Name, Attributes)>, StorageError> {
+        let name = Name::new([WITHHELD.as_bytes(), b".", entry.key.name.as_bytes()].concat());
+        let Some(name) = name.ok().filter(|_| !self.precedes_stamp(*removal)) else { return Ok(None) };
+        Ok(index::last_version(self.view, self.directory, &name)?.is_none().then(|| (name, withheld())))
+    }
+
+    fn precedes_stamp(&self, removal: Removal) -> bool {
+        self.stamps.iter().any(|stamp| stamp.follows(removal))
     }
 
     /// Returns `None` if the entry is withheld.
     fn attributes(&self, Version { entry, removal }: &Version) -> Result<Option<Attributes>, StorageError> {
-        if entry.attributes.is_none() || self.stamps.iter().any(|stamp| stamp.follows(*removal)) {
+        if entry.attributes.is_none() || self.precedes_stamp(*removal) {
             return Ok(None);
         }
         let Some(found) = index::record_and_inode(self.view, entry.inode)? else { return Ok(None) };
@@ -227,7 +283,7 @@ impl<'l, 'v> Listing<'l, 'v> {
         }
         let precedes_addition = entry.additions != self.additions;
         if has_temporary_name(entry) {
-            let went_with_tree = self.removed.is_some_and(|removed| between(entry.removed, removed) <= MOMENT);
+            let went_with_tree = self.removed.is_some_and(|removed| between(entry.removed, removed.stored) <= MOMENT);
             // A `cp` creates a directory before it lists the original, so only a directory with entries is another one.
             return Ok(!went_with_tree
                 || precedes_addition

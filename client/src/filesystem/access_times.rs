@@ -1,15 +1,17 @@
 //! Updates access times on reads, following the mount's access time rule (`relatime` or `strictatime`). A new access
 //! time is visible on this client immediately, and is sent to the cluster shortly afterwards in a batch. The client
 //! does not see reads that the kernel serves from its page cache. The client therefore counts a read-only open as a
-//! read if the kernel keeps the file's cached pages across that open.
+//! read if the kernel keeps the file's cached pages across that open. If that would overwrite a time that an
+//! application has set, the kernel drops its pages instead.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::protocol::metadata::{AccessRule, Mutation};
+use cairn_proto::protocol::metadata::{AccessRule, Attributes, Mutation};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
 use futures::FutureExt;
@@ -23,6 +25,8 @@ use crate::open_files::{AccessIsSent, FileHandle};
 
 /// The interval at which the client checks for access times to send.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The client remembers this many inodes whose access time an application has set.
+const REMEMBERED_INODES: usize = 64;
 
 /// Sends access times to the cluster until the file system is dropped.
 pub(super) async fn run(access_times: Weak<AccessTimes>) {
@@ -43,6 +47,8 @@ component! {
         /// Held while a batch is being sent. An application may set an access time explicitly, and this lock prevents
         /// the batch from overwriting that time with an older one.
         sending: tokio::sync::Mutex<()> = tokio::sync::Mutex::default(),
+        /// The last inodes whose access time an application has set, oldest first.
+        recently_set: Mutex<VecDeque<InodeId>> = Mutex::default(),
         /// Whether the client has already logged a warning that the cluster does not support `strictatime`.
         has_warned: AtomicBool = AtomicBool::new(false),
     }
@@ -63,6 +69,24 @@ impl AccessTimes {
             self.note();
         }
         changed.is_some()
+    }
+
+    /// Records that an application gives an inode an access time of its choice.
+    pub(super) fn remember_chosen(&self, inode: InodeId) {
+        let mut inodes = self.recently_set.lock();
+        if inodes.len() == REMEMBERED_INODES {
+            inodes.pop_front();
+        }
+        inodes.push_back(inode);
+    }
+
+    /// Returns whether a read would replace an access time that an application has chosen, so that an open must not
+    /// count as one. Only a chosen time can precede the file's birth.
+    pub(super) fn would_replace_chosen(&self, file: &Attributes) -> bool {
+        let Shared { settings, leases, .. } = &*self.shared;
+        settings.relatime.is_on()
+            && file.access_is_due(leases.clock().time_of_day(), settings.access_rule)
+            && (file.atime < file.btime || self.recently_set.lock().contains(&file.inode))
     }
 
     /// Records that an application is about to read a file from the page cache. If the access time changes, this

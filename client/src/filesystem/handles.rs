@@ -275,7 +275,11 @@ impl Handles {
         // The kernel keeps its cached pages under two conditions: the pages belong to the current data version, and no
         // other client has changed the file since the pages were read.
         let keeps = self.shared.leases.read_cached(|cache, time| Some(cache.opened(file.inode, version, time)));
-        if keeps == Some(true) { KernelPages::Keep } else { KernelPages::Renew }
+        let must_see_reads = || {
+            let shown = file.lock().shown(attributes);
+            !options.write && !options.no_atime && self.access_times.would_replace_chosen(&shown)
+        };
+        if keeps == Some(true) && !must_see_reads() { KernelPages::Keep } else { KernelPages::Renew }
     }
 
     /// Returns whether a file may be protected and yet have a writable mapping, which FUSE cannot refuse. The kernel's

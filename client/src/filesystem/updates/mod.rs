@@ -11,7 +11,7 @@ use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::limits::{FILE_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, Attributes, Mutation, MutationResult, XattrMode,
+    AllocateMode, AttributeChanges, Attributes, Mutation, MutationResult, TimeChange, XattrMode,
 };
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
@@ -77,6 +77,9 @@ impl Updates {
             return Err(FsError::FileTooBig.into());
         }
         let request = caller.request;
+        if matches!(changes.atime, Some(TimeChange::At(_))) {
+            self.access_times.remember_chosen(inode);
+        }
         if let Some(shown) = self.set_in_memory(caller, inode, &changes) {
             return Ok(shown);
         }

@@ -364,8 +364,8 @@ fn reads(seen: &mut Seen, folder: &Path) {
     old();
     changes_of(seen, "pread at the end", "a", &[&path], || ignore(own.read_at(&mut [0; 10], 5_000).expect("read")));
     old();
-    // Not for reading alone: that counts on a mount, for as long as its kernel may have pages of the file.
     changes_of(seen, "open without a read", "a", &[&path], || ignore(opened(&path)));
+    changes_of(seen, "open for reading without a read", "a", &[&path], || ignore(File::open(&path).expect("open")));
     // The time that was set is still in the mount's memory here, and the read finds the kernel's pages.
     let writer = File::options().write(true).open(&path).expect("open");
     old();

@@ -8,18 +8,24 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_proto::clock::{Clock, HybridClock, Timestamp};
 use cairn_proto::ids::LeaseGeneration;
 use cairn_proto::limits;
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation};
+
+/// Clocks that differ by no more than this count as equal.
+const EQUAL_WITHIN_NANOS: i128 = 1_000_000;
 
 /// The expiry times of a session's leases.
 pub struct LeaseClock {
     clock: Arc<dyn Clock>,
     /// The cluster's time of day. It has no effect on leases.
     time: HybridClock,
+    /// How far the leader's clock is known to be ahead of `time`, in nanoseconds.
+    leader_ahead: AtomicI64,
     /// The lease epoch whose leases the client accepts.
     adopted: AtomicU64,
     /// The lease epoch that the client reports in keep-alives. It becomes equal to `adopted` once the leases on open
@@ -72,6 +78,7 @@ impl LeaseClock {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             time: HybridClock::new(clock.clone()),
+            leader_ahead: AtomicI64::new(0),
             clock,
             adopted: AtomicU64::new(0),
             checked_in: AtomicU64::new(0),
@@ -93,6 +100,24 @@ impl LeaseClock {
         self.time.truth()
     }
 
+    /// Returns the time with which a mutation is logged. The trash orders the removals and the changes of access of
+    /// different clients by it, so these get the leader's time even if the local clock is only slightly wrong.
+    pub(crate) fn time_of(&self, mutation: &Mutation) -> Timestamp {
+        match mutation {
+            Mutation::Unlink { .. }
+            | Mutation::RemoveDirectory { .. }
+            | Mutation::Rename { .. }
+            | Mutation::SetAcl { .. }
+            | Mutation::SetAttributes {
+                changes: AttributeChanges { size: None, atime: None, mtime: None, .. }, ..
+            } => {
+                let ahead = self.leader_ahead.load(Ordering::Relaxed);
+                Timestamp::from_nanos(self.time_of_day().as_nanos() + i128::from(ahead))
+            }
+            _ => self.time_of_day(),
+        }
+    }
+
     /// Records the cluster's time from a response that has just arrived. The request was sent at `sent`.
     pub(super) fn set_cluster_time(&self, time: Timestamp, sent: Duration) {
         let under_way = self.clock.monotonic().saturating_sub(sent).as_nanos() as i128;
@@ -103,6 +128,11 @@ impl LeaseClock {
         // `agree` treats each value as a vote on the correct time, and the local clock has one vote. The leader's time
         // represents a majority of the servers, so it gets two votes and outweighs the local clock.
         self.time.agree(&[ahead, ahead]);
+        // A slow response has wide bounds, and must not replace what a fast one has shown.
+        let least = time.as_nanos() - self.time.truth().as_nanos();
+        let known = i128::from(self.leader_ahead.load(Ordering::Relaxed));
+        let ahead = known.clamp(least - EQUAL_WITHIN_NANOS, least + under_way + EQUAL_WITHIN_NANOS);
+        self.leader_ahead.store(i64::try_from(ahead).unwrap_or_default(), Ordering::Relaxed);
     }
 
     /// Records that the response to a request sent at `sent` confirmed that the session is alive.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::memory_cluster::{
-    MemoryCluster, caller, chmod, impatient, make_directory, mount_as, name, own_directory, store_file,
+    MemoryCluster, caller, chmod, impatient, make_directory, mount_skewed, name, own_directory, store_file,
 };
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
@@ -30,8 +30,12 @@ struct Viewer {
 
 impl Viewer {
     async fn new(cluster: &Arc<MemoryCluster>) -> Self {
+        Self::skewed(cluster, 0).await
+    }
+
+    async fn skewed(cluster: &Arc<MemoryCluster>, ahead_ms: i128) -> Self {
         let settings = MountSettings { flush_interval: Duration::from_secs(3600), ..impatient(true) };
-        Self { core: mount_as(cluster, settings).await.filesystem, tree: SnapshotTree::default() }
+        Self { core: mount_skewed(cluster, settings, ahead_ms).await.filesystem, tree: SnapshotTree::default() }
     }
 
     async fn trash(&self, directory: InodeId) -> Option<InodeId> {
@@ -104,6 +108,35 @@ async fn a_buffered_chmod_of_an_ancestor_withholds_a_file() {
             assert_eq!(viewer.list(trash).await.0, ["WITHHELD"]);
         }
         assert_eq!(viewer.find(trash, "secret").await, Err(FsError::NotFound.into()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_clocks_do_not_reorder_a_buffered_removal_and_a_chmod() {
+    const STEP: Duration = Duration::from_millis(100);
+    for (remover_ms, opener_ms) in [(0, 0), (700, 0), (0, -700), (-700, 700)] {
+        let cluster = browsable_cluster().await;
+        let (remover, opener) = (Viewer::skewed(&cluster, remover_ms).await, Viewer::skewed(&cluster, opener_ms).await);
+        let top = own_directory(&opener.core, "top", 0o700).await;
+        let middle = make_directory(&opener.core, top, "middle", 0o755).await;
+        opener.trash(top).await.expect("the trash");
+        own_directory(&remover.core, "other", 0o755).await;
+        let inner = make_directory(&remover.core, middle, "inner", 0o755).await;
+        for text in ["secret", "public"] {
+            store_file(&remover.core, inner, text, 0o644, b"x").await;
+        }
+        tokio::time::sleep(LONG_LIFE).await;
+        let size = cluster.attributes(inner).size;
+        remover.core.names.unlink(caller(), inner, name("secret")).await.expect("unlink");
+        tokio::time::sleep(STEP).await;
+        chmod(&opener.core, top, 0o755).await;
+        assert_eq!(cluster.attributes(top).mode, 0o700, "the change is only in the log");
+        opener.trash(top).await.expect("the trash");
+        tokio::time::sleep(STEP).await;
+        remover.core.names.unlink(caller(), inner, name("public")).await.expect("unlink");
+        assert_eq!(cluster.attributes(inner).size, size, "the removals are only in the log");
+        let trash = remover.trash(inner).await.expect("the trash");
+        assert_eq!(remover.list(trash).await.0, ["public", "WITHHELD"], "{remover_ms} {opener_ms}");
     }
 }
 

@@ -63,7 +63,7 @@ impl Delegations {
         if is_outdated || may_miss_reader || log.is_unsettled(|| MutationScope::of(mutation, &cache).inodes) {
             return Err(Unsettled);
         }
-        let now = self.shared.leases.clock().time_of_day();
+        let now = self.shared.leases.clock().time_of(mutation);
         let (touches, result, effects, made) = match mutation {
             // The release of an open file can always be logged, because it cannot fail and other clients cannot observe
             // when it happens.

@@ -49,7 +49,7 @@ impl Delegations {
         let is_certain = !refers_to_blocks(&mutation);
         let number = {
             let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
-            let time = self.shared.leases.clock().time_of_day();
+            let time = self.shared.leases.clock().time_of(&mutation);
             let user = user().filter(|_| mutation.is_audited());
             let operation = LoggedOperation { time, inode: None, user, mutation };
             let (number, first) = log.append(Waiting { operation, touches: vec![inode], answer_to: Some(answer_to) });

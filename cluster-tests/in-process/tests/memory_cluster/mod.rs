@@ -36,7 +36,9 @@ use parking_lot::Mutex;
 pub use calls::*;
 pub use kernel::{Answer, Kernel};
 use metadata_server::MetadataServer;
-pub use mount::{Mount, impatient, mount, mount_as, mount_under, mount_with, one_mount, two_mounts, until};
+pub use mount::{
+    Mount, impatient, mount, mount_as, mount_skewed, mount_under, mount_with, one_mount, two_mounts, until,
+};
 use network::Traffic;
 pub use time::random_delay;
 

@@ -10,6 +10,7 @@ use cairn_client::handover::{Record, Remains};
 use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
+use cairn_proto::clock::{Clock, Timestamp};
 use cairn_proto::ids::SessionId;
 use cairn_runtime::boxed;
 use tokio::sync::mpsc;
@@ -132,13 +133,39 @@ pub async fn mount_as(cluster: &Arc<MemoryCluster>, settings: MountSettings) -> 
 }
 
 /// The same under the name of a certificate, with its grant.
-#[boxed]
 pub async fn mount_under(cluster: &Arc<MemoryCluster>, certificate: &'static str, settings: MountSettings) -> Mount {
+    mount_with_clock(cluster, certificate, settings, cluster.server.clock()).await
+}
+
+/// A clock that is some milliseconds ahead of another one.
+struct Skewed(Arc<dyn Clock>, i128);
+
+impl Clock for Skewed {
+    fn wall(&self) -> Timestamp {
+        Timestamp::from_nanos(self.0.wall().as_nanos() + self.1 * 1_000_000)
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.0.monotonic()
+    }
+}
+
+/// A mount on a machine whose clock is ahead of the cluster's, or behind it.
+pub async fn mount_skewed(cluster: &Arc<MemoryCluster>, settings: MountSettings, ahead_ms: i128) -> Mount {
+    mount_with_clock(cluster, "test", settings, Arc::new(Skewed(cluster.server.clock(), ahead_ms))).await
+}
+
+#[boxed]
+async fn mount_with_clock(
+    cluster: &Arc<MemoryCluster>,
+    certificate: &'static str,
+    settings: MountSettings,
+    clock: Arc<dyn Clock>,
+) -> Mount {
     let (events, received) = mpsc::unbounded_channel();
     let network = Network::new(cluster, certificate);
-    let metadata = MetadataClient::open(network.transport(), client_settings(), cluster.server.clock(), events)
-        .await
-        .expect("a session");
+    let metadata =
+        MetadataClient::open(network.transport(), client_settings(), clock, events).await.expect("a session");
     let (session, leases) = (metadata.session(), metadata.leases().clone());
     let settings = settings.under(metadata.grant().await.expect("its grant"));
     let backend = Arc::new(MemoryBackend { cluster: cluster.clone(), metadata });

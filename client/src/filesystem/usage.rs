@@ -3,8 +3,9 @@
 use cairn_proto::protocol::metadata::Statfs;
 use cairn_proto::protocol::quotas::TightestLimits;
 
-/// The number of free inodes outside a quota. The value is arbitrary, because the file system has no limit of its own.
-const FREE_INODES: u64 = 1 << 40;
+/// The number of free inodes outside a quota. The file system has no limit of its own, but the statfs(2) of a 32-bit
+/// program fails unless the total is below 2^32.
+const FREE_INODES: u64 = 1 << 31;
 
 /// The result of statfs(2) for one inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,17 +7,20 @@ use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::tunables::tunables;
 
 use super::condemned::watermark;
-use super::feature_level::Feature;
-use super::keys::{self, Counter};
+use super::feature_level::{Feature, Features};
+use super::keys::{self, Counter, INODE_STRIDE};
 use super::state::State;
 use super::{backups, cluster, ops, read, tokens};
-use crate::storage::{StorageError, Transaction};
+use crate::storage::{ReadView, StorageError, Transaction};
 
 /// The maximum number of IDs of one kind that one group is assumed to have allocated.
 const MAX_IDS_PER_GROUP: u64 = 1 << 32;
 /// The maximum number of server IDs or disk IDs that one group is assumed to have allocated. The limit is lower because
 /// these IDs have fewer bits.
 const MAX_SERVERS_PER_GROUP: u64 = 10_000;
+/// The inode numbers that a group may have allocated before its last access list reached any other server. They
+/// suffice for 16,384 clients that start at once.
+const UNPUBLISHED_INODES: u64 = 1 << 30;
 
 /// Ends all sessions and advances the counters past every ID that may have been allocated after the backup. Returns a
 /// node ID for the first member of the new group. `lineages` is the number of metadata groups that have run since the
@@ -65,6 +68,24 @@ pub fn start_new_group(
     }
     let node = ops::allocate_metadata_node(state)?;
     command.finish().map(|()| node)
+}
+
+/// Follows [`start_new_group`], and lowers the next inode number to a known bound, for the sake of 32-bit programs. The
+/// last access list has this number of `changes`, and must belong to the lineage of the `backup`.
+pub fn skip_fewer_inodes(
+    tx: &mut Transaction<'_>,
+    now: Timestamp,
+    backup: &dyn ReadView,
+    changes: u64,
+) -> Result<(), StorageError> {
+    if !Features::read(backup)?.has(Feature::BoundedInodeNumbers) {
+        return Ok(());
+    }
+    let strides = changes.saturating_sub(read::counter(backup, Counter::Revocations, 0)?);
+    let skipped = strides.saturating_mul(INODE_STRIDE).saturating_add(UNPUBLISHED_INODES).min(MAX_IDS_PER_GROUP);
+    let mut state = State::new(tx, now, tunables().removals_per_command)?;
+    state.set_counter(Counter::LastInode, read::counter(backup, Counter::LastInode, 0)? + skipped);
+    state.finish()
 }
 
 /// Replaces the backup's keys, revocations and grants with those of an access list that is newer than the backup.

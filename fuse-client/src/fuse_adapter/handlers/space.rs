@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 const LIFETIME: Duration = Duration::from_millis(500);
 /// The maximum number of inodes for which a result is cached.
 const MAX_INODES: usize = 256;
-const BLOCK_BYTES: u32 = 4096;
+const SMALLEST_BLOCK_BYTES: u64 = 4096;
+const LARGEST_BLOCK_BYTES: u64 = 1 << 30;
 
 /// The most recent results from the cluster.
 #[derive(Debug, Default)]
@@ -46,11 +47,17 @@ pub(crate) fn reported_inode(inode: InodeId) -> InodeId {
     if is_tagged(inode) { InodeId::ROOT } else { inode }
 }
 
+/// Returns the smallest size of blocks in which a 32-bit program can count a capacity.
+fn block_bytes(total_bytes: u64) -> u32 {
+    ((total_bytes >> u32::BITS) + 1).next_power_of_two().clamp(SMALLEST_BLOCK_BYTES, LARGEST_BLOCK_BYTES) as u32
+}
+
 /// Replies to a STATFS request.
 pub(crate) fn reply_space(reply: ReplyStatfs, space: usage::Space) {
+    let block = block_bytes(space.total_bytes);
     let [total, free, available] =
-        [space.total_bytes, space.free_bytes, space.available_bytes].map(|bytes| bytes / u64::from(BLOCK_BYTES));
-    reply.statfs(total, free, available, space.total_inodes, space.free_inodes, BLOCK_BYTES, 255, BLOCK_BYTES);
+        [space.total_bytes, space.free_bytes, space.available_bytes].map(|bytes| bytes / u64::from(block));
+    reply.statfs(total, free, available, space.total_inodes, space.free_inodes, block, 255, block);
 }
 
 #[cfg(test)]
@@ -61,6 +68,12 @@ mod tests {
 
     fn answer(free_inodes: u64) -> usage::Space {
         usage::Space { free_inodes, ..usage::Space::default() }
+    }
+
+    #[test]
+    fn blocks_grow_only_when_their_count_would_exceed_32_bits() {
+        let totals = [0, (16 << 40) - 1, 16 << 40, (32 << 40) - 1, 32 << 40, 1 << 50, u64::MAX];
+        assert_eq!(totals.map(block_bytes), [4096, 4096, 8192, 8192, 16_384, 512 << 10, 1 << 30]);
     }
 
     #[test]

@@ -248,6 +248,9 @@ impl Table {
     ];
 }
 
+/// How many inode numbers may be allocated for each change of the access list. The value affects the replicated state.
+pub(crate) const INODE_STRIDE: u64 = 1 << 26;
+
 /// The counters that are stored in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -278,6 +281,7 @@ pub(crate) enum Counter {
     /// rename or the removal of a hard link.
     Moves = 12,
     /// A counter that increases with every revocation and, from feature level 6, with every change of a key or a grant.
+    /// From level 10, it also increases whenever `LastInode` enters another [`INODE_STRIDE`].
     Revocations = 13,
     /// The last backup ID that was allocated.
     LastBackup = 14,

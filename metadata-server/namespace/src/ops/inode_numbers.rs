@@ -8,7 +8,7 @@ use cairn_proto::tunables::tunables;
 
 use crate::fault::Fault;
 use crate::feature_level::Feature;
-use crate::keys::{self, Counter};
+use crate::keys::{self, Counter, INODE_STRIDE};
 use crate::read;
 use crate::records::ReservedInodes;
 use crate::state::State;
@@ -24,7 +24,17 @@ pub(super) fn next(state: &mut State<'_, '_>) -> Result<InodeId, Fault> {
     if id.0 > LAST_INODE {
         return Err(FsError::NoSpace.into());
     }
+    publish_bound(state, id.0 - 1, id.0)?;
     record_created(state, id)
+}
+
+/// Gives the access list a new version if the numbers have entered another stride. Every server keeps a copy of that
+/// list, so it tells a restore how many numbers the lost metadata servers have allocated at most.
+fn publish_bound(state: &mut State<'_, '_>, last: u64, new_last: u64) -> Result<(), Fault> {
+    if last / INODE_STRIDE != new_last / INODE_STRIDE && state.features()?.has(Feature::BoundedInodeNumbers) {
+        state.next(Counter::Revocations, 0)?;
+    }
+    Ok(())
 }
 
 /// Uses one of the session's reserved numbers for a new inode. A session must use its numbers in ascending order.
@@ -58,6 +68,7 @@ pub(super) fn reserve(state: &mut State<'_, '_>, session: SessionId, count: u32)
     let last = read::counter(state.view(), Counter::LastInode, InodeId::ROOT.0)?;
     let new_last = last.checked_add(count.into()).filter(|new| *new <= LAST_INODE).ok_or(FsError::NoSpace)?;
     state.set_counter(Counter::LastInode, new_last);
+    publish_bound(state, last, new_last)?;
     let key = keys::reserved_inodes(session);
     let mut reserved = read::plain::<ReservedInodes>(state.view(), &key)?.unwrap_or_default();
     reserved.0.retain(|(next, end)| next < end);

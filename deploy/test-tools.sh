@@ -13,8 +13,10 @@ MDBOOK_VERSION=0.5.2
 PJDFSTEST_VERSION=0.2.2
 FSX_VERSION=0.3.2
 # The S3 clients with which the gateway is tested.
-S3_CLIENTS=(boto3==1.45.15 awscli==1.46.3 s3cmd==2.4.0)
+S3_CLIENTS=(boto3==1.45.16 awscli==1.46.3 s3cmd==2.4.0)
 S3_DATA_CLIENTS=(pyarrow==27.0.0 deltalake==1.8.0)
+S3_FRAME_CLIENTS=(pandas==3.1.2 pyarrow==27.0.0 s3fs==2027.1.0 boto3==1.45.11 zarr==3.1.6 obstore==0.12.1)
+AWS_CLI_2=awscli=2.36.47
 S3_JAVASCRIPT_SDK_VERSION=3.1197.0
 MIN_NODE=26
 S3_PROGRAMS=(rclone=1.73.3 s3fs-fuse=1.97 s5cmd=2.3.0)
@@ -94,6 +96,15 @@ install_s3_clients() {
     "$CAIRN_S3_CLIENTS/bin/pip" install --quiet --disable-pip-version-check --no-cache-dir "$@"
 }
 
+# s3fs needs another botocore than the other clients, so these packages have a directory of their own.
+install_frame_clients() {
+    local directory=$CAIRN_S3_CLIENTS/frames
+    [ "$(cat "$directory/installed" 2>/dev/null)" != "${S3_FRAME_CLIENTS[*]}" ] || return 0
+    rm -rf "$directory"
+    install_s3_clients --no-warn-conflicts --target "$directory" "${S3_FRAME_CLIENTS[@]}"
+    echo "${S3_FRAME_CLIENTS[*]}" >"$directory/installed"
+}
+
 install_javascript_sdk() {
     local directory=$CAIRN_S3_CLIENTS/javascript
     node -e "process.exit(parseInt(process.versions.node) < $MIN_NODE ? 1 : 0)" 2>/dev/null ||
@@ -106,20 +117,12 @@ install_javascript_sdk() {
     echo $S3_JAVASCRIPT_SDK_VERSION >"$directory/installed"
 }
 
-install_s3_programs() {
-    local directory=$CAIRN_S3_CLIENTS/programs
-    [ "$(cat "$directory/installed" 2>/dev/null)" != "${S3_PROGRAMS[*]}" ] || return 0
-    rm -rf "$directory"
-    conda_packages "$directory" "${S3_PROGRAMS[@]}"
-    echo "${S3_PROGRAMS[*]}" >"$directory/installed"
-}
-
-install_database_servers() {
-    local directory=$CAIRN_DATABASE_SERVERS
-    [ "$(cat "$directory/installed" 2>/dev/null)" != "${DATABASE_SERVERS[*]}" ] || return 0
-    rm -rf "$directory"
-    conda_packages "$directory" "${DATABASE_SERVERS[@]}"
-    echo "${DATABASE_SERVERS[*]}" >"$directory/installed"
+# install_from_conda DIRECTORY PACKAGE... does nothing if the directory has exactly these packages.
+install_from_conda() {
+    [ "$(cat "$1/installed" 2>/dev/null)" != "${*:2}" ] || return 0
+    rm -rf "$1"
+    conda_packages "$@"
+    echo "${*:2}" >"$1/installed"
 }
 
 # PySpark contains all of Spark, and Hadoop's client libraries.
@@ -222,13 +225,15 @@ install_tools_for() {
     needed_by 'file_systems::|direct_io::' packages btrfs-progs xfsprogs
     needed_by 'hadoop::' install_spark
     needed_by 'kubernetes::(?!chart::the_version)' install_kubernetes
-    needed_by 'losses::database_servers::' install_database_servers
+    needed_by 'losses::database_servers::' install_from_conda "$CAIRN_DATABASE_SERVERS" "${DATABASE_SERVERS[@]}"
     needed_by 'monitoring::(watched::|each_alert_|prometheus_|panels::state_panels)' install_prometheus
     needed_by 'nfs_and_smb::' install_file_servers
     needed_by 'old_processor::' packages qemu-user
     needed_by 's3::(calls|clients|races|tutorial|administration::(anonymous|lifecycle))' install_s3_clients "${S3_CLIENTS[@]}"
     needed_by 's3::clients::.*(rclone|restic)' packages rclone restic
-    needed_by 's3::clients::large_tools::' install_s3_programs
+    needed_by 's3::clients::large_tools::' install_from_conda "$CAIRN_S3_CLIENTS/programs" "${S3_PROGRAMS[@]}"
+    needed_by 's3::clients::aws_cli_2' install_from_conda "$CAIRN_S3_CLIENTS/aws-cli-2" $AWS_CLI_2
+    needed_by 's3::clients::large_tools::pandas' install_frame_clients
     needed_by 's3::clients::pyarrow' install_s3_clients "${S3_DATA_CLIENTS[@]}"
     needed_by 's3::clients::the_javascript' install_javascript_sdk
     needed_by 'status_page::|s3::clients::large_tools::a_browser' packages chromium

@@ -1,9 +1,11 @@
 """Requests that real clients send, and that a strict parser would refuse or misread."""
 
 import hashlib
+import os
 import time
 import urllib.parse
 import zlib
+from email.header import decode_header, make_header
 from xml.etree import ElementTree
 
 from botocore.auth import S3SigV4QueryAuth
@@ -81,10 +83,11 @@ class Dialects(BucketTest):
         self.assertFalse({"ServerSideEncryption", "StorageClass"} & {*response, *self.head("k", SECOND)})
         self.refused("NotImplemented", self.put, "k", s3=SECOND, ACL="public-read")
 
-    def test_checksums_that_are_not_stored_are_verified(self):
+    def test_the_newer_checksums_are_verified_and_stored(self):
         sums = {"sha512": hashlib.sha512(b"abc").digest(), "md5": hashlib.md5(b"abc").digest()}
         sums |= {"xxhash64": bytes.fromhex("44bc2cf5ad770999"), "xxhash3": bytes.fromhex("78af5f94892f3950")}
         sums |= {"xxhash128": bytes.fromhex("06b05ab6733a618578af5f94892f3950")}
+        self.put("plain", b"abc")
         for name, digest in sums.items():
             header = f"x-amz-checksum-{name}"
             plain = {header: encoded(digest), "x-amz-sdk-checksum-algorithm": name.upper()}
@@ -95,7 +98,44 @@ class Dialects(BucketTest):
                 body = b"3\r\n%b\r\n0\r\n%b:%b\r\n\r\n" % (data, header.encode(), encoded(digest).encode())
                 self.assertEqual(self.raw("PUT", name, body, chunked).status, status, name)
             self.assertEqual(self.get(name), b"abc")
-            self.assertEqual(self.raw("POST", "k?uploads=", headers={"x-amz-checksum-algorithm": name}).status, 200)
+            stored = self.raw("HEAD", name, headers={"x-amz-checksum-mode": "ENABLED"}).headers[header]
+            self.assertEqual(stored, encoded(digest))
+
+            algorithm, field = {"ChecksumAlgorithm": name.upper()}, f"Checksum{name.upper()}"
+            copy = S3.copy_object(**self.at("copy"), CopySource=self.at("plain"), **algorithm)
+            self.assertEqual(copy["CopyObjectResult"][field], stored)
+            upload = {**self.at("k"), "UploadId": S3.create_multipart_upload(**self.at("k"), **algorithm)["UploadId"]}
+            part = {"PartNumber": 1, field: stored}
+            part["ETag"] = S3.upload_part(**upload, **part, Body=b"abc")["ETag"]
+            wrong = {"Parts": [part | {field: encoded(bytes(len(digest)))}]}
+            self.refused("InvalidPart", S3.complete_multipart_upload, **upload, MultipartUpload=wrong)
+            composite = S3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})[field]
+            if name in hashlib.algorithms_guaranteed:
+                self.assertEqual(composite, encoded(hashlib.new(name, digest).digest()) + "-1")
+            found = S3.get_object_attributes(**self.at("k"), ObjectAttributes=["ObjectParts"])
+            self.assertEqual(found["ObjectParts"]["Parts"], [{"PartNumber": 1, "Size": 3, field: stored}])
+
+    def test_user_metadata_is_returned_in_ascii_and_can_be_sent_back(self):
+        for text in ("Zürich", "é" * 1023):
+            signed = sign("PUT", self.url("k"), {"x-amz-meta-a": text}).headers
+            self.assertEqual(send("PUT", self.url("k"), b"data", {**signed, "x-amz-meta-a": text.encode()}).status, 200)
+            metadata = self.head("k")["Metadata"]
+            self.assertTrue(metadata["a"].isascii(), metadata)
+            self.assertEqual(str(make_header(decode_header(metadata["a"]))), text)
+            self.put("again", Metadata=metadata)
+            self.assertEqual(self.head("again")["Metadata"], metadata)
+        self.refused("MetadataTooLarge", self.put, "k", Metadata=metadata | {"b": "c"})
+        os.setxattr(self.directory / "k", "user.s3.headers", "x-amz-meta-a: Zürich\n".encode("latin-1"))
+        self.assertEqual(self.head("k")["Metadata"], {"a": "=?UTF-8?B?WsO8cmljaA==?="})
+
+    def test_part_1_of_an_ordinary_object_states_its_range(self):
+        checksum = self.put("k", ChecksumAlgorithm="SHA1")["ChecksumSHA1"]
+        for method in ("GET", "HEAD"):
+            response = self.raw(method, "k?partNumber=1", headers={"x-amz-checksum-mode": "ENABLED"})
+            found = [response.headers[name] for name in ("Content-Range", "x-amz-checksum-sha1")]
+            self.assertEqual((response.status, found), (206, ["bytes 0-3/4", checksum]))
+        self.put("empty", b"")
+        self.assertEqual(self.raw("GET", "empty?partNumber=1").status, 200)
 
     def test_a_signed_hash_is_verified(self):
         document = b"<Delete><Object><Key>k</Key></Object></Delete>"

@@ -61,7 +61,7 @@ class Forms(BucketTest):
             self.assertEqual((self.directory / key).read_bytes(), data)
             headers = self.raw("HEAD", urllib.parse.quote(key), headers={"x-amz-checksum-mode": "ENABLED"}).headers
             self.assertEqual((headers["Content-Type"], headers["x-amz-checksum-sha256"]), ("a/b", checksum))
-            self.assertEqual(headers["x-amz-meta-name"].encode("latin-1").decode(), "é +%.txt")
+            self.assertEqual(headers["x-amz-meta-name"], f"=?UTF-8?B?{encoded('é +%.txt'.encode())}?=")
             self.assertEqual(S3.get_object_tagging(**self.at(key))["TagSet"], [{"Key": "a", "Value": "b & c"}])
 
     def test_the_form_chooses_the_response(self):

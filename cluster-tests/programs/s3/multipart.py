@@ -241,6 +241,30 @@ class Uploads(UploadTest):
             result["ChecksumCRC32"], encoded(zlib.crc32(data[5:8]).to_bytes(4, "big"))
         )
 
+    def test_a_copy_in_parts_has_the_right_etag_or_one_that_is_no_hash(self):
+        upload = self.start("source")
+        etag = self.complete(upload, [self.add(upload, 1, FIRST), self.add(upload, 2, FIRST[::-1])])["ETag"]
+
+        def copied(*ranges):
+            copy = self.start()
+            parts = [self.copy(copy, number, start, end - 1) for number, (start, end) in enumerate(ranges, 1)]
+            result = self.complete(copy, parts)["ETag"]
+            self.assertEqual([self.complete(copy, parts)["ETag"], self.head("k")["ETag"]], [result, result])
+            return result
+
+        first, second = (0, 5 * MIB), (5 * MIB, 10 * MIB)
+        self.assertEqual(copied(first, second), etag)
+        others = [copied(second, first), copied(first), copied((0, 6 * MIB), (6 * MIB, 10 * MIB))]
+        self.assertEqual(len(set(others)), 3)
+        for other in others:
+            self.assertRegex(other, '^"[0-9a-f]{24}-1"$')
+
+    def test_the_location_is_the_url_of_the_object(self):
+        for s3 in (S3, SECOND):
+            upload = self.start("d/a é")
+            location = self.complete(upload, [self.add(upload, 1, b"data")], s3)["Location"]
+            self.assertEqual(location, f"{s3.meta.endpoint_url}/{self.bucket}/d/a%20%C3%A9")
+
     def test_uploads_are_listed_by_key(self):
         longest = "/".join(["n" * 204] * 5)
         started = [self.start(key) for key in ("b", "a/2", longest, "b", "a-1", "a/1")]

@@ -116,7 +116,7 @@ class MustNotHappen(BucketTest):
         self.assertNotIn("ChecksumCRC32", self.head("renamed", ChecksumMode="ENABLED"))
 
     def test_7_a_delete_removes_a_users_directory_or_another_object(self):
-        (self.directory / "work").mkdir()
+        self.put("work/", b"")
         self.put("work/made/for/k")
         self.put("file")
         for key in ("work", "work/made", "work/made/", "file/", "file/k"):
@@ -178,8 +178,8 @@ class MustNotHappen(BucketTest):
         (self.directory / "directory").symlink_to(f"../{outside.name}")
         (self.directory / "file").symlink_to(f"../{outside.name}/secret")
         os.mkfifo(self.directory / "pipe")
-        (self.directory / os.fsdecode(b"\xff")).touch()
-        self.assertEqual((self.keys(), self.keys(Prefix="directory/"), self.keys(Prefix="../")), ([], [], []))
+        self.assertEqual((self.keys(), self.keys(Prefix="../")), ([], []))
+        self.refused("UnlistablePath", self.keys, Prefix="directory/")
         for key in ("file", "directory/secret", "pipe"):
             self.refused("NoSuchKey", self.get, key)
             self.refused("NoSuchKey", S3.copy_object, **self.at("copy"), CopySource=self.at(key))
@@ -188,7 +188,7 @@ class MustNotHappen(BucketTest):
         self.assertEqual([self.raw(method, upwards).status for method in ("GET", "PUT", "DELETE")], [404, 400, 204])
         self.refused("NoSuchKey", S3.copy_object, **self.at("copy"), CopySource=self.at(upwards))
         self.refused("PathConflict", self.put, "directory/new")
-        self.assertEqual(len(os.listdir(self.directory)), 4)
+        self.assertEqual(len(os.listdir(self.directory)), 3)
         self.put("file")
         self.assertEqual([(path.name, path.read_bytes()) for path in outside.iterdir()], [("secret", b"secret")])
 

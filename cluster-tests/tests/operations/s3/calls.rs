@@ -34,7 +34,7 @@ fn idle_uploads_expire() {
 
 #[test]
 fn modes_acls_and_quotas_apply() {
-    pass(&mut Gateways::start().python("permissions"));
+    pass(Gateways::start().python("permissions").arg("private_files"));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn many_parts_are_completed_and_large_directories_are_listed_in_time() {
 #[test]
 fn requests_are_understood_as_clients_mean_them() {
     let flags = ["--ignore-header", "x-amz-server-side-encryption", "--ignore-header", "x-amz-storage-class"];
-    pass(Gateways::with(Shape::of(1), &flags).python("dialects").arg("hosts"));
+    pass(Gateways::with(Shape::of(1), &flags).python("dialects").args(["hosts", "model"]));
 }
 
 #[test]

@@ -19,18 +19,6 @@ use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError};
 use crate::write_reserve::Level;
 
-/// Returns whether a mutation may take exclusive leases. If not, it no longer asks for the lease on an inode that it
-/// creates. A client has already acknowledged the operations of a batch, so their leases are recalled afterwards.
-pub(super) fn admit_leases(context: &Context, leader: &Leader, mutation: &mut Mutation) -> bool {
-    if matches!(mutation, Mutation::Batch { .. }) || leader.metadata_space.level(context) == Level::Ample {
-        return true;
-    }
-    if let Mutation::Create { exclusive_lease, .. } | Mutation::CreateUnnamed { exclusive_lease, .. } = mutation {
-        *exclusive_lease = false;
-    }
-    false
-}
-
 /// Returns the action to propose in place of a mutation that is refused.
 pub(super) fn refusal(
     context: &Context,
@@ -93,9 +81,11 @@ fn adds_data(
             is_name_kept(view, *parent, name.as_bytes())? || is_name_kept(view, *new_parent, new_name.as_bytes())?
         }
         Mutation::SetAttributes { inode, changes } => is_kept(view, *inode, changes.size.is_some())?,
+        Mutation::ChangeMode { inode, .. } => is_kept(view, *inode, false)?,
         Mutation::RemoveXattr { inode, .. } => is_kept(view, *inode, true)?,
         Mutation::CreateUnnamed { .. }
         | Mutation::Publish(_)
+        | Mutation::PublishFile { .. }
         | Mutation::CopyRange { .. }
         | Mutation::CopyFromSnapshot { .. }
         | Mutation::CopyFromTrash { .. } => true,

@@ -267,7 +267,7 @@ fn a_file_of_the_trash_stays_open_except_under_a_client_of_0_5_0() {
 
 /// The layout of SETXATTR depends on a capability that is fixed when the mount is made.
 #[test]
-fn a_client_understands_setxattr_on_every_mount_that_it_takes_over() {
+fn setxattr_works_after_a_handover_and_a_client_of_0_5_0_refuses_a_mount_with_the_new_layout() {
     let (old, new) = (released_programs("0.5.0").join("cairn-mount"), program("cairn-mount"));
     for maker in [&old, &new] {
         let cluster = small_cluster();

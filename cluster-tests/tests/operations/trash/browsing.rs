@@ -362,8 +362,9 @@ fn an_overlay_shows_nothing_that_was_removed_from_its_layers() {
     in_overlays(
         unseen.point(),
         "unseen",
-        "refused .cairn-trash cat merged/docs/.cairn-trash/old
-        refused 'No such file' cat merged/docs/.cairn-trash/old
+        "refused 'Stale file handle' cat merged/docs/.cairn-trash/old
+        refused .cairn-trash ls merged/docs/.cairn-trash/
+        refused 'No such file' ls lower/docs/.cairn-trash
         ls .cairn-trash",
     );
 }

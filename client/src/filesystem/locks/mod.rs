@@ -32,6 +32,7 @@ use crate::backend::unexpected;
 use crate::calls::detached_call::run_detached;
 use crate::calls::release_task::as_release;
 use crate::cluster::ClientError;
+use crate::handover::{Barrier, LostLock, Subject};
 use crate::lease::FileLease;
 use crate::lock_table::{ChangingLocks, OWN_SESSION, Using};
 use crate::open_files::{FileHandle, FileState};
@@ -382,6 +383,9 @@ impl Locks {
                     let restored = self.lock_owned(request, &given.changing, handle, before, Attempt::Once).await;
                     if restored != Ok(true) {
                         tracing::error!(%request, ?restored, "cannot restore the previous type of a lock");
+                        if write {
+                            self.stop_user(LostLock { inode: lock.inode, owner: lock.owner, handle, range, pid });
+                        }
                     }
                 }
             }
@@ -391,6 +395,13 @@ impl Locks {
                 }
             }
         })
+    }
+
+    /// Refuses the changes of a user who still relies on a write lock, until its owner unlocks the range.
+    fn stop_user(&self, lost: LostLock) {
+        let handle = self.handles.lock().get(&lost.handle).and_then(Weak::upgrade);
+        let user = handle.and_then(|handle| handle.user());
+        self.shared.files.losses.barriers.raise([Barrier { subject: Subject::Lock(lost), user }]);
     }
 
     /// Unlocks a range. This sends no request if the owner holds no lock in the range.
@@ -420,6 +431,9 @@ impl Locks {
         if !changing.owned.holds_any(range) || !is_due(&changing.owned) {
             return Ok(());
         }
+        // A late downgrade may have lost its write lock while this unlock was waiting for it.
+        let is_given_up = |lost: &LostLock| (lost.inode, lost.owner) == (inode, owner) && range.overlaps(lost.range);
+        self.shared.files.losses.barriers.end_locks(is_given_up);
         // The next holder must see what the application has stored into a mapping that it has since removed.
         self.shared.await_writebacks(inode).await;
         let file = self.shared.files.get(inode);

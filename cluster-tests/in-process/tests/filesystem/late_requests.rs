@@ -14,6 +14,7 @@ use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::locks::LockRequest;
 use cairn_proto::protocol::metadata::{AttributeChanges, TimeChange};
 use futures::FutureExt;
 use futures::future::join_all;
@@ -22,7 +23,7 @@ use rand::rngs::StdRng;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::handover_support::{REQUEST, SECOND, lock, stored};
+use super::handover_support::{REQUEST, SECOND, lock, open, stored};
 use crate::memory_cluster::{MemoryCluster, caller, impatient, mount, mount_as, read_write};
 
 const OWNER: u64 = 7;
@@ -204,4 +205,32 @@ async fn a_lock_passes_on_only_after_a_late_write_to_any_file() {
         drop(commits);
     });
     assert_eq!(contents, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_downgrade_that_fails_and_cannot_be_undone_stops_its_user() {
+    let cluster = MemoryCluster::start().await;
+    let (client, other) = (mount_as(&cluster, impatient(false)).await, mount(&cluster).await.filesystem);
+    let (core, (inode, handle)) = (&client.filesystem, stored(&client.filesystem, "file", b"0").await);
+    let (held, theirs) = (lock(inode, OWNER, 0), open(&other, inode).await);
+    let read_lock = |owner| LockRequest { write: false, ..lock(inode, owner, 0) };
+    core.lock(REQUEST, handle, held).await.expect("lock");
+    assert!(other.lock(REQUEST, theirs, read_lock(0)).await.is_err());
+
+    cluster.cut_off(client.session, true);
+    let downgraded = core.lock(REQUEST, handle, read_lock(OWNER)).await;
+    assert!(matches!(downgraded, Err(ClientError::TimedOut { .. })), "{downgraded:?}");
+    // One of these requests arrives between the late downgrade and the attempt to undo it.
+    cluster.latency_ms.store(100, Ordering::SeqCst);
+    cluster.cut_off(client.session, false);
+    let reader = async |number: u32| {
+        sleep(number * SECOND / 50).await;
+        other.lock(REQUEST, theirs, read_lock(number.into())).await.is_ok()
+    };
+    assert!(join_all((0..500).map(reader)).await.contains(&true), "no reader got in");
+
+    let program = Program { serving: Arc::new(Serving::new(core.clone())), subject: Subject::Size, inode, handle };
+    assert!(program.set(5, None).await.is_err(), "the file was changed beside a reader");
+    core.locks.unlock(REQUEST, inode, held.owner, held.range).await.expect("unlock");
+    program.set(5, None).await.expect("the unlock ends the stop");
 }

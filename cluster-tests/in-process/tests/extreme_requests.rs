@@ -19,6 +19,8 @@ enum Field {
     Long,
     /// One of 32 bits: a mode, flags, a user, whence.
     Word,
+    /// A word that is 0 or 1, because the library rejects other values.
+    Flag,
     /// Nanoseconds.
     Nanos,
     /// An open file or directory.
@@ -34,7 +36,7 @@ enum Field {
     Bytes,
 }
 
-use Field::{Bytes, Handle, Inode, Length, Long, Name, Nanos, Room, Word};
+use Field::{Bytes, Flag, Handle, Inode, Length, Long, Name, Nanos, Room, Word};
 
 const READ: &[Field] = &[Handle, Long, Room, Word, Long, Word, Word];
 const LOCK: &[Field] = &[Handle, Long, Long, Long, Word, Word, Word, Word];
@@ -63,7 +65,7 @@ const REQUESTS: &[(&str, u32, &[Field])] = &[
     ("STATFS", 17, &[]),
     ("RELEASE", 18, RELEASE),
     ("FSYNC", 20, &[Handle, Word, Word]),
-    ("SETXATTR", 21, &[Length, Word, Name, Bytes]),
+    ("SETXATTR", 21, &[Length, Word, Flag, Word, Name, Bytes]),
     ("GETXATTR", 22, &[Word, Word, Name]),
     ("LISTXATTR", 23, &[Word, Word]),
     ("REMOVEXATTR", 24, &[Name]),
@@ -171,6 +173,7 @@ impl Requests {
             match field {
                 Long => body.extend(LONGS.choose(random).unwrap().to_ne_bytes()),
                 Word => body.extend(WORDS.choose(random).unwrap().to_ne_bytes()),
+                Flag => body.extend(u32::from(random.random::<bool>()).to_ne_bytes()),
                 Nanos => body.extend(NANOS.choose(random).unwrap().to_ne_bytes()),
                 Room => body.extend(ROOMS.choose(random).unwrap().to_ne_bytes()),
                 Length => body.extend((bytes.len() as u32).to_ne_bytes()),

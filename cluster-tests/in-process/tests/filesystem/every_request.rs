@@ -57,7 +57,7 @@ fn requests([file, directory, link]: [InodeId; 3], [open, listing]: [u32; 2]) ->
         ("write", 16, file, transfer(open, 1, "m")),
         ("statfs", 17, InodeId::ROOT, Vec::new()),
         ("fsync", 20, file, body(&[open, 0, 0, 0], "")),
-        ("setxattr", 21, file, body(&[1, 0], "user.a\0v")),
+        ("setxattr", 21, file, body(&[1, 0, 0, 0], "user.a\0v")),
         ("getxattr", 22, file, body(&[64, 0], "user.a\0")),
         ("getxattr", 22, file, body(&[64, 0], "user.cairn.locations.0\0")),
         ("listxattr", 23, file, body(&[64, 0], "")),

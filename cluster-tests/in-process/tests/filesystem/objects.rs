@@ -75,12 +75,12 @@ async fn put(core: &Filesystem, text: &str, source: Option<Permissions>) -> Resu
 #[tokio::test(start_paused = true)]
 async fn a_replacement_keeps_a_mode_that_another_client_has_only_buffered() {
     let (cluster, gateway, mount) = start().await;
-    let (inode, handle) = create_in(&mount, ROOT, "a", 0o644).await;
+    let (inode, handle) = create_in(&mount, ROOT, "a", 0o600).await;
     sync(&mount, handle).await.unwrap();
-    chmod(&mount, inode, 0o600).await;
-    assert_eq!(cluster.attributes(inode).mode, 0o644);
-    assert_eq!(put(&gateway, "a", None).await.unwrap().mode, 0o600);
-    assert_eq!(mount.lookups.lookup(caller(), ROOT, name("a")).await.unwrap().mode, 0o600);
+    chmod(&mount, inode, 0o640).await;
+    assert_eq!(cluster.attributes(inode).mode, 0o600);
+    assert_eq!(put(&gateway, "a", None).await.unwrap().mode, 0o640);
+    assert_eq!(mount.lookups.lookup(caller(), ROOT, name("a")).await.unwrap().mode, 0o640);
 }
 
 #[tokio::test(start_paused = true)]

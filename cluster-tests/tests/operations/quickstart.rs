@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{DevCluster, program, repository, run};
+use cairn_cluster_tests::harness::{DevCluster, Shape, program, repository, run};
 
 pub(crate) fn read(path: &str) -> String {
     fs::read_to_string(repository(path)).expect("a file of the repository")
@@ -38,7 +38,8 @@ pub(crate) fn script_and_output(page: &str) -> (String, String) {
 /// Runs a script in one shell, as a user who has just run the quickstart, and returns its output. A test cluster takes
 /// the place of the one that the quickstart builds and starts, and gets the same settings.
 pub(crate) fn run_after_quickstart(script: &str, more_programs: &[String]) -> String {
-    let (cluster, quickstart) = (DevCluster::start(), read("deploy/quickstart"));
+    let cluster = DevCluster::with_shape(Shape { trash: true, ..Shape::STANDARD });
+    let quickstart = read("deploy/quickstart");
     let (home, programs) = (cluster.outside(), program("cairnctl").with_file_name(""));
     let mut path = [&[programs.display().to_string()][..], more_programs].concat();
     path.push(std::env::var("PATH").expect("PATH"));

@@ -63,7 +63,7 @@ pub enum DirectoryError {
     },
     /// The data directory has no identity, but a disk directory contains blocks.
     #[error(
-        "{disk} contains blocks, but {data} has no identity file: the data directory was lost or is not mounted. \
+        "{disk} contains blocks, but {data} has no identity.toml: the data directory was lost or is not mounted. \
          Restore or mount it, or empty {disk} to start as a new server"
     )]
     Orphaned {

@@ -36,7 +36,7 @@ fn fault_of(disks: &DiskSet, stored: &[Bytes], deleted: &Bytes, is_segment: bool
 
 #[tokio::test]
 async fn damage_to_any_file_is_harmless_reported_or_refused() {
-    let root = tempfile::tempdir().unwrap();
+    let root = tempfile::tempdir_in("/dev/shm").unwrap();
     let (root, blocks) = (root.path(), Vec::from_iter((0..6).map(|seed| bytes(25_000, seed))));
     let (deleted, stored) = blocks.split_first().unwrap();
     {

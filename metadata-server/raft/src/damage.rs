@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use rocksdb::{ColumnFamilyDescriptor, DB, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, Options};
 
+/// The most table files that an error lists.
+const NAMED_TABLES: usize = 8;
+
 /// Returns an error that reports damage.
 pub(crate) fn damage(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
@@ -42,8 +45,16 @@ pub(crate) fn open_read_only(options: &Options, directory: &Path) -> io::Result<
 
 /// Adds the files that describe a database to an error, because RocksDB does not always name the damaged file.
 pub(crate) fn in_database(directory: &Path, error: &io::Error) -> io::Error {
-    let manifest = manifest(directory);
-    io::Error::new(error.kind(), format!("the database with {} and its CURRENT: {error}", manifest.display()))
+    let mut text = format!("the database with {} and its CURRENT: {error}", manifest(directory).display());
+    if text.contains("Corruption") && !text.contains(".sst") {
+        let names = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let tables = names.filter_map(|name| name.into_string().ok()).filter(|name| name.ends_with(".sst"));
+        let tables = Vec::from_iter(tables.take(NAMED_TABLES));
+        if !tables.is_empty() {
+            text += &format!(" The damage may also be in a table file, such as {}", tables.join(", "));
+        }
+    }
+    io::Error::new(error.kind(), text)
 }
 
 /// Returns the path of the manifest of a database, for a message.

@@ -18,7 +18,7 @@ fn files_in(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 fn a_chunk_server_gets_back_the_blocks_that_it_does_not_know_it_had() {
     let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
     let contents = random_bytes(&mut Seed::new("server_files").rng(0), FILE_BYTES);
-    write_synced(&cluster.mount(1).join("file"), &contents);
+    write_synced(cluster.mount(1).join("file"), &contents);
     let disk = cluster.settings("chunk1").disks().expect("it has a disk").remove(0);
     let has_block = || {
         let mut segments = files_in(&disk.join("segments"));

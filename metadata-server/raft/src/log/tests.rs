@@ -123,11 +123,12 @@ async fn entries_are_readable_at_once_and_memory_is_bounded() {
     assert!(error.to_string().contains("missing"), "{error}");
 }
 
+/// Copies a log as a power failure may leave it, without the file that is never synced.
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for file in std::fs::read_dir(from).unwrap() {
         let file = file.unwrap();
-        if file.file_name() != "LOCK" {
+        if file.file_name() != "LOCK" && file.file_name() != "SYNCED" {
             std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
         }
     }

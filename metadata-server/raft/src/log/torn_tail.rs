@@ -18,6 +18,7 @@ use crate::damage::damage;
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
+const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
@@ -105,11 +106,13 @@ fn end_of(log: &[u8]) -> End {
 /// Returns whether a write starts at `at` that can follow the one with the sequence number `earlier`. A record with
 /// another number belongs to a user's small file, whose contents are part of the torn write.
 fn begins_write(log: &[u8], at: usize, earlier: Option<u64>) -> bool {
-    // This runs for every offset, so start with the check that fails most often.
-    let is_beginning = log.get(at + 6).is_some_and(|kind| *kind != 0 && *kind != MIDDLE && *kind != LAST);
-    let Some((_, bytes)) = is_beginning.then(|| record(log, at)).flatten() else { return false };
-    let numbers = earlier.zip(sequence(&log[at..at + bytes]));
-    numbers.is_none_or(|(earlier, own)| own > earlier && own - earlier < at as u64)
+    // This runs for every offset, so the checksum comes last.
+    let Some([_, _, _, _, low, high, FULL | FIRST, ..]) = log.get(at..) else { return false };
+    let Some(bytes) = log.get(at..at + HEADER_BYTES + usize::from(u16::from_le_bytes([*low, *high]))) else {
+        return false;
+    };
+    earlier.zip(sequence(bytes)).is_none_or(|(earlier, own)| own > earlier && own - earlier < at as u64)
+        && record(log, at).is_some()
 }
 
 /// Returns the sequence number in the first record of a write, unless the record is too short for it.

@@ -5,14 +5,15 @@ use std::path::Path;
 
 use cairn_meta_namespace::storage::engine::{MARK_KEY, Mark};
 use cairn_runtime::page_cache;
-use rocksdb::{BlockBasedOptions, Options, ReadOptions};
+use rocksdb::{Cache, ReadOptions};
 
 use crate::damage::{self, of_database};
-use crate::disk_space::sizes;
+use crate::disk_space::sizes::{self, Kind, Sizes};
 
 /// A database of up to this size is read completely, which takes a few seconds. In a larger one, a damaged block of a
 /// table file is found when it is read.
 pub(crate) const READ_WHOLE_BYTES: u64 = 256 << 20;
+const CACHE_BYTES: usize = 8 << 20;
 
 /// Returns the mark of the database in a directory. Reads all records if they take at most `read_whole_bytes`.
 pub(crate) fn examine(directory: &Path, read_whole_bytes: u64) -> io::Result<Option<Mark>> {
@@ -22,10 +23,9 @@ pub(crate) fn examine(directory: &Path, read_whole_bytes: u64) -> io::Result<Opt
 
 fn read(directory: &Path, read_whole_bytes: u64) -> io::Result<Option<Mark>> {
     page_cache::settle_folder(directory)?;
-    let (mut options, mut table) = (Options::default(), BlockBasedOptions::default());
-    // Otherwise the indexes of all table files would be loaded.
-    table.set_cache_index_and_filter_blocks(true);
-    options.set_block_based_table_factory(&table);
+    // With the engine's own options, this reads the same filters and indexes as the engine does.
+    let options = super::options(&Sizes::at(Kind::State, directory), &Cache::new_lru_cache(CACHE_BYTES), 1);
+    let options = options.map_err(io::Error::other)?;
     let db = damage::open_read_only(&options, directory)?;
     if sizes::footprint(&db).stored_bytes <= read_whole_bytes {
         let mut uncached = ReadOptions::default();

@@ -41,8 +41,9 @@ fn refusal(data: &Path) -> String {
     start(data).err().expect("the server must not start")
 }
 
+/// Returns a new data directory. It is in memory, because hundreds of starts would spend their time in syncs.
 fn formatted() -> TempDir {
-    let (data, MetadataMember { node, incarnation, .. }) = (tempfile::tempdir().unwrap(), member(1));
+    let (data, MetadataMember { node, incarnation, .. }) = (tempfile::tempdir_in("/dev/shm").unwrap(), member(1));
     let identity = NodeIdentity { cluster: ClusterId(9), node, incarnation };
     node_identity::format(data.path(), &identity, &[member(1)]).unwrap();
     data

@@ -7,6 +7,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use cairn_proto::protocol::publication::{Condition, Content, Publication, ScannedEntry};
 use cairn_runtime::boxed;
+use futures::{StreamExt, TryStreamExt, stream};
 use hyper::StatusCode;
 
 use super::bucket::{OpenBucket, Trail};
@@ -20,7 +21,7 @@ use super::permissions::{READ, SEARCH, permits, require_removal};
 use super::protection::Candidate;
 use super::upload_places::is_refusal;
 use crate::failure::{Failure, Result, contended, custom, if_present};
-use crate::limits::PAGE_ENTRIES;
+use crate::limits::{CALLS_AT_ONCE, PAGE_ENTRIES};
 
 type LabelFilter = fn(&[u8]) -> bool;
 
@@ -166,9 +167,9 @@ pub(crate) async fn remove_bare_directories(bucket: &OpenBucket) -> Result<()> {
     }
 }
 
-/// Up to [`PAGE_ENTRIES`] directories that hold nothing else, have no setting, and were not uploaded. Parents come
-/// first.
-pub(super) struct BareTree(Vec<(Name, Candidate)>);
+/// Up to [`PAGE_ENTRIES`] directories that hold nothing else, have no setting, and were not uploaded. They are grouped
+/// by depth, so that those of one level can be removed concurrently.
+pub(super) struct BareTree(Vec<Vec<(Name, Candidate)>>);
 
 impl BareTree {
     /// Returns a directory with those below it, if they are bare.
@@ -183,46 +184,61 @@ impl BareTree {
             return Ok(None);
         }
         let top = Candidate { directory, label, parent: *parent, is_top: parent.inode == bucket.root.inode };
-        Self::below(bucket, directory, vec![(name.clone(), top)]).await
+        Self::below(bucket, directory, vec![vec![(name.clone(), top)]]).await
     }
 
     #[boxed]
-    async fn below(bucket: &OpenBucket, top: Attributes, mut found: Vec<(Name, Candidate)>) -> Result<Option<Self>> {
-        let (files, mut unread) = (&bucket.files, vec![top]);
-        while let Some(parent) = unread.pop() {
-            let is_top = parent.inode == bucket.root.inode;
-            if !permits(files, &parent, READ | SEARCH).await? {
-                return Ok(None);
-            }
-            let (entries, is_last) = files.scan(parent.inode, Bytes::new(), PAGE_ENTRIES + 1).await?;
-            for ScannedEntry { name, attributes: directory, label } in entries {
-                if is_top && name.as_bytes() == UPLOADS_DIRECTORY.as_bytes() {
-                    continue;
-                }
-                let is_bare = directory.kind == NodeKind::Directory && is_unrequested(&label);
-                if !is_bare || !is_last || found.len() == PAGE_ENTRIES {
+    async fn below(
+        bucket: &OpenBucket,
+        top: Attributes,
+        mut levels: Vec<Vec<(Name, Candidate)>>,
+    ) -> Result<Option<Self>> {
+        let (files, mut unread, mut count) = (&bucket.files, vec![top], levels.len());
+        while !unread.is_empty() {
+            let mut level = Vec::new();
+            for parent in unread {
+                let is_top = parent.inode == bucket.root.inode;
+                if !permits(files, &parent, READ | SEARCH).await? {
                     return Ok(None);
                 }
-                unread.push(directory);
-                found.push((name, Candidate { directory, label, parent, is_top }));
+                let (entries, is_last) = files.scan(parent.inode, Bytes::new(), PAGE_ENTRIES + 1).await?;
+                for ScannedEntry { name, attributes: directory, label } in entries {
+                    if is_top && name.as_bytes() == UPLOADS_DIRECTORY.as_bytes() {
+                        continue;
+                    }
+                    let is_bare = directory.kind == NodeKind::Directory && is_unrequested(&label);
+                    if !is_bare || !is_last || count == PAGE_ENTRIES {
+                        return Ok(None);
+                    }
+                    count += 1;
+                    level.push((name, Candidate { directory, label, parent, is_top }));
+                }
             }
+            unread = level.iter().map(|(_, candidate)| candidate.directory).collect();
+            levels.push(level);
         }
-        for (_, candidate) in &found {
+        let check = |(_, candidate): (Name, Candidate)| async move {
             require_removal(files, &candidate.parent, &candidate.directory).await?;
-            if candidate.setting(files).await?.is_some() {
-                return Ok(None);
-            }
-        }
-        Ok(Some(Self(found)))
+            candidate.setting(files).await
+        };
+        let settings: Vec<_> = stream::iter(levels.concat()).map(check).buffered(CALLS_AT_ONCE).try_collect().await?;
+        Ok(settings.iter().all(Option::is_none).then_some(Self(levels)))
     }
 
     /// Returns `false` if a directory has got an entry, or has a setting that only the cluster sees.
+    #[boxed]
     pub(super) async fn remove(self, files: &Files) -> Result<bool> {
-        for (name, candidate) in self.0.into_iter().rev() {
+        let remove = |(name, candidate): (Name, Candidate)| async move {
             match remove_empty(files, &name, candidate, false).await {
-                Ok(None) | Err(Failure::Client(ClientError::Fs(FsError::NotFound))) => {}
-                Ok(Some(_)) | Err(Failure::Client(ClientError::Fs(FsError::NotEmpty))) => return Ok(false),
-                Err(failure) => return Err(failure),
+                Err(Failure::Client(ClientError::Fs(FsError::NotFound))) => Ok(true),
+                Err(Failure::Client(ClientError::Fs(FsError::NotEmpty))) => Ok(false),
+                removed => removed.map(|setting| setting.is_none()),
+            }
+        };
+        for level in self.0.into_iter().rev() {
+            let removed: Vec<bool> = stream::iter(level).map(remove).buffered(CALLS_AT_ONCE).try_collect().await?;
+            if removed.contains(&false) {
+                return Ok(false);
             }
         }
         Ok(true)

@@ -220,15 +220,15 @@ fn a_restored_backup_widens_nothing() {
         assert_eq!(machines.json(&["token", "list"]), serde_json::json!([]));
         said
     };
-    assert!(restore(&mut machines, &[Path::new("--no-access-list")]).contains("--access-list"));
-    assert!(renew(&guest).expect_err("it joined after the backup").contains("no record"));
-    succeeded(&admit(&machines, &guest));
-    assert_eq!(machines.administer(&["grant", "list"]).trim(), "m3-mount  no access");
-
     restore(&mut machines, &[Path::new("--access-list"), &list]);
     renew(&guest).expect("the list has its key");
     assert_eq!(machines.administer(&["grant", "list"]).trim(), "m3-mount  /  read-only");
     assert!(renew(&machines.config(2, "admin")).expect_err("it was revoked after the backup").contains("revoked"));
+
+    assert!(restore(&mut machines, &[Path::new("--no-access-list")]).contains("--access-list"));
+    assert!(renew(&guest).expect_err("it joined after the backup").contains("no record"));
+    succeeded(&admit(&machines, &guest));
+    assert_eq!(machines.administer(&["grant", "list"]).trim(), "m3-mount  no access");
 }
 
 #[test]

@@ -144,7 +144,7 @@ fn the_output_has_the_full_path_and_earlier_files_and_is_not_lost_silently() {
     write_synced(cluster.mount(1).join(name), "1");
     cluster.administer(&["snapshot", "create", "/", "monday"]);
     run(&mut shell(&cluster.mount(1), "sed -i s/1/2/ n*; sync ."));
-    let text = run(cluster.command(&["info"]).arg(name));
+    let text = run(cluster.command(&["info"]).arg(name).current_dir(cluster.mount(1)));
     assert!(text.starts_with(r"/n\xff: file") && text.contains("monday of /") && text.contains("an earlier"), "{text}");
 
     let (full, closed) = (File::create("/dev/full").expect("open"), std::io::pipe().expect("a pipe").1);

@@ -76,11 +76,13 @@ pub enum RestoreError {
 /// Reads the access list for a restore into `data`. Fails if a data directory beside that one has a newer list.
 pub fn newest_access_list(cluster: ClusterId, file: &Path, data: &Path) -> Result<AccessList, RestoreError> {
     let given = read_access_list(cluster, file)?;
-    let rank = |list: &AccessList| (list.version().lineage, list.version().changes);
     let neighbors = data.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
     let files = neighbors.map(|neighbor| neighbor.path().join(ACCESS_FILE));
-    match files.filter_map(|file| Some((rank(&read_access_list(cluster, &file).ok()?), file))).max() {
-        Some((newest, file)) if newest > rank(&given) => Err(RestoreError::NewerAccessList(file)),
+    let versions = files.filter_map(|file| Some((read_access_list(cluster, &file).ok()?.version(), file)));
+    // The list of a later lineage may stem from a restore that has forgotten revocations.
+    let comparable = versions.filter(|(version, _)| version.lineage == given.version().lineage);
+    match comparable.max_by_key(|(version, _)| version.changes) {
+        Some((version, file)) if version.changes > given.version().changes => Err(RestoreError::NewerAccessList(file)),
         _ => Ok(given),
     }
 }

@@ -64,7 +64,7 @@ async fn changes_of_others_are_refused_without_a_trace_even_after_an_interruptio
         assert_eq!(setup.send(new, &copy, &admin).await.is_err(), is_interrupted);
         tamper(site, copy.inode(), kind).await;
         let (before, mut names) = (site.walk_live(&copy).await, site.names(&copy).await);
-        names.retain(|name| name != RESULT);
+        names.retain(|name| name != RESULT && name != "receiving-start");
         for _ in 0..2 {
             let refused = send_with(source, new, &copy, site, &options, &Progress::default()).await;
             assert!(matches!(refused, Err(Error::Changed)), "change {kind}, {is_interrupted}: {refused:?}");

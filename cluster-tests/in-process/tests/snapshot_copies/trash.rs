@@ -646,7 +646,7 @@ async fn a_restore_to_another_place_needs_consent_for_wider_access_and_warns_of_
     scene.remove(usize::MAX).await;
     for case @ (path, destination, is_wider, is_nested) in [
         ("private/d", "/open", true, false),
-        ("private/d", "/group/d", true, false),
+        ("private/d", "/group/other", true, false),
         ("private/d", "/closed/d", false, false),
         ("private", "/copy", false, false),
         ("private", "/group", true, false),

@@ -19,7 +19,7 @@ use crate::checksum::{Checksum, Scheme, with_checksum};
 use crate::control_characters::is_forbidden;
 use crate::failure::{Failure, Result, contended, refuse};
 use crate::limits::{CALLS_AT_ONCE, PART_MIN_BYTES};
-use crate::request::host::Location;
+use crate::request::location::Location;
 use crate::request::payload::{Declared, checksum_in};
 use crate::request::xml;
 use crate::store::bucket::OpenBucket;

@@ -8,7 +8,6 @@ use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use s3s::path::check_bucket_name;
 
-use super::signature::text;
 use crate::accounts::Catalog;
 use crate::failure::{Result, refuse};
 
@@ -66,17 +65,6 @@ impl Target {
 
     pub(super) fn is_bucket(&self) -> bool {
         self.bucket.is_some() && !self.has_key
-    }
-}
-
-/// The URL at which a client has sent its request, without the query. It is an extension of a request.
-#[derive(Clone, Default)]
-pub(crate) struct Location(pub(crate) String);
-
-impl Location {
-    pub(crate) fn of(head: &Parts, is_tls: bool) -> Self {
-        let scheme = if is_tls || text(&head.headers, "x-forwarded-proto") == "https" { "https" } else { "http" };
-        Self(format!("{scheme}://{}{}", text(&head.headers, "host"), head.uri.path()))
     }
 }
 

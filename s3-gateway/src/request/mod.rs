@@ -7,6 +7,7 @@ pub(crate) mod body;
 mod chunks;
 pub(crate) mod form;
 pub(crate) mod host;
+pub(crate) mod location;
 pub(crate) mod owner;
 pub(crate) mod payload;
 pub(crate) mod signature;

@@ -105,6 +105,7 @@ class Directories(BucketTest):
             change(self.directory / name)
             self.delete(f"{name}/k")
             self.assertEqual(self.keys(), [f"{name}/"])
+            self.refused("PathConflict", self.put, name)
             self.delete(f"{name}/")
         self.assertEqual(self.keys(), [])
 

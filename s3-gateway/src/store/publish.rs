@@ -84,7 +84,7 @@ impl Destination<'_> {
                     && let Some(bare) = self.directories_in_the_way(&directory).await?
                 {
                     // The next attempt finds the name free.
-                    return Err(if bare.remove(&bucket.files).await? { contended() } else { clash() }.into());
+                    return Err(if bare.remove(&bucket.files, true).await? { contended() } else { clash() }.into());
                 }
                 published
             };

@@ -161,7 +161,7 @@ pub(crate) async fn require_unprotected(bucket: &OpenBucket) -> Result<()> {
 #[boxed]
 pub(crate) async fn remove_bare_directories(bucket: &OpenBucket) -> Result<()> {
     let Some(bare) = BareTree::below(bucket, bucket.root, Vec::new()).await? else { return Ok(()) };
-    match bare.remove(&bucket.files).await {
+    match bare.remove(&bucket.files, false).await {
         Err(Failure::Client(ClientError::Fs(FsError::Stale))) => Ok(()),
         removed => removed.map(drop),
     }
@@ -172,7 +172,7 @@ pub(crate) async fn remove_bare_directories(bucket: &OpenBucket) -> Result<()> {
 pub(super) struct BareTree(Vec<Vec<(Name, Candidate)>>);
 
 impl BareTree {
-    /// Returns a directory with those below it, if they are bare.
+    /// Returns a directory with those below it, if they are bare and may go without a request for their keys.
     pub(super) async fn at(
         bucket: &OpenBucket,
         parent: &Attributes,
@@ -184,7 +184,17 @@ impl BareTree {
             return Ok(None);
         }
         let top = Candidate { directory, label, parent: *parent, is_top: parent.inode == bucket.root.inode };
-        Self::below(bucket, directory, vec![vec![(name.clone(), top)]]).await
+        let Some(bare) = Self::below(bucket, directory, vec![vec![(name.clone(), top)]]).await? else {
+            return Ok(None);
+        };
+        for level in &bare.0 {
+            for (_, candidate) in level {
+                if !candidate.is_plain(&bucket.files).await? {
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(bare))
     }
 
     #[boxed]
@@ -227,9 +237,9 @@ impl BareTree {
 
     /// Returns `false` if a directory has got an entry, or has a setting that only the cluster sees.
     #[boxed]
-    pub(super) async fn remove(self, files: &Files) -> Result<bool> {
+    pub(super) async fn remove(self, files: &Files, must_be_plain: bool) -> Result<bool> {
         let remove = |(name, candidate): (Name, Candidate)| async move {
-            match remove_empty(files, &name, candidate, false).await {
+            match remove_empty(files, &name, candidate, must_be_plain).await {
                 Err(Failure::Client(ClientError::Fs(FsError::NotFound))) => Ok(true),
                 Err(Failure::Client(ClientError::Fs(FsError::NotEmpty))) => Ok(false),
                 removed => removed.map(|setting| setting.is_none()),

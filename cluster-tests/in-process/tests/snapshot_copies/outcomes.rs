@@ -75,6 +75,21 @@ async fn changes_of_others_are_refused_without_a_trace_even_after_an_interruptio
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_interruption_does_not_explain_the_same_name_in_another_directory() {
+    let Setup { site, source, .. } = Setup::new(100).await;
+    let (copy, progress) = (site.directory("/copy").await, Progress::default());
+    let base = site.snapshot(&source, "base").await;
+    send(&source, &base, &copy, &site, &progress).await.expect("the base");
+    site.write(source.inode(), "changed", 0, data(5, 1)).await;
+    site.write(site.directory("/source/quiet").await.inode(), "kept", 0, data(5, 1)).await;
+    let next = site.snapshot(&source, "next").await;
+    send(&source, &next, &copy, &Disturbed::new(&site, RESULT, None, true), &progress).await.expect_err("a crash");
+    site.write(copy.inode(), "kept", 0, data(6, 1)).await;
+    let refused = send_with(&source, &next, &copy, &site, &Options::default(), &progress).await;
+    assert!(matches!(refused, Err(Error::Changed)), "{refused:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn transfers_need_no_consent_after_their_own_interruptions() {
     let (site, options) = (Site::start().await, Options::default());
     let (home, vault) = (site.directory("/home").await, site.directory("/vault").await);

@@ -143,16 +143,7 @@ pub fn read_settled(path: &Path) -> Result<Vec<u8>, DurableFileError> {
 
 /// Like [`read`], but returns UTF-8 text.
 pub fn read_to_string(path: &Path) -> Result<String, DurableFileError> {
-    text(path, read(path)?)
-}
-
-/// Like [`read_settled`], but returns UTF-8 text.
-pub fn read_settled_to_string(path: &Path) -> Result<String, DurableFileError> {
-    text(path, read_settled(path)?)
-}
-
-fn text(path: &Path, bytes: Vec<u8>) -> Result<String, DurableFileError> {
-    String::from_utf8(bytes)
+    String::from_utf8(read(path)?)
         .map_err(|e| failed("read", path)(io::Error::new(io::ErrorKind::InvalidData, e.utf8_error())))
 }
 

@@ -12,6 +12,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::MetadataNodeId;
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_runtime::durable_file;
+use cairn_runtime::telemetry::print_error;
 use openraft::Membership;
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
@@ -86,10 +87,14 @@ fn open(data: &Path, own: Option<MetadataNodeId>) -> io::Result<Remains> {
             Err(io::Error::other(format!("{} contains no raft log, so this server has never run", data.display())))
         }
         (Ok(log), _) => RaftLog::open_examined(log).map(Remains::Log),
-        (Err(_), Some(last)) => Ok(Remains::State(
-            LogEnd { term: last.leader_id.term, index: last.index, newest: Some(applied.time) },
-            last,
-        )),
+        (Err(error), Some(last)) => {
+            print_error(format!(
+                "Warning: {error}. A recovery moves log/ to log.damaged-* and continues from the state, without the \
+                 changes that only the log had. If you have the missing or intact file, put it back instead."
+            ));
+            let end = LogEnd { term: last.leader_id.term, index: last.index, newest: Some(applied.time) };
+            Ok(Remains::State(end, last))
+        }
         (Err(error), None) => Err(unusable(error)),
     }
 }
@@ -108,6 +113,7 @@ async fn replace_log(data: &Path, last: LogId) -> io::Result<RaftLog> {
     if directory.try_exists()? {
         let aside = data.join(format!("log.damaged-{}", uuid::Uuid::new_v4().simple()));
         durable_file::rename(&directory, &aside).map_err(io::Error::other)?;
+        print_error(format!("The damaged log was moved to {}.", aside.display()));
     }
     let mut log = RaftLog::open(&directory)?;
     log.purge(last).await?;

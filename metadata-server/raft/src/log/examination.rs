@@ -1,4 +1,4 @@
-//! Reads and verifies a whole log without changing any file, so that a refusal leaves the damage as it was found.
+//! Reads and verifies a whole log before it is opened. A refusal leaves all files as they were found.
 
 use std::fs::File;
 use std::io;
@@ -27,10 +27,12 @@ pub(crate) struct ExaminedLog {
 impl ExaminedLog {
     /// Examines the log in a directory. Unless `is_created`, its creation may not have begun or ended.
     pub(crate) fn of(directory: &Path, is_created: bool) -> io::Result<Self> {
-        let lock = lock(directory)?;
+        drop(lock(directory)?);
         // An earlier process may have left data that is only in the page cache. The log may trust only data that has
         // reached the disk.
         page_cache::settle_folder(directory).map_err(|error| damage::within(directory, &error))?;
+        // Closing any descriptor of the file releases the lock, so it can be held only from here on.
+        let lock = lock(directory)?;
         let logs = if directory.try_exists()? { torn_tail::write_ahead_logs(directory)? } else { Vec::new() };
         let synced = SyncedPosition::of(directory).read();
         let mut log = Self {
@@ -47,9 +49,9 @@ impl ExaminedLog {
         if log.write_ahead_logs.is_empty() {
             return Err(damage(format!("the write-ahead log {}/*.log is missing", directory.display())));
         }
+        torn_tail::check_manifest(&damage::manifest(directory))?;
         let mut options = Options::default();
-        // This mode stops at the torn write, which is the only damage that the files have.
-        options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+        options.set_wal_recovery_mode(DBRecoveryMode::AbsoluteConsistency);
         options.set_track_and_verify_wals_in_manifest(true);
         let db = damage::open_read_only(&options, directory).map_err(|error| damage::in_database(directory, &error))?;
         if db.latest_sequence_number() < synced {
@@ -68,7 +70,7 @@ impl ExaminedLog {
 
     /// Removes the torn write, and releases the directory for RocksDB.
     pub(super) fn finish(self) -> io::Result<(PathBuf, Positions)> {
-        self.torn.iter().try_for_each(TornWrite::cut).map_err(|error| damage::within(&self.directory, &error))?;
+        self.torn.map_or(Ok(()), TornWrite::discard).map_err(|error| damage::within(&self.directory, &error))?;
         Ok((self.directory, self.positions))
     }
 }

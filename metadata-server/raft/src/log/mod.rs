@@ -13,7 +13,7 @@ mod space;
 mod tail;
 #[cfg(test)]
 mod tests;
-mod torn_tail;
+pub(crate) mod torn_tail;
 mod writer;
 
 use std::io;

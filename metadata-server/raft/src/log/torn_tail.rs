@@ -12,6 +12,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::damage::damage;
@@ -22,41 +23,75 @@ const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
+/// The types of the records in recycled files, which Cairn does not use.
+const RECYCLED: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
-/// A torn write at the end of a write-ahead log.
+/// A torn write that has been cut from a write-ahead log, because RocksDB can loop forever on it. Dropping this value
+/// puts the write back, so that a refusal leaves the file as it was.
 pub(super) struct TornWrite {
-    file: PathBuf,
+    path: PathBuf,
+    file: File,
     offset: u64,
+    bytes: Vec<u8>,
 }
 
 impl TornWrite {
-    /// Durably removes the write.
-    pub(super) fn cut(&self) -> io::Result<()> {
+    fn cut(path: &Path, offset: u64, bytes: Vec<u8>) -> io::Result<Self> {
+        let file = File::options().write(true).open(path)?;
+        file.set_len(offset)?;
+        Ok(Self { path: path.to_owned(), file, offset, bytes })
+    }
+
+    /// Makes the cut final and durable.
+    pub(super) fn discard(mut self) -> io::Result<()> {
         tracing::warn!(
-            file = %self.file.display(), offset = self.offset,
+            file = %self.path.display(), offset = self.offset,
             "discarding the last write to the raft log, which was interrupted and was never acknowledged");
-        let file = File::options().write(true).open(&self.file)?;
-        file.set_len(self.offset)?;
-        file.sync_all()
+        self.bytes.clear();
+        self.file.sync_all()
     }
 }
 
-/// Verifies the write-ahead logs, which are sorted by age, and returns the torn write if there is one.
+impl Drop for TornWrite {
+    fn drop(&mut self) {
+        if let Err(error) = self.file.write_all_at(&self.bytes, self.offset) {
+            tracing::warn!(%error, file = %self.path.display(), "cannot put back the incomplete last write");
+        }
+    }
+}
+
+/// Reports damage if a header in a manifest, which has the same format, would make RocksDB loop forever.
+pub(crate) fn check_manifest(path: &Path) -> io::Result<()> {
+    // RocksDB reports a file that cannot be read.
+    let manifest = std::fs::read(path).unwrap_or_default();
+    for block in manifest.chunks(BLOCK_BYTES) {
+        let mut at = 0;
+        while let Some((_, bytes)) = record(block, at) {
+            at += bytes;
+        }
+        if block.get(at + 6).is_some_and(|kind| RECYCLED.contains(kind)) {
+            return Err(damage(format!("{} has a damaged record", path.display())));
+        }
+    }
+    Ok(())
+}
+
+/// Verifies the write-ahead logs, which are sorted by age, and cuts the torn write if there is one.
 pub(super) fn find(logs: &[PathBuf]) -> io::Result<Option<TornWrite>> {
-    let mut torn: Option<TornWrite> = None;
+    let mut torn: Option<(&PathBuf, u64, Vec<u8>)> = None;
     let damaged = |file: &Path, offset| damage(format!("{} is damaged after byte {offset}", file.display()));
     for file in logs {
         let log = std::fs::read(file)?;
-        if let Some(torn) = torn.as_ref().filter(|_| !log.is_empty()) {
-            return Err(damaged(&torn.file, torn.offset));
+        if let Some((earlier, offset, _)) = torn.as_ref().filter(|_| !log.is_empty()) {
+            return Err(damaged(earlier, *offset));
         }
         match end_of(&log) {
             End::Intact => {}
-            End::Torn(offset) => torn = Some(TornWrite { file: file.clone(), offset: offset as u64 }),
+            End::Torn(offset) => torn = Some((file, offset as u64, log[offset..].to_vec())),
             End::Damaged(offset) => return Err(damaged(file, offset as u64)),
         }
     }
-    Ok(torn)
+    torn.map(|(file, offset, bytes)| TornWrite::cut(file, offset, bytes)).transpose()
 }
 
 /// Returns the write-ahead logs in a directory, oldest first.

@@ -9,6 +9,7 @@ use rocksdb::{Cache, ReadOptions};
 
 use crate::damage::{self, of_database};
 use crate::disk_space::sizes::{self, Kind, Sizes};
+use crate::log::torn_tail::check_manifest;
 
 /// A database of up to this size is read completely, which takes a few seconds. In a larger one, a damaged block of a
 /// table file is found when it is read.
@@ -23,6 +24,7 @@ pub(crate) fn examine(directory: &Path, read_whole_bytes: u64) -> io::Result<Opt
 
 fn read(directory: &Path, read_whole_bytes: u64) -> io::Result<Option<Mark>> {
     page_cache::settle_folder(directory)?;
+    check_manifest(&damage::manifest(directory))?;
     // With the engine's own options, this reads the same filters and indexes as the engine does.
     let options = super::options(&Sizes::at(Kind::State, directory), &Cache::new_lru_cache(CACHE_BYTES), 1);
     let options = options.map_err(io::Error::other)?;

@@ -40,8 +40,15 @@ pub(crate) fn open(data: &Path, own: &MetadataMember, engine: OpenEngine) -> Res
     if let Some(reason) = lineage::superseded(data).map_err(failed)? {
         return Err(GroupError::Refused(reason));
     }
-    match durable_file::read(&data.join(OUTDATED_FILE)) {
-        Ok(reason) => return Err(GroupError::Refused(String::from_utf8_lossy(&reason).into_owned())),
+    let marker = data.join(OUTDATED_FILE);
+    match durable_file::read(&marker) {
+        Ok(reason) => {
+            return Err(GroupError::Refused(format!(
+                "{}. The file {} records this. Delete it only if you have put the newest log/ and state/ back",
+                String::from_utf8_lossy(&reason),
+                marker.display()
+            )));
+        }
         Err(error) if error.is_not_found() => {}
         Err(error) => return Err(failed(io::Error::other(error))),
     }

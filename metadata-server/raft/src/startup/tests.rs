@@ -169,6 +169,19 @@ async fn damage_before_the_last_write_is_found_in_the_log_alone() {
     assert!(has_everything(start(data.path()).unwrap(), 40).await);
 }
 
+/// RocksDB alone would never return from this type of record.
+#[tokio::test]
+async fn a_manifest_that_ends_in_a_record_of_a_recycled_file_is_refused() {
+    let data = young().await;
+    let intact = Files::read(data.path()).unwrap();
+    for manifest in intact.0.keys().filter(|path| path.to_str().unwrap().contains("MANIFEST")) {
+        let mut files = intact.clone();
+        files.0.get_mut(manifest).unwrap().as_mut().unwrap().extend([5; 20]);
+        files.write(data.path()).unwrap();
+        assert!(refusal(data.path()).contains("has a damaged record"), "{}", manifest.display());
+    }
+}
+
 #[tokio::test]
 async fn the_state_proves_a_cut_unless_others_may_have_committed_its_entries() {
     for (voter, percent, lacking) in [(1, 50, Some("committed entry 29")), (2, 50, None), (2, 0, Some("vote of term"))]
@@ -241,7 +254,8 @@ async fn a_recovery_continues_from_the_state_and_keeps_the_damaged_log() {
     assert_eq!(recovery::look(data.path()).await.unwrap().index, 69);
     assert!(Files::read(data.path()).unwrap() == damaged);
     mark_outdated(data.path(), "a peer knows more").unwrap();
-    assert_eq!(refusal(data.path()), "a peer knows more");
+    let reason = refusal(data.path());
+    assert!(reason.contains("a peer knows more") && reason.contains(OUTDATED_FILE), "{reason}");
 
     recovery::recover_alone(data.path(), member(1)).await.unwrap();
     let last = start(data.path()).unwrap().1.get_log_state().await.unwrap().last_log_id.unwrap();

@@ -4,7 +4,7 @@ import os
 import random
 import subprocess
 
-from support import MIB, S3, SECOND, BucketTest, cairnctl, new_key, unique
+from support import MIB, S3, SECOND, BucketTest, cairnctl, client, new_key, unique
 
 
 def setfacl(path, *arguments):
@@ -41,6 +41,16 @@ class Directories(BucketTest):
         self.assertEqual(self.keys(), ["mounted/k", "uploaded/", "uploaded/k"])
         self.delete("mounted/k", "uploaded/k")
         self.assertEqual(os.listdir(self.directory), ["uploaded"])
+
+    def test_s3fs_fuse_gets_an_object_for_every_directory(self):
+        s3fs = client(user_agent="s3fs/1.97")
+        (self.directory / "a").mkdir()
+        self.put("a/b/k")
+        self.assertEqual((self.keys(s3fs), self.keys()), (["a/", "a/b/", "a/b/k"], ["a/b/k"]))
+        for key, left in ("a/b/k", ["a/b/"]), ("a/b/", ["a/"]), ("a/", []):
+            self.head(key, s3fs)
+            s3fs.delete_object(**self.at(key))
+            self.assertEqual(self.keys(), left)
 
     def test_an_upload_replaces_directories_that_hold_nothing(self):
         for number, (body, more) in enumerate(

@@ -151,6 +151,10 @@ impl Tree for Memory {
         Ok(directory.mode != 0)
     }
 
+    fn is_always_object(&self, label: &[u8]) -> bool {
+        label == EXPLICIT
+    }
+
     fn is_overdue(&self, _: Instant) -> bool {
         self.is_overdue
     }

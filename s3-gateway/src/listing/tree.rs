@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::failure::{Failure, Result, custom, if_present};
 use crate::store::bucket::OpenBucket;
 use crate::store::key::Key;
+use crate::store::object::is_always_object;
 use crate::store::permissions::{READ, SEARCH, permits, require};
 
 /// How long a page may look for its first entry. Clients wait for a minute or longer.
@@ -39,6 +40,9 @@ pub(crate) trait Tree: Sync {
 
     /// Returns `true` for a directory that has been removed, because a listing loses nothing there.
     fn may_list(&self, directory: &Attributes) -> impl Future<Output = Result<bool>> + Send;
+
+    /// Returns whether a directory with this label is listed even while it has entries.
+    fn is_always_object(&self, label: &[u8]) -> bool;
 
     /// Returns whether a page must end even if it is empty.
     fn is_overdue(&self, started: Instant) -> bool;
@@ -83,6 +87,10 @@ impl Tree for OpenBucket {
             Err(Failure::Client(error)) => Ok(if_present(Err(error))?.unwrap_or(true)),
             decided => decided,
         }
+    }
+
+    fn is_always_object(&self, label: &[u8]) -> bool {
+        is_always_object(&self.files, label)
     }
 
     fn is_overdue(&self, started: Instant) -> bool {

@@ -12,7 +12,6 @@ use super::tree::{Tree, unlistable};
 use crate::failure::{Failure, Result, refuse};
 use crate::limits::{KEY_BYTES, PAGE_ENTRIES};
 use crate::store::key::UPLOADS_DIRECTORY;
-use crate::store::label::EXPLICIT;
 use crate::store::object::Object;
 
 /// After this many entries, a page ends even if it is not full. Only entries that are no objects can cause that. An
@@ -216,7 +215,7 @@ impl<T: Tree> Walk<'_, T> {
             SHORT_SCAN
         });
         let mut level = Level::enter(self.tree, directory.inode, path.clone(), &self.lower).await?;
-        if is_selected && (*label == EXPLICIT || level.is_empty(self.tree, limit).await?) {
+        if is_selected && (self.tree.is_always_object(label) || level.is_empty(self.tree, limit).await?) {
             self.add(path, directory, label);
         } else {
             self.pass(&path);

@@ -72,7 +72,10 @@ impl Admission {
         if key.read_only && ![Method::GET, Method::HEAD].contains(context.method()) {
             refuse!(AccessDenied, "The access key is read-only. Use another key to make changes.");
         }
-        let files = Files::new(&self.client, key);
+        let mut files = Files::new(&self.client, key);
+        // s3fs-fuse renames only part of a tree whose directories are no objects, and reports success.
+        files.wants_directories =
+            context.headers().get("user-agent").is_some_and(|agent| agent.as_bytes().starts_with(b"s3fs/"));
         if let Some(subject) = Subject::of(&files, operation.name, context.s3_path()) {
             finish_with(context, Finish::Expiration(subject));
         }

@@ -30,6 +30,8 @@ pub(super) const DIRECTORY_MODE: u32 = 0o777;
 pub(crate) struct Files {
     client: Client,
     pub(crate) user: Arc<AccessKey>,
+    /// Whether directories are objects even while they have entries, and outlast the last one.
+    pub(crate) wants_directories: bool,
     snapshots: Option<Arc<Snapshots>>,
 }
 
@@ -43,7 +45,7 @@ impl Deref for Files {
 
 impl Files {
     pub(crate) fn new(client: &Client, user: Arc<AccessKey>) -> Self {
-        Self { client: client.as_user(user.uid, user.gid), user, snapshots: None }
+        Self { client: client.as_user(user.uid, user.gid), user, wants_directories: false, snapshots: None }
     }
 
     /// Returns the file system as root sees it, for work that belongs to no access key.

@@ -13,7 +13,7 @@ use super::binding;
 use super::bucket::OpenBucket;
 use super::files::Files;
 use super::key::Key;
-use super::label::{EXPLICIT, Label};
+use super::label::{DELETED, EXPLICIT, Label};
 use super::layout::Layout;
 use super::metadata::{HEADERS_XATTR, Metadata, TAGS_XATTR};
 use super::permissions::{READ, require};
@@ -44,7 +44,7 @@ impl Object {
         }
         // A caller that gets this error looks up the name again.
         let (attributes, label) = files.label(entry.inode).await?.ok_or_else(contended)?;
-        let is_object = !key.is_directory || label == EXPLICIT || files.is_empty(entry.inode).await?;
+        let is_object = !key.is_directory || is_always_object(files, &label) || files.is_empty(entry.inode).await?;
         Ok(is_object.then(|| Self::new(attributes, &label)))
     }
 
@@ -56,6 +56,11 @@ impl Object {
     pub(crate) fn modified(&self) -> time::OffsetDateTime {
         date(if self.attributes.kind == NodeKind::File { self.attributes.mtime } else { self.attributes.btime })
     }
+}
+
+/// Returns whether a directory with this label is an object even while it has entries.
+pub(crate) fn is_always_object(files: &Files, label: &[u8]) -> bool {
+    label == EXPLICIT || (files.wants_directories && label != DELETED)
 }
 
 /// Converts a time, which users of a mount can set to any value. Headers have only whole seconds.

@@ -16,7 +16,7 @@ use super::files::Files;
 use super::key::{Key, UPLOADS_DIRECTORY, is_snapshots, snapshots_are_read_only};
 use super::label::{DELETED, is_transient};
 use super::metadata::Metadata;
-use super::object::{Object, retry_contended};
+use super::object::{Object, is_always_object, retry_contended};
 use super::permissions::{READ, SEARCH, permits, require_removal};
 use super::protection::Candidate;
 use super::upload_places::is_refusal;
@@ -278,7 +278,7 @@ async fn prune_if(files: &Files, directories: &[Attributes], names: &[Name], may
         let removal = async {
             let Some((directory, label)) = files.label(directories[depth + 1].inode).await? else { return Ok(false) };
             // A query is cheaper than a removal that fails.
-            if !may_go(&label) || !files.is_empty(directory.inode).await? {
+            if !may_go(&label) || is_always_object(files, &label) || !files.is_empty(directory.inode).await? {
                 return Ok(false);
             }
             let must_be_plain = label != DELETED;

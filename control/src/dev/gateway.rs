@@ -62,10 +62,10 @@ pub(super) async fn start(
     let Credentials { id, secret } = provide_key(layout, gateway, client).await?;
     if !catalog::summary(client).await?.certificates.contains(&gateway.name) {
         let grants = client.request(WHAT, &typed!(AdminRequest::Grants)).await?;
-        if grants.iter().any(|status| status.certificate == gateway.name && status.grant != Some(Grant::ALL)) {
+        if grants.iter().any(|status| status.certificate == gateway.name) {
             let (name, data) = (&gateway.name, ShellPath(layout.dir()));
             return Err(ControlError::failed(
-                format!("the grant of {name} is restricted, and does not allow a gateway"),
+                format!("the grant of {name} does not allow a gateway"),
                 format!("run `cairnctl grant add {name} --gateway --data {data}`, and then this command again"),
             ));
         }

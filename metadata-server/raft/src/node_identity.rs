@@ -32,7 +32,8 @@ pub enum IdentityError {
         "{directory} is not formatted as a metadata server's data directory: it has no identity.toml. If its volume is \
          locked or not mounted, mount it and start the server again. To create a new cluster, run `cairnctl cluster \
          init` (or `cairnctl dev up`). If this server has lost its data, its old ID must not be used again: run \
-         `cairnctl node replace`, which assigns it a new ID and lets the group copy the state to it"
+         `cairnctl node replace`, which assigns it a new ID and lets the group copy the state to it. \
+         Without a majority of other servers, use `cairnctl meta restore` instead"
     )]
     NotFormatted {
         /// The data directory.
@@ -56,7 +57,10 @@ pub enum IdentityError {
         directory: PathBuf,
     },
     /// A file has invalid contents.
-    #[error("{file}: {reason}. If you cannot restore the file, replace this server with `cairnctl node replace`")]
+    #[error(
+        "{file}: {reason}. If you cannot restore the file, replace this server with `cairnctl node replace`. Without a \
+         majority of other servers, use `cairnctl meta restore` instead"
+    )]
     Broken {
         /// The file.
         file: PathBuf,

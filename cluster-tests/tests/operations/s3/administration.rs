@@ -267,6 +267,9 @@ fn only_a_gateway_reads_secrets_and_only_within_its_grant() {
     cluster.administer(&["grant", "add", "gateway1", "--gateway", "--folder", "/teams"]);
     wait_until("readiness", BOUND, || readiness().0 == 200);
     assert_eq!(team.request(s3.address, "GET", "/lake/a", "").success(), "a");
+
+    cluster.administer(&["grant", "add", "gateway1", "--no-gateway", "--folder", "//"]);
+    cluster.assert_refused(&["dev", "up"], "does not allow a gateway");
 }
 
 #[test]

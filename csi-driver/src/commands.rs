@@ -75,10 +75,13 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
     }
 }
 
-/// Starts the log and the handling of signals.
+/// Starts the log and the handling of signals. A broken configuration fails here, before any socket is replaced.
 fn begin(common: &Common) -> Result<StopSignal, Error> {
     let signal = StopSignal::install().map_err(Error::io("handle the signals of", Path::new("cairn-csi")))?;
     telemetry::init("cairn-csi", &common.node_name());
+    if let (Some(file), None) = (&common.config, &common.token_file) {
+        config::load(file)?;
+    }
     Ok(signal)
 }
 

@@ -13,7 +13,7 @@ use crate::output;
 #[derive(Args)]
 pub(crate) struct Consent {
     /// Continue without asking. Without a terminal, the command fails where it would have to ask.
-    #[arg(long)]
+    #[arg(long, help_heading = "Confirmation")]
     yes: bool,
 }
 

@@ -156,20 +156,20 @@ pub struct Arguments {
     pub nocompress: bool,
     /// Honor setuid bits, setgid bits and file capabilities when executing files. The root user of any machine with
     /// write access to the cluster can then become root on this machine. Requires root
-    #[arg(long, overrides_with = "nosuid", help_heading = "Access control")]
+    #[arg(long, overrides_with = "nosuid", help_heading = "Programs and devices")]
     pub suid: bool,
     /// Ignore setuid bits, setgid bits and file capabilities when executing files. This is the default
-    #[arg(long, help_heading = "Access control")]
+    #[arg(long, help_heading = "Programs and devices")]
     pub nosuid: bool,
     /// Allow access to devices through device files. The root user of any machine with write access to the cluster can
     /// then give every user access to this machine's devices. Requires root
-    #[arg(long, overrides_with = "nodev", help_heading = "Access control")]
+    #[arg(long, overrides_with = "nodev", help_heading = "Programs and devices")]
     pub dev: bool,
     /// Do not allow access to devices through device files. This is the default
-    #[arg(long, help_heading = "Access control")]
+    #[arg(long, help_heading = "Programs and devices")]
     pub nodev: bool,
     /// Do not allow files to be executed
-    #[arg(long, help_heading = "Access control")]
+    #[arg(long, help_heading = "Programs and devices")]
     pub noexec: bool,
     /// Do not follow symbolic links when resolving paths. Requires root
     #[arg(long, help_heading = "Access control")]

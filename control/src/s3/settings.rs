@@ -71,13 +71,13 @@ pub(crate) struct AnonymousArguments {
     bucket: Named,
     /// The user ID and the group ID with which anonymous requests run. Without GID, the group ID equals the user ID.
     /// Required unless the bucket already allows anonymous reads.
-    #[arg(long, value_name = "UID[:GID]", value_parser = parse_user, help_heading = "Permissions")]
+    #[arg(long, value_name = "UID[:GID]", value_parser = parse_user, help_heading = "Anonymous user")]
     user: Option<(u32, u32)>,
     /// The user's supplementary group IDs, separated by commas [default: unchanged]
-    #[arg(long, value_name = "GID", value_delimiter = ',', value_parser = parse_id, help_heading = "Permissions")]
+    #[arg(long, value_name = "GID", value_delimiter = ',', value_parser = parse_id, help_heading = "Anonymous user")]
     groups: Vec<u32>,
     /// Remove the supplementary groups.
-    #[arg(long, conflicts_with = "groups", help_heading = "Permissions")]
+    #[arg(long, conflicts_with = "groups", help_heading = "Anonymous user")]
     no_groups: bool,
     /// Open only the keys that begin with this text, in place of the earlier prefixes. Repeat the option for further
     /// prefixes [default: unchanged]

@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use cairn_proto::access_list::AccessList;
 use cairn_proto::protocol::access_list::{AccessEntry, KeyRecord, RecordPolicy};
 
-use super::feature_level::{Feature, Features};
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
+use super::migrate::rules::Rule;
 use super::read::{self, Direction};
 use super::records::{self, RecordedKey};
 use super::{access, cluster};
@@ -23,18 +23,15 @@ pub fn list(view: &dyn ReadView) -> Result<AccessList, StorageError> {
     Ok(AccessList::new(access::revocation_count(view)?, policy(view)?, entries.collect()))
 }
 
-/// Returns three counters. Whenever the access list changes, at least one of the counters changes. Returns `None`
-/// without [`Feature::KeyRecords`], because no counter then tracks changes to grants.
-pub fn change_counters(view: &dyn ReadView) -> Result<Option<[u64; 3]>, StorageError> {
-    if !Features::read(view)?.has(Feature::KeyRecords) {
-        return Ok(None);
-    }
+/// Returns three counters. Whenever the access list changes, at least one of the counters changes.
+pub fn change_counters(view: &dyn ReadView) -> Result<[u64; 3], StorageError> {
     let counter = |counter| read::counter(view, counter, 0);
-    Ok(Some([counter(Counter::Revocations)?, counter(Counter::LastChunkNode)?, counter(Counter::TableEpoch)?]))
+    Ok([counter(Counter::Revocations)?, counter(Counter::LastChunkNode)?, counter(Counter::TableEpoch)?])
 }
 
+/// The members must admit each other before they can migrate, so the policy is right in every format.
 fn policy(view: &dyn ReadView) -> Result<RecordPolicy, StorageError> {
-    Ok(match (Features::read(view)?.has(Feature::KeyRecords), read::counter(view, Counter::AdmitsFirstUse, 0)?) {
+    Ok(match (Rule::KeyRecords.holds_in(view)?, read::counter(view, Counter::AdmitsFirstUse, 0)?) {
         (false, _) => RecordPolicy::NotRecorded,
         (_, 0) => RecordPolicy::Required,
         _ => RecordPolicy::FirstUse,

@@ -11,7 +11,7 @@ use cairn_proto::ids::InodeId;
 use super::fault::corrupt;
 use super::keys::{self, Counter, KeyFields};
 use super::read::{self, Direction};
-use super::records::{self, Entry, Indexed, OrderedEntry};
+use super::records::OrderedEntry;
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of directories that a walk visits. The limit affects the result of `apply`, so changing it
@@ -200,7 +200,7 @@ pub(super) fn path<E>(
 }
 
 /// Returns an absolute path of an inode, which is empty for the root. Returns `None` if the inode has no directory
-/// entry, its entries are not indexed yet, or it is nested too deeply.
+/// entry, or is nested too deeply.
 pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, StorageError> {
     let (top, path) = path(inode, MAX_DEPTH - 1, |at| indexed_entry(view, at))?;
     Ok((top == InodeId::ROOT).then_some(path))
@@ -256,32 +256,6 @@ pub(super) fn name_at(view: &dyn ReadView, parent: InodeId, cookie: u64) -> Resu
         Some((_, entry)) => Ok(Bytes::copy_from_slice(&entry.name)),
         None => Err(corrupt(format!("the indexed entry {cookie} of directory {parent} does not exist"))),
     }
-}
-
-/// Returns the parent and the name of a directory. The function scans the parent's entries, so it is slow, but it also
-/// works before the entries are indexed.
-pub(super) fn scan_for_entry(
-    view: &dyn ReadView,
-    directory: InodeId,
-) -> Result<Option<(InodeId, Bytes)>, StorageError> {
-    let Some(inode) = read::inode(view, directory)? else { return Ok(None) };
-    let mut found = None;
-    read::scan(view, keys::prefix_range(keys::entry(inode.parent, b"")), Direction::Forward, &mut |key, value| {
-        let (_, entry) = records::decode_versioned::<Entry>(value)?;
-        if entry.inode != directory {
-            return Ok(ControlFlow::Continue(()));
-        }
-        let mut fields = KeyFields::of(key);
-        fields.u64()?;
-        found = Some((inode.parent, Bytes::copy_from_slice(fields.rest())));
-        Ok(ControlFlow::Break(()))
-    })?;
-    Ok(found)
-}
-
-/// Returns whether `Action::IndexNames` has no work left.
-pub fn names_are_indexed(view: &dyn ReadView) -> Result<bool, StorageError> {
-    Ok(read::plain::<Indexed>(view, &keys::indexed())?.is_none())
 }
 
 /// Returns a counter that increases whenever an inode may have left a directory but still exists, as after a rename or

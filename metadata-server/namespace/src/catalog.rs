@@ -9,8 +9,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::catalog::{
-    AccessKey, Bucket, BucketCreation, BucketList, BucketSettings, CatalogSummary, GatewayReply, KeyList, KeyStatus,
-    SettingsRevision,
+    AccessKey, Bucket, BucketCreation, BucketList, BucketSettings, CatalogSummary, KeyList, KeyStatus, SettingsRevision,
 };
 
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
@@ -24,21 +23,6 @@ type LocatedBucket = (Bucket, Option<Vec<u8>>);
 
 /// The number of bytes that an entry of a listing is assumed to need besides its path.
 const ENTRY_BYTES: usize = 512;
-
-/// Answers `GatewayRequest::Fetch`, whose sender knows neither settings nor restrictions of keys.
-pub fn fetch(
-    view: &dyn ReadView,
-    grant: &Grant,
-    known_keys: Option<u64>,
-    known_buckets: Option<u64>,
-) -> Result<GatewayReply, StorageError> {
-    let (keys, buckets) = fetch_all(view, grant, known_keys, known_buckets)?;
-    let if_unrestricted = |(key, creation): (AccessKey, _)| (creation != BucketCreation::Refused).then_some(key);
-    Ok(GatewayReply::Catalog {
-        keys: keys.map(|(version, keys)| (version, keys.into_iter().filter_map(if_unrestricted).collect())),
-        buckets: buckets.map(|(version, all)| (version, all.into_iter().map(|(bucket, _)| bucket).collect())),
-    })
-}
 
 /// Returns what a gateway with this grant may know, except for the parts whose version the gateway already has.
 pub fn fetch_all(

@@ -16,7 +16,6 @@ use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use super::fault::corrupt;
-use super::feature_level::{Feature, Features};
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, ROWS_PER_CHUNK, Table, VOLUME};
 use super::ops::partition_chunk;
 use super::read::{self, Direction};
@@ -33,7 +32,7 @@ pub struct ClusterRecord {
     pub partitions: u32,
     /// The replication factor of the default pool.
     pub replicas: u8,
-    /// The feature level, which determines the features that `apply` may use.
+    /// The format of the state, for display.
     pub feature_level: u32,
 }
 
@@ -131,7 +130,6 @@ pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageErr
         rows,
         disks,
         folder_pools,
-        allows_compression: Features::read(view)?.has(Feature::StorageClasses),
     })
 }
 

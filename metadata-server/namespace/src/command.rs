@@ -2,8 +2,7 @@
 //! determines times, IDs and random choices and puts them in the command.
 //!
 //! Entries remain in the Raft log across upgrades, and are then applied by a newer version of the server. Variants and
-//! fields are therefore only ever appended. Any change to how `apply` handles an existing command requires a new
-//! feature level.
+//! fields are therefore only ever appended. A logged command never changes its meaning: see [`crate::migrate`].
 
 use std::collections::BTreeSet;
 
@@ -58,7 +57,7 @@ pub enum Action {
         /// The replication factor of the default pool.
         replicas: u8,
     },
-    /// Opens a new session. Outcome: `Session`.
+    /// Opens a session without an owner. Only old logs and tests contain it. Outcome: `Session`.
     OpenSession {
         /// The client's host and mount point, for display.
         client: String,
@@ -105,14 +104,14 @@ pub enum Action {
         /// Blocks and the disks that lack them.
         damaged: Vec<(BlockId, DiskId)>,
     },
-    /// Removes repaired replicas from the repair queue. Outcome: `Done`.
+    /// Works like `RecordRepaired` without generations. Only old logs contain it. Outcome: `Done`.
     RecordRepair {
         /// The repaired replicas, each as its block and its disk.
         repaired: Vec<(BlockId, DiskId)>,
     },
     /// Allocates a metadata node ID that has never been used. Outcome: `MetadataNode`.
     AllocateMetadataNode,
-    /// Raises the feature level (never lowers it). Outcome: `Done`.
+    /// Raises the format, as a step of the migration. Outcome: `Done`.
     RaiseFeatureLevel {
         /// The new level.
         level: u32,
@@ -124,7 +123,6 @@ pub enum Action {
         /// The maximum number of records to remove.
         limit: u32,
     },
-    // The following actions require feature level 3. Below that level they change nothing.
     /// Condemns (marks for deletion) each of these blocks that no file references. Outcome: `Condemned`.
     CondemnBlocks {
         /// The blocks.
@@ -143,9 +141,7 @@ pub enum Action {
         /// The repaired replicas, each as its block, its disk and its generation.
         repaired: Vec<(BlockId, DiskId, Generation)>,
     },
-    // The following actions require feature level 4. Below that level they change nothing, except that `OpenSessionOf`
-    // still opens a session.
-    /// Opens a session like `OpenSession`, and records the certificate that owns it.
+    /// Opens a session, and records the certificate that owns it. Outcome: `Session`.
     OpenSessionOf {
         /// As in `OpenSession`.
         client: String,
@@ -163,14 +159,11 @@ pub enum Action {
         /// The grant. `None` authorizes nothing.
         grant: Option<Grant>,
     },
-    /// Adds old directory entries to the index that maps inodes to their entries. An entry is old if it was created
-    /// before feature level 4. The leader proposes this action until `ancestry::names_are_indexed` is true. Outcome:
-    /// `Done`.
+    /// Adds old directory entries to the index of names, as a step of the migration. Outcome: `Done`.
     IndexNames {
         /// The maximum number of entries to index.
         limit: u32,
     },
-    // The following actions require feature level 5. Below that level they change nothing.
     /// Sets the placement weight of a chunk server or disk, which is the share of its capacity that placement may use.
     /// Outcome: `Done`.
     SetWeight {
@@ -250,7 +243,6 @@ pub enum Action {
         /// The pool.
         pool: PoolId,
     },
-    // The following actions require feature level 6. Below that level they change nothing.
     /// Records keys. Outcome: `Done`; `BadSequence` if the access list has changed; `NotApplicable` if the token cannot
     /// be used.
     RecordKeys {
@@ -277,8 +269,7 @@ pub enum Action {
         /// Whether defragmentation may rewrite data.
         enabled: bool,
     },
-    /// Continues scanning the extents that were written before feature level 6, and queues them for defragmentation.
-    /// Outcome: `Done`.
+    /// Queues old extents for defragmentation, as a step of the migration. Outcome: `Done`.
     ScanForDefrag,
     /// Completes one step of defragmentation. A rewrite that is no longer valid is skipped. Outcome: `Done`.
     Defragment(Defragmented),
@@ -321,8 +312,8 @@ pub enum Action {
         /// The granted directory of the sender, or `None` for an administrator.
         manager: Option<InodeId>,
     },
-    /// Continues counting the usage of directories. The leader proposes this action while `reports::is_behind` is true.
-    /// Outcome: `Done`.
+    /// Carries changes of usage towards the root while `reports::is_behind` is true. As a step of the migration, it
+    /// also counts old inodes. Outcome: `Done`.
     CountUsage {
         /// The maximum number of inodes to examine.
         limit: u32,
@@ -341,8 +332,6 @@ pub enum Action {
         /// The terms of the token.
         terms: TokenTerms,
     },
-    // The following actions require feature level 7. Below that level they change nothing, except that `ExpireSession`
-    // works like `EndSession`.
     /// Replaces exclusive leases of a session with claims. Inodes whose lease the session does not hold are ignored.
     /// The client must no longer be using its exclusive leases. Outcome: `Done`.
     RevokeLeases {
@@ -398,8 +387,8 @@ pub enum Action {
         /// The deleted snapshot.
         snapshot: SnapshotId,
     },
-    /// Works like `Mutate` for a `Mutation::CopyFromSnapshot` whose extents the leader has found. It needs feature
-    /// level 7. Outcome: as for `Mutate`.
+    /// Works like `Mutate` for a `Mutation::CopyFromSnapshot` whose extents the leader has found.
+    /// Outcome: as for `Mutate`.
     CopyFromSnapshot {
         /// The session, slot and sequence number that identify the mutation.
         stamp: Stamp,
@@ -444,7 +433,6 @@ pub enum Action {
         /// Whether the session is idle.
         is_idle: bool,
     },
-    // The following actions require feature level 8. Below that level they change nothing.
     /// Records in the claims of other sessions how a session has used inodes without a mutation. Outcome: `Done`.
     UseClaimed {
         /// The session.
@@ -459,7 +447,6 @@ pub enum Action {
     },
     /// Configures the trash, or destroys some of its entries.
     ChangeTrash(TrashChange),
-    // The following actions require feature level 9. Below that level they change nothing.
     /// Replaces the exclusive leases and the locks of a session with claims, like `ExpireSession`. The session keeps its
     /// open files and its holds, but is served again only after `ResumeSession`. Outcome: `Done`.
     ExpireLocks {
@@ -476,7 +463,6 @@ pub enum Action {
         /// The servers in maintenance that the check has counted as stopped.
         counted: Vec<String>,
     },
-    // The following actions require feature level 10. Below that level they change nothing.
     /// Works like `Grant`, but the certificate's sessions continue. Outcome: `Done`, or `NotApplicable` unless the new
     /// grant is an [extension](crate::access::is_extension) of the present one.
     ExtendGrant {
@@ -484,6 +470,11 @@ pub enum Action {
         certificate: String,
         /// The grant.
         grant: Grant,
+    },
+    /// Allows a rollback of the upgrade until a time. It applies in every format. Outcome: `Done`.
+    SetWayBack {
+        /// The time, in seconds since 1970. 0 ends the permission.
+        until_s: u64,
     },
 }
 
@@ -537,7 +528,7 @@ pub enum CatalogChange {
         /// The name of the key.
         name: String,
     },
-    /// Adds a bucket, as `GatewayRequest::AddBucket` describes.
+    /// Adds a directory as a bucket. Fails with `Exists` if another bucket has the name or the directory.
     AddBucket {
         /// The name of the bucket.
         name: String,
@@ -580,7 +571,7 @@ pub enum CatalogChange {
         directory: InodeId,
         /// The granted directory of the sender.
         within: InodeId,
-        /// The name of the access key, which an older gateway does not tell.
+        /// The name of the access key. Old logs may lack it.
         key: Option<String>,
     },
     /// Replaces or ends the anonymous reads of a bucket. Fails with `NotFound` if there is no such bucket.
@@ -678,7 +669,7 @@ pub enum DefragItem {
     /// A block whose extents may be relocated.
     Block(BlockId),
     /// Like `Range`, but gathers only the blocks that are too small to be coded, and joins no extents, so that snapshots
-    /// can follow. This item is never queued. It needs feature level 7.
+    /// can follow. This item is never queued.
     SmallBlocks {
         /// The file.
         file: InodeId,
@@ -733,8 +724,7 @@ pub struct Defragmented {
     pub table: TableEpoch,
     /// The lower bound on the generations of the new replicas.
     pub generation: Generation,
-    /// The newest session at the time when the leader checked the clients' versions. If a session has been opened since
-    /// then, all rewrites are skipped, because that session's client may be too old to find moved data.
+    /// Ignored from format 10 on. In an old log, the rewrites are skipped unless this is the newest session.
     pub newest_session: SessionId,
 }
 

@@ -9,9 +9,9 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 
 use super::fault::{Fault, corrupt};
-use super::feature_level::Feature;
 use super::kept_blocks;
 use super::keys::{self, KeyFields};
+use super::migrate::rules::Rule;
 use super::read::{self, Direction};
 use super::records::{self, Garbage, Inode, Marker, StoredExtent, Trim};
 use super::state::State;
@@ -166,7 +166,7 @@ pub(crate) fn refer_to(
     let key = keys::extent(id, extent.offset);
     match read::latest::<StoredExtent>(state.view(), &key)? {
         // The extent keeps its commit sequence, because its bytes are not new. A truncated extent therefore stays hidden.
-        Some((written_at, old)) if state.features()?.has(Feature::Defragmentation) => {
+        Some((written_at, old)) if state.follows(Rule::Defragmentation)? => {
             drop_reference(state, id, extent)?;
             state.put_as_of(key, written_at, &StoredExtent { content: ExtentContent::Block(reference), ..old });
             state.put(keys::backref(&reference.block, id, extent.offset), &Marker);
@@ -264,7 +264,7 @@ fn hide(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, from: u64) {
 
 /// Returns how much the removal of one extent of a file counts towards the limit of a command that works in steps.
 pub(crate) fn step_cost(state: &mut State<'_, '_>, id: InodeId) -> Result<usize, StorageError> {
-    if state.features()?.has(Feature::BoundedSnapshotWork) { state.removal_cost(id) } else { Ok(1) }
+    if state.follows(Rule::BoundedSnapshotWork)? { state.removal_cost(id) } else { Ok(1) }
 }
 
 /// Punches a hole in `[from, to)`, processing a limited number of extents. Returns the offset up to which the hole was

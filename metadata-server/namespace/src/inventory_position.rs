@@ -4,7 +4,6 @@
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{DiskId, PoolId};
 
-use super::feature_level::Feature;
 use super::keys::Counter;
 use super::read::counter;
 use super::state::State;
@@ -22,13 +21,10 @@ pub struct InventoryPosition {
 /// Stores a position in one number: the disk (32 bits), the block's pool (16 bits) and the first 16 bits of the block's
 /// hash. Dropping the rest of the hash moves the position back slightly, so the next leader compares a few blocks again
 /// but skips none.
-pub(super) fn record(state: &mut State<'_, '_>, disk: DiskId, after: Option<BlockId>) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::InventoryPosition) {
-        let lead = |block: BlockId| u16::from_be_bytes([block.hash.0[0], block.hash.0[1]]);
-        let block = after.map_or(0, |block| (u64::from(block.pool.0) << 16) | u64::from(lead(block)));
-        state.set_counter(Counter::InventoryPosition, (u64::from(disk.0) << 32) | block);
-    }
-    Ok(())
+pub(super) fn record(state: &mut State<'_, '_>, disk: DiskId, after: Option<BlockId>) {
+    let lead = |block: BlockId| u16::from_be_bytes([block.hash.0[0], block.hash.0[1]]);
+    let block = after.map_or(0, |block| (u64::from(block.pool.0) << 16) | u64::from(lead(block)));
+    state.set_counter(Counter::InventoryPosition, (u64::from(disk.0) << 32) | block);
 }
 
 /// Returns the stored position, or the beginning of the round if there is none.
@@ -47,17 +43,14 @@ mod tests {
     use crate::test_kit::machine::Machine;
 
     #[test]
-    fn a_position_is_rounded_down_and_needs_its_feature_level() {
+    fn a_position_is_rounded_down() {
         let (mut machine, disk, pool) = (Machine::new(), DiskId(70_000), PoolId::with_replicas(2));
-        let mut stored = |level, after| {
-            machine.act(Action::RaiseFeatureLevel { level });
+        let mut stored = |after| {
             machine.act(Action::RecordInventoryPosition { disk, after });
             read(&machine.base).unwrap()
         };
         let block = |bytes| Some(BlockId { pool, hash: BlockHash(std::array::from_fn(|at| 7 * u8::from(at < bytes))) });
-        let level = Feature::InventoryPosition.level();
-        assert_eq!(stored(level - 1, block(32)), InventoryPosition::default());
-        assert_eq!(stored(level, block(32)), InventoryPosition { disk, after: block(2) });
-        assert_eq!(stored(level, None), InventoryPosition { disk, after: None });
+        assert_eq!(stored(block(32)), InventoryPosition { disk, after: block(2) });
+        assert_eq!(stored(None), InventoryPosition { disk, after: None });
     }
 }

@@ -6,8 +6,8 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::CommitSequence;
 
 use super::backups::{is_needed, records};
-use super::feature_level::Feature;
 use super::keys::{self, Counter};
+use super::migrate::rules::Rule;
 use super::read;
 use super::records::{KeptBlock, Marker};
 use super::state::State;
@@ -26,7 +26,7 @@ pub(crate) fn drop_reference(
     state.delete(backref);
     // The block is only recorded as a candidate for deletion, because other files may still reference it. The command
     // that later marks the block for deletion checks for such references.
-    if state.features()?.has(Feature::BlockGc) {
+    if state.follows(Rule::BlockGc)? {
         state.put(keys::unreferenced(block), &Marker);
     }
     Ok(())

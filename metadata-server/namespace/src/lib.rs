@@ -21,7 +21,6 @@ pub mod condemned;
 pub mod defrag;
 pub mod dry_run;
 mod fault;
-pub mod feature_level;
 mod file_map;
 pub mod folder_pools;
 pub mod former_names;
@@ -34,6 +33,7 @@ mod kept_blocks;
 mod keys;
 pub mod locks;
 pub mod maintenance;
+pub mod migrate;
 pub mod missing;
 mod ops;
 mod outcome;
@@ -78,7 +78,11 @@ pub fn apply(tx: &mut Transaction<'_>, command: &Command) -> Result<Outcome, Sto
 
 fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize) -> Result<Outcome, StorageError> {
     let mut state = State::new(tx, command.time, max_removals)?;
-    let outcome = perform(&mut state, &command.action)?;
+    migrate::way_back::observe(&mut state, command)?;
+    let outcome = match migrate::unavailable::apply(&mut state, &command.action)? {
+        Some(outcome) => outcome,
+        None => perform(&mut state, &command.action)?,
+    };
     state.finish().map(|()| outcome)
 }
 
@@ -94,7 +98,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::Revoke(revocation) => ops::revoke(state, revocation).map(|()| Outcome::Done),
         Action::Grant { certificate, grant } => ops::grant(state, certificate, *grant).map(|()| Outcome::Done),
         Action::ExtendGrant { certificate, grant } => ops::extend_grant(state, certificate, *grant),
-        Action::IndexNames { limit } => ops::index_names(state, *limit as usize).map(|()| Outcome::Done),
+        Action::IndexNames { limit } => migrate::name_index::step(state, *limit as usize).map(|()| Outcome::Done),
         Action::EndSession { session } => ops::end_session(state, *session).map(|()| Outcome::Done),
         Action::RevokeLeases { session, inodes } => ops::revoke_leases(state, *session, inodes).map(|()| Outcome::Done),
         Action::ExpireSession { session } => ops::expire_session(state, *session).map(|()| Outcome::Done),
@@ -127,7 +131,8 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::RecordKeys { base, keys, token } => ops::record_keys(state, *base, keys, *token),
         Action::RequireKeyRecords => ops::require_records(state).map(|()| Outcome::Done),
         Action::RecordInventoryPosition { disk, after } => {
-            inventory_position::record(state, *disk, *after).map(|()| Outcome::Done)
+            inventory_position::record(state, *disk, *after);
+            Ok(Outcome::Done)
         }
         Action::BeginBackup { until } => ops::begin_backup(state, *until),
         Action::EndBackup { backup } => ops::end_backup(state, *backup),
@@ -139,7 +144,10 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::SetClass { directory, class } => {
             ops::set_class(state, *directory, Some(*class)).map(|()| Outcome::Done)
         }
-        Action::LabelDisks { disks, label } => ops::label_disks(state, disks, *label).map(|()| Outcome::Done),
+        Action::LabelDisks { disks, label } => {
+            ops::label_disks(state, disks, *label);
+            Ok(Outcome::Done)
+        }
         Action::ConvertBlocks { entries, stored } => {
             ops::convert_blocks(state, entries, stored).map(|()| Outcome::Done)
         }
@@ -147,11 +155,14 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::WalkFolders => ops::walk_directories(state).map(|()| Outcome::Done),
         Action::ConvertFiles { files, stored } => ops::convert_files(state, files, stored).map(|()| Outcome::Done),
         Action::RemovePool { pool } => ops::remove_pool(state, *pool).map(|()| Outcome::Done),
-        Action::SetDefrag { enabled } => ops::set_defrag(state, *enabled).map(|()| Outcome::Done),
+        Action::SetDefrag { enabled } => {
+            ops::set_defrag(state, *enabled);
+            Ok(Outcome::Done)
+        }
         Action::DeferDefrag { ranges } => defrag::deferred::defer(state, ranges).map(|()| Outcome::Done),
         Action::ResumeDefrag { snapshot } => defrag::deferred::resume(state, *snapshot).map(|()| Outcome::Done),
         Action::ExpectTransfers { directory, within_s } => ops::expect_transfers(state, *directory, *within_s),
-        Action::ScanForDefrag => ops::scan_for_defrag(state).map(|()| Outcome::Done),
+        Action::ScanForDefrag => migrate::defrag_scan::step(state).map(|()| Outcome::Done),
         Action::Defragment(step) => ops::defragment(state, step).map(|()| Outcome::Done),
         Action::CreateSnapshot(new) => ops::create_snapshot(state, new),
         Action::DeleteSnapshot { snapshot } => ops::delete_snapshot(state, *snapshot),
@@ -163,7 +174,10 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
             ops::set_snapshot_schedule(state, *directory, *schedule).map(|()| Outcome::Done)
         }
         Action::SetQuota { directory, quota, manager } => ops::set_quota(state, *directory, *quota, *manager),
-        Action::CountUsage { limit } => ops::count_usage(state, *limit as usize).map(|()| Outcome::Done),
+        Action::CountUsage { limit } => {
+            ops::report_usage(state, *limit as usize)?;
+            migrate::usage_count::step(state, *limit as usize).map(|()| Outcome::Done)
+        }
         Action::AppointManager { certificate } => ops::appoint_manager(state, certificate),
         Action::SetIdle { session, epoch, is_idle } => ops::set_idle(state, *session, *epoch, *is_idle),
         Action::UseClaimed { session, uses } => ops::use_claimed(state, *session, uses).map(|()| Outcome::Done),
@@ -172,7 +186,11 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::ChangeCatalog(change) => ops::change_catalog(state, change),
         Action::SetMaintenance { servers, for_s, counted } => maintenance::set(state, servers, *for_s, counted),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
-        Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),
+        Action::RaiseFeatureLevel { level } => migrate::raise::to(state, *level).map(|()| Outcome::Done),
+        Action::SetWayBack { until_s } => {
+            migrate::way_back::set(state, *until_s);
+            Ok(Outcome::Done)
+        }
         Action::CollectGarbage { limit } => removal::collect(state, *limit as usize).map(|()| Outcome::Done),
     }
 }

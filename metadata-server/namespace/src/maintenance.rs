@@ -6,7 +6,6 @@ use std::ops::ControlFlow;
 use cairn_proto::clock::Timestamp;
 
 use super::fault::corrupt;
-use super::feature_level::Feature;
 use super::keys::{self, CLUSTER_WIDE, KeyFields, Table};
 use super::outcome::Outcome;
 use super::read::{self, Direction};
@@ -44,7 +43,7 @@ pub(super) fn set(
 ) -> Result<Outcome, StorageError> {
     let recorded = recorded(state.view(), state.time)?;
     let was_missed = |(name, left_s): &(String, u64)| *left_s > 0 && !servers.contains(name) && !counted.contains(name);
-    if !state.features()?.has(Feature::Maintenance) || (for_s > 0 && recorded.iter().any(was_missed)) {
+    if for_s > 0 && recorded.iter().any(was_missed) {
         return Ok(Outcome::NotApplicable);
     }
     for (name, _) in recorded.iter().filter(|(name, left_s)| *left_s == 0 || servers.contains(name)) {
@@ -69,11 +68,8 @@ mod tests {
     }
 
     #[test]
-    fn a_maintenance_needs_its_level_and_a_check_that_counted_all_others() {
-        let (mut machine, level) = (Machine::new(), Feature::Maintenance.level());
-        machine.act(Action::RaiseFeatureLevel { level: level - 1 });
-        assert!(!act(&mut machine, "a", 3600, &[]));
-        machine.act(Action::RaiseFeatureLevel { level });
+    fn a_maintenance_needs_a_check_that_counted_all_others() {
+        let mut machine = Machine::new();
         assert!(act(&mut machine, "a", 3600, &[]));
         assert!(!act(&mut machine, "b", 3600, &[]), "it was checked before the first one began");
         assert!(act(&mut machine, "a", 7200, &[]) && act(&mut machine, "b", 3600, &["a"]));

@@ -69,7 +69,7 @@ pub enum Outcome {
     /// A backup has begun.
     Backup(BackupId),
     /// The new snapshot. The error is `Exists` if the name is taken, `NoSpace` if the directory has too many snapshots,
-    /// `NotFound` or `NotDirectory` if there is no such directory, and `NotSupported` if the cluster is not ready.
+    /// and `NotFound` or `NotDirectory` if there is no such directory.
     Snapshot(Result<SnapshotId, FsError>),
     /// The result of a `ChangeCatalog`.
     Catalog(Result<(), FsError>),

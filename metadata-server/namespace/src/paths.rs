@@ -1,10 +1,6 @@
-//! Finds all paths of some inodes, one page at a time. The paths come from the index of directory entries. Until that
-//! index is complete, the search scans all entries instead. The scan is slow, so the search must never run on a request
-//! path. The scan and the index return the paths in the same order, so a search that began as a scan can continue with
-//! the index.
+//! Finds all paths of some inodes, one page at a time.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
@@ -12,10 +8,6 @@ use cairn_proto::name::Name;
 
 use super::ancestry;
 use super::fault::corrupt;
-use super::feature_level::{Feature, Features};
-use super::keys::{self, KeyFields, Table, VOLUME};
-use super::read::{self, Direction};
-use super::records::{self, Entry};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of directories in a path. For a deeper path, the directories closest to the root are omitted.
@@ -37,20 +29,17 @@ pub struct Paths {
     pub next: Option<(InodeId, Name)>,
 }
 
-/// Examines up to `limit` entries after `after`, and returns the paths of those that refer to a wanted inode.
+/// Returns the paths of up to `limit` entries after `after` that refer to a wanted inode.
 pub fn paths_of(
     view: &dyn ReadView,
     wanted: &BTreeSet<InodeId>,
     after: Option<(InodeId, &Name)>,
     limit: usize,
 ) -> Result<Paths, StorageError> {
-    let is_indexed = Features::read(view)?.has(Feature::AccessControl) && ancestry::names_are_indexed(view)?;
-    let (entries, last) =
-        if is_indexed { look_up(view, wanted, after, limit)? } else { scan(view, wanted, after, limit)? };
-    let entry_of = if is_indexed { ancestry::indexed_entry } else { ancestry::scan_for_entry };
+    let (entries, last) = look_up(view, wanted, after, limit)?;
     let mut found = Vec::with_capacity(entries.len());
     for ((parent, name), inode) in entries {
-        let (_, mut path) = ancestry::path(parent, DEPTH_MAX, |at| entry_of(view, at))?;
+        let (_, mut path) = ancestry::path(parent, DEPTH_MAX, |at| ancestry::indexed_entry(view, at))?;
         path.push(b'/');
         path.extend(name);
         found.push((inode, path));
@@ -83,34 +72,4 @@ fn look_up(
     }
     let last = entries.last().filter(|_| has_more).map(|(position, _)| position.clone());
     Ok((entries.into_iter().collect(), last))
-}
-
-fn scan(
-    view: &dyn ReadView,
-    wanted: &BTreeSet<InodeId>,
-    after: Option<(InodeId, &Name)>,
-    limit: usize,
-) -> Result<Page, StorageError> {
-    let (mut from, to) = keys::table_range(Table::Entry, VOLUME);
-    if let Some((parent, name)) = after {
-        from = keys::entry(parent, name.as_bytes());
-        from.push(0);
-    }
-    let (mut entries, mut seen, mut last) = (Vec::new(), 0, None);
-    read::scan(view, (from, to), Direction::Forward, &mut |key, value| {
-        let mut fields = KeyFields::of(key);
-        let parent = InodeId(fields.u64()?);
-        let name = fields.rest();
-        let (_, entry) = records::decode_versioned::<Entry>(value)?;
-        if wanted.contains(&entry.inode) {
-            entries.push(((parent, Bytes::copy_from_slice(name)), entry.inode));
-        }
-        seen += 1;
-        if seen < limit && entries.len() < PATHS_MAX {
-            return Ok(ControlFlow::Continue(()));
-        }
-        last = Some((parent, Bytes::copy_from_slice(name)));
-        Ok(ControlFlow::Break(()))
-    })?;
-    Ok((entries, last))
 }

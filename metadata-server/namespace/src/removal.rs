@@ -8,9 +8,9 @@ use cairn_proto::extent::Extent;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NodeKind;
 
-use super::feature_level::Feature;
 use super::file_map;
 use super::keys::{self, Counter, KeyFields, Table};
+use super::migrate::rules::Rule;
 use super::read::{self, Direction};
 use super::records::{self, Garbage, Inode, StoredExtent, TrashedInode};
 use super::state::State;
@@ -46,7 +46,7 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, inode: Inode)
 /// Removes the extended attributes, the symlink target and the extents of a deleted inode, or leaves them as garbage.
 pub(crate) fn remove_contents(state: &mut State<'_, '_>, id: InodeId, mut inode: Inode) -> Result<(), StorageError> {
     if inode.xattr_list_bytes > 0 {
-        let is_bounded = state.features()?.has(Feature::StrictQuotas);
+        let is_bounded = state.follows(Rule::StrictQuotas)?;
         let limit = if is_bounded { state.removals_left } else { usize::MAX };
         match first_xattrs(state, id, limit)? {
             Xattrs { keys, cost, are_all: true } if cost <= limit => {

@@ -7,8 +7,8 @@ use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::tunables::tunables;
 
 use super::condemned::watermark;
-use super::feature_level::{Feature, Features};
 use super::keys::{self, Counter, INODE_STRIDE};
+use super::migrate::rules::Rule;
 use super::state::State;
 use super::{backups, cluster, ops, read, tokens};
 use crate::storage::{ReadView, StorageError, Transaction};
@@ -78,7 +78,7 @@ pub fn skip_fewer_inodes(
     backup: &dyn ReadView,
     changes: u64,
 ) -> Result<(), StorageError> {
-    if !Features::read(backup)?.has(Feature::BoundedInodeNumbers) {
+    if !Rule::BoundedInodeNumbers.holds_in(backup)? {
         return Ok(());
     }
     let strides = changes.saturating_sub(read::counter(backup, Counter::Revocations, 0)?);
@@ -91,7 +91,7 @@ pub fn skip_fewer_inodes(
 /// Replaces the backup's keys, revocations and grants with those of an access list that is newer than the backup.
 pub fn update_access(tx: &mut Transaction<'_>, now: Timestamp, later: &AccessList) -> Result<(), StorageError> {
     let state = &mut State::new(tx, now, tunables().removals_per_command)?;
-    let records_keys = state.features()?.has(Feature::KeyRecords);
+    let records_keys = state.follows(Rule::KeyRecords)?;
     for entry in later.entries() {
         match entry {
             AccessEntry::Revocation(revocation) => ops::revoke_by_date(state, revocation)?,
@@ -100,7 +100,7 @@ pub fn update_access(tx: &mut Transaction<'_>, now: Timestamp, later: &AccessLis
             AccessEntry::Key(_) | AccessEntry::ChunkServer(_) => {}
         }
     }
-    if later.policy() == RecordPolicy::Required {
+    if records_keys && later.policy() == RecordPolicy::Required {
         ops::require_records(state)?;
     }
     Ok(())

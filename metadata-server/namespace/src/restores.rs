@@ -8,7 +8,6 @@ use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::protocol::restores::{Attachments, Survey};
 use cairn_proto::tunables::tunables;
 
-use super::feature_level::{Feature, Features};
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
 use super::records::DirectorySettings;
@@ -27,7 +26,7 @@ pub fn survey(view: &dyn ReadView, directory: InodeId) -> Result<Survey, Storage
             || limited != directory && ancestry::lies_within(view, limited, directory)?;
         Ok(if has_nested_quotas { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
-    Ok(Survey { is_supported: Features::read(view)?.has(Feature::Restores), has_nested_quotas })
+    Ok(Survey { has_nested_quotas })
 }
 
 /// Returns the settings of a directory that exists.

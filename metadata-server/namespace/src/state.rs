@@ -12,8 +12,8 @@ use cairn_proto::tunables::tunables;
 use super::affected_inodes::AffectedInodes;
 use super::command::SourceExtents;
 use super::fault::{Fault, corrupt};
-use super::feature_level::{Feature, Features};
 use super::keys::{self, Counter};
+use super::migrate::rules::{FIRST_FORMAT, Rule};
 use super::read;
 use super::records::{self, Cluster, Inode, Number, Record, UsageRow, Versioned};
 use super::snapshots::coverage::{Coverage, Searches};
@@ -160,10 +160,14 @@ impl<'t, 'base> State<'t, 'base> {
         self.cluster = Some(cluster);
     }
 
-    /// Returns the features that this command may use. The first call reads the cluster record, so a command that does
-    /// not depend on a feature does not pay for that read.
-    pub(crate) fn features(&mut self) -> Result<Features, StorageError> {
-        self.cluster().map(Features::of)
+    /// Returns the format of the state.
+    pub(crate) fn format(&mut self) -> Result<u32, StorageError> {
+        Ok(self.cluster()?.map_or(FIRST_FORMAT, |cluster| cluster.feature_level))
+    }
+
+    /// Returns whether this command follows a rule, which it does unless an earlier release has logged it.
+    pub(crate) fn follows(&mut self, rule: Rule) -> Result<bool, StorageError> {
+        Ok(self.format()? >= rule.level())
     }
 
     /// Returns the retention time of the trash, or `None` if removals can ignore the trash.
@@ -268,7 +272,7 @@ impl<'t, 'base> State<'t, 'base> {
         written: CommitSequence,
         inode: &Inode,
     ) -> Result<(), StorageError> {
-        let sequence = if self.features()?.has(Feature::Snapshots) { written } else { self.sequence };
+        let sequence = if self.follows(Rule::Snapshots)? { written } else { self.sequence };
         self.put_as_of(keys::inode(id), sequence, inode);
         Ok(())
     }
@@ -287,7 +291,7 @@ impl<'t, 'base> State<'t, 'base> {
 
     /// Returns the cost of removing one extent of a file, in the unit of `removals_left`. Each old version counts too.
     pub(crate) fn removal_cost(&mut self, id: InodeId) -> Result<usize, StorageError> {
-        let is_weighed = self.features()?.has(Feature::BoundedSnapshotWork);
+        let is_weighed = self.follows(Rule::BoundedSnapshotWork)?;
         Ok(1 + self.coverage(id)?.len() * if is_weighed { tunables().old_version_cost } else { 1 })
     }
 

@@ -5,7 +5,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::trash::{TrashKey, TrashPressure};
 use serde::{Deserialize, Serialize};
 
-/// A change of the trash. The outcome is `NotApplicable` below feature level 8.
+/// A change of the trash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrashChange {
     /// Sets the retention time, also for the existing entries.
@@ -37,12 +37,12 @@ pub enum TrashChange {
         /// If given, further entries expire for this reason until the step has released this many bytes.
         early: Option<(TrashPressure, u64)>,
     },
-    /// Decides whether mounts show `.cairn-trash`. The outcome is `NotApplicable` below feature level 9.
+    /// Decides whether mounts show `.cairn-trash`.
     Browse {
         /// Whether they do.
         on: bool,
     },
-    /// Lets entries expire early, out of the order of their age. The outcome is `NotApplicable` below feature level 9.
+    /// Lets entries expire early, out of the order of their age.
     Evict {
         /// As in `Expire`.
         now: Timestamp,

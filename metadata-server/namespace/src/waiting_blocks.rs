@@ -11,9 +11,9 @@ use cairn_proto::ids::{CommitSequence, InodeId, PoolId};
 use cairn_proto::tunables::tunables;
 
 use super::command::WaitingBlock;
-use super::feature_level::{Feature, Features};
 use super::folder_pools::{self, Target};
 use super::keys::{self, KeyFields, Table, VOLUME};
+use super::migrate::rules::Rule;
 use super::read::{self, Direction};
 use super::records::{StoredExtent, Waiting};
 use super::state::State;
@@ -101,7 +101,7 @@ pub(super) fn add(
         (Age::New, 0) => written_s + u64::from(tunables().coding_delay_s),
         (_, after_s) => written_s + u64::from(after_s),
     };
-    let written_s = state.features()?.has(Feature::RevisedWaiting).then_some(written_s);
+    let written_s = state.follows(Rule::RevisedWaiting)?.then_some(written_s);
     for reference in awaited {
         // A block with less redundancy than its class promises does not wait.
         let is_safe = reference.block.pool.copies(default) >= target.last.copies(default);
@@ -213,7 +213,7 @@ pub fn conversion(view: &dyn ReadView, entry: &WaitingBlock, limit: usize) -> Re
     let modified_s = inode.map_or(entry.due_s, |inode| seconds(inode.mtime).min(entry.due_s));
     let (written_s, mut due_s, mut interim) = (written_s.unwrap_or(modified_s), entry.due_s, None);
     if let Some(target) = target
-        && Features::read(view)?.has(Feature::RevisedWaiting)
+        && Rule::RevisedWaiting.holds_in(view)?
     {
         match entry.block.pool.copies(default) < pool.copies(default) {
             true => interim = Some(BlockId { pool: target.first, ..entry.block }),

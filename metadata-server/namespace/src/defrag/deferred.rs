@@ -8,7 +8,6 @@ use cairn_proto::tunables::tunables;
 
 use super::queue;
 use crate::command::{DefragItem, SharedRange};
-use crate::feature_level::Feature;
 use crate::keys::{self, ALL_SNAPSHOTS, Counter, KeyFields, Table, VOLUME};
 use crate::read::{self, Direction};
 use crate::records::{Marker, Number};
@@ -18,9 +17,6 @@ use crate::storage::{ReadView, StorageError};
 
 /// Takes ranges out of the queue, except for those that were queued again or whose snapshot is gone.
 pub(crate) fn defer(state: &mut State<'_, '_>, ranges: &[SharedRange]) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::DeferredDefrag) {
-        return Ok(());
-    }
     for &SharedRange { file, from, mark, snapshot } in ranges {
         let key = keys::defrag_range(file, from);
         if read::plain(state.view(), &key)? == Some(Number(mark))

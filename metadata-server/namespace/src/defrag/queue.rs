@@ -6,12 +6,12 @@ use std::ops::ControlFlow;
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent};
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::tunables;
 
 use crate::command::DefragItem;
-use crate::feature_level::Feature;
-use crate::keys::{self, Counter, KeyFields};
+use crate::keys::{self, KeyFields};
+use crate::migrate::rules::Rule;
 use crate::read::{self, Direction};
 use crate::records::{self, Number};
 use crate::state::State;
@@ -20,16 +20,6 @@ use crate::storage::{ReadView, StorageError};
 /// Returns false if an administrator has switched defragmentation off.
 pub fn is_enabled(view: &dyn ReadView) -> Result<bool, StorageError> {
     Ok(view.get(&keys::defrag_disabled())?.is_none())
-}
-
-/// Returns whether some extents from before feature level 6 have not been scanned yet.
-pub fn is_scanning(view: &dyn ReadView) -> Result<bool, StorageError> {
-    Ok(view.get(&keys::defrag_scan())?.is_some())
-}
-
-/// Returns the session that was opened last, even if it has ended.
-pub fn newest_session(view: &dyn ReadView) -> Result<SessionId, StorageError> {
-    read::counter(view, Counter::LastSession, 0).map(SessionId)
 }
 
 /// Returns up to `limit` items that follow `after`, each with the [`mark`] of the last command that queued it. All
@@ -67,9 +57,9 @@ pub(crate) fn key(item: &DefragItem) -> Vec<u8> {
     }
 }
 
-/// Queues the items. Does nothing below the feature level of defragmentation.
+/// Queues the items.
 pub(crate) fn add(state: &mut State<'_, '_>, items: impl IntoIterator<Item = DefragItem>) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::Defragmentation) {
+    if state.follows(Rule::Defragmentation)? {
         let mark = Number(mark(state.time));
         for item in BTreeSet::from_iter(items) {
             state.put(key(&item), &mark);

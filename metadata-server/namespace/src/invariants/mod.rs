@@ -1,5 +1,7 @@
 //! Checks the invariants of a whole state, for tests and for `cairn-meta fsck`. The check reads every record and uses
 //! memory in proportion to the number of inodes. Never run it on a request path or alongside a running server.
+//!
+//! The check holds in every format, because a stopped server may not have been migrated yet.
 
 mod backups;
 mod block_gc;

@@ -8,9 +8,9 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::{Findings, each, each_value, each_versioned};
-use crate::ancestry::names_are_indexed;
-use crate::feature_level::{Feature, Features};
 use crate::keys::{self, Counter, Table};
+use crate::migrate::name_index;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{self, Entry, FIRST_COOKIE, Inode, OrderedEntry, Orphan};
 use crate::storage::{ReadView, StorageError};
@@ -28,7 +28,7 @@ struct Named {
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     let mut named: BTreeMap<InodeId, Named> = BTreeMap::new();
     let last_sequence = CommitSequence(read::counter(view, Counter::CommitSequence, 0)?);
-    let all_are_recorded = Features::read(view)?.has(Feature::AccessControl) && names_are_indexed(view)?;
+    let all_are_recorded = Rule::AccessControl.holds_in(view)? && name_index::is_complete(view)?;
     each_value(view, Table::Name, &mut |mut key, value| {
         let is_written = records::sequence_of(value)? <= last_sequence;
         let (inode, parent, cookie) = (InodeId(key.u64()?), InodeId(key.u64()?), key.u64()?);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use cairn_proto::ids::InodeId;
 
 use super::{Findings, each, files};
-use crate::feature_level::{Feature, Features};
 use crate::keys::{self, Counter, Table};
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Cluster, Marker, Opaque, TrashedInode, TrashedName};
 use crate::storage::{ReadView, StorageError};
@@ -16,7 +16,7 @@ use crate::trash::index;
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     let (totals, mut names) = (index::totals(view)?, BTreeMap::<InodeId, u64>::new());
     let is_used = read::plain::<Cluster>(view, &keys::cluster())?.is_some_and(|found| found.trash_keep_s.is_some());
-    let has_stamps = Features::read(view)?.has(Feature::Stamps);
+    let has_stamps = Rule::Stamps.holds_in(view)?;
     let unstamped = if has_stamps { read::counter(view, Counter::LastUnstamped, 0)? } else { u64::MAX };
     each::<TrashedName>(view, Table::TrashEntry, &mut |key, entry| {
         let key = key.trash_entry()?;

@@ -121,6 +121,7 @@ pub(crate) fn counter(counter: Counter) -> Vec<u8> {
         | Counter::AccessKeyChanges
         | Counter::Buckets
         | Counter::BucketChanges
+        | Counter::WayBackUntil
         | Counter::KeptBlocks => CLUSTER_WIDE,
     };
     key(Table::Counter, volume, &[&[counter as u8]])

@@ -321,4 +321,6 @@ pub(crate) enum Counter {
     XattrsCountedFrom = 46,
     /// The ID of the last entry that the trash has received below feature level 9.
     LastUnstamped = 47,
+    /// The time in seconds until which the upgrade may be rolled back, or 0.
+    WayBackUntil = 48,
 }

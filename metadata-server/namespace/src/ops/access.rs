@@ -8,8 +8,8 @@ use cairn_proto::protocol::revocation::Revocation;
 use super::key_records::{require_records, revoke_keys};
 use super::stamps;
 use crate::command::Outcome;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter};
+use crate::migrate::rules::Rule;
 use crate::records::{Granted, RevokedCertificates, Stamp};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -17,7 +17,7 @@ use crate::{access, read};
 
 /// Revokes certificates. If the same name was revoked before, the certificates that were already revoked stay revoked.
 pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::KeyRecords) {
+    if state.follows(Rule::KeyRecords)? {
         revoke_keys(state, revocation.role, &revocation.name)?;
         // A revoked metadata server still has the key of the joining CA, and could issue certificates with it. From now
         // on, a signature by that CA is therefore not enough to admit a new key.
@@ -30,9 +30,6 @@ pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Resu
 
 /// Revokes the certificates that have no key record and were issued up to the date of the revocation.
 pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::AccessControl) {
-        return Ok(());
-    }
     let key = keys::revoked(revocation.role, &revocation.name);
     let before = read::plain::<RevokedCertificates>(state.view(), &key)?.map_or(i64::MIN, |before| before.valid_from_s);
     let valid_from_s = revocation.valid_from_s.max(before);
@@ -48,8 +45,7 @@ pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<
 
 /// Extends the grant of a certificate. The grant keeps its time, so that no session becomes older than it.
 pub(crate) fn extend_grant(state: &mut State<'_, '_>, certificate: &str, new: Grant) -> Result<Outcome, StorageError> {
-    let is_extension = access::is_extension(access::grant_of(state.view(), certificate)?, &new);
-    if !is_extension || !state.features()?.has(Feature::ExtendedGrants) {
+    if !access::is_extension(access::grant_of(state.view(), certificate)?, &new) {
         return Ok(Outcome::NotApplicable);
     }
     let at = read::plain::<Granted>(state.view(), &keys::granted(certificate))?.map(|granted| granted.at);
@@ -62,11 +58,9 @@ fn put_grant(
     grant: Option<Grant>,
     at: Timestamp,
 ) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::AccessControl) {
-        let since = beginning(state, certificate, grant)?;
-        state.put(keys::granted(certificate), &Granted { grant, at, is_manager: false, is_gateway: false, since });
-    }
-    if state.features()?.has(Feature::KeyRecords) {
+    let since = beginning(state, certificate, grant)?;
+    state.put(keys::granted(certificate), &Granted { grant, at, is_manager: false, is_gateway: false, since });
+    if state.follows(Rule::KeyRecords)? {
         state.next(Counter::Revocations, 0)?;
     }
     Ok(())
@@ -75,7 +69,7 @@ fn put_grant(
 /// Returns from when on a new grant opens the trash. It continues the previous one if that had the same directory, and
 /// all of its users.
 fn beginning(state: &mut State<'_, '_>, certificate: &str, new: Option<Grant>) -> Result<Option<Stamp>, StorageError> {
-    let (Some(new), true) = (new, state.features()?.has(Feature::Stamps)) else { return Ok(None) };
+    let (Some(new), true) = (new, state.follows(Rule::Stamps)?) else { return Ok(None) };
     let includes = |old: Grant| old.folder == new.folder && old.users.0 <= new.users.0 && new.users.1 <= old.users.1;
     match read::plain::<Granted>(state.view(), &keys::granted(certificate))? {
         Some(previous) if previous.grant.is_some_and(includes) => Ok(previous.since),
@@ -88,7 +82,7 @@ pub(crate) fn appoint_manager(state: &mut State<'_, '_>, certificate: &str) -> R
     let key = keys::granted(certificate);
     let may_manage = |granted: &Granted| granted.grant.is_some_and(|grant| grant.has_root() && !grant.read_only);
     match read::plain::<Granted>(state.view(), &key)?.filter(may_manage) {
-        Some(granted) if state.features()?.has(Feature::Quotas) => {
+        Some(granted) if state.follows(Rule::Quotas)? => {
             state.put(key, &Granted { is_manager: true, ..granted });
             Ok(Outcome::Done)
         }

@@ -8,7 +8,6 @@ use cairn_proto::tunables::tunables;
 
 use super::set_attributes::stamped;
 use crate::fault::Fault;
-use crate::feature_level::Feature;
 use crate::keys;
 use crate::read;
 use crate::records::Inode;
@@ -19,9 +18,6 @@ pub(super) fn accessed(
     accesses: &[(InodeId, Timestamp)],
     rule: AccessRule,
 ) -> Result<MutationResult, Fault> {
-    if rule == AccessRule::Strict && !state.features()?.has(Feature::StrictAccessTimes) {
-        return Err(FsError::NotSupported.into());
-    }
     if accesses.len() > tunables().leases_per_message {
         return Err(FsError::Invalid.into());
     }

@@ -6,7 +6,6 @@ use cairn_proto::ids::{BackupId, CommitSequence};
 
 use crate::backups::{INCOMPLETE, records};
 use crate::command::Outcome;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter};
 use crate::read;
 use crate::records::Backup;
@@ -15,9 +14,6 @@ use crate::storage::StorageError;
 
 /// Begins a backup. No block that the state references is deleted until the backup's record is removed.
 pub(crate) fn begin(state: &mut State<'_, '_>, until: Timestamp) -> Result<Outcome, StorageError> {
-    if !state.features()?.has(Feature::Backups) {
-        return Ok(Outcome::Done);
-    }
     let backup = BackupId(state.next(Counter::LastBackup, 0)?);
     let record = Backup { made: state.time, until, first: state.sequence, last: INCOMPLETE };
     state.put(keys::backup(backup), &record);

@@ -10,7 +10,6 @@ use super::conversion::is_usable;
 use super::repair::Owners;
 use crate::command::{ConvertedBlocks, WaitingBlock};
 use crate::fault::corrupt;
-use crate::feature_level::Feature;
 use crate::records::{self, Marker, OldVersion, StoredExtent};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -59,9 +58,6 @@ pub(crate) fn convert_blocks(
 
 /// Leaves blocks in their present pool, unless they have less redundancy than their class promises.
 pub(crate) fn keep_replicas(state: &mut State<'_, '_>, kept: &[(WaitingBlock, PoolId)]) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::RevisedWaiting) {
-        return Ok(());
-    }
     for (entry, declined) in kept {
         if let Some(conversion) = waiting_blocks::conversion(state.view(), entry, 1)?
             && conversion.to.pool == *declined

@@ -1,5 +1,4 @@
-//! Condemns (marks for deletion) blocks that no file references. The rules are in [`crate::block_gc`]. Without
-//! [`Feature::BlockGc`] these operations do nothing.
+//! Condemns (marks for deletion) blocks that no file references. The rules are in [`crate::block_gc`].
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::Generation;
@@ -8,8 +7,8 @@ use super::repair;
 use crate::command::{DefragItem, Outcome};
 use crate::condemned::watermark;
 use crate::defrag::queue;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter, KeyFields};
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Marker, Number};
 use crate::state::State;
@@ -19,30 +18,28 @@ use crate::storage::StorageError;
 /// generation.
 pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<Outcome, StorageError> {
     let (mut batch, mut count) = (None, 0);
-    if state.features()?.has(Feature::BlockGc) {
-        let mut watermark = watermark(state.view())?;
-        let has_shards = state.features()?.has(Feature::StorageClasses);
-        for block in blocks {
-            let block = &if has_shards { block.whole() } else { *block };
-            state.delete(keys::unreferenced(block));
-            let is_referenced = read::any(state.view(), keys::backrefs_of(block))?;
-            if is_referenced {
-                queue::add(state, [DefragItem::Block(*block)])?;
-            }
-            let condemned = match batch {
-                Some(generation) if !is_referenced => Some(generation),
-                _ => watermark.condemn(is_referenced),
-            };
-            let Some(generation) = condemned else { continue };
-            batch = Some(generation);
-            state.put(keys::condemned(block), &Number(generation.0));
-            state.put(keys::condemned_in(generation, block), &Marker);
-            block.parts().try_for_each(|name| repair::forget_block(state, &name))?;
-            count += 1;
+    let mut watermark = watermark(state.view())?;
+    let has_shards = state.follows(Rule::StorageClasses)?;
+    for block in blocks {
+        let block = &if has_shards { block.whole() } else { *block };
+        state.delete(keys::unreferenced(block));
+        let is_referenced = read::any(state.view(), keys::backrefs_of(block))?;
+        if is_referenced {
+            queue::add(state, [DefragItem::Block(*block)])?;
         }
-        if batch.is_some() {
-            state.put(keys::counter(Counter::Generation), &Number(watermark.generation.0));
-        }
+        let condemned = match batch {
+            Some(generation) if !is_referenced => Some(generation),
+            _ => watermark.condemn(is_referenced),
+        };
+        let Some(generation) = condemned else { continue };
+        batch = Some(generation);
+        state.put(keys::condemned(block), &Number(generation.0));
+        state.put(keys::condemned_in(generation, block), &Marker);
+        block.parts().try_for_each(|name| repair::forget_block(state, &name))?;
+        count += 1;
+    }
+    if batch.is_some() {
+        state.put(keys::counter(Counter::Generation), &Number(watermark.generation.0));
     }
     Ok(Outcome::Condemned { generation: batch, blocks: count })
 }
@@ -52,7 +49,7 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
 /// may have been deleted.
 pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result<(), StorageError> {
     let mut watermark = watermark(state.view())?;
-    if !state.features()?.has(Feature::BlockGc) || generation > watermark.generation {
+    if generation > watermark.generation {
         return Ok(());
     }
     for key in read::keys_of(state.view(), keys::condemned_batch(generation))? {

@@ -10,7 +10,6 @@ use super::access::appoint_gateway;
 use super::tokens::put_token;
 use crate::command::{Appointment, CatalogChange, Outcome};
 use crate::fault::Fault;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter};
 use crate::records::{Opaque, StoredBucket, StoredKey, StoredSettings};
 use crate::state::State;
@@ -19,22 +18,6 @@ use crate::{access, ancestry, catalog, read};
 
 /// Applies `Action::ChangeCatalog`.
 pub(crate) fn change(state: &mut State<'_, '_>, change: &CatalogChange) -> Result<Outcome, StorageError> {
-    let feature = match change {
-        CatalogChange::CreateKey { .. }
-        | CatalogChange::RemoveKey { .. }
-        | CatalogChange::AddBucket { .. }
-        | CatalogChange::RemoveBucket { .. }
-        | CatalogChange::AppointGateway { .. }
-        | CatalogChange::PutToken { .. } => Feature::Objects,
-        CatalogChange::CreateKeyWith { .. }
-        | CatalogChange::CreateBucket { .. }
-        | CatalogChange::SetAnonymous { .. }
-        | CatalogChange::SetExpiry { .. }
-        | CatalogChange::SetLifecycle { .. } => Feature::BucketSettings,
-    };
-    if !state.features()?.has(feature) {
-        return Ok(Outcome::Catalog(Err(FsError::NotSupported)));
-    }
     let result = state.atomically(|state| match change {
         CatalogChange::CreateKey { name, key } => create_key(state, name, key, BucketCreation::Allowed),
         CatalogChange::RemoveKey { name } => remove_key(state, name),

@@ -9,7 +9,7 @@ use cairn_proto::protocol::metadata::Mutation;
 use super::acl;
 use crate::command::Use;
 use crate::fault::Fault;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::Lapse;
 use crate::state::State;
 use crate::storage::StorageError;
@@ -91,7 +91,7 @@ pub(crate) fn record(
     uses: &[(InodeId, Use)],
 ) -> Result<(), StorageError> {
     for (id, used) in uses {
-        if matches!(used, Use::Remove(_)) || state.features()?.has(Feature::DetailedClaims) {
+        if matches!(used, Use::Remove(_)) || state.follows(Rule::DetailedClaims)? {
             super::claims::update_others(state, session, *id, |claim| claim.note(used))?;
         }
     }
@@ -101,9 +101,9 @@ pub(crate) fn record(
 /// Records a lock that has been granted in the claims of other sessions. Those that have had a conflicting lock lose it.
 pub(super) fn note_lock(state: &mut State<'_, '_>, session: SessionId, lock: &LockRequest) -> Result<(), StorageError> {
     for (other, before) in read::claims_of_others(state.view(), Some(session), lock.inode)? {
-        let (is_detailed, mut claim) = (state.features()?.has(Feature::DetailedClaims), before.clone());
+        let (is_detailed, mut claim) = (state.follows(Rule::DetailedClaims)?, before.clone());
         claim.details.has_other_lock = is_detailed;
-        if state.features()?.has(Feature::ExactLocks) {
+        if state.follows(Rule::ExactLocks)? {
             claim.list_lock(lock, read::exclusive_holder(state.view(), lock.inode)? == Some(session));
         }
         claim.was_locked |= claim.may_block(lock);
@@ -123,7 +123,7 @@ pub(super) fn note_lock(state: &mut State<'_, '_>, session: SessionId, lock: &Lo
 /// Keeps a directory's default ACL in the claims of other sessions before it changes. Their clients have applied it to
 /// the inodes that they have created locally.
 pub(super) fn keep_default_acl(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
-    if !state.features()?.has(Feature::DetailedClaims) || read::claimants(state.view(), id)?.is_empty() {
+    if !state.follows(Rule::DetailedClaims)? || read::claimants(state.view(), id)?.is_empty() {
         return Ok(());
     }
     let before = acl::stored(state, id, &read::requested_inode(state.view(), id)?, AclKind::Default)?;

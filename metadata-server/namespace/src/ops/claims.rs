@@ -8,7 +8,7 @@ use cairn_proto::protocol::metadata::{Mutation, MutationResult, OpenMode};
 
 use crate::claims::{self, claimed};
 use crate::fault::Fault;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::{Claim, Claimants, Inode, Lapse, Marker, Open};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -32,7 +32,7 @@ pub(super) fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
     if inode.is_file() && inode.links == 0 {
         super::former_names::claimed_unnamed(state, session, id)?;
     }
-    if state.features()?.has(Feature::DetailedClaims) && inode.is_file() {
+    if state.follows(Rule::DetailedClaims)? && inode.is_file() {
         // A client grants locks locally only under the exclusive lease, and only if no other session may have one.
         let view = state.view();
         let may_hide_locks = read::exclusive_holder(view, id)? == Some(session)
@@ -108,7 +108,7 @@ pub(super) fn admit_lease(state: &mut State<'_, '_>, session: SessionId, id: Ino
             return Ok(false);
         }
     }
-    if !sessions.is_empty() && !state.features()?.has(Feature::DetailedClaims) {
+    if !sessions.is_empty() && !state.follows(Rule::DetailedClaims)? {
         update(state, sessions, id, |claim| claim.was_leased = true)?;
     }
     Ok(true)
@@ -133,7 +133,7 @@ pub(super) fn update(
 ) -> Result<(), StorageError> {
     for session in sessions {
         let Some(before) = claims::claim(state.view(), session, id)? else { continue };
-        if !state.features()?.has(Feature::DetailedClaims) && read::inode(state.view(), id)?.is_none() {
+        if !state.follows(Rule::DetailedClaims)? && read::inode(state.view(), id)?.is_none() {
             continue;
         }
         let mut claim = before.clone();
@@ -202,7 +202,7 @@ fn is_own_deleted_file(
     };
     Ok(claims::claim(state.view(), session, *inode)?.is_some_and(|claim| !claim.is_named)
         && read::inode(state.view(), *inode)?.is_none()
-        && state.features()?.has(Feature::DetailedClaims))
+        && state.follows(Rule::DetailedClaims)?)
 }
 
 /// Completes a command of a session that had claims when the command began. The lapse ends with the last claim. After a
@@ -231,7 +231,7 @@ pub(super) fn conflicts(
     lapse: Lapse,
     mutation: &Mutation,
 ) -> Result<bool, StorageError> {
-    let is_detailed = state.features()?.has(Feature::DetailedClaims);
+    let is_detailed = state.follows(Rule::DetailedClaims)?;
     let view = state.view();
     let is_foreign = |id: InodeId| -> Result<bool, StorageError> {
         if let Some(holder) = read::exclusive_holder(view, id)? {

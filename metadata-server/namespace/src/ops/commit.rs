@@ -16,13 +16,13 @@ use crate::block_gc::Verdict;
 use crate::condemned;
 use crate::defrag::queue;
 use crate::fault::Fault;
-use crate::feature_level::{Feature, Features};
 use crate::file_map;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::state::State;
 use crate::waiting_blocks::Age;
 
-/// The fields of `Mutation::Commit`.
+/// The fields of `Mutation::CommitStored`.
 pub(super) struct Commit<'m> {
     pub(super) inode: InodeId,
     pub(super) extents: &'m [NewExtent],
@@ -30,8 +30,8 @@ pub(super) struct Commit<'m> {
     pub(super) minimum_size: u64,
     pub(super) mtime: Option<Timestamp>,
     pub(super) clear_suid_sgid: bool,
-    /// For each extent, the generation of the oldest replica that the client relies on. `None` if the client does not
-    /// send generations.
+    /// For each extent, the generation of the oldest replica that the client relies on. `None` for inline data, and
+    /// for `Mutation::Commit`, whose refusal differs.
     pub(super) generations: Option<&'m [Generation]>,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     let id = commit.inode;
     let mut inode = read::file(state.view(), id)?;
     let base = if commit.append { inode.size } else { 0 };
-    let extents = placed(commit.extents, base, state.features()?)?;
+    let extents = placed(commit.extents, base, state.format()?)?;
     let mut size = inode.size.max(extents.last().map_or(0, Extent::end));
     if !commit.append {
         size = size.max(commit.minimum_size);
@@ -101,11 +101,8 @@ pub(super) fn commit_merged(
     merged: &Commit<'_>,
     replaces: Option<Replaced>,
 ) -> Result<MutationResult, Fault> {
-    if !state.features()?.has(Feature::MergedCommits) {
-        return Err(FsError::NotSupported.into());
-    }
     let inode = read::file(state.view(), merged.inode)?;
-    let extents = placed(merged.extents, 0, state.features()?)?;
+    let extents = placed(merged.extents, 0, state.format()?)?;
     if extents.last().is_some_and(|last| last.end() > inode.size) {
         return Err(FsError::Exists.into());
     }
@@ -129,7 +126,7 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
     if commit.generations.is_some_and(|generations| generations.len() != commit.extents.len()) {
         return Err(FsError::Invalid.into());
     }
-    if !state.features()?.has(Feature::BlockGc) {
+    if !state.follows(Rule::BlockGc)? {
         return Ok(());
     }
     let watermark = condemned::watermark(state.view())?;
@@ -149,7 +146,7 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
 }
 
 /// Validates the extents and returns them with their final offsets in the file.
-fn placed(new: &[NewExtent], base: u64, features: Features) -> Result<Vec<Extent>, FsError> {
+fn placed(new: &[NewExtent], base: u64, format: u32) -> Result<Vec<Extent>, FsError> {
     if new.len() > tunables().extents_per_message {
         return Err(FsError::Invalid);
     }
@@ -161,7 +158,7 @@ fn placed(new: &[NewExtent], base: u64, features: Features) -> Result<Vec<Extent
             if end > FILE_MAX_BYTES {
                 return Err(FsError::FileTooBig);
             }
-            if extent.length == 0 || offset < previous_end || !is_valid(extent, features) {
+            if extent.length == 0 || offset < previous_end || !is_valid(extent, format) {
                 return Err(FsError::Invalid);
             }
             previous_end = end;
@@ -171,13 +168,13 @@ fn placed(new: &[NewExtent], base: u64, features: Features) -> Result<Vec<Extent
 }
 
 /// Returns whether the extent's content is valid and matches the extent's length.
-fn is_valid(extent: &Extent, features: Features) -> bool {
+fn is_valid(extent: &Extent, format: u32) -> bool {
     match &extent.content {
         ExtentContent::Inline(bytes) => bytes.len() as u64 == extent.length && bytes.len() <= tunables().inline_bytes,
         ExtentContent::Block(reference) => {
             let pool = reference.block.pool;
-            let needed = if pool.needs_classes() { Feature::StorageClasses } else { Feature::DirectoryPools };
-            (pool == PoolId::DEFAULT || pool.is_directory_pool() && features.has(needed))
+            let needed = if pool.needs_classes() { Rule::StorageClasses } else { Rule::DirectoryPools };
+            (pool == PoolId::DEFAULT || pool.is_directory_pool() && format >= needed.level())
                 && reference.block_length as usize <= MAX_BLOCK_BYTES
                 && u64::from(reference.block_offset)
                     .checked_add(extent.length)

@@ -10,7 +10,7 @@ use super::directory::{self, NewEntry};
 use super::initialize::new_inode;
 use super::{acl, inode_numbers, opens, reserved_names, usage};
 use crate::fault::Fault;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::{Inode, Opaque, Orphan};
 use crate::state::State;
 use crate::{claims, keys, read};
@@ -41,7 +41,7 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
     new.name.check()?;
     let mut parent = read::directory(state.view(), new.parent)?;
     // A logged creation keeps the permissions that its application has seen, even if the directory has changed since.
-    let is_logged = state.is_in_batch && state.features()?.has(Feature::DetailedClaims);
+    let is_logged = state.is_in_batch && state.follows(Rule::DetailedClaims)?;
     let claim = if is_logged { claims::claim(state.view(), session, new.parent)? } else { None };
     if let Some(claim) = &claim {
         [parent.mode, parent.uid, parent.gid] = claim.permissions;

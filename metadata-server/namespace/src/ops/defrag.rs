@@ -1,13 +1,10 @@
 //! Makes extents reference the blocks that defragmentation has stored. A file's bytes, holes and inode stay the same, so
-//! these operations need no lease. Without [`Feature::Defragmentation`] they do nothing.
+//! these operations need no lease.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
-use bytes::Bytes;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::InodeId;
-use cairn_proto::tunables::tunables;
 
 use super::conversion;
 use super::repair::Owners;
@@ -16,64 +13,24 @@ use crate::command::{DefragItem, Defragmented, Rewrite};
 use crate::defrag::queue;
 use crate::defrag::recipe::{Move, Recipe};
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
-use crate::keys::{self, KeyFields, Table, VOLUME};
-use crate::read::{self, Direction};
-use crate::records::{self, Marker, Number, Opaque, StoredExtent};
+use crate::keys::{self, Counter};
+use crate::migrate::rules::Rule;
+use crate::read;
+use crate::records::{Marker, Number};
 use crate::state::State;
 use crate::storage::StorageError;
 use crate::waiting_blocks::Age;
 use crate::{cluster, condemned, file_map};
 
-pub(crate) fn set_enabled(state: &mut State<'_, '_>, enabled: bool) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::Defragmentation) {
-        match enabled {
-            true => state.delete(keys::defrag_disabled()),
-            false => state.put(keys::defrag_disabled(), &Marker),
-        }
+pub(crate) fn set_enabled(state: &mut State<'_, '_>, enabled: bool) {
+    match enabled {
+        true => state.delete(keys::defrag_disabled()),
+        false => state.put(keys::defrag_disabled(), &Marker),
     }
-    Ok(())
-}
-
-/// Starts the scan of the extents that were written before the queue existed.
-pub(super) fn begin_scan(state: &mut State<'_, '_>) -> Result<(), StorageError> {
-    let extents = keys::table_range(Table::Extent, VOLUME);
-    if read::any(state.view(), extents.clone())? {
-        state.put(keys::defrag_scan(), &Opaque(extents.0.into()));
-    }
-    Ok(())
-}
-
-/// Scans the next extents, and queues the blocks and file ranges that may need defragmentation.
-pub(crate) fn scan(state: &mut State<'_, '_>) -> Result<(), StorageError> {
-    let Some(Opaque(from)) = read::plain::<Opaque>(state.view(), &keys::defrag_scan())? else { return Ok(()) };
-    let (mut items, mut left, mut rest) = (Vec::new(), tunables().defrag_step, None);
-    let range = (from.to_vec(), keys::table_range(Table::Extent, VOLUME).1);
-    read::scan(state.view(), range, Direction::Forward, &mut |key, value| {
-        if left == 0 {
-            rest = Some(Bytes::copy_from_slice(key));
-            return Ok(ControlFlow::Break(()));
-        }
-        left -= 1;
-        let file = InodeId(KeyFields::of(key).u64()?);
-        let extent = records::decode_versioned::<StoredExtent>(value)?.1.at(file_map::offset_of(key)?);
-        // The extent at offset 0 is treated as the file's only extent. If other short extents follow it in the same
-        // range, the scan queues that range when it reaches those extents.
-        items.extend(queue::suspects(file, &extent, extent.offset == 0));
-        Ok(ControlFlow::Continue(()))
-    })?;
-    match rest {
-        Some(rest) => state.put(keys::defrag_scan(), &Opaque(rest)),
-        None => state.delete(keys::defrag_scan()),
-    }
-    queue::add(state, items)
 }
 
 /// Removes the finished items from the queue, and performs each rewrite that is still valid.
 pub(crate) fn defragment(state: &mut State<'_, '_>, step: &Defragmented) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::Defragmentation) {
-        return Ok(());
-    }
     for (item, mark) in &step.finished {
         // The mark is the time at which the item was last queued. If the mark has changed, a command has queued the
         // item again since the leader examined it, so the item stays in the queue.
@@ -81,7 +38,9 @@ pub(crate) fn defragment(state: &mut State<'_, '_>, step: &Defragmented) -> Resu
             state.delete(queue::key(item));
         }
     }
-    if !queue::is_enabled(state.view())? || queue::newest_session(state.view())? != step.newest_session {
+    let has_unchecked_client = !state.follows(Rule::UncheckedClients)?
+        && read::counter(state.view(), Counter::LastSession, 0)? != step.newest_session.0;
+    if !queue::is_enabled(state.view())? || has_unchecked_client {
         return Ok(());
     }
     let (mut owners, watermark) = (Owners::default(), condemned::watermark(state.view())?);

@@ -11,7 +11,7 @@ use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges, Mutation, 
 use cairn_proto::protocol::publication::{Condition, Content};
 
 use crate::fault::Fault;
-use crate::feature_level::{Feature, Features};
+use crate::migrate::rules::Rule;
 use crate::storage::ReadView;
 use crate::{claims, file_map, read};
 
@@ -19,7 +19,7 @@ use crate::{claims, file_map, read};
 pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation) -> Result<(), Fault> {
     match mutation {
         Mutation::SetXattr { name, .. } | Mutation::RemoveXattr { name, .. }
-            if name == FLAGS_XATTR && !Features::read(view)?.has(Feature::InodeFlags) =>
+            if name == FLAGS_XATTR && !Rule::InodeFlags.holds_in(view)? =>
         {
             Err(FsError::NotSupported.into())
         }
@@ -46,8 +46,7 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
                 return Ok(());
             }
             // Only a client that had the exclusive lease before the flag was set stores appends at fixed offsets.
-            let may_be_buffered =
-                claims::is_held(view, session, *inode)? || !Features::read(view)?.has(Feature::DetailedClaims);
+            let may_be_buffered = claims::is_held(view, session, *inode)? || !Rule::DetailedClaims.holds_in(view)?;
             change(view, *inode, *append || (may_be_buffered && overwrites_nothing(view, *inode, extents)?))
         }
         Mutation::Create { parent, name, .. } => add_entry(view, *parent, name),

@@ -5,8 +5,8 @@ use cairn_proto::limits::MAX_REPLICAS;
 use cairn_proto::storage_class::StorageClass;
 
 use super::conversion;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter, Table};
+use crate::migrate::rules::Rule;
 use crate::records::Number;
 use crate::state::State;
 use crate::storage::StorageError;
@@ -32,8 +32,7 @@ pub(crate) fn set_class(
 ) -> Result<(), StorageError> {
     let is_directory = read::inode(state.view(), directory)?.is_some_and(|inode| inode.is_directory());
     let needs_classes = class.is_some_and(|class| class.pool.needs_classes());
-    let feature = if needs_classes { Feature::StorageClasses } else { Feature::DirectoryPools };
-    if !is_directory || !class.is_none_or(StorageClass::is_valid) || !state.features()?.has(feature) {
+    if !is_directory || !class.is_none_or(StorageClass::is_valid) {
         return Ok(());
     }
     let before = folder_pools::class_of(state.view(), directory)?;
@@ -49,7 +48,7 @@ pub(crate) fn set_class(
         state.set_counter(Counter::FolderPools, pools | bits);
     }
     // The scan of an ancestor skips this directory from now on, although its blocks may not have the inherited class yet.
-    let may_be_skipped = state.features()?.has(Feature::UnscannedClasses) && folder_pools::is_scanning(state.view())?;
+    let may_be_skipped = state.follows(Rule::UnscannedClasses)? && folder_pools::is_scanning(state.view())?;
     // Setting a class again converts the waiting blocks that are as old as its delay.
     if class != before || needs_classes || may_be_skipped {
         conversion::queue(state, true, directory);

@@ -7,8 +7,8 @@ use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
-use crate::feature_level::Feature;
 use crate::former_names::{self, Holder};
+use crate::migrate::rules::Rule;
 use crate::records::{FormerNames, Marker};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -19,7 +19,7 @@ const NAMES_MAX: usize = 8;
 
 /// Returns whether an inode can have locks that the state must follow.
 fn is_followed(state: &mut State<'_, '_>, (id, kind): (InodeId, NodeKind)) -> Result<bool, StorageError> {
-    Ok(kind == NodeKind::File && !state.affected.created.contains(&id) && state.features()?.has(Feature::FormerNames))
+    Ok(kind == NodeKind::File && !state.affected.created.contains(&id) && state.follows(Rule::FormerNames)?)
 }
 
 /// Records that an inode loses a name. A session that removes the name of its own locked file gives that name up.
@@ -73,7 +73,7 @@ pub(super) fn locked(state: &mut State<'_, '_>, session: SessionId, id: InodeId)
 
 /// Gives a new claim on a file without a name its record. No other session has removed a name from under its locks.
 pub(super) fn claimed_unnamed(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::FormerNames) && former_names::of(state.view(), (session, id))?.is_none() {
+    if state.follows(Rule::FormerNames)? && former_names::of(state.view(), (session, id))?.is_none() {
         state.put(keys::former_names(session, id), &FormerNames::default());
     }
     Ok(())

@@ -7,7 +7,6 @@ use cairn_proto::protocol::holds::{HoldError, HoldId, HoldMode, Holder, NewHolds
 use cairn_proto::tunables::tunables;
 
 use crate::command::Outcome;
-use crate::feature_level::Feature;
 use crate::keys::{self, KeyFields};
 use crate::records::{Number, StoredHold};
 use crate::snapshots::catalog;
@@ -25,9 +24,6 @@ pub(crate) fn place(
     sender: Option<SessionId>,
     new: &NewHolds,
 ) -> Result<Outcome, StorageError> {
-    if !state.features()?.has(Feature::Holds) {
-        return Ok(Outcome::Holds(Err(HoldError::Unsupported)));
-    }
     let ends_with_session = new.mode == HoldMode::ReplaceInSession;
     let is_valid = match sender {
         Some(session) => holder_of(state.view(), session)?.as_ref() == Some(holder),

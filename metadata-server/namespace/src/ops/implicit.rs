@@ -14,8 +14,8 @@ use cairn_proto::protocol::publication::{IMPLICIT_LABEL, IMPLICIT_UMASK, LABEL_X
 
 use super::{acl, xattr};
 use crate::fault::Fault;
-use crate::feature_level::Feature;
 use crate::keys::{self, CLUSTER_WIDE, Table};
+use crate::migrate::rules::Rule;
 use crate::read::{self, Direction};
 use crate::records::{self, DirectorySettings, Inode, StoredKey};
 use crate::restores::settings_of;
@@ -28,7 +28,7 @@ use crate::{access, tokens};
 /// Fails with `NotPermitted` if the removal of an empty directory that has this label would lose a setting.
 pub(super) fn check_removal(state: &mut State<'_, '_>, id: InodeId, label: &[u8]) -> Result<(), Fault> {
     let directory = read::named_inode(state.view(), id)?;
-    if directory.size != 0 || !state.features()?.has(Feature::ProtectedNames) {
+    if directory.size != 0 || !state.follows(Rule::ProtectedNames)? {
         return Ok(());
     }
     let is_excluded = state.trash_keep_s()?.is_some() && exclusion::is_set(state.view(), id)?;

@@ -1,13 +1,12 @@
-//! Initializes a cluster, allocates metadata node IDs, and raises the feature level.
+//! Initializes a cluster, and allocates metadata node IDs.
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{ClusterId, DataVersion, InodeId, MetadataNodeId};
 use cairn_proto::name_rules;
 use cairn_proto::protocol::metadata::NodeKind;
 
-use super::{defrag, names, recount, usage};
-use crate::feature_level::{self, FIRST_FEATURE_LEVEL, Feature, Features};
 use crate::keys::Counter;
+use crate::migrate::rules::FIRST_FORMAT;
 use crate::records::{Cluster, FIRST_COOKIE, Inode};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -29,7 +28,7 @@ pub(crate) fn initialize(
         cluster,
         partitions,
         replicas,
-        feature_level: FIRST_FEATURE_LEVEL,
+        feature_level: FIRST_FORMAT,
         trash_keep_s: None,
         trash_shown: None,
     });
@@ -71,47 +70,4 @@ pub(crate) fn new_inode(kind: NodeKind, mode: u32, uid: u32, gid: u32, time: Tim
 /// Allocates a node ID above the range of the founding members.
 pub(crate) fn allocate_metadata_node(state: &mut State<'_, '_>) -> Result<MetadataNodeId, StorageError> {
     state.next(Counter::LastMetadataNode, LAST_FOUNDING_NODE).map(MetadataNodeId)
-}
-
-/// Raises the feature level. A server that does not support the new level stops here. If it continued, it could apply
-/// later Raft entries differently from the other members. The function does nothing before the cluster is initialized.
-pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Result<(), StorageError> {
-    feature_level::check(level)?;
-    if let Some(cluster) = state.cluster()?
-        && cluster.feature_level < level
-    {
-        let (before, after) = (Features::of(Some(cluster)), Features { level });
-        let enables = |feature| after.has(feature) && !before.has(feature);
-        if enables(Feature::AccessControl) {
-            names::begin_index(state)?;
-        }
-        if enables(Feature::Defragmentation) {
-            defrag::begin_scan(state)?;
-        }
-        if enables(Feature::Quotas) {
-            usage::begin_count(state)?;
-        }
-        if enables(Feature::StrictQuotas) {
-            recount::begin(state)?;
-        }
-        // The partition table tells clients and chunk servers that they may compress, so they must fetch it again.
-        if enables(Feature::StorageClasses) && crate::cluster::table_epoch(state.view())?.0 > 0 {
-            state.next(Counter::TableEpoch, 0)?;
-        }
-        if enables(Feature::Stamps)
-            && let last_id @ 1.. = super::stamps::now(state)?.last_id
-        {
-            state.set_counter(Counter::LastUnstamped, last_id);
-        }
-        if enables(Feature::KeyRecords) {
-            state.next(Counter::Revocations, 0)?;
-            // The old feature level did not record the keys of machines that joined with a token. The cluster must
-            // still admit those keys, so it records each key when the key is first used.
-            if before.has(Feature::Tokens) {
-                state.set_counter(Counter::AdmitsFirstUse, 1);
-            }
-        }
-        state.put_cluster(Cluster { feature_level: level, ..cluster });
-    }
-    Ok(())
 }

@@ -7,8 +7,8 @@ use cairn_proto::protocol::metadata::MutationResult;
 use cairn_proto::tunables::tunables;
 
 use crate::fault::Fault;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter, INODE_STRIDE};
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::ReservedInodes;
 use crate::state::State;
@@ -31,7 +31,7 @@ pub(super) fn next(state: &mut State<'_, '_>) -> Result<InodeId, Fault> {
 /// Gives the access list a new version if the numbers have entered another stride. Every server keeps a copy of that
 /// list, so it tells a restore how many numbers the lost metadata servers have allocated at most.
 fn publish_bound(state: &mut State<'_, '_>, last: u64, new_last: u64) -> Result<(), Fault> {
-    if last / INODE_STRIDE != new_last / INODE_STRIDE && state.features()?.has(Feature::BoundedInodeNumbers) {
+    if last / INODE_STRIDE != new_last / INODE_STRIDE && state.follows(Rule::BoundedInodeNumbers)? {
         state.next(Counter::Revocations, 0)?;
     }
     Ok(())
@@ -59,9 +59,6 @@ fn record_created(state: &mut State<'_, '_>, id: InodeId) -> Result<InodeId, Fau
 
 /// Reserves a range of numbers for a session. If the session then has too many ranges, the oldest range is dropped.
 pub(super) fn reserve(state: &mut State<'_, '_>, session: SessionId, count: u32) -> Result<MutationResult, Fault> {
-    if !state.features()?.has(Feature::OperationLog) {
-        return Err(FsError::NotSupported.into());
-    }
     if !(1..=tunables().inodes_reserved).contains(&count) {
         return Err(FsError::Invalid.into());
     }

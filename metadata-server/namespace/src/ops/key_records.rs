@@ -5,7 +5,6 @@ use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::{KeyRecord, NamedKey};
 
 use crate::command::Outcome;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter};
 use crate::records::RecordedKey;
 use crate::state::State;
@@ -19,7 +18,7 @@ pub(crate) fn record_keys(
     new: &[NamedKey],
     token: Option<TokenId>,
 ) -> Result<Outcome, StorageError> {
-    if !state.features()?.has(Feature::KeyRecords) || access::revocation_count(state.view())? != base {
+    if access::revocation_count(state.view())? != base {
         return Ok(Outcome::BadSequence);
     }
     if let Some(token) = token {
@@ -56,9 +55,6 @@ pub(super) fn revoke_keys(state: &mut State<'_, '_>, role: Role, name: &str) -> 
 
 /// Requires a key record for every certificate from the joining CA from now on.
 pub(crate) fn require_records(state: &mut State<'_, '_>) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::KeyRecords) {
-        state.delete(keys::counter(Counter::AdmitsFirstUse));
-        state.next(Counter::Revocations, 0)?;
-    }
-    Ok(())
+    state.delete(keys::counter(Counter::AdmitsFirstUse));
+    state.next(Counter::Revocations, 0).map(drop)
 }

@@ -13,8 +13,8 @@ use cairn_proto::tunables::tunables;
 
 use super::claim_uses;
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
 use crate::keys::{self, KeyFields};
+use crate::migrate::rules::Rule;
 use crate::records::{Lock, Number};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -36,7 +36,7 @@ pub(super) fn set(
     }
     read::file(state.view(), lock.inode)?;
     let holder = read::exclusive_holder(state.view(), lock.inode)?;
-    if holder.is_some_and(|holder| holder != session) && state.features()?.has(Feature::OperationLog) {
+    if holder.is_some_and(|holder| holder != session) && state.follows(Rule::OperationLog)? {
         // The client that holds the exclusive lease may have granted locks locally that the server does not know about.
         // The lease must therefore be recalled first.
         return Err(Fault::OutsideFence(vec![lock.inode]));
@@ -47,7 +47,7 @@ pub(super) fn set(
     if wanted == own {
         return Ok(MutationResult::Done);
     }
-    let is_exact = state.features()?.has(Feature::ExactLocks);
+    let is_exact = state.follows(Rule::ExactLocks)?;
     let blocks = |other: &&HeldLock| {
         let is_own = other.owner == lock.owner || is_retained(other.owner, is_exact);
         other.blocks(if is_own { session } else { SessionId(!other.session.0) }, lock)
@@ -98,7 +98,7 @@ pub(super) fn unlock(
     for lock in locks::held_by(state.view(), inode, session)? {
         held.entry(lock.owner).or_default().push(span_of(&lock));
     }
-    let ends_retention = owners.contains(&LockOwner::RETAINED) && state.features()?.has(Feature::ExactLocks);
+    let ends_retention = owners.contains(&LockOwner::RETAINED) && state.follows(Rule::ExactLocks)?;
     let retained = Vec::from_iter(held.keys().copied().filter(|owner| ends_retention && owner.is_retained()));
     for owner in owners.iter().chain(&retained) {
         // An owner that is listed twice is processed only once.
@@ -119,10 +119,10 @@ pub(super) fn retain(
     owner: LockOwner,
     range: LockRange,
 ) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::DetailedClaims) {
+    if !state.follows(Rule::DetailedClaims)? {
         return Ok(());
     }
-    let is_exact = state.features()?.has(Feature::ExactLocks);
+    let is_exact = state.follows(Rule::ExactLocks)?;
     let retainer = if is_exact { LockOwner::retained(owner.kind) } else { LockOwner::RETAINED };
     let held = locks::held_by(state.view(), inode, session)?;
     let before = spans_of(&held, session, retainer);
@@ -148,9 +148,6 @@ pub(super) fn retain_file(
     session: SessionId,
     inode: InodeId,
 ) -> Result<MutationResult, Fault> {
-    if !state.features()?.has(Feature::RetainedFiles) {
-        return Err(FsError::NotSupported.into());
-    }
     let view = state.view();
     // Another holder of the lease may have granted locks locally, and must be able to report them.
     let is_exclusive = match read::exclusive_holder(view, inode)? {
@@ -226,7 +223,7 @@ fn write_spans(
     }
     count(state, keys::session_lock(session, inode), before.len(), after.len())?;
     // The client enforces the limit of the session too, and counts only the locks of applications.
-    if is_retained(owner, state.features()?.has(Feature::ExactLocks)) {
+    if is_retained(owner, state.follows(Rule::ExactLocks)?) {
         return Ok(());
     }
     count(state, keys::lock_count(session), before.len(), after.len())

@@ -22,7 +22,8 @@ use super::{
 };
 use crate::command::Outcome;
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
+use crate::migrate::unavailable;
 use crate::records::{Lapse, Slot};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -87,7 +88,7 @@ pub(crate) fn mutate(
             let removed = match mutation {
                 Mutation::Unlink { parent, name } => Some((parent, name)),
                 Mutation::Rename { new_parent, new_name, .. } => {
-                    own.features()?.has(Feature::StoredTargets).then_some((new_parent, new_name))
+                    own.follows(Rule::StoredTargets)?.then_some((new_parent, new_name))
                 }
                 _ => None,
             };
@@ -191,6 +192,7 @@ pub(crate) fn perform(
 ) -> Result<MutationResult, Fault> {
     state.sender = Some(session);
     flags::check(state.view(), session, mutation)?;
+    unavailable::check(state, mutation)?;
     let openers = keep_open.unwrap_or_default();
     let result = match mutation {
         Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease } => {
@@ -312,9 +314,6 @@ fn batch(
     operations: &[LoggedOperation],
     keep_open: Option<&[SessionId]>,
 ) -> Result<MutationResult, Fault> {
-    if !state.features()?.has(Feature::OperationLog) {
-        return Err(FsError::NotSupported.into());
-    }
     if operations.len() > tunables().operations_per_batch {
         return Err(FsError::Invalid.into());
     }
@@ -364,7 +363,7 @@ fn perform_logged(
     let LoggedOperation { mutation, inode, .. } = operation;
     state.idle_writer = (*inode == Some(LoggedOperation::ALL_STORED)).then_some(session);
     let is_created = mutation.inode().is_some_and(|file| state.affected.created.contains(&file));
-    if operation.is_contents() && !is_created && state.features()?.has(Feature::CheckedContents) {
+    if operation.is_contents() && !is_created && state.follows(Rule::CheckedContents)? {
         return Err(FsError::Stale.into());
     }
     let work = |state: &mut State<'_, '_>| perform(state, session, mutation, *inode, keep_open);

@@ -11,9 +11,9 @@ use cairn_proto::tunables::tunables;
 
 use super::{claims, usage};
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
 use crate::file_map;
 use crate::keys;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Inode, Marker, Number, Open, Orphan, Session};
 use crate::removal;
@@ -45,7 +45,7 @@ pub(super) fn acquire_exclusive(
     id: InodeId,
 ) -> Result<MutationResult, Fault> {
     let inode = read::requested_inode(state.view(), id)?;
-    if inode.is_directory() && state.features()?.has(Feature::OperationLog) {
+    if inode.is_directory() && state.follows(Rule::OperationLog)? {
         let exclusive = lease_unopened(state, session, id)?;
         return opened(state, id, &inode, exclusive);
     }
@@ -66,9 +66,6 @@ pub(super) fn lease_in_advance(
     session: SessionId,
     inodes: &[InodeId],
 ) -> Result<MutationResult, Fault> {
-    if !state.features()?.has(Feature::OperationLog) {
-        return Err(FsError::NotSupported.into());
-    }
     if inodes.len() > tunables().operations_per_batch {
         return Err(FsError::Invalid.into());
     }
@@ -87,7 +84,7 @@ pub(super) fn lease_in_advance(
 /// Acquires the exclusive lease on an inode that is not open. The lease lasts until it is released or the session ends.
 /// Returns whether the session now holds the lease.
 pub(super) fn lease_unopened(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
-    if !state.features()?.has(Feature::OperationLog) {
+    if !state.follows(Rule::OperationLog)? {
         return Ok(false);
     }
     take_exclusive(state, session, id)?;
@@ -146,9 +143,6 @@ pub(super) fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: 
 
 /// Replaces the session's exclusive leases on these inodes with claims.
 pub(crate) fn revoke(state: &mut State<'_, '_>, session: SessionId, inodes: &[InodeId]) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::Claims) {
-        return Ok(());
-    }
     for id in inodes {
         if read::exclusive_holder(state.view(), *id)? == Some(session) {
             claims::add(state, session, *id)?;
@@ -287,7 +281,7 @@ pub(super) fn close(state: &mut State<'_, '_>, session: SessionId, id: InodeId) 
     if inode.links != 0 {
         return Err(corrupt(format!("orphan {id} has {} links", inode.links)));
     }
-    if state.features()?.has(Feature::Claims) {
+    if state.follows(Rule::Claims)? {
         state.affected.closed_orphans.insert(id);
     }
     removal::remove_inode(state, id, inode).map(drop)

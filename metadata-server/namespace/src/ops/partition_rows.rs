@@ -8,8 +8,8 @@ use cairn_proto::partition_table::PartitionRow;
 
 use crate::command::Outcome;
 use crate::fault::corrupt;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter, ROWS_PER_CHUNK};
+use crate::migrate::rules::Rule;
 use crate::records::{Disk, OwnedRow, PartitionRows};
 use crate::state::State;
 use crate::storage::{ReadView, StorageError};
@@ -61,7 +61,7 @@ fn empty_pools(
     rows: &[(PartitionId, PartitionRow)],
 ) -> Result<Vec<PoolId>, StorageError> {
     let mut empty = Vec::new();
-    if state.features()?.has(Feature::EmptyPools) {
+    if state.follows(Rule::EmptyPools)? {
         let moving = rows.iter().filter(|(_, row)| !row.next.is_empty());
         for pool in BTreeSet::from_iter(moving.map(|(partition, _)| partition.pool())) {
             let all = pool.partitions(partitions);

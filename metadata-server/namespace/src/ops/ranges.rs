@@ -14,7 +14,7 @@ use super::{conversion, privileges};
 use crate::command::SourceExtents;
 use crate::defrag::queue;
 use crate::fault::Fault;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::{Inode, StoredExtent};
 use crate::snapshots::SnapshotView;
 use crate::state::State;
@@ -107,7 +107,7 @@ pub(super) fn copy_from_snapshot(
     source_offset: u64,
     to: Range,
 ) -> Result<MutationResult, Fault> {
-    let is_bounded = state.features()?.has(Feature::BoundedSnapshotWork);
+    let is_bounded = state.follows(Rule::BoundedSnapshotWork)?;
     let view = SnapshotView::open(state.view(), snapshot)?.ok_or(FsError::Stale)?;
     let (source, inode) = (read::file(&view, source_id)?, read::file(state.view(), to.inode)?);
     to.end()?;

@@ -11,8 +11,8 @@ use super::unlink::drop_name;
 use super::{conversion, names, reserved_names, stamps, usage, xattr};
 use crate::ancestry::{self, Search};
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
 use crate::keys;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Entry, Number};
 use crate::state::State;
@@ -201,7 +201,7 @@ fn update_moved_inode(
             stamps::moved(state, &mut inode, old_parent)?;
         }
         state.forget_exclusions();
-        if state.features()?.has(Feature::RenameTimes) {
+        if state.follows(Rule::RenameTimes)? {
             state.put(keys::rename_time(entry.inode), &Number(inode.ctime.seconds as u64));
         }
         xattr::end_implicit_label(state, entry.inode, &mut inode)?;

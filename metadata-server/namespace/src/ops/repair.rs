@@ -8,8 +8,8 @@ use cairn_proto::ids::{DiskId, Generation, PoolId, TableEpoch};
 
 use super::partition_rows;
 use crate::condemned;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter};
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Marker, OwnedRow, Repair};
 use crate::state::State;
@@ -85,7 +85,7 @@ impl Owners {
 
 fn queue(state: &mut State<'_, '_>, block: &BlockId, disk: DiskId) -> Result<(), StorageError> {
     let key = keys::repair(block, disk);
-    let wanted = match state.features()?.has(Feature::BlockGc) {
+    let wanted = match state.follows(Rule::BlockGc)? {
         true => condemned::oldest_that_stays(state.view(), block)?,
         false => Generation(0),
     };
@@ -114,7 +114,7 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
         // No file references the block, but a commit that references it may still be in flight. The replica is
         // therefore queued anyway. The block is also recorded as unreferenced, so that garbage collection deletes the
         // block if no commit arrives.
-        if state.features()?.has(Feature::BlockGc) && !condemned::is_referenced(state.view(), block)? {
+        if state.follows(Rule::BlockGc)? && !condemned::is_referenced(state.view(), block)? {
             state.put(keys::unreferenced(&block.whole()), &Marker);
         }
     }

@@ -8,7 +8,7 @@ use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use cairn_proto::protocol::trash::TRASH_DIRECTORY;
 
 use crate::fault::Fault;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::Restore;
 use crate::snapshots::catalog::with_snapshots_above;
 use crate::state::State;
@@ -18,9 +18,9 @@ use crate::{access, ancestry, catalog, keys, read};
 /// Fails with `NotPermitted` if a session must not add this name to a directory that does not have it yet.
 pub(super) fn check(state: &mut State<'_, '_>, session: SessionId, parent: InodeId, name: &Name) -> Result<(), Fault> {
     let hides_snapshots = name.as_bytes() == SNAPSHOTS_DIRECTORY.as_bytes()
-        && state.features()?.has(Feature::ProtectedNames)
+        && state.follows(Rule::ProtectedNames)?
         && shows_snapshots(state.view(), parent)?;
-    // An older client may have acknowledged the name already.
+    // The client may have acknowledged the name already.
     let hides_trash = name.as_bytes() == TRASH_DIRECTORY.as_bytes()
         && !state.is_in_batch
         && state.cluster()?.is_some_and(|cluster| cluster.trash_shown.is_some());

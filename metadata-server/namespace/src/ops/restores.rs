@@ -8,7 +8,7 @@ use cairn_proto::protocol::quotas::Usage;
 
 use super::{folder_replicas, snapshots, usage};
 use crate::command::{Outcome, RestoreChange};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::{DirectorySettings, Restore};
 use crate::restores::settings_of;
 use crate::state::State;
@@ -18,9 +18,6 @@ use crate::{ancestry, keys, read};
 
 /// Applies `Action::ChangeRestore`.
 pub(crate) fn change(state: &mut State<'_, '_>, change: &RestoreChange) -> Result<Outcome, StorageError> {
-    if !state.features()?.has(Feature::Restores) {
-        return Ok(Outcome::NotApplicable);
-    }
     match *change {
         RestoreChange::Begin { session, directory, granted, growth } => {
             let view = state.view();
@@ -93,7 +90,7 @@ pub(super) fn exempts(state: &State<'_, '_>, session: SessionId) -> Result<bool,
 /// Puts the settings of a directory that is about to be removed into the histories that contain the directory. They are
 /// stored as a version that has always existed, so every snapshot of the directory shows them and retains them.
 pub(super) fn remember(state: &mut State<'_, '_>, directory: InodeId) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::Restores) || state.coverage(directory)?.is_empty() {
+    if !state.follows(Rule::Restores)? || state.coverage(directory)?.is_empty() {
         return Ok(());
     }
     let settings = settings_of(state.view(), directory)?;

@@ -9,8 +9,8 @@ use cairn_proto::ids::{SessionEpoch, SessionId};
 use super::{claims, locks, opens, restores};
 use crate::claims::inodes;
 use crate::command::Outcome;
-use crate::feature_level::Feature;
 use crate::keys::{self, ClaimKind, Counter, KeyFields};
+use crate::migrate::rules::Rule;
 use crate::read::{self, Direction};
 use crate::records::{self, ExpiredSession, Marker, Opaque, Session};
 use crate::state::State;
@@ -34,7 +34,7 @@ pub(crate) fn open_session(
         Session { epoch: FIRST_EPOCH, slots, opened: state.time, client: client.to_owned(), must_resume: false };
     state.put(keys::session(session), &record);
     if let Some(certificate) = certificate
-        && state.features()?.has(Feature::AccessControl)
+        && state.follows(Rule::AccessControl)?
     {
         state.put(keys::session_owner(session), &Opaque(Bytes::copy_from_slice(certificate.as_bytes())));
     }
@@ -78,9 +78,6 @@ fn release_all(state: &mut State<'_, '_>, session: SessionId) -> Result<(), Stor
 /// Ends a session, but keeps its owner, its request slots and its reserved inode numbers, and gives it claims in place
 /// of its exclusive leases and locks.
 pub(crate) fn expire_session(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::Claims) {
-        return end_session(state, session);
-    }
     let Some(record) = read::plain::<Session>(state.view(), &keys::session(session))? else { return Ok(()) };
     for (old, expired) in expired_sessions(state.view(), EXAMINED_PER_EXPIRY)? {
         if state.time.seconds.saturating_sub(expired.seconds) > RESUMABLE_SECONDS {
@@ -97,11 +94,9 @@ pub(crate) fn expire_session(state: &mut State<'_, '_>, session: SessionId) -> R
 /// Takes from a session only what other sessions wait for. Its client learns of that as it does of an expiry.
 pub(crate) fn expire_locks(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
     let Some(record) = read::served_session(state.view(), session)? else { return Ok(()) };
-    if state.features()?.has(Feature::LockExpiry) {
-        replace_with_claims(state, session)?;
-        state.delete(keys::idle_session(session));
-        state.put(keys::session(session), &Session { must_resume: true, ..record });
-    }
+    replace_with_claims(state, session)?;
+    state.delete(keys::idle_session(session));
+    state.put(keys::session(session), &Session { must_resume: true, ..record });
     Ok(())
 }
 
@@ -138,7 +133,7 @@ pub(crate) fn resume_session(
     let (Some(record), Some(next)) = (record, epoch.0.checked_add(1).map(SessionEpoch)) else {
         return Ok(Outcome::NotApplicable);
     };
-    if !state.features()?.has(Feature::Claims) || ![epoch, next].contains(&record.epoch) {
+    if ![epoch, next].contains(&record.epoch) {
         return Ok(Outcome::NotApplicable);
     }
     state.delete(keys::expired_session(session));
@@ -157,7 +152,7 @@ pub(crate) fn set_idle(
     if read::served_session(state.view(), session)?.is_none_or(|record| record.epoch != epoch) {
         return Ok(Outcome::NotApplicable);
     }
-    match is_idle && state.features()?.has(Feature::IdleSessions) {
+    match is_idle {
         true => state.put(keys::idle_session(session), &Marker),
         false => state.delete(keys::idle_session(session)),
     }

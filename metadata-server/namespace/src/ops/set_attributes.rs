@@ -9,7 +9,6 @@ use cairn_proto::protocol::metadata::{AttributeChanges, MutationResult, TimeChan
 
 use super::{acl, privileges, stamps, xattr};
 use crate::fault::Fault;
-use crate::feature_level::Feature;
 use crate::file_map;
 use crate::read;
 use crate::records::Inode;
@@ -58,9 +57,6 @@ pub(super) fn change_mode(
     set: u32,
     clear: u32,
 ) -> Result<MutationResult, Fault> {
-    if !state.features()?.has(Feature::KeptPermissions) {
-        return Err(FsError::NotSupported.into());
-    }
     let mode = (read::requested_inode(state.view(), id)?.mode | set) & !clear;
     set_attributes(state, id, &AttributeChanges { mode: Some(mode), ..AttributeChanges::default() })
 }

@@ -11,7 +11,6 @@ use cairn_proto::tunables::tunables;
 
 use crate::command::{NewSnapshot, Outcome};
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
 use crate::keys::{self, ALL_SNAPSHOTS, Counter, KeyFields, Table, VOLUME};
 use crate::read::{self, Direction};
 use crate::records::{self, Number, OldVersion, Release, Snapshot, SnapshotTotals};
@@ -27,10 +26,6 @@ pub(crate) fn create(state: &mut State<'_, '_>, new: &NewSnapshot) -> Result<Out
 
 fn try_to_create(state: &mut State<'_, '_>, new: &NewSnapshot) -> Result<SnapshotId, Fault> {
     let NewSnapshot { directory, name, uuid, is_scheduled, manager } = new.clone();
-    // Without the index of directory entries, a change to a file could not find the file's directories.
-    if !state.features()?.has(Feature::Snapshots) || !ancestry::names_are_indexed(state.view())? {
-        return Err(FsError::NotSupported.into());
-    }
     let existing = catalog::snapshots_of(state.view(), directory)?;
     let other = existing.iter().find(|other| other.name == name);
     if let Some(other) = other
@@ -187,9 +182,6 @@ pub(crate) fn set_schedule(
     directory: InodeId,
     schedule: Option<Schedule>,
 ) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::Snapshots) {
-        return Ok(());
-    }
     let is_directory = read::inode(state.view(), directory)?.is_some_and(|inode| inode.is_directory());
     match schedule.filter(|schedule| is_directory && schedule.check().is_ok()) {
         Some(schedule) => state.put(keys::snapshot_schedule(directory), &schedule),

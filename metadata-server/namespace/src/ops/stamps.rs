@@ -4,7 +4,7 @@
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::AclKind;
 
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::{Baseline, Inode, InodeStamps, Opaque, Stamp, TrashedInode};
 use crate::state::State;
 use crate::storage::StorageError;
@@ -17,7 +17,7 @@ pub(crate) const REMEMBERED_MOVES: usize = 8;
 pub(super) const SHARED_BITS: u32 = 0o077;
 
 /// Returns the stamp for the current operation.
-pub(super) fn now(state: &State<'_, '_>) -> Result<Stamp, StorageError> {
+pub(crate) fn now(state: &State<'_, '_>) -> Result<Stamp, StorageError> {
     Ok(Stamp { last_id: index::totals(state.view())?.last_id, time: state.time })
 }
 
@@ -71,7 +71,7 @@ fn as_changed(state: &mut State<'_, '_>, id: InodeId, inode: &Inode) -> Result<O
 
 /// Records that a directory has left a parent. The caller stores the inode.
 pub(super) fn moved(state: &mut State<'_, '_>, directory: &mut Inode, parent: InodeId) -> Result<(), StorageError> {
-    if state.trash_keep_s()?.is_some() && state.features()?.has(Feature::Stamps) {
+    if state.trash_keep_s()?.is_some() && state.follows(Rule::Stamps)? {
         let moves = &mut directory.stamps.get_or_insert_default().moves;
         moves.push((now(state)?, parent));
         if let Some(forgotten) = moves.len().checked_sub(REMEMBERED_MOVES + 1) {

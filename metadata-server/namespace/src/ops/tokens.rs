@@ -4,7 +4,6 @@ use cairn_proto::ids::TokenId;
 use cairn_proto::protocol::joining::TokenTerms;
 
 use crate::command::{Appointment, Outcome};
-use crate::feature_level::Feature;
 use crate::records::Token;
 use crate::state::State;
 use crate::storage::StorageError;
@@ -17,9 +16,6 @@ pub(crate) fn put_token(
     terms: Option<&TokenTerms>,
     appointment: Appointment,
 ) -> Result<Outcome, StorageError> {
-    if !state.features()?.has(Feature::Tokens) {
-        return Ok(Outcome::Done);
-    }
     for (old, terms) in tokens::all(state.view())? {
         if terms.until < state.time {
             state.delete(keys::token(old));

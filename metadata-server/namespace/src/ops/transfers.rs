@@ -1,11 +1,11 @@
 //! Records the transfers into a directory, and when the next one is expected. Only transfers rename snapshots, and they
-//! do so as their last step. Without [`Feature::BackupRecords`] these operations store nothing.
+//! do so as their last step.
 
 use cairn_proto::ids::{InodeId, SnapshotId};
 
 use crate::command::Outcome;
-use crate::feature_level::Feature;
 use crate::keys;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Expectation, Transfers};
 use crate::snapshots::catalog;
@@ -14,6 +14,9 @@ use crate::storage::StorageError;
 
 /// Records that a transfer has published or confirmed a snapshot of a directory.
 pub(super) fn record(state: &mut State<'_, '_>, directory: InodeId, id: SnapshotId) -> Result<(), StorageError> {
+    if !state.follows(Rule::BackupRecords)? {
+        return Ok(());
+    }
     let Some(old) = current(state, directory)? else { return Ok(()) };
     let has_newer = old.newest > id && catalog::snapshot(state.view(), old.newest)?.is_some();
     let new = Transfers {
@@ -52,11 +55,9 @@ pub(super) fn forget(state: &mut State<'_, '_>, directory: InodeId) -> Result<()
     Ok(())
 }
 
-/// Returns the record of a directory, which may be empty, or `None` if there can be no record.
-fn current(state: &mut State<'_, '_>, directory: InodeId) -> Result<Option<Transfers>, StorageError> {
-    if !state.features()?.has(Feature::BackupRecords)
-        || !read::inode(state.view(), directory)?.is_some_and(|inode| inode.is_directory())
-    {
+/// Returns the record of a directory, which may be empty, or `None` if there is no such directory.
+fn current(state: &State<'_, '_>, directory: InodeId) -> Result<Option<Transfers>, StorageError> {
+    if !read::inode(state.view(), directory)?.is_some_and(|inode| inode.is_directory()) {
         return Ok(None);
     }
     Ok(Some(read::plain(state.view(), &keys::transfers(directory))?.unwrap_or_default()))

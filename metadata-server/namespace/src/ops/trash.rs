@@ -8,8 +8,8 @@ use cairn_proto::protocol::trash::{TrashKey, TrashPressure};
 use super::trash_release::{release, unlist};
 use super::{stamps, trash_eviction, trashing};
 use crate::command::{Outcome, TrashChange};
-use crate::feature_level::{Feature, Features};
 use crate::keys::{self, Table, VOLUME};
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Cluster, Marker, TrashTotals, TrashedName};
 use crate::state::State;
@@ -21,7 +21,7 @@ const EXTENTS_PER_ENTRY: usize = 4;
 
 /// Applies `Action::ChangeTrash`.
 pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<Outcome, StorageError> {
-    let Some(mut cluster) = state.cluster()?.filter(|cluster| Features::of(Some(*cluster)).has(Feature::Trash)) else {
+    let Some(mut cluster) = state.cluster()? else {
         return Ok(Outcome::NotApplicable);
     };
     let (mut keep_s, mut totals) = (cluster.trash_keep_s.unwrap_or(0), index::totals(state.view())?);
@@ -44,7 +44,6 @@ pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<
                 None => return Ok(Outcome::NotApplicable),
             }
         }
-        TrashChange::Browse { .. } if !state.features()?.has(Feature::Stamps) => return Ok(Outcome::NotApplicable),
         TrashChange::Browse { on } => {
             cluster.trash_shown = on.then_some(cluster.trash_shown.unwrap_or(stamps::now(state)?));
         }
@@ -57,9 +56,6 @@ pub(crate) fn change(state: &mut State<'_, '_>, change: &TrashChange) -> Result<
         TrashChange::Expire { now, limit, early } => {
             Step::begin(state, &mut totals, *limit, true).expire(state, *now, *early)?;
             outcome = expired(before.entries - totals.entries, &totals);
-        }
-        TrashChange::Evict { .. } if !state.features()?.has(Feature::LastVersions) => {
-            return Ok(Outcome::NotApplicable);
         }
         TrashChange::Evict { now, entries, pressure } => {
             let mut evicted = 0;
@@ -110,7 +106,7 @@ impl<'t> Step<'t> {
                 }
                 _ => break,
             }
-            if state.features()?.has(Feature::LastVersions) && !index::is_superseded(state.view(), &key)? {
+            if state.follows(Rule::LastVersions)? && !index::is_superseded(state.view(), &key)? {
                 self.expire_last_version(state, &key)?;
             } else {
                 self.destroy_tree(state, &key)?;
@@ -164,9 +160,8 @@ impl<'t> Step<'t> {
         let totals = &mut *self.totals;
         unlist(state, totals, key, entry)?;
         // No restore of a removal lacks a version that a later one has superseded.
-        let is_dispensable = entry.is_short_lived
-            && state.features()?.has(Feature::LastVersions)
-            && index::is_superseded(state.view(), key)?;
+        let is_dispensable =
+            entry.is_short_lived && state.follows(Rule::LastVersions)? && index::is_superseded(state.view(), key)?;
         if self.is_expiry && !is_dispensable {
             let expired = if entry.is_short_lived { &mut totals.short_lived_expired } else { &mut totals.expired };
             // A time from a clock that was ahead would make all later removals seem expired.

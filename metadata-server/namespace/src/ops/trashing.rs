@@ -6,8 +6,8 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::trash::TrashKey;
 
-use crate::feature_level::Feature;
 use crate::keys;
+use crate::migrate::rules::Rule;
 use crate::read::{self, Direction};
 use crate::records::{
     self, Baseline, DirectorySettings, Inode, InodeStamps, Opaque, Open, Removal, TrashedInode, TrashedName,
@@ -46,13 +46,13 @@ pub(super) fn name_removed(
     if entries == 0 {
         return Ok(());
     }
-    let keeps_last_versions = state.features()?.has(Feature::LastVersions);
+    let keeps_last_versions = state.follows(Rule::LastVersions)?;
     if is_kept && keeps_last_versions {
         supersede(state, parent, name)?;
     }
     let is_complete = !(survives && inode.is_file() && may_have_buffered_writes(state, id)?);
     let complete = is_complete.then_some(inode.data_version);
-    let (mut totals, is_stamped) = (index::totals(state.view())?, state.features()?.has(Feature::Stamps));
+    let (mut totals, is_stamped) = (index::totals(state.view())?, state.follows(Rule::Stamps)?);
     let last = Removal { id: totals.last_id + 1, called: state.time, stored: state.command_time };
     if is_kept || is_stamped {
         (totals.last_id, totals.entries) = (last.id, totals.entries + u64::from(is_kept));

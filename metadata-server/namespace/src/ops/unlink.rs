@@ -9,8 +9,8 @@ use super::{
     catalog, conversion, directory, folder_replicas, names, opens, payers, restores, snapshots, trashing, usage,
 };
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
 use crate::keys;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Entry, Inode, Orphan};
 use crate::removal;
@@ -111,8 +111,7 @@ pub(super) fn drop_name(
 /// Deletes an inode that has lost its last name in `parent`. The snapshots that contain the inode must still be found
 /// when the records that it leaves behind are removed.
 fn delete(state: &mut State<'_, '_>, id: InodeId, inode: Inode, parent: InodeId) -> Result<(), StorageError> {
-    let has_records =
-        inode.allocated > 0 || (inode.xattr_list_bytes > 0 && state.features()?.has(Feature::StrictQuotas));
+    let has_records = inode.allocated > 0 || (inode.xattr_list_bytes > 0 && state.follows(Rule::StrictQuotas)?);
     let has_target = inode.kind == NodeKind::Symlink;
     let leaves_records = match removal::remove_inode(state, id, inode)? {
         true => has_records || has_target,

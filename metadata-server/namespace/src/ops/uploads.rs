@@ -4,7 +4,7 @@
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::publication::UPLOADS_DIRECTORY;
 
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::{Inode, Marker};
 use crate::state::State;
 use crate::storage::{ReadView, StorageError};
@@ -20,7 +20,7 @@ pub(super) fn entry_changed(
     name: &[u8],
     is_added: bool,
 ) -> Result<(), StorageError> {
-    if name == UPLOADS_DIRECTORY.as_bytes() && state.features()?.has(Feature::ProtectedNames) {
+    if name == UPLOADS_DIRECTORY.as_bytes() && state.follows(Rule::ProtectedNames)? {
         match is_added {
             true => state.put(keys::upload_holder(parent), &Marker),
             false => state.delete(keys::upload_holder(parent)),

@@ -1,5 +1,5 @@
-//! Keeps the usage records in step with the directory tree, counts the inodes from before feature level 6, and sets
-//! quotas. The charge of a file follows its inode record ([`State::put_inode`]).
+//! Keeps the usage records in step with the directory tree, and sets quotas. The charge of a file follows its inode
+//! record ([`State::put_inode`]).
 
 use std::ops::ControlFlow;
 
@@ -8,13 +8,13 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::quotas::Quota;
 
-use super::{payers, recount};
+use super::payers;
 use crate::ancestry;
 use crate::command::Outcome;
 use crate::fault::corrupt;
-use crate::keys::{self, Counter, KeyFields, Table, VOLUME};
+use crate::keys::{self, KeyFields, Table, VOLUME};
 use crate::read::{self, Direction};
-use crate::records::{self, Amount, Inode, Opaque, UsageRow};
+use crate::records::{Amount, Inode, Opaque, UsageRow};
 use crate::state::State;
 use crate::storage::StorageError;
 use crate::usage::charges::Move;
@@ -140,7 +140,7 @@ pub(crate) fn set_quota(
     let Some(inode) = read::inode(state.view(), directory)?.filter(Inode::is_directory) else {
         return Ok(Outcome::NotApplicable);
     };
-    if state.usage_stage()? == Stage::Off || !ancestry::is_managed_by(state.view(), directory, manager)? {
+    if !ancestry::is_managed_by(state.view(), directory, manager)? {
         return Ok(Outcome::NotApplicable);
     }
     let before = rows::get(state.view(), directory)?;
@@ -148,18 +148,8 @@ pub(crate) fn set_quota(
     state.replace_usage(directory, before, Some(after)).map(|()| Outcome::Done)
 }
 
-/// Starts counting when the cluster reaches the feature level that has quotas. A new cluster is counted at once.
-pub(super) fn begin_count(state: &mut State<'_, '_>) -> Result<(), StorageError> {
-    state.set_usage_stage(Stage::Directories);
-    if read::counter(state.view(), Counter::Inodes, 0)? == 1 {
-        count_old_inodes(state, 1)?;
-        count_old_inodes(state, 1)?;
-    }
-    Ok(())
-}
-
-/// Lets at most `limit` directories report to their parents, and examines at most `limit` old inodes.
-pub(crate) fn count(state: &mut State<'_, '_>, limit: usize) -> Result<(), StorageError> {
+/// Lets at most `limit` directories report to their parents.
+pub(crate) fn report(state: &mut State<'_, '_>, limit: usize) -> Result<(), StorageError> {
     let mut queued = Vec::new();
     read::scan(state.view(), keys::table_range(Table::UnreportedUsage, VOLUME), Direction::Forward, &mut |key, _| {
         if queued.len() == limit {
@@ -173,55 +163,6 @@ pub(crate) fn count(state: &mut State<'_, '_>, limit: usize) -> Result<(), Stora
         if rows::get(state.view(), directory)?.is_some() {
             state.charges.add(directory, Amount::ZERO);
         }
-    }
-    match state.usage_stage()? {
-        Stage::Complete => recount::step(state, limit),
-        _ => count_old_inodes(state, limit),
-    }
-}
-
-fn count_old_inodes(state: &mut State<'_, '_>, limit: usize) -> Result<(), StorageError> {
-    let stage = state.usage_stage()?;
-    // The directory of a file is found in the index of directory entries.
-    if matches!(stage, Stage::Off | Stage::Complete) || !ancestry::names_are_indexed(state.view())? {
-        return Ok(());
-    }
-    let from = keys::inode(InodeId(read::counter(state.view(), Counter::UsageCursor, 0)?));
-    let (mut inodes, mut next) = (Vec::new(), None);
-    read::scan(
-        state.view(),
-        (from, keys::table_range(Table::Inode, VOLUME).1),
-        Direction::Forward,
-        &mut |key, value| {
-            let id = InodeId(KeyFields::of(key).u64()?);
-            if inodes.len() == limit {
-                next = Some(id.0);
-                return Ok(ControlFlow::Break(()));
-            }
-            inodes.push((id, records::decode_versioned::<Inode>(value)?));
-            Ok(ControlFlow::Continue(()))
-        },
-    )?;
-    for (id, (written, inode)) in inodes {
-        match (stage, inode.is_directory()) {
-            (Stage::Directories, true) if rows::get(state.view(), id)?.is_none() => {
-                state.replace_usage(id, None, Some(UsageRow::new(inode.parent)))?;
-            }
-            (Stage::Inodes, true) => state.charges.add(id, Amount::ZERO),
-            (Stage::Inodes, false) if inode.charged_to.is_none() => {
-                // The last directory of an old file without names is unknown.
-                let directory = ancestry::entries_of(state.view(), id, 1)?.pop().map_or(InodeId::ROOT, |(at, _)| at);
-                let charged = Inode { charged_to: Some(directory), ..inode };
-                state.charges.add(directory, Amount::of_file(charged.allocated));
-                // Clients and snapshots see no difference, so this is no new version of the inode.
-                state.put_as_of(keys::inode(id), written, &charged);
-            }
-            _ => {}
-        }
-    }
-    state.set_counter(Counter::UsageCursor, next.unwrap_or(0));
-    if next.is_none() {
-        state.set_usage_stage(if stage == Stage::Directories { Stage::Inodes } else { Stage::Complete });
     }
     Ok(())
 }

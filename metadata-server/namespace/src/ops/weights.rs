@@ -5,7 +5,6 @@ use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use crate::command::Outcome;
-use crate::feature_level::Feature;
 use crate::keys::{self, Counter};
 use crate::read;
 use crate::records::{ChunkNode, Marker, Number, Weight};
@@ -21,9 +20,6 @@ pub(crate) fn set_weight(
     percent: u32,
     partitions: u32,
 ) -> Result<(), StorageError> {
-    if !state.features()?.has(Feature::Weights) {
-        return Ok(());
-    }
     let key = keys::weight(of);
     if percent >= FULL_WEIGHT {
         state.delete(key);
@@ -34,20 +30,13 @@ pub(crate) fn set_weight(
 }
 
 /// Sets or removes the label of disks.
-pub(crate) fn label_disks(
-    state: &mut State<'_, '_>,
-    disks: &[DiskId],
-    label: Option<DiskLabel>,
-) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::StorageClasses) {
-        for key in disks.iter().map(|disk| keys::disk_label(*disk)) {
-            match label {
-                Some(label) => state.put(key, &Number(label as u64)),
-                None => state.delete(key),
-            }
+pub(crate) fn label_disks(state: &mut State<'_, '_>, disks: &[DiskId], label: Option<DiskLabel>) {
+    for key in disks.iter().map(|disk| keys::disk_label(*disk)) {
+        match label {
+            Some(label) => state.put(key, &Number(label as u64)),
+            None => state.delete(key),
         }
     }
-    Ok(())
 }
 
 /// Removes a chunk server. The server's IDs remain reserved. Otherwise the server could rejoin under its old IDs, and
@@ -61,13 +50,13 @@ pub(crate) fn remove_chunk_server(
     nodes: &[ChunkNodeId],
 ) -> Result<Outcome, StorageError> {
     let epoch = read::counter(state.view(), Counter::TableEpoch, 0)?;
-    if epoch != base.0 || !state.features()?.has(Feature::Weights) {
+    if epoch != base.0 {
         return Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: false });
     }
     for node in nodes {
         if let Some(record) = read::plain::<ChunkNode>(state.view(), &keys::chunk_node(*node))? {
             record.disks.iter().for_each(|disk| state.delete(keys::weight(&Weighed::Disk(*disk))));
-            label_disks(state, &record.disks, None)?;
+            label_disks(state, &record.disks, None);
             state.put(keys::removed_chunk_node(*node), &Marker);
         }
     }

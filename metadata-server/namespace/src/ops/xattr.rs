@@ -10,8 +10,8 @@ use cairn_proto::protocol::publication::{DELETED_LABEL, IMPLICIT_LABEL, LABEL_XA
 
 use super::usage;
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
 use crate::keys;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{Inode, Opaque};
 use crate::state::State;
@@ -115,7 +115,7 @@ pub(super) fn end_implicit_label(
     id: InodeId,
     inode: &mut Inode,
 ) -> Result<(), StorageError> {
-    if inode.is_directory() && inode.xattr_list_bytes > 0 && state.features()?.has(Feature::ProtectedNames) {
+    if inode.is_directory() && inode.xattr_list_bytes > 0 && state.follows(Rule::ProtectedNames)? {
         let label = read::label(state.view(), &inode.attributes(id))?;
         if label == IMPLICIT_LABEL || label == DELETED_LABEL {
             take(state, id, inode, LABEL_XATTR)?;

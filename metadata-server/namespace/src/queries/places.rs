@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::QueryResult;
 use cairn_proto::tunables::tunables;
 
 use crate::ancestry::{self, MAX_DEPTH, Step};
 use crate::fault::Fault;
-use crate::feature_level::{Feature, Features};
 use crate::keys::{self, KeyFields, Table, VOLUME};
 use crate::read::{self, Direction};
 use crate::storage::ReadView;
@@ -22,9 +20,6 @@ pub(super) fn lies_within(view: &dyn ReadView, inode: InodeId, top: InodeId) -> 
 
 /// Examines one page of the index, which covers the whole cluster.
 pub(super) fn upload_holders(view: &dyn ReadView, directory: InodeId, from: u64) -> Result<QueryResult, Fault> {
-    if !Features::read(view)?.has(Feature::ProtectedNames) {
-        return Err(FsError::NotSupported.into());
-    }
     read::directory(view, directory)?;
     let range = (keys::upload_holder(InodeId(from)), keys::table_range(Table::UploadHolder, VOLUME).1);
     let (mut found, mut next, mut examined) = (Vec::new(), None, 0);

@@ -8,8 +8,8 @@ use cairn_proto::ids::{CommitSequence, InodeId};
 use super::catalog;
 use super::coverage::Searches;
 use crate::fault::corrupt;
-use crate::feature_level::{Feature, Features};
 use crate::keys::{self, ALL_SNAPSHOTS, Counter, KeyFields, Table};
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::{self, Marker, Number, OldVersion, Opaque, SnapshotTotals, StoredExtent};
 use crate::storage::{ReadView, StorageError, Transaction};
@@ -77,7 +77,7 @@ pub(crate) fn preserve(tx: &mut Transaction<'_>, searches: &mut Searches, key: &
 /// totals do not include older versions, so the removal of those must not reduce them.
 fn begin_to_count_xattrs(tx: &mut Transaction<'_>, now: CommitSequence) -> Result<(), StorageError> {
     let key = keys::counter(Counter::XattrsCountedFrom);
-    if read::raw(tx, &key)?.is_none() && Features::read(tx)?.has(Feature::BoundedSnapshotWork) {
+    if read::raw(tx, &key)?.is_none() && Rule::BoundedSnapshotWork.holds_in(tx)? {
         tx.put(key, records::encode(&Number(now.0)));
     }
     Ok(())

@@ -2,14 +2,15 @@
 //! and again. Each answer is stored with the state that it describes, and therefore never becomes wrong. The cache
 //! contains no permissions, and `apply` does not use it.
 
-use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::tunables::tunables;
+use lru::LruCache;
 use parking_lot::Mutex;
 
 /// A state of the directory tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Moment {
     Snapshot(SnapshotId),
     /// The live tree after this many moves.
@@ -20,46 +21,27 @@ pub(super) enum Moment {
 
 /// A directory and everything below it, in one state.
 type Subtree = (Moment, InodeId);
-type Answers = BTreeMap<(Subtree, InodeId), bool>;
 
-/// The recently used answers. It keeps at least `subtree_answers` of them, and at most twice as many.
-#[derive(Default)]
-pub struct SubtreeCache(Mutex<Generations>);
+/// The `subtree_answers` most recently used answers.
+pub struct SubtreeCache(Mutex<LruCache<(Subtree, InodeId), bool>>);
 
-#[derive(Default)]
-struct Generations {
-    newer: Answers,
-    /// These answers are dropped when `newer` is full.
-    older: Answers,
+impl Default for SubtreeCache {
+    fn default() -> Self {
+        let capacity = NonZeroUsize::new(tunables().subtree_answers).unwrap_or(NonZeroUsize::MIN);
+        Self(Mutex::new(LruCache::sparse(capacity)))
+    }
 }
 
 impl SubtreeCache {
     pub(super) fn get(&self, subtree: Subtree, inode: InodeId) -> Option<bool> {
-        let generations = self.0.lock();
-        if let Some(is_inside) = generations.newer.get(&(subtree, inode)) {
-            return Some(*is_inside);
-        }
-        let is_inside = *generations.older.get(&(subtree, inode))?;
-        drop(generations);
-        self.extend(subtree, [(inode, is_inside)]);
-        Some(is_inside)
+        self.0.lock().get(&(subtree, inode)).copied()
     }
 
     /// Adds answers. The lock is held for only one at a time, because a deep search has very many.
     pub(super) fn extend(&self, subtree: Subtree, answers: impl IntoIterator<Item = (InodeId, bool)>) {
         for (inode, is_inside) in answers {
-            let dropped = self.0.lock().insert((subtree, inode), is_inside);
-            drop(dropped);
+            self.0.lock().put((subtree, inode), is_inside);
         }
-    }
-}
-
-impl Generations {
-    /// Returns the answers that have made room.
-    fn insert(&mut self, question: (Subtree, InodeId), is_inside: bool) -> Option<Answers> {
-        self.newer.insert(question, is_inside);
-        let is_full = self.newer.len() >= tunables().subtree_answers;
-        is_full.then(|| std::mem::replace(&mut self.older, std::mem::take(&mut self.newer)))
     }
 }
 
@@ -77,8 +59,7 @@ mod tests {
         for other in 10..100 {
             cache.extend(subtree, [(InodeId(other), true)]);
             assert_eq!([2, 3].map(|used| cache.get(subtree, InodeId(used))), [Some(true), Some(false)]);
-            let generations = cache.0.lock();
-            assert!(generations.newer.len() + generations.older.len() <= 8);
+            assert_eq!(cache.0.lock().len(), 4);
         }
         assert_eq!(cache.get(subtree, InodeId(4)), None);
         assert_eq!(cache.get((Moment::Live { moves: 1 }, InodeId::ROOT), InodeId(2)), None);

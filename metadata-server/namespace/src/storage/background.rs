@@ -2,6 +2,7 @@
 //! Its scans must therefore not evict the cached blocks that requests need.
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 
 thread_local! {
     static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
@@ -9,13 +10,7 @@ thread_local! {
 
 /// Runs `read`, whose long scans do not add blocks to the engine's cache.
 pub fn in_background<T>(read: impl FnOnce() -> T) -> T {
-    struct Restore(bool);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            IS_BACKGROUND.set(self.0);
-        }
-    }
-    let _restore = Restore(IS_BACKGROUND.replace(true));
+    let _restore = DropGuard::new(IS_BACKGROUND.replace(true), |before| IS_BACKGROUND.set(before));
     read()
 }
 

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{DiskId, DiskUuid, Incarnation, InodeId, PoolId, SessionEpoch, SessionId, SlotId, TableEpoch};
+use cairn_proto::ids::{
+    DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId, SessionEpoch, SessionId, SlotId, TableEpoch,
+};
 use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
@@ -87,9 +89,10 @@ pub fn copy(source: InodeId, inode: InodeId, offset: u64, length: u64) -> Mutati
     Mutation::CopyRange { source, source_offset: 0, inode, offset, length, clear_suid_sgid: false }
 }
 
-/// Returns a commit without generations, by a user whose writes clear the setuid and setgid bits.
+/// Returns a commit of blocks from the first generation, by a user whose writes clear the setuid and setgid bits.
 pub fn commit(inode: InodeId, extents: Vec<NewExtent>, append: bool, mtime: Option<Timestamp>) -> Mutation {
-    Mutation::Commit { inode, extents, append, minimum_size: 0, mtime, clear_suid_sgid: true }
+    let generations = vec![Generation(1); extents.len()];
+    Mutation::CommitStored { inode, extents, generations, append, minimum_size: 0, mtime, clear_suid_sgid: true }
 }
 
 pub fn block(first: u8) -> BlockId {

@@ -21,7 +21,7 @@ use crate::plan::plan;
 use crate::read::{self, Direction};
 use crate::records::{self, Open};
 use crate::storage::{ReadView, StorageError, Transaction, Visit};
-use crate::{answer, apply_within, cluster, condemned, invariants};
+use crate::{answer, apply_within, cluster, condemned, invariants, migrate};
 
 /// The base of a test.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -73,6 +73,8 @@ pub struct Machine {
     pub base: Base,
     pub max_removals: usize,
     pub clock: i64,
+    /// The commands so far, if a test records them.
+    pub log: Option<Vec<Command>>,
     sequences: BTreeMap<SessionId, u64>,
 }
 
@@ -80,12 +82,6 @@ impl Machine {
     /// An initialized cluster of 1024 partitions.
     pub fn new() -> Self {
         Self::with(1024, 3)
-    }
-
-    pub fn at_level(level: u32) -> Self {
-        let mut machine = Self::new();
-        machine.raise_to(level);
-        machine
     }
 
     pub fn with_session() -> (Self, SessionId) {
@@ -96,10 +92,19 @@ impl Machine {
 
     /// An initialized cluster with so many partitions and replicas.
     pub fn with(partitions: u32, replicas: u8) -> Self {
+        let mut machine = Self::in_first_format(partitions, replicas);
+        while let Some(step) = migrate::next_step(&machine.base, migrate::STEP_RECORDS).unwrap() {
+            machine.act(step);
+        }
+        machine
+    }
+
+    pub(crate) fn in_first_format(partitions: u32, replicas: u8) -> Self {
         let mut machine = Self {
             base: Base::default(),
             max_removals: tunables().removals_per_command,
             clock: 1000,
+            log: None,
             sequences: BTreeMap::new(),
         };
         machine.act(Action::Initialize { cluster: ClusterId(7), partitions, replicas });
@@ -110,16 +115,15 @@ impl Machine {
     pub fn act(&mut self, action: Action) -> Outcome {
         self.clock += 1;
         let command = Command { time: self.now(), request: RequestId(1), action };
+        if let Some(log) = &mut self.log {
+            log.push(command.clone());
+        }
         self.base.transact(|tx| apply_within(tx, &command, self.max_removals).unwrap())
     }
 
     /// Returns the time of the last command.
     pub fn now(&self) -> Timestamp {
         Timestamp { seconds: self.clock, nanos: 0 }
-    }
-
-    pub fn raise_to(&mut self, level: u32) {
-        self.act(Action::RaiseFeatureLevel { level });
     }
 
     /// Registers a chunk server whose disks hold 1000 bytes each.
@@ -207,6 +211,20 @@ impl Machine {
     pub fn check(&self) {
         let violations = invariants::check(&self.base).unwrap();
         assert!(violations.is_empty(), "{violations:#?}");
+    }
+}
+
+/// Clusters as earlier releases ran them.
+#[cfg(test)]
+impl Machine {
+    pub(crate) fn at_level(level: u32) -> Self {
+        let mut machine = Self::in_first_format(1024, 3);
+        machine.raise_to(level);
+        machine
+    }
+
+    pub(crate) fn raise_to(&mut self, level: u32) {
+        self.act(Action::RaiseFeatureLevel { level });
     }
 }
 

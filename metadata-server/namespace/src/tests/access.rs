@@ -10,7 +10,8 @@ use cairn_proto::protocol::metadata::{NewNode, RenameMode};
 use cairn_proto::protocol::revocation::Revocation;
 
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::name_index;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, chmod, link, rename, unlink};
 use crate::test_kit::machine::Machine;
 use crate::{access, ancestry, tokens};
@@ -21,7 +22,7 @@ fn lies(machine: &Machine, inode: InodeId, folder: InodeId) -> bool {
 
 #[test]
 fn where_an_inode_lies_follows_links_and_moves() {
-    let mut machine = Machine::at_level(Feature::AccessControl.level());
+    let mut machine = Machine::at_level(Rule::AccessControl.level());
     let session = machine.open_session();
     let mut make = |parent, name, node| machine.create(session, parent, name, node, None).inode;
     let [one, two] = ["one", "two"].map(|name| make(ROOT, name, NewNode::Directory));
@@ -45,16 +46,16 @@ fn where_an_inode_lies_follows_links_and_moves() {
 
 #[test]
 fn names_from_before_the_level_are_recorded_in_steps() {
-    let mut machine = Machine::at_level(Feature::BlockGc.level());
+    let mut machine = Machine::at_level(Rule::BlockGc.level());
     let session = machine.open_session();
     let folder = machine.create(session, ROOT, "folder", NewNode::Directory, None).inode;
     let files: Vec<_> = (0..7)
         .map(|number| machine.create(session, folder, &format!("f{number}"), NewNode::File, None).inode)
         .collect();
     assert!(!lies(&machine, files[3], folder));
-    machine.raise_to(Feature::AccessControl.level());
+    machine.raise_to(Rule::AccessControl.level());
     let mut steps = 0;
-    while !ancestry::names_are_indexed(&machine.base).unwrap() {
+    while !name_index::is_complete(&machine.base).unwrap() {
         machine.act(Action::IndexNames { limit: 3 });
         steps += 1;
     }
@@ -83,11 +84,11 @@ fn a_mount_may_what_those_may_for_whom_it_speaks() {
 
 #[test]
 fn what_was_said_of_certificates_is_kept_and_grows() {
-    let mut machine = Machine::new();
+    let mut machine = Machine::at_level(1);
     let revoke = |valid_from_s| Action::Revoke(Revocation { role: Role::Mount, name: "laptop".into(), valid_from_s });
     assert_eq!(machine.act(revoke(5)), Outcome::Done);
     assert!(access::revocations(&machine.base).unwrap().is_empty(), "below the level nothing is stored");
-    machine.raise_to(Feature::AccessControl.level());
+    machine.raise_to(Rule::AccessControl.level());
     [9, 7].into_iter().for_each(|valid_from_s| drop(machine.act(revoke(valid_from_s))));
     let (revocation, at) = access::revocations(&machine.base).unwrap().remove(0);
     assert_eq!((revocation.valid_from_s, at.seconds), (9, machine.clock));
@@ -110,13 +111,11 @@ fn what_was_said_of_certificates_is_kept_and_grows() {
 
 #[test]
 fn only_an_extension_of_a_grant_keeps_its_time() {
-    let mut machine = Machine::at_level(Feature::ExtendedGrants.level() - 1);
+    let mut machine = Machine::new();
     let old = Grant { folder: InodeId(7), read_only: false, users: (5, 9) };
     let extend = |grant| Action::ExtendGrant { certificate: "laptop".into(), grant };
     machine.act(Action::Grant { certificate: "laptop".into(), grant: Some(old) });
     let (_, _, at) = access::grants(&machine.base).unwrap().remove(0);
-    assert_eq!(machine.act(extend(old)), Outcome::NotApplicable, "below the level");
-    machine.raise_to(Feature::ExtendedGrants.level());
     let others = [(6, 9), (5, 8), (0, 9)].map(|users| Grant { users, ..old });
     for other in others.into_iter().chain([Grant { read_only: true, ..old }, Grant { folder: InodeId::ROOT, ..old }]) {
         assert_eq!(machine.act(extend(other)), Outcome::NotApplicable, "{other:?}");
@@ -131,7 +130,7 @@ fn only_an_extension_of_a_grant_keeps_its_time() {
 
 #[test]
 fn a_token_is_used_as_often_and_as_long_as_it_says() {
-    let mut machine = Machine::new();
+    let mut machine = Machine::at_level(1);
     let grant = Grant { folder: InodeId(7), read_only: true, users: (1, 9) };
     let terms = |machine: &Machine, uses, seconds| {
         let until = Timestamp { seconds: machine.clock + seconds, nanos: 0 };
@@ -141,7 +140,7 @@ fn a_token_is_used_as_often_and_as_long_as_it_says() {
     let given = terms(&machine, 2, 1_000);
     machine.act(Action::PutToken { token: twice, terms: given.clone() });
     assert_eq!(tokens::terms(&machine.base, twice).unwrap(), None, "below the level nothing is stored");
-    machine.raise_to(Feature::Tokens.level());
+    machine.raise_to(5);
     machine.act(Action::PutToken { token: twice, terms: given.clone() });
     assert_eq!(tokens::terms(&machine.base, twice).unwrap(), given);
 

@@ -14,7 +14,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, ConvertedBlocks};
-use crate::feature_level::{Feature, NEWEST_FEATURE_LEVEL};
+use crate::migrate::FORMAT;
+use crate::migrate::rules::Rule;
 use crate::snapshots::activity::ChangeSearch;
 use crate::test_kit::builders::{ROOT, chmod, link, move_to, row, truncate};
 use crate::test_kit::machine::Machine;
@@ -48,7 +49,7 @@ fn a_search_finds_a_change_exactly_if_users_can_see_one() {
         // In most runs, many searches for snapshots are abandoned, so that the shared history is used.
         let coverage_records = [1, 3, 5, Tunables::PRODUCTION.coverage_records][seed as usize % 4];
         Tunables { coverage_records, ..Tunables::PRODUCTION }.install();
-        let level = if seed % 8 < 4 { Feature::Snapshots.level() } else { NEWEST_FEATURE_LEVEL };
+        let level = if seed % 8 < 4 { Rule::Snapshots.level() } else { FORMAT };
         let (mut files, rng) = (Files::at_level(level), &mut StdRng::seed_from_u64(seed));
         files.machine.max_removals = rng.random_range(0..3);
         let mut watched = Vec::new();
@@ -140,8 +141,8 @@ fn a_file_that_has_left_and_the_removal_of_hidden_extents_are_no_changes() {
 
 #[test]
 fn a_conversion_to_fewer_replicas_is_no_change() {
-    let (mut machine, pool) = (Machine::with(1, 3), PoolId::with_replicas(1));
-    machine.raise_to(Feature::Snapshots.level());
+    let (mut machine, pool) = (Machine::in_first_format(1, 3), PoolId::with_replicas(1));
+    machine.raise_to(Rule::Snapshots.level());
     machine.register(1, "a", &[1]);
     let mut files = Files::on(machine);
     let (file, block) = files.file(ROOT, "file");

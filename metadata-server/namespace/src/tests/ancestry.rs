@@ -8,7 +8,7 @@ use cairn_proto::protocol::metadata::NewNode;
 
 use crate::ancestry::{self, MAX_DEPTH, Search};
 use crate::batch_paths::BatchPaths;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::Inode;
 use crate::state::State;
 use crate::storage::Transaction;
@@ -44,7 +44,7 @@ fn a_search_ends_at_the_root_or_at_the_depth_limit() {
 
 #[test]
 fn each_kind_of_path_is_shortened_at_its_own_limit() {
-    let mut machine = Machine::at_level(Feature::AccessControl.level());
+    let mut machine = Machine::at_level(Rule::AccessControl.level());
     let session = machine.open_session();
     // With its slash, this name takes 16 bytes, so 256 of them fill the 4,096 bytes of a path in a batch.
     let name = "fifteen-letters";

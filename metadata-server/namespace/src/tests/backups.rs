@@ -12,8 +12,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
 use crate::keys::{self, CLUSTER_WIDE, KeyFields, NO_INODE, Table};
+use crate::migrate::rules::Rule;
 use crate::read::{self, Direction};
 use crate::test_kit::builders::{ROOT, block, truncate, unlink, whole_block};
 use crate::test_kit::machine::{Base, Machine};
@@ -50,7 +50,7 @@ fn named_by_files(base: &Base) -> BTreeSet<BlockId> {
 
 impl Files {
     fn new(seed: u64) -> Self {
-        let mut machine = Machine::at_level(Feature::Backups.level());
+        let mut machine = Machine::at_level(5);
         machine.max_removals = 2;
         machine.act(Action::IndexNames { limit: 9 });
         let session = machine.open_session();
@@ -164,7 +164,7 @@ fn all_pages_together_are_the_state_and_it_can_begin_anew() {
 
 #[test]
 fn a_restore_skips_every_inode_number_that_was_allocated_and_few_more_if_it_knows_a_bound() {
-    let bounded = Feature::BoundedInodeNumbers.level();
+    let bounded = Rule::BoundedInodeNumbers.level();
     for (level, reservations, is_small) in [(bounded, 0, true), (bounded, 20_000, true), (bounded - 1, 2000, false)] {
         let mut machine = Machine::at_level(level);
         let (session, backup) = (machine.open_session(), machine.base.clone());
@@ -185,7 +185,7 @@ fn a_restore_skips_every_inode_number_that_was_allocated_and_few_more_if_it_know
 
 #[test]
 fn below_the_feature_level_there_are_none() {
-    let mut machine = Machine::at_level(Feature::BlockGc.level());
+    let mut machine = Machine::at_level(Rule::BlockGc.level());
     assert_eq!(machine.act(Action::BeginBackup { until: UNTIL }), Outcome::Done);
     assert!(backups::all(&machine.base).unwrap().is_empty());
 }

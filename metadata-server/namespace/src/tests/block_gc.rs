@@ -7,7 +7,7 @@ use cairn_proto::protocol::metadata::{Mutation, NewNode};
 
 use crate::block_gc::Watermark;
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, block, new_extent, registration, row, unlink, whole_block};
 use crate::test_kit::machine::Machine;
 use crate::{cluster, condemned};
@@ -19,8 +19,8 @@ struct Files {
 
 impl Files {
     fn at_level(level: u32) -> Self {
-        let (mut machine, session) = Machine::with_session();
-        machine.raise_to(level);
+        let mut machine = Machine::at_level(level);
+        let session = machine.open_session();
         Self { machine, session }
     }
 
@@ -82,7 +82,7 @@ impl Files {
 
 #[test]
 fn below_the_feature_level_nothing_is_recorded_and_nothing_condemned() {
-    let mut files = Files::at_level(Feature::BlockGc.level() - 1);
+    let mut files = Files::at_level(Rule::BlockGc.level() - 1);
     let inode = files.create("a");
     files.commit(inode, block(1), None, &[]).unwrap();
     files.unlink("a");
@@ -94,7 +94,7 @@ fn below_the_feature_level_nothing_is_recorded_and_nothing_condemned() {
 
 #[test]
 fn only_the_last_reference_condemns_a_block() {
-    let mut files = Files::at_level(Feature::BlockGc.level());
+    let mut files = Files::at_level(Rule::BlockGc.level());
     let (a, b) = (files.create("a"), files.create("b"));
     files.commit(a, block(1), Some(1), &[]).unwrap();
     files.commit(b, block(1), Some(1), &[]).unwrap();
@@ -116,7 +116,7 @@ fn only_the_last_reference_condemns_a_block() {
 
 #[test]
 fn a_commit_counts_no_replica_that_may_be_deleted() {
-    let mut files = Files::at_level(Feature::BlockGc.level());
+    let mut files = Files::at_level(Rule::BlockGc.level());
     let (a, b) = (files.create("a"), files.create("b"));
     files.commit(a, block(1), Some(1), &[]).unwrap();
     files.unlink("a");
@@ -139,7 +139,7 @@ fn a_commit_counts_no_replica_that_may_be_deleted() {
 
 #[test]
 fn a_block_that_is_condemned_again_outlives_the_end_of_the_first_time() {
-    let mut files = Files::at_level(Feature::BlockGc.level());
+    let mut files = Files::at_level(Rule::BlockGc.level());
     let a = files.create("a");
     files.commit(a, block(1), Some(1), &[]).unwrap();
     files.commit(a, block(2), Some(1), &[]).unwrap();
@@ -160,7 +160,7 @@ fn a_block_that_is_condemned_again_outlives_the_end_of_the_first_time() {
 
 #[test]
 fn repair_wants_replicas_that_no_delete_reaches() {
-    let mut files = Files::at_level(Feature::BlockGc.level());
+    let mut files = Files::at_level(Rule::BlockGc.level());
     files.add_disks();
     let a = files.create("a");
     files.commit(a, block(1), Some(1), &[3]).unwrap();
@@ -183,7 +183,7 @@ fn repair_wants_replicas_that_no_delete_reaches() {
 
 #[test]
 fn damage_to_a_block_without_files_is_kept_until_the_block_is_condemned() {
-    let mut files = Files::at_level(Feature::BlockGc.level());
+    let mut files = Files::at_level(Rule::BlockGc.level());
     files.add_disks();
     let a = files.create("a");
     let damage = |files: &mut Files| {

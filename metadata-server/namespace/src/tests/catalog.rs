@@ -4,8 +4,8 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, TokenId};
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::catalog::{
-    AccessKey, AnonymousReads, BucketCreation, BucketSettings, Credentials, GatewayReply, KeyUser, LifecycleRules,
-    MAX_ACCESS_KEYS, MAX_BUCKETS,
+    AccessKey, AnonymousReads, BucketCreation, BucketSettings, Credentials, KeyUser, LifecycleRules, MAX_ACCESS_KEYS,
+    MAX_BUCKETS,
 };
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::RenameMode;
@@ -13,7 +13,7 @@ use cairn_proto::protocol::{FsError, Role};
 
 use super::tree::Files;
 use crate::command::{Action, CatalogChange, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, chmod, move_to, named, remove_directory, rename, unlink};
 use crate::{access, catalog, invariants, keys};
 
@@ -70,16 +70,16 @@ impl Files {
 
     /// Returns the IDs of the keys and the names of the buckets that a gateway with this grant receives.
     fn known_to(&self, grant: Grant) -> (String, String) {
-        let reply = catalog::fetch(&self.machine.base, &grant, None, None).unwrap();
-        let GatewayReply::Catalog { keys: Some((_, keys)), buckets: Some((_, buckets)) } = reply else { panic!() };
-        let keys: Vec<_> = keys.into_iter().map(|key| key.credentials.id).collect();
-        (keys.join(" "), buckets.into_iter().map(|bucket| bucket.name).collect::<Vec<_>>().join(" "))
+        let reply = catalog::fetch_all(&self.machine.base, &grant, None, None).unwrap();
+        let (Some((_, keys)), Some((_, buckets))) = reply else { panic!() };
+        let keys: Vec<_> = keys.into_iter().map(|(key, _)| key.credentials.id).collect();
+        (keys.join(" "), buckets.into_iter().map(|(bucket, _)| bucket.name).collect::<Vec<_>>().join(" "))
     }
 }
 
 #[test]
 fn the_catalog_needs_its_feature_level() {
-    let mut files = Files::at_level(Feature::Objects.level() - 1);
+    let mut files = Files::at_level(Rule::Objects.level() - 1);
     let before = files.machine.base.clone();
     assert_eq!(files.create_key("a", USER, ROOT), Err(FsError::NotSupported));
     assert_eq!(files.add_bucket("a", ROOT, ROOT), Err(FsError::NotSupported));
@@ -150,8 +150,7 @@ fn a_gateway_learns_only_what_its_grant_covers() {
 fn only_the_parts_that_have_changed_are_sent_again() {
     let (mut files, mut known) = (Files::new(), (None, None));
     let mut changed = |files: &Files| {
-        let reply = catalog::fetch(&files.machine.base, &Grant::ALL, known.0, known.1).unwrap();
-        let GatewayReply::Catalog { keys, buckets } = reply else { panic!() };
+        let (keys, buckets) = catalog::fetch_all(&files.machine.base, &Grant::ALL, known.0, known.1).unwrap();
         let (keys, buckets) = (keys.map(|(version, _)| version), buckets.map(|(version, _)| version));
         known = (keys.or(known.0), buckets.or(known.1));
         (keys.is_some(), buckets.is_some())
@@ -243,7 +242,7 @@ fn the_check_finds_a_damaged_catalog() {
 
 #[test]
 fn settings_and_restricted_keys_need_their_feature_level() {
-    let mut files = Files::at_level(Feature::BucketSettings.level() - 1);
+    let mut files = Files::at_level(6);
     let directory = files.directory(ROOT, "a");
     files.create_key("k", USER, ROOT).unwrap();
     files.add_bucket("a", directory, ROOT).unwrap();
@@ -261,7 +260,7 @@ fn settings_and_restricted_keys_need_their_feature_level() {
 
 #[test]
 fn a_client_creates_a_bucket_only_from_an_empty_directory_and_with_a_key_that_may() {
-    let mut files = Files::at_level(Feature::BucketSettings.level());
+    let mut files = Files::at_level(7);
     let [full, empty, expiring] = ["full", "empty", "expiring"].map(|name| files.directory(ROOT, name));
     files.file(full, "private");
     files.create_key("plain", USER, ROOT).unwrap();
@@ -275,7 +274,6 @@ fn a_client_creates_a_bucket_only_from_an_empty_directory_and_with_a_key_that_ma
     for key in ["refused", "elsewhere", "missing"] {
         assert_eq!(files.create_bucket("empty", empty, Some(key)), Err(FsError::AccessDenied), "{key}");
     }
-    assert_eq!(files.known_to(Grant::ALL), ("elsewhere plain tests".into(), String::new()), "an older gateway");
     assert_eq!(catalog::fetch_all(&files.machine.base, &Grant::ALL, None, None).unwrap().0.unwrap().1.len(), 4);
 
     files.create_bucket("empty", empty, Some("plain")).unwrap();
@@ -288,7 +286,7 @@ fn a_client_creates_a_bucket_only_from_an_empty_directory_and_with_a_key_that_ma
 
 #[test]
 fn rules_need_an_administrators_permission_and_a_key_that_may_write() {
-    let mut files = Files::at_level(Feature::BucketSettings.level());
+    let mut files = Files::at_level(7);
     let (bucket, other) = (files.directory(ROOT, "a"), files.directory(ROOT, "other"));
     files.add_bucket("a", bucket, ROOT).unwrap();
     files.create_key("k", USER, bucket).unwrap();
@@ -312,7 +310,7 @@ fn rules_need_an_administrators_permission_and_a_key_that_may_write() {
 
 #[test]
 fn settings_obey_the_grant_and_end_with_their_bucket() {
-    let mut files = Files::at_level(Feature::BucketSettings.level());
+    let mut files = Files::at_level(7);
     let [kept, removed] = ["kept", "removed"].map(|name| files.directory(ROOT, name));
     files.create_key("k", USER, ROOT).unwrap();
     for (name, directory) in [("kept", kept), ("removed", removed)] {
@@ -349,7 +347,7 @@ fn settings_obey_the_grant_and_end_with_their_bucket() {
 
 #[test]
 fn a_file_has_moved_only_if_its_directory_was_renamed_and_never_earlier_than_that() {
-    let level = Feature::RenameTimes.level();
+    let level = Rule::RenameTimes.level();
     for (level, is_recorded) in [(level - 1, false), (level, true)] {
         let mut files = Files::at_level(level);
         let bucket = files.directory(ROOT, "bucket");

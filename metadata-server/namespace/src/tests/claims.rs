@@ -7,7 +7,7 @@ use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, MutationResult, NewNode, OpenMode, Stamp};
 
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, batch, inline_extent, new_extent, rename_in, stamp, unlink, with_fences};
 use crate::test_kit::machine::Machine;
 use crate::{claims, read, restored};
@@ -34,7 +34,7 @@ impl Scene {
     }
 
     fn revoked() -> Self {
-        let mut scene = Self::at_level(Feature::Claims.level());
+        let mut scene = Self::at_level(Rule::Claims.level());
         scene.machine.act(Action::RevokeLeases { session: scene.holder, inodes: vec![ROOT, scene.file] });
         scene.machine.check();
         scene
@@ -189,7 +189,7 @@ fn a_name_conflicts_if_another_session_has_used_it_and_removed_it_again() {
 
 #[test]
 fn an_expired_session_resumes_in_the_next_epoch_with_its_slots_and_claims() {
-    let mut scene = Scene::at_level(Feature::Claims.level());
+    let mut scene = Scene::at_level(Rule::Claims.level());
     scene.lock(scene.holder).unwrap();
     scene.machine.act(Action::ExpireSession { session: scene.holder });
     scene.machine.check();
@@ -261,14 +261,14 @@ fn level_6_has_no_claims() {
     scene.machine.act(Action::RevokeLeases { session: scene.holder, inodes: vec![scene.file] });
     assert!(scene.resume(1).is_none() && scene.machine.base == before);
     scene.machine.act(Action::ExpireSession { session: scene.holder });
-    scene.machine.raise_to(Feature::Claims.level());
+    scene.machine.raise_to(Rule::Claims.level());
     assert_eq!(scene.resume(1), None);
     scene.machine.check();
 }
 
 #[test]
 fn a_logged_last_close_needs_no_recall_of_the_session_that_has_unlinked_the_file() {
-    let mut machine = Machine::at_level(Feature::Claims.level());
+    let mut machine = Machine::at_level(Rule::Claims.level());
     let (reader, remover) = (machine.open_session(), machine.open_session());
     let file = machine.create(remover, ROOT, "file", NewNode::File, None).inode;
     machine.mutate(remover, Mutation::LeaseInAdvance { inodes: vec![file] }).unwrap();

@@ -18,8 +18,8 @@ use super::model_defrag::command;
 use super::model_snapshots::create;
 use crate::command::{Action, ConvertedBlocks, Outcome};
 use crate::defrag::step::{Conditions, Step};
-use crate::feature_level::Feature;
 use crate::freed_blocks::{Moved, is_freed};
+use crate::migrate::rules::Rule;
 use crate::snapshots::SnapshotView;
 use crate::storage::ReadView;
 use crate::test_kit::builders::{ROOT, copy, row, truncate, unlink, whole_block};
@@ -41,7 +41,7 @@ struct Files {
 
 impl Files {
     fn at_level(level: u32) -> Self {
-        let mut machine = Machine::with(1, 3);
+        let mut machine = Machine::in_first_format(1, 3);
         machine.raise_to(level);
         machine.register(1, "a", &[1, 2]);
         Self { session: machine.open_session(), machine, last_number: 0 }
@@ -49,7 +49,7 @@ impl Files {
 
     /// Gives the root a class.
     fn with(pool: PoolId, after_s: u32) -> Self {
-        let mut files = Self::at_level(Feature::StorageClasses.level());
+        let mut files = Self::at_level(Rule::StorageClasses.level());
         files.set(pool, after_s);
         files
     }
@@ -326,25 +326,25 @@ fn a_copy_shares_shards_within_its_class_and_is_converted_in_another() {
 }
 
 #[test]
-fn classes_labels_and_compression_need_their_feature_level() {
-    let mut files = Files::at_level(Feature::StorageClasses.level() - 1);
+fn classes_and_labels_need_their_feature_level() {
+    let mut files = Files::at_level(Rule::StorageClasses.level() - 1);
     let (file, label) =
         (files.create("file"), Action::LabelDisks { disks: vec![DiskId(1)], label: Some(DiskLabel::Ssd) });
     let state = |files: &Files| {
         let (table, servers) =
             (cluster::partition_table(&files.machine.base), cluster::chunk_servers(&files.machine.base));
         let table = table.unwrap();
-        (table.epoch.0, table.allows_compression, table.folder_pools.len(), servers.unwrap()[0].labels.len())
+        (table.epoch.0, table.folder_pools.len(), servers.unwrap()[0].labels.len())
     };
     files.set(coded(1), 0);
     files.machine.act(label.clone());
     let (_, commit) = files.commit(file, 0, coded(1), LARGE);
     assert_eq!(files.machine.mutate(files.session, commit), Err(FsError::Invalid));
     let (epoch, ..) = state(&files);
-    assert_eq!(state(&files), (epoch, false, 0, 0));
-    files.machine.raise_to(Feature::StorageClasses.level());
+    assert_eq!(state(&files), (epoch, 0, 0));
+    files.machine.raise_to(Rule::StorageClasses.level());
     files.machine.act(label);
-    assert_eq!(state(&files), (epoch + 1, true, 0, 1));
+    assert_eq!(state(&files), (epoch + 1, 0, 1));
 }
 
 /// Returns a file system of this level whose root has a class, and a file with one block in `pool`.
@@ -459,7 +459,7 @@ fn only_an_empty_pool_changes_its_owners_without_a_move() {
         let mut older = Files::with(pool, 0);
         assert!(!older.moves_at_once(pool, 1, 2));
 
-        let mut files = Files::at_level(Feature::EmptyPools.level());
+        let mut files = Files::at_level(Rule::EmptyPools.level());
         files.set(pool, 0);
         let file = files.create("file");
         let (_, in_flight) = files.commit(file, 0, pool, LARGE);

@@ -11,11 +11,11 @@ use cairn_proto::protocol::chunk_control::Registration;
 use cairn_proto::protocol::metadata::{NewNode, Query, QueryResult};
 
 use crate::command::{Action, Command, Outcome};
-use crate::feature_level::NEWEST_FEATURE_LEVEL;
+use crate::migrate::FORMAT;
 use crate::storage::{StorageError, Transaction};
 use crate::test_kit::builders::{ROOT, block, commit, new_extent, registration, row, whole_block};
 use crate::test_kit::machine::Machine;
-use crate::{apply, cluster, feature_level};
+use crate::{apply, cluster, migrate};
 
 fn register(machine: &mut Machine, new: Registration) -> (u32, Vec<u32>) {
     match machine.act(Action::RegisterChunkServer(new)) {
@@ -54,7 +54,7 @@ fn chunk_servers_keep_their_numbers_and_wiped_ones_get_new_ones() {
 
 #[test]
 fn rows_go_in_against_the_epoch_and_only_if_they_are_sound() {
-    let mut machine = Machine::new();
+    let mut machine = Machine::at_level(1);
     register(&mut machine, registration(1, 7001, &[11, 12]));
     let one = |partition: u32, row: PartitionRow| vec![(PartitionId(partition), row)];
     assert_eq!(install(&mut machine, 1, one(0, row(&[1], &[]))), (0, false), "another base");
@@ -102,7 +102,9 @@ fn a_commit_by_owners_that_were_is_refused() {
 
 #[test]
 fn what_a_commit_missed_waits_for_repair_if_the_disk_is_an_owner() {
-    let (mut machine, session) = Machine::with_session();
+    // A later format would skip the move, because the pool is empty.
+    let mut machine = Machine::at_level(7);
+    let session = machine.open_session();
     register(&mut machine, registration(1, 7001, &[11, 12, 13, 14]));
     let all = (0..1024).map(|partition| (PartitionId(partition), row(&[1, 2], &[3]))).collect();
     install(&mut machine, 0, all);
@@ -138,14 +140,17 @@ fn initializing_twice_changes_nothing() {
     machine.act(Action::Initialize { cluster: ClusterId(8), partitions: 4, replicas: 1 });
     assert!(machine.base == before);
     let record = cluster::cluster(&machine.base).unwrap().unwrap();
-    assert_eq!((record.cluster, record.partitions, record.replicas, record.feature_level), (ClusterId(7), 1024, 3, 1));
+    assert_eq!(
+        (record.cluster, record.partitions, record.replicas, record.feature_level),
+        (ClusterId(7), 1024, 3, FORMAT)
+    );
     let Ok(QueryResult::Statfs(statfs)) = machine.ask(Query::Statfs) else { panic!() };
     assert_eq!(statfs.inodes, 1);
 }
 
 #[test]
 fn node_ids_and_feature_levels_only_grow() {
-    let mut machine = Machine::new();
+    let mut machine = Machine::at_level(1);
     assert_eq!(machine.act(Action::AllocateMetadataNode), Outcome::MetadataNode(MetadataNodeId(101)));
     assert_eq!(machine.act(Action::AllocateMetadataNode), Outcome::MetadataNode(MetadataNodeId(102)));
     for (level, expected) in [(2, 2), (1, 2)] {
@@ -157,8 +162,8 @@ fn node_ids_and_feature_levels_only_grow() {
 #[test]
 fn a_level_of_a_newer_program_is_not_applied() {
     let machine = Machine::new();
-    feature_level::check_state(&machine.base).unwrap();
-    let action = Action::RaiseFeatureLevel { level: NEWEST_FEATURE_LEVEL + 1 };
+    migrate::check_state(&machine.base).unwrap();
+    let action = Action::RaiseFeatureLevel { level: FORMAT + 1 };
     let command = Command { request: RequestId(1), time: Timestamp { seconds: 1, nanos: 0 }, action };
     let refused = apply(&mut Transaction::new(&machine.base), &command);
     assert!(matches!(refused, Err(StorageError::TooNew { .. })), "{refused:?}");

@@ -14,7 +14,7 @@ use rand::{RngExt, SeedableRng};
 use super::model_trash::with_trash;
 use super::tree::Files;
 use super::usage::set_xattr;
-use crate::feature_level::NEWEST_FEATURE_LEVEL;
+use crate::migrate::FORMAT;
 use crate::test_kit::builders::{ROOT, allocation, link, move_to, remove_directory, unlink};
 use crate::trash;
 use crate::usage::owners;
@@ -46,7 +46,7 @@ fn count(files: &Files, top: InodeId, by: OwnerKind) -> Vec<(u32, u64, u64)> {
 #[test]
 fn each_inode_counts_once_for_its_owner() {
     Tunables { server_page_entries: 2, ..Tunables::PRODUCTION }.install();
-    let mut files = Files::at_level(NEWEST_FEATURE_LEVEL);
+    let mut files = Files::at_level(FORMAT);
     let top = files.directory(ROOT, "top");
     let inner = files.directory(top, "inner");
     let [linked, open, outside] = [(inner, "a"), (top, "b"), (ROOT, "c")].map(|(at, name)| files.file(at, name).0);
@@ -76,7 +76,7 @@ fn the_owners_add_up_to_the_usage_of_every_directory() {
     for seed in 0..10 * cairn_testing::scale() as u64 {
         eprintln!("seed {seed}");
         Tunables { server_page_entries: 1 + seed as u32 % 5, ..Tunables::PRODUCTION }.install();
-        let (rng, mut files) = (&mut StdRng::seed_from_u64(seed), Files::at_level(NEWEST_FEATURE_LEVEL));
+        let (rng, mut files) = (&mut StdRng::seed_from_u64(seed), Files::at_level(FORMAT));
         for _ in 0..300 {
             let inode = files.inodes(NodeKind::File).choose(rng).copied().unwrap_or(ROOT);
             let change = match rng.random_range(0..8) {
@@ -102,7 +102,7 @@ fn the_owners_add_up_to_the_usage_of_every_directory() {
 #[test]
 fn a_page_of_owners_ends_after_its_inodes_or_a_long_walk() {
     Tunables { server_page_entries: 2, ..Tunables::PRODUCTION }.install();
-    let mut files = Files::at_level(NEWEST_FEATURE_LEVEL);
+    let mut files = Files::at_level(FORMAT);
     let top = files.directory(ROOT, "top");
     // A page may know 16 directories, among them the top.
     for (depth, examined) in [(15, 2), (16, 1)] {

@@ -20,7 +20,8 @@ use crate::command::{Action, ConvertedBlocks, Defragmented, Outcome, TrashChange
 use crate::defrag::deferred::{self, Deletions};
 use crate::defrag::queue;
 use crate::defrag::step::{Conditions, Step};
-use crate::feature_level::Feature;
+use crate::migrate::FORMAT;
+use crate::migrate::rules::Rule;
 use crate::records::StoredExtent;
 use crate::snapshots::catalog;
 use crate::test_kit::builders::{ROOT, copy, inline_extent, row, truncate, unlink};
@@ -39,11 +40,11 @@ struct Files {
 
 impl Files {
     fn new() -> Self {
-        Self::at_level(Feature::Defragmentation.level())
+        Self::at_level(Rule::Defragmentation.level())
     }
 
     fn at_level(level: u32) -> Self {
-        let mut machine = Machine::with(1, 3);
+        let mut machine = Machine::in_first_format(1, 3);
         machine.raise_to(level);
         machine.register(1, "a", &[1]);
         Self { session: machine.open_session(), machine, last_number: 0 }
@@ -359,8 +360,18 @@ fn a_backup_keeps_the_old_blocks() {
 }
 
 #[test]
+fn a_new_session_does_not_cancel_a_rewrite() {
+    let mut files = Files::at_level(FORMAT);
+    let file = files.fragmented();
+    let step = Defragmented { newest_session: SessionId(0), ..files.plan() };
+    files.machine.open_session();
+    files.machine.act(Action::Defragment(step));
+    assert_eq!(files.extents(file).len(), 1);
+}
+
+#[test]
 fn files_from_before_the_feature_level_are_found_by_one_scan() {
-    let mut files = Files::at_level(Feature::Defragmentation.level() - 1);
+    let mut files = Files::at_level(Rule::Defragmentation.level() - 1);
     let (sparse, merged, cut) = (files.create(), files.fragmented(), files.create());
     files.write(sparse, &(0..tunables().defrag_step as u64).map(|number| (number * 2, 1)).collect::<Vec<_>>());
     files.write(cut, &[(0, 1000)]);
@@ -368,9 +379,9 @@ fn files_from_before_the_feature_level_are_found_by_one_scan() {
     files.machine.condemn(usize::MAX);
     files.machine.act(Action::SetDefrag { enabled: false });
     assert!(is_done(&files.machine.base) && queue::is_enabled(&files.machine.base).unwrap());
-    files.machine.raise_to(Feature::Defragmentation.level());
+    files.machine.raise_to(Rule::Defragmentation.level());
     files.machine.act(Action::ScanForDefrag);
-    assert!(queue::is_scanning(&files.machine.base).unwrap());
+    assert!(read::raw(&files.machine.base, &crate::keys::defrag_scan()).unwrap().is_some());
     files.defragment();
     assert_eq!((files.extents(merged).len(), files.space(cut)), (1, 1));
 }
@@ -413,7 +424,7 @@ fn queued_and_deferred(files: &Files) -> (usize, u64) {
 #[test]
 fn shared_ranges_wait_outside_the_queue_until_no_snapshot_shares_them() {
     Tunables { defrag_step: 2, ..Tunables::PRODUCTION }.install();
-    let (mut files, mut deletions) = (Files::at_level(Feature::DeferredDefrag.level()), Deletions::default());
+    let (mut files, mut deletions) = (Files::at_level(7), Deletions::default());
     let fragmented = [(); 3].map(|()| files.fragmented());
     let [oldest, older, newer] = ["oldest", "older", "newer"].map(|name| snapshot_of_root(&mut files, name));
     files.machine.act(Action::DeleteSnapshot { snapshot: oldest });
@@ -439,7 +450,7 @@ fn shared_ranges_wait_outside_the_queue_until_no_snapshot_shares_them() {
 #[test]
 fn an_outdated_deferral_leaves_the_range_in_the_queue() {
     type Event = fn(&mut Files, InodeId, SnapshotId);
-    let level = Feature::DeferredDefrag.level();
+    let level = 7;
     let events: [(u32, Event, bool); 4] = [
         (level, |_, _, _| {}, true),
         (level - 1, |_, _, _| {}, false),
@@ -460,7 +471,7 @@ fn an_outdated_deferral_leaves_the_range_in_the_queue() {
 
 #[test]
 fn a_block_that_the_trash_uses_leaves_the_queue_until_the_entry_expires() {
-    let mut files = Files::at_level(Feature::Trash.level());
+    let mut files = Files::at_level(8);
     files.machine.act(Action::ChangeTrash(TrashChange::Set { keep_s: 60 }));
     let file = files.create();
     files.write(file, &[(0, RANGE)]);

@@ -6,7 +6,7 @@ use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::codec;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{DiskId, InodeId, PoolId, SessionId, TableEpoch};
+use cairn_proto::ids::{DiskId, Generation, InodeId, PoolId, SessionId, TableEpoch};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
@@ -157,8 +157,9 @@ fn names() -> impl Strategy<Value = Mutation> {
 
 fn bytes_of_files() -> impl Strategy<Value = Mutation> {
     let commit = (inode(), prop::collection::vec(extent(), 0..4), any::<[bool; 2]>(), number(), of(time())).prop_map(
-        |(inode, extents, [append, clear_suid_sgid], minimum_size, mtime)| Mutation::Commit {
+        |(inode, extents, [append, clear_suid_sgid], minimum_size, mtime)| Mutation::CommitStored {
             inode,
+            generations: vec![Generation(1); extents.len()],
             extents,
             append,
             minimum_size,

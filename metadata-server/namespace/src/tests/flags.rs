@@ -9,10 +9,10 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, allocation, chmod, copy, inline_extent, truncate};
 
-const LEVEL: u32 = Feature::InodeFlags.level();
+const LEVEL: u32 = Rule::InodeFlags.level();
 
 fn flags(inode: InodeId, letters: &'static str) -> Mutation {
     Mutation::SetXattr { inode, name: FLAGS_XATTR.into(), value: letters.into(), mode: XattrMode::Any }

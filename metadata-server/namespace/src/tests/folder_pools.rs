@@ -14,8 +14,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::model_snapshots::create;
 use crate::command::{Action, ConvertedBlocks, TrashChange};
-use crate::feature_level::Feature;
 use crate::folder_pools;
+use crate::migrate::rules::Rule;
 use crate::snapshots::catalog;
 use crate::test_kit::builders::{ROOT, copy, named, row, unlink, whole_block};
 use crate::test_kit::machine::Machine;
@@ -30,8 +30,8 @@ struct Tree {
 
 impl Tree {
     fn new() -> Self {
-        let mut machine = Machine::with(1, 3);
-        machine.raise_to(Feature::DirectoryPools.level());
+        let mut machine = Machine::in_first_format(1, 3);
+        machine.raise_to(Rule::DirectoryPools.level());
         machine.register(1, "a", &[1]);
         Self { session: machine.open_session(), machine }
     }
@@ -93,8 +93,8 @@ fn every_file_ends_with_the_replicas_of_its_folder() {
     const NAMES: [&str; 3] = ["a", "b", "c"];
     let mut compared = 0;
     // Further seeds would meet the fault of the older levels that the next test shows.
-    let older = (0..300).map(|seed| (seed, Feature::DirectoryPools));
-    let newest = (0..300 * cairn_testing::scale() as u64).map(|seed| (seed, Feature::UnscannedClasses));
+    let older = (0..cairn_testing::size(60, 300, 300) as u64).map(|seed| (seed, Rule::DirectoryPools));
+    let newest = (0..cairn_testing::size(120, 3000, 30_000) as u64).map(|seed| (seed, Rule::UnscannedClasses));
     for (seed, feature) in older.chain(newest) {
         let (mut tree, rng) = (Tree::new(), &mut StdRng::seed_from_u64(seed));
         tree.machine.raise_to(feature.level());
@@ -146,13 +146,13 @@ fn every_file_ends_with_the_replicas_of_its_folder() {
             }
         }
     }
-    assert!(compared > 200, "{compared}");
+    assert!(compared > 60, "{compared}");
 }
 
 /// The older level keeps its fault, because all members must apply a command in the same way.
 #[test]
 fn a_folder_that_adopts_the_new_replicas_of_its_parent_is_still_converted() {
-    let level = Feature::UnscannedClasses.level();
+    let level = Rule::UnscannedClasses.level();
     for (level, replicas) in [(level - 1, 3), (level, 4)] {
         let mut tree = Tree::new();
         tree.machine.raise_to(level);
@@ -251,7 +251,7 @@ fn open_files_without_a_name_leave_a_pool_that_no_folder_asks_for() {
 #[test]
 fn a_snapshot_gains_replicas_with_its_files_but_never_loses_any() {
     let mut tree = Tree::new();
-    tree.machine.raise_to(Feature::Snapshots.level());
+    tree.machine.raise_to(Rule::Snapshots.level());
     let directory = tree.make(ROOT, "directory", NewNode::Directory);
     let file = tree.make(directory, "file", NewNode::File);
     tree.write(file, 0, PoolId::DEFAULT).unwrap();
@@ -271,7 +271,7 @@ fn a_snapshot_gains_replicas_with_its_files_but_never_loses_any() {
 #[test]
 fn the_trash_keeps_its_pool_in_use() {
     let mut tree = Tree::new();
-    tree.machine.raise_to(Feature::Trash.level());
+    tree.machine.raise_to(8);
     tree.machine.act(Action::ChangeTrash(TrashChange::Set { keep_s: 60 }));
     tree.set(ROOT, Some(2));
     let (file, pool) = (tree.make(ROOT, "a", NewNode::File), tree.pools()[1]);

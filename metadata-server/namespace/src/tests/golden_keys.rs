@@ -14,8 +14,8 @@ use cairn_proto::protocol::trash::TrashKey;
 use cairn_proto::protocol::weights::Weighed;
 
 use super::golden_records::{FROZEN, assert_golden};
-use crate::feature_level::NEWEST_FEATURE_LEVEL;
 use crate::keys::{self, Counter, Table};
+use crate::migrate::FORMAT;
 use crate::test_kit::builders::named;
 
 #[test]
@@ -167,7 +167,7 @@ fn keys_of_the_trash_are_what_they_were() {
 #[test]
 fn a_released_level_gets_no_new_table() {
     let (released_level, released_tables) = (9, 76);
-    assert!(Table::ALL.len() == released_tables || NEWEST_FEATURE_LEVEL > released_level, "{FROZEN}");
+    assert!(Table::ALL.len() == released_tables || FORMAT > released_level, "{FROZEN}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, Outcome};
-use crate::feature_level::{Feature, Features};
+use crate::migrate;
 use crate::snapshots::catalog;
 use crate::storage::ReadView;
 use crate::test_kit::builders::ROOT;
@@ -44,8 +44,8 @@ fn place((holder, session): &Sender, mode: HoldMode, tag: &str, snapshots: &[Sna
 /// Returns commands that hold a snapshot, fail to delete it and release it, each with its outcome.
 pub(super) fn refused_deletion(view: &dyn ReadView, snapshot: SnapshotId) -> Vec<(Action, Outcome)> {
     let hold = |snapshots: &[SnapshotId]| place(&administrator(), HoldMode::Replace, "t", snapshots);
-    if !Features::read(view).unwrap().has(Feature::Holds) {
-        return vec![(hold(&[snapshot]), Outcome::Holds(Err(HoldError::Unsupported)))];
+    if migrate::format(view).unwrap() < Some(7) {
+        return vec![(hold(&[snapshot]), Outcome::NotApplicable)];
     }
     vec![(hold(&[snapshot]), PLACED), (Action::DeleteSnapshot { snapshot }, Outcome::Held), (hold(&[]), PLACED)]
 }
@@ -101,7 +101,7 @@ fn random_holds_do_what_the_model_does() {
     Tunables { holds_per_holder: 6, held_snapshots_per_directory: 3, ..Tunables::PRODUCTION }.install();
     let mut seen = BTreeSet::new();
     for seed in 0..cairn_testing::size(30, 60, 3000) as u64 {
-        let (mut files, mut model) = (Files::at_level(Feature::Holds.level()), Model::default());
+        let (mut files, mut model) = (Files::at_level(7), Model::default());
         let (rng, mut created) = (&mut StdRng::seed_from_u64(seed), vec![SnapshotId(1 << 40)]);
         let directories = ["x", "y"].map(|name| files.directory(ROOT, name));
         // One name is the beginning of another, and the administrator has the name of a client.
@@ -161,7 +161,7 @@ fn random_holds_do_what_the_model_does() {
 
 #[test]
 fn a_client_at_its_limit_can_exchange_holds_and_leaves_room_for_the_largest_schedule() {
-    let mut files = Files::at_level(Feature::Holds.level());
+    let mut files = Files::at_level(7);
     let (vault, limit) = (client(&mut files, "vault"), tunables().held_snapshots_per_directory);
     // The schedule creates a snapshot before it deletes one, and a transfer needs a few temporary ones.
     assert!(MAX_KEPT + limit + 1 + 6 <= tunables().snapshots_per_directory);
@@ -181,7 +181,7 @@ fn a_client_at_its_limit_can_exchange_holds_and_leaves_room_for_the_largest_sche
 #[test]
 fn only_lasting_holds_survive_an_expiry_a_revocation_and_a_restore() {
     for is_restore in [false, true] {
-        let mut files = Files::at_level(Feature::Holds.level());
+        let mut files = Files::at_level(7);
         let (vault, [base, running]) = (client(&mut files, "vault"), [(); 2].map(|()| files.snapshot(ROOT)));
         files.machine.act(place(&vault, HoldMode::Replace, "t", &[base]));
         files.machine.act(place(&vault, HoldMode::ReplaceInSession, "t", &[running]));
@@ -202,12 +202,12 @@ fn only_lasting_holds_survive_an_expiry_a_revocation_and_a_restore() {
 
 #[test]
 fn holds_begin_at_their_level_and_only_in_an_own_session() {
-    let mut files = Files::at_level(Feature::Holds.level() - 1);
+    let mut files = Files::at_level(6);
     let (vault, other, snapshot) = (client(&mut files, "vault"), client(&mut files, "other"), files.snapshot(ROOT));
     let (hold, before) = (place(&vault, HoldMode::Add, "t", &[snapshot]), files.machine.base.clone());
-    assert_eq!(files.machine.act(hold.clone()), Outcome::Holds(Err(HoldError::Unsupported)));
+    assert_eq!(files.machine.act(hold.clone()), Outcome::NotApplicable);
     assert!(files.machine.base == before);
-    files.machine.raise_to(Feature::Holds.level());
+    files.machine.raise_to(7);
     for sender in [(vault.0, other.1), administrator()] {
         assert_eq!(
             files.machine.act(place(&sender, HoldMode::ReplaceInSession, "t", &[snapshot])),

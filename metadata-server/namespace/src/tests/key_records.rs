@@ -10,7 +10,7 @@ use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::revocation::Revocation;
 
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::test_kit::machine::Machine;
 use crate::{access_list, restored, tokens};
 
@@ -48,10 +48,10 @@ fn token(machine: &mut Machine, uses: u32) -> Option<TokenId> {
 
 #[test]
 fn only_a_cluster_that_had_tokens_admits_keys_at_their_first_use() {
-    assert_eq!(list(&Machine::at_level(Feature::Tokens.level())).policy(), RecordPolicy::NotRecorded);
-    assert_eq!(list(&Machine::at_level(Feature::KeyRecords.level())).policy(), RecordPolicy::Required);
-    let mut upgraded = Machine::at_level(Feature::Tokens.level());
-    upgraded.raise_to(Feature::KeyRecords.level());
+    assert_eq!(list(&Machine::at_level(5)).policy(), RecordPolicy::NotRecorded);
+    assert_eq!(list(&Machine::at_level(Rule::KeyRecords.level())).policy(), RecordPolicy::Required);
+    let mut upgraded = Machine::at_level(5);
+    upgraded.raise_to(Rule::KeyRecords.level());
     revoke(&mut upgraded, Role::Chunk, "c");
     assert_eq!(list(&upgraded).policy(), RecordPolicy::FirstUse);
     revoke(&mut upgraded, Role::Metadata, "m");
@@ -60,7 +60,7 @@ fn only_a_cluster_that_had_tokens_admits_keys_at_their_first_use() {
 
 #[test]
 fn a_revocation_covers_the_keys_of_one_name_for_good() {
-    let mut machine = Machine::at_level(Feature::KeyRecords.level());
+    let mut machine = Machine::at_level(Rule::KeyRecords.level());
     let revoked = [key(Role::Mount, "a", 1), key(Role::Mount, "a", 2)];
     let others = [key(Role::Mount, "ab", 1), key(Role::Admin, "a", 1)];
     for key in revoked.iter().chain(&others) {
@@ -78,7 +78,7 @@ fn a_revocation_covers_the_keys_of_one_name_for_good() {
 
 #[test]
 fn joining_uses_the_token_and_replaces_earlier_keys() {
-    let mut machine = Machine::at_level(Feature::KeyRecords.level());
+    let mut machine = Machine::at_level(Rule::KeyRecords.level());
     let (keys, token) = ([1, 2, 3].map(|number| key(Role::Mount, "a", number)), token(&mut machine, 2));
     let outcomes = keys.each_ref().map(|key| record(&mut machine, key, token));
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done, Outcome::NotApplicable]);
@@ -93,7 +93,7 @@ fn joining_uses_the_token_and_replaces_earlier_keys() {
 fn a_later_list_brings_a_backup_up_to_date() {
     let (stolen, late) = (key(Role::Admin, "stolen", 1), key(Role::Mount, "late", 2));
     let [mut backup, mut later] = [(); 2].map(|()| {
-        let mut machine = Machine::at_level(Feature::KeyRecords.level());
+        let mut machine = Machine::at_level(Rule::KeyRecords.level());
         record(&mut machine, &stolen, None);
         token(&mut machine, 1);
         machine

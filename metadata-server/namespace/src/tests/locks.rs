@@ -35,7 +35,7 @@ fn unlock(lock: LockRequest) -> Mutation {
 
 /// Two sessions and a file.
 fn machine() -> (Machine, SessionId, SessionId, InodeId) {
-    let mut machine = Machine::new();
+    let mut machine = Machine::at_level(1);
     let (one, two) = (machine.open_session(), machine.open_session());
     let inode = machine.create(one, ROOT, "f", NewNode::File, Some(OpenMode::Write)).inode;
     (machine, one, two, inode)

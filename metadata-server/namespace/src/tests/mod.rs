@@ -28,6 +28,7 @@ mod holds;
 mod inspection;
 mod key_records;
 mod locks;
+mod migration;
 mod model;
 mod model_acls;
 mod model_defrag;

@@ -9,13 +9,14 @@ use bytes::Bytes;
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent};
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SessionId};
 
 use super::model::Model;
 use crate::command::{Action, DefragItem, Defragmented, Rewrite};
 use crate::defrag::queue;
 use crate::defrag::recipe::Recipe;
 use crate::defrag::step::{Conditions, Step};
+use crate::keys::{self, Counter};
 use crate::storage::ReadView;
 use crate::{cluster, condemned, file_map, read};
 
@@ -55,7 +56,7 @@ pub(super) fn command(view: &dyn ReadView, step: &Step, mut store: impl FnMut(&R
         finished: step.finished.clone(),
         table: cluster::table_epoch(view).unwrap(),
         generation: condemned::watermark(view).unwrap().generation,
-        newest_session: queue::newest_session(view).unwrap(),
+        newest_session: SessionId(read::counter(view, Counter::LastSession, 0).unwrap()),
     }
 }
 
@@ -76,7 +77,7 @@ fn compose(model: &Model, pieces: &[Extent]) -> Bytes {
 
 /// Returns whether all queued work is done.
 pub(super) fn is_done(view: &dyn ReadView) -> bool {
-    !queue::is_scanning(view).unwrap()
+    read::raw(view, &keys::defrag_scan()).unwrap().is_none()
         && queue::items(view, None, 1).unwrap().is_empty()
         && condemned::unreferenced(view, None, 1).unwrap().is_empty()
 }

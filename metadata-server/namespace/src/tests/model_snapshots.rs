@@ -89,6 +89,11 @@ pub(super) fn bytes_of(live: &dyn ReadView, blocks: &Blocks, file: InodeId) -> B
     copy(live, blocks, file, &|query| answer(live, query).unwrap()).remove(&file).unwrap().bytes
 }
 
+/// Returns everything that can be read from the live files.
+pub(super) fn all_files(live: &dyn ReadView, blocks: &Blocks) -> impl PartialEq + std::fmt::Debug + use<> {
+    copy(live, blocks, InodeId::ROOT, &|query| answer(live, query).unwrap())
+}
+
 fn subtree(tree: &Tree, top: InodeId) -> BTreeSet<InodeId> {
     tree[&top].entries.iter().flat_map(|(_, _, inode)| subtree(tree, *inode)).chain([top]).collect()
 }

@@ -18,7 +18,7 @@ use super::model_snapshots::bytes_of;
 use super::model_trash::{bytes, change, set_xattr, with_trash};
 use super::tree::Files;
 use crate::command::{Action, TrashChange};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::ops::stamps::REMEMBERED_MOVES;
 use crate::storage::ReadView;
 use crate::test_kit::builders::{ROOT, chmod, named};
@@ -28,7 +28,7 @@ use crate::{access, read};
 /// Returns a file system whose users can browse the trash.
 pub(super) fn browsable() -> Files {
     let mut files = with_trash(86_400);
-    files.machine.raise_to(Feature::Stamps.level());
+    files.machine.raise_to(Rule::Stamps.level());
     change(&mut files, TrashChange::Browse { on: true });
     files
 }

@@ -14,15 +14,15 @@ use rand::{RngExt, SeedableRng};
 use super::model_snapshots::{assert_no_history, bytes_of};
 use super::tree::Files;
 use crate::command::{Action, Outcome, TrashChange};
-use crate::feature_level::{Feature, Features};
 use crate::keys::NO_INODE;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, named, truncate};
 use crate::trash::index;
 use crate::trash::victims::{self, Position};
 use crate::{read, trash};
 
 pub(super) fn with_trash(keep_s: u64) -> Files {
-    let mut files = Files::at_level(Feature::Trash.level());
+    let mut files = Files::at_level(8);
     change(&mut files, TrashChange::Set { keep_s });
     files
 }
@@ -186,7 +186,7 @@ impl Run {
     }
 
     fn keeps_last_versions(&self) -> bool {
-        Features::read(&self.files.machine.base).unwrap().has(Feature::LastVersions)
+        Rule::LastVersions.holds_in(&self.files.machine.base).unwrap()
     }
 
     fn compare(&mut self) {
@@ -247,7 +247,7 @@ fn random_removals_can_be_restored_until_they_expire() {
         let mut run = Run { files, last_id: 0, removed, last_bytes, positions, evicted };
         for step in 0..600 {
             if Some(step) == [None, Some(0), Some(300), Some(0)][seed as usize % 4] {
-                run.files.machine.raise_to(Feature::LastVersions.level());
+                run.files.machine.raise_to(Rule::LastVersions.level());
             }
             run.step(&mut rng);
         }

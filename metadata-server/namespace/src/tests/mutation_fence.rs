@@ -7,7 +7,7 @@ use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMod
 
 use crate::cluster;
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::plan::{AffectedInode, plan};
 use crate::test_kit::builders::{
     ROOT, batch, chmod, link, named, remove_directory, rename_in, stamp, unlink, with_fences,
@@ -23,7 +23,7 @@ struct Two {
 
 impl Two {
     fn new() -> Self {
-        let mut machine = Machine::new();
+        let mut machine = Machine::at_level(1);
         let (one, two) = (machine.open_session(), machine.open_session());
         Self { machine, one, two, sequence: 0 }
     }
@@ -200,7 +200,7 @@ fn a_name_that_is_another_directory_by_now_is_left_alone() {
 #[test]
 fn a_batch_that_closes_removed_files_is_planned_with_them() {
     let mut two = Two::new();
-    two.machine.raise_to(Feature::OperationLog.level());
+    two.machine.raise_to(Rule::OperationLog.level());
     let (a, user) = (two.file("a"), two.two);
     for (session, mode) in [(two.one, OpenMode::Read), (user, OpenMode::Write)] {
         two.machine.mutate(session, Mutation::Open { inode: a, mode, exclusive_lease: false }).unwrap();
@@ -223,7 +223,7 @@ fn a_batch_that_closes_removed_files_is_planned_with_them() {
 #[test]
 fn to_change_names_a_session_leases_what_nobody_else_uses() {
     let mut two = Two::new();
-    two.machine.raise_to(Feature::OperationLog.level());
+    two.machine.raise_to(Rule::OperationLog.level());
     let (one, session) = (two.one, two.two);
     let [free, open, held, linked, unfenced] =
         ["free", "open", "held", "linked", "unfenced"].map(|name| two.file(name));

@@ -4,14 +4,14 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode};
 
 use crate::command::Outcome;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::storage::{ReadView, Transaction};
 use crate::test_kit::builders::{ROOT, creation, stamp, with_fences};
 use crate::test_kit::machine::Machine;
 
 #[test]
 fn contents_need_their_create_in_the_same_batch() {
-    let level = Feature::CheckedContents.level();
+    let level = Rule::CheckedContents.level();
     for (level, errors) in [(level - 1, vec![]), (level, vec![(0, FsError::Stale)])] {
         let mut machine = Machine::at_level(level);
         let (session, time) = (machine.open_session(), machine.now());

@@ -168,7 +168,7 @@ fn a_write_of_who_has_not_the_right_clears_suid_and_sgid_of_what_runs() {
         machine.mutate(session, commit(inode, Vec::new(), false, None)).unwrap();
         assert_eq!(machine.attributes(inode).unwrap().mode, before, "no byte was written");
         let mut write = inline(inode, 0, b"x", false);
-        if let Mutation::Commit { clear_suid_sgid, .. } = &mut write {
+        if let Mutation::CommitStored { clear_suid_sgid, .. } = &mut write {
             *clear_suid_sgid = false;
         }
         machine.mutate(session, write).unwrap();

@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NewNode;
 
-use crate::command::Action;
-use crate::feature_level::Feature;
 use crate::paths::paths_of;
 use crate::test_kit::builders::{ROOT, link};
 use crate::test_kit::generated::Generated;
@@ -23,30 +21,25 @@ fn every_name_of_a_file_is_found_whatever_the_size_of_the_parts() {
     make(a, "other", NewNode::File);
     machine.mutate(session, link(file, ROOT, "link")).unwrap();
     let wanted = BTreeSet::from([file, top, InodeId(99_999)]);
-    // The names are found without the index, while the index is being built, and with the complete index.
-    let raise = Action::RaiseFeatureLevel { level: Feature::AccessControl.level() };
-    for action in [Action::no_op(), raise, Action::IndexNames { limit: 2 }, Action::IndexNames { limit: 100 }] {
-        machine.act(action);
-        for most in [1, 2, 3, 100] {
-            let (mut found, mut after) = (Vec::new(), None);
-            loop {
-                let from = after.as_ref().map(|(parent, name)| (*parent, name));
-                let part = paths_of(&machine.base, &wanted, from, most).unwrap();
-                found.extend(part.found.into_iter().map(|(inode, path)| (inode, String::from_utf8(path).unwrap())));
-                after = part.next;
-                if after.is_none() {
-                    break;
-                }
+    for most in [1, 2, 3, 100] {
+        let (mut found, mut after) = (Vec::new(), None);
+        loop {
+            let from = after.as_ref().map(|(parent, name)| (*parent, name));
+            let part = paths_of(&machine.base, &wanted, from, most).unwrap();
+            found.extend(part.found.into_iter().map(|(inode, path)| (inode, String::from_utf8(path).unwrap())));
+            after = part.next;
+            if after.is_none() {
+                break;
             }
-            let expected = [(file, "/link"), (top, "/top"), (file, "/a/b/file")];
-            assert_eq!(found, expected.map(|(inode, path)| (inode, path.to_owned())), "{most} names at a time");
         }
+        let expected = [(file, "/link"), (top, "/top"), (file, "/a/b/file")];
+        assert_eq!(found, expected.map(|(inode, path)| (inode, path.to_owned())), "{most} names at a time");
     }
 }
 
 #[test]
 fn the_cost_of_a_path_does_not_depend_on_other_names() {
-    let mut machine = Machine::at_level(Feature::AccessControl.level());
+    let mut machine = Machine::new();
     let session = machine.open_session();
     for number in 0..200 {
         machine.create(session, ROOT, &number.to_string(), NewNode::File, None);
@@ -64,12 +57,8 @@ fn a_file_with_many_links_takes_several_pages() {
     for number in 1..600 {
         machine.mutate(session, link(file, ROOT, &number.to_string())).unwrap();
     }
-    for level in [1, Feature::AccessControl.level()] {
-        machine.raise_to(level);
-        machine.act(Action::IndexNames { limit: 1000 });
-        let first = paths_of(&machine.base, &BTreeSet::from([file]), None, 1000).unwrap();
-        let (parent, name) = first.next.unwrap();
-        let second = paths_of(&machine.base, &BTreeSet::from([file]), Some((parent, &name)), 1000).unwrap();
-        assert_eq!((first.found.len(), second.found.len(), second.next), (512, 88, None));
-    }
+    let first = paths_of(&machine.base, &BTreeSet::from([file]), None, 1000).unwrap();
+    let (parent, name) = first.next.unwrap();
+    let second = paths_of(&machine.base, &BTreeSet::from([file]), Some((parent, &name)), 1000).unwrap();
+    assert_eq!((first.found.len(), second.found.len(), second.next), (512, 88, None));
 }

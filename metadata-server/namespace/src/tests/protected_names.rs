@@ -18,11 +18,11 @@ use cairn_proto::protocol::{FsError, Role};
 use super::model_snapshots::create as snapshot_of;
 use super::tree::Files;
 use crate::command::{Action, CatalogChange, RestoreChange};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::test_kit::builders::{ROOT, chmod, creation, link, named, remove_directory, rename, rename_in, unlink};
 
-const LEVEL: u32 = Feature::ProtectedNames.level();
+const LEVEL: u32 = Rule::ProtectedNames.level();
 
 fn publication(parent: InodeId, name: &str, content: Content, label: &'static [u8]) -> Mutation {
     let (name, condition, label, xattrs) = (named(name), Condition::Any, Bytes::from_static(label), Vec::new());

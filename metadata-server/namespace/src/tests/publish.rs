@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, named};
 
 const NAMES: [&str; 6] = ["a", "a-b", "a.b", "ab", "b", "é"];
@@ -218,5 +218,5 @@ fn a_publication_beyond_a_limit_or_a_right_changes_nothing() {
         assert_eq!(files.scan(9), before);
     }
     files.check();
-    assert_eq!(Files::at_level(Feature::Objects.level() - 1).publish(inline(1)), Err(FsError::NotSupported));
+    assert_eq!(Files::at_level(Rule::Objects.level() - 1).publish(inline(1)), Err(FsError::NotSupported));
 }

@@ -21,7 +21,7 @@ use super::model_defrag::{self, Defragmenter};
 use super::model_snapshots::{self, Copies};
 use super::random_steps::{Step, pick, resolve, step};
 use crate::command::{Action, Command, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::plan::plan;
 use crate::storage::{ReadView, Transaction};
 use crate::test_kit::builders::with_fences;
@@ -155,7 +155,7 @@ impl Run {
             Step::Condemn { limit } => self.condemn(tx, u32::from(*limit)),
             Step::Close => {
                 if self.condemns {
-                    self.apply(tx, Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
+                    self.apply(tx, Action::RaiseFeatureLevel { level: Rule::AccessControl.level() });
                 }
                 if let Some(generation) = condemned::open_batches(tx, Generation(0), 1).unwrap().pop() {
                     assert_eq!(self.apply(tx, Action::CloseCondemned { generation }), Outcome::Done);
@@ -176,7 +176,7 @@ impl Run {
             Step::Hold { pick, raises_level } => {
                 let Some(snapshot) = self.snapshots.pick(usize::from(*pick)) else { return };
                 if *raises_level {
-                    self.apply(tx, Action::RaiseFeatureLevel { level: Feature::Holds.level() });
+                    self.apply(tx, Action::RaiseFeatureLevel { level: 7 });
                 }
                 for (action, expected) in super::holds::refused_deletion(tx, snapshot) {
                     assert_eq!(self.apply(tx, action), expected);
@@ -214,7 +214,7 @@ impl Run {
         let now = self.now();
         let Some(defragmenter) = &mut self.defragmenter else { return };
         let action = defragmenter.next(tx, &mut self.model, now);
-        self.apply(tx, Action::RaiseFeatureLevel { level: Feature::Defragmentation.level() });
+        self.apply(tx, Action::RaiseFeatureLevel { level: Rule::Defragmentation.level() });
         assert_eq!(self.apply(tx, action.clone()), Outcome::Done);
         if let Action::Defragment(step) = action {
             let blocks = step.rewrites.iter().map(|rewrite| rewrite.block);
@@ -260,7 +260,7 @@ impl Run {
                 ExtentContent::Inline(_) | ExtentContent::Unwritten => None,
             }));
         }
-        let expected = self.model.mutate(session, self.now(), &mutation.clone().for_old_servers(), &openers);
+        let expected = self.model.mutate(session, self.now(), &mutation, &openers);
         for (id, attributes) in before {
             let now = self.model.nodes.contains_key(&id).then(|| self.model.attributes(id));
             // Nobody has to hear of reads.
@@ -485,7 +485,7 @@ fn run(steps: &[Step], max_removals: usize, condemns: bool, defrag_step: Option<
             let cluster = ClusterId(9);
             assert_eq!(run.apply(&mut tx, Action::Initialize { cluster, partitions: 4, replicas: 1 }), Outcome::Done);
             if condemns {
-                run.apply(&mut tx, Action::RaiseFeatureLevel { level: Feature::BlockGc.level() });
+                run.apply(&mut tx, Action::RaiseFeatureLevel { level: Rule::BlockGc.level() });
             }
             run.open_session(&mut tx);
             run.open_session(&mut tx);
@@ -538,7 +538,7 @@ fn run(steps: &[Step], max_removals: usize, condemns: bool, defrag_step: Option<
 }
 
 fn config() -> Config {
-    let cases = 48 * cairn_testing::scale() as u32;
+    let cases = cairn_testing::size(20, 480, 4800) as u32;
     let persistence = FileFailurePersistence::WithSource("regressions");
     Config { cases, failure_persistence: Some(Box::new(persistence)), ..Config::default() }
 }

@@ -11,23 +11,14 @@ use cairn_proto::tunables::Tunables;
 use super::golden_records::assert_golden;
 use super::tree::Files;
 use crate::command::{Action, Outcome, RestoreChange};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::records::{self, DirectorySettings, Restore};
 use crate::restores;
 use crate::test_kit::builders::{ROOT, allocation, creation, move_to, remove_directory};
-use crate::usage::reports;
 
 const REFUSED: Result<(), FsError> = Err(FsError::QuotaExceeded);
 const SCHEDULE: Schedule = Schedule { every_s: 60, keep_last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5 };
 const QUOTA: Quota = Quota { bytes: Some(6), inodes: Some(7) };
-
-fn files_at(level: u32) -> Files {
-    let mut files = Files::at_level(level);
-    while reports::is_behind(&files.machine.base).unwrap() {
-        files.machine.act(Action::CountUsage { limit: 100 });
-    }
-    files
-}
 
 fn limit(files: &mut Files, directory: InodeId, quota: Quota) {
     assert_eq!(files.machine.act(Action::SetQuota { directory, quota, manager: None }), Outcome::Done);
@@ -44,7 +35,7 @@ fn begin(files: &mut Files, directory: InodeId, granted: InodeId, growth: Usage)
 
 #[test]
 fn an_exemption_covers_one_session_in_one_directory_until_it_ends() {
-    let mut files = files_at(Feature::Restores.level());
+    let mut files = Files::at_level(Rule::Restores.level());
     let (top, beside) = (files.directory(ROOT, "top"), files.directory(ROOT, "beside"));
     let (nested, session) = (files.directory(top, "nested"), files.session);
     files.file(top, "moved");
@@ -72,7 +63,7 @@ fn an_exemption_covers_one_session_in_one_directory_until_it_ends() {
 
 #[test]
 fn a_quota_on_the_granted_directory_yields_only_by_the_stated_growth() {
-    let mut files = files_at(Feature::Restores.level());
+    let mut files = Files::at_level(Rule::Restores.level());
     let granted = files.directory(ROOT, "granted");
     let top = files.directory(granted, "top");
     let (nested, file) = (files.directory(top, "nested"), files.make(top, "file", NewNode::File));
@@ -93,7 +84,7 @@ fn a_quota_on_the_granted_directory_yields_only_by_the_stated_growth() {
 
 #[test]
 fn level_6_has_no_exemption_and_keeps_no_settings() {
-    let mut files = files_at(Feature::Restores.level() - 1);
+    let mut files = Files::at_level(Rule::Restores.level() - 1);
     let top = files.directory(ROOT, "top");
     let removed = files.directory(top, "removed");
     let snapshot = files.snapshot(top);
@@ -104,12 +95,11 @@ fn level_6_has_no_exemption_and_keeps_no_settings() {
     files.mutate(remove_directory(top, "removed"));
     let last = restores::last_settings(&files.machine.base, ROOT, snapshot, removed).unwrap();
     assert_eq!(last, Some(DirectorySettings::default()));
-    assert!(!restores::survey(&files.machine.base, top).unwrap().is_supported);
 }
 
 #[test]
 fn the_last_settings_of_a_removed_directory_stay_as_long_as_a_snapshot_shows_it() {
-    let mut files = files_at(Feature::Restores.level());
+    let mut files = Files::at_level(Rule::Restores.level());
     let (top, beside) = (files.directory(ROOT, "top"), files.directory(ROOT, "beside"));
     let original = files.directory(top, "original");
     let snapshot = files.snapshot(top);
@@ -145,7 +135,7 @@ fn the_last_settings_of_a_removed_directory_stay_as_long_as_a_snapshot_shows_it(
 #[test]
 fn a_survey_examines_one_page_of_quotas() {
     Tunables { server_page_entries: 2, ..Tunables::PRODUCTION }.install();
-    let mut files = files_at(Feature::Restores.level());
+    let mut files = Files::at_level(Rule::Restores.level());
     let top = files.directory(ROOT, "top");
     let nested = files.directory(top, "nested");
     let has_nested = |files: &Files, of| restores::survey(&files.machine.base, of).unwrap().has_nested_quotas;

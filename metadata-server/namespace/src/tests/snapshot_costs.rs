@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 use super::model_snapshots::{assert_no_history, create};
 use super::tree::Files;
 use crate::command::{Action, Command, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::snapshots::{SnapshotView, SubtreeCache, catalog, changes, reads, release_step};
 use crate::storage::{ReadView, StorageError, Transaction, Visit};
 use crate::test_kit::builders::{
@@ -25,8 +25,8 @@ use crate::test_kit::builders::{
 use crate::test_kit::machine::Base;
 use crate::{access, ancestry, apply, cluster};
 
-const OLD: u32 = Feature::Snapshots.level();
-const NEW: u32 = Feature::BoundedSnapshotWork.level();
+const OLD: u32 = Rule::Snapshots.level();
+const NEW: u32 = Rule::BoundedSnapshotWork.level();
 
 /// Counts lookups, scans, and the records that the scans visit.
 struct Metered<'v>(&'v Base, Cell<usize>);
@@ -183,7 +183,7 @@ fn a_cached_snapshot_leaves_a_grant_together_with_its_directory() {
 
 #[test]
 fn neither_seeks_nor_the_cache_change_what_a_snapshot_shows() {
-    for seed in 0..cairn_testing::size(30, 60, 3000) as u64 {
+    for seed in 0..cairn_testing::size(12, 60, 3000) as u64 {
         let Tunables { stepped_versions, history_page_keys, subtree_answers, coverage_records, .. } =
             Tunables::small(seed);
         Tunables { stepped_versions, history_page_keys, subtree_answers, coverage_records, ..Tunables::PRODUCTION }

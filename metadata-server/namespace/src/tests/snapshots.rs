@@ -17,7 +17,8 @@ use super::activity::has_changed;
 use super::model_snapshots::{assert_no_history, create};
 use super::tree::Files;
 use crate::command::{Action, NewSnapshot, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::FORMAT;
+use crate::migrate::rules::Rule;
 use crate::snapshots::{SnapshotView, catalog, reads};
 use crate::test_kit::builders::{ROOT, link, move_to, named, remove_directory, truncate, unlink};
 use crate::test_kit::scans::Counting;
@@ -25,7 +26,7 @@ use crate::{backups, cluster, condemned, read};
 
 #[test]
 fn snapshots_never_change_while_files_and_directories_move() {
-    let cases = 150 * cairn_testing::scale() as u64;
+    let cases = cairn_testing::size(32, 1500, 15_000) as u64;
     let (mut abandoned, mut exact) = (0, 0);
     for seed in 0..cases {
         let Tunables {
@@ -34,7 +35,8 @@ fn snapshots_never_change_while_files_and_directories_move() {
         let limits =
             Tunables { coverage_records, coverage_directories, coverage_records_per_command, ..Tunables::PRODUCTION };
         Tunables { history_page_keys, ..if seed % 2 == 0 { limits } else { Tunables::PRODUCTION } }.install();
-        let (mut files, rng) = (Files::new(), &mut StdRng::seed_from_u64(seed));
+        let level = if seed % 8 < 2 { Rule::Snapshots.level() } else { FORMAT };
+        let (mut files, rng) = (Files::at_level(level), &mut StdRng::seed_from_u64(seed));
         eprintln!("seed {seed}");
         files.machine.max_removals = rng.random_range(0..6);
         for step in 0..300 {
@@ -111,6 +113,7 @@ fn a_snapshot_retains_only_its_own_data_and_only_until_it_is_deleted() {
 
 #[test]
 fn a_search_is_exact_up_to_each_limit_and_safe_beyond_it() {
+    Tunables { coverage_records: 128, ..Tunables::PRODUCTION }.install();
     let Tunables { coverage_records, coverage_directories, coverage_records_per_command, .. } = *tunables();
     // Each case builds a tree of the given size, and returns a directory with a file in it.
     let deep =
@@ -145,7 +148,7 @@ fn a_search_is_exact_up_to_each_limit_and_safe_beyond_it() {
         }
     }
     // One command removes files from separate trees, and each search reads a quarter of what a search may read.
-    Tunables { coverage_records_per_command: coverage_records, ..Tunables::PRODUCTION }.install();
+    Tunables { coverage_records, coverage_records_per_command: coverage_records, ..Tunables::PRODUCTION }.install();
     assert!(coverage_records_per_command > coverage_records);
     for trees in [3, 5] {
         let mut files = Files::new();
@@ -214,10 +217,10 @@ fn a_backup_retains_the_blocks_of_a_snapshot_that_is_deleted_later() {
 
 #[test]
 fn a_snapshot_needs_a_free_name_room_and_an_upgraded_cluster() {
-    let mut files = Files::at_level(Feature::BlockGc.level());
+    let mut files = Files::at_level(Rule::BlockGc.level());
     let (directory, (file, _)) = (files.directory(ROOT, "directory"), files.file(ROOT, "file"));
     assert_eq!(files.try_snapshot(ROOT, "first"), Err(FsError::NotSupported));
-    files.machine.raise_to(Feature::Snapshots.level());
+    files.machine.raise_to(Rule::Snapshots.level());
     assert_eq!(files.try_snapshot(ROOT, "first"), Err(FsError::NotSupported), "the names are not indexed");
     files.machine.act(Action::IndexNames { limit: 9 });
     let first = files.try_snapshot(ROOT, "first").unwrap();

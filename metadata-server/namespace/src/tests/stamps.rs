@@ -17,7 +17,7 @@ use super::model_stamps::{ask, browsable, chown, grant, listed, set_acl, shown};
 use super::model_trash::{change, expire, set_xattr, with_trash};
 use super::tree::Files;
 use crate::command::{Action, Outcome, TrashChange};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::ops::stamps::REMEMBERED_MOVES;
 use crate::storage::{ReadView, StorageError, Visit};
 use crate::test_kit::builders::{
@@ -174,7 +174,7 @@ fn the_view_begins_with_its_switch_and_grants_with_the_feature_level() {
     let old = make_and_remove(&mut files, own, "old");
     assert_eq!(files.machine.act(browse(true)), Outcome::NotApplicable);
     assert_eq!(listed(&files, guest(&files), own).len(), 1);
-    files.machine.raise_to(Feature::Stamps.level());
+    files.machine.raise_to(Rule::Stamps.level());
     assert_eq!(listed(&files, guest(&files), own), []);
     remove(&mut files, own, "a");
     assert_eq!(ask(&files, Viewer::UNCONFINED, request.clone()), Err(FsError::NotSupported));

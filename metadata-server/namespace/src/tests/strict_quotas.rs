@@ -12,8 +12,8 @@ use rand::{RngExt, SeedableRng};
 use super::tree::Files;
 use super::usage::{REFUSED, set_xattr};
 use crate::command::Action;
-use crate::feature_level::Feature;
 use crate::keys::{self, Table, VOLUME};
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, allocation, copy, creation, link, move_to, remove_directory, rename, unlink};
 use crate::usage::reports;
 use crate::{cluster, read};
@@ -22,7 +22,7 @@ const CROSSES: Result<(), FsError> = Err(FsError::CrossDevice);
 
 /// Returns a cluster with a directory that has this byte limit, and with a directory without a quota.
 fn limited_and_free(bytes: u64) -> (Files, InodeId, InodeId) {
-    let mut files = Files::at_level(Feature::StrictQuotas.level());
+    let mut files = Files::at_level(Rule::StrictQuotas.level());
     let [limited, free] = ["limited", "free"].map(|name| files.directory(ROOT, name));
     files.set_quota(limited, Some(bytes), None);
     (files, limited, free)
@@ -31,7 +31,7 @@ fn limited_and_free(bytes: u64) -> (Files, InodeId, InodeId) {
 #[test]
 fn no_sequence_of_unbuffered_calls_puts_more_below_a_directory_than_its_quota_allows() {
     let (mut refused, mut crossed) = (0, 0);
-    for seed in 0..60 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(20, 600, 6000) as u64 {
         eprintln!("seed {seed}");
         let Tunables { usage_levels, quota_links, .. } = Tunables::small(seed);
         Tunables { usage_levels, quota_links, quota_depth: 3 + seed as usize % 5, ..Tunables::PRODUCTION }.install();
@@ -295,9 +295,9 @@ fn the_attributes_from_level_6_are_counted_in_bounded_steps() {
     let mut files = Files::new();
     let file = files.make(ROOT, "file", NewNode::File);
     (0..6).for_each(|number| files.mutate(set_xattr(file, &format!("user.{number}"), 64 << 10)));
-    files.machine.raise_to(Feature::StrictQuotas.level());
+    files.machine.raise_to(Rule::StrictQuotas.level());
     for counted in [0, 2, 4] {
-        assert!(reports::is_counting(&files.machine.base).unwrap());
+        assert!(files.is_counting());
         assert_eq!(files.used(ROOT), (counted * (6 + (64 << 10)), 1));
         files.machine.act(Action::CountUsage { limit: 200 });
         files.check();

@@ -7,14 +7,14 @@ use cairn_proto::protocol::snapshots::Schedule;
 
 use super::tree::Files;
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::snapshots::{catalog, received};
 use crate::test_kit::builders::{ROOT, remove_directory};
 
 const HOUR: i64 = 3600;
 
 fn start() -> (Files, InodeId) {
-    let mut files = Files::at_level(Feature::BackupRecords.level());
+    let mut files = Files::at_level(Rule::BackupRecords.level());
     let directory = files.directory(ROOT, "copy");
     (files, directory)
 }
@@ -113,11 +113,11 @@ fn the_most_urgent_directory_comes_first() {
 
 #[test]
 fn nothing_is_recorded_for_a_removed_directory_or_below_the_feature_level() {
-    let mut files = Files::at_level(Feature::BackupRecords.level() - 1);
+    let mut files = Files::at_level(Rule::BackupRecords.level() - 1);
     let copy = files.directory(ROOT, "copy");
     let snapshot = receive(&mut files, copy, "monday");
     assert_eq!((expect(&mut files, copy, Some(1)), after(&files, copy, 0)), (Outcome::NotApplicable, None));
-    files.machine.raise_to(Feature::BackupRecords.level());
+    files.machine.raise_to(Rule::BackupRecords.level());
     publish(&mut files, snapshot, "monday");
     assert_eq!(after(&files, copy, 0).unwrap().transfers, 1);
     files.mutate(remove_directory(ROOT, "copy"));

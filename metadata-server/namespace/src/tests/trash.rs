@@ -16,8 +16,8 @@ use super::model_trash::{bytes, change, empty, expire, restore, set_xattr, summa
 use super::tree::Files;
 use crate::ancestry::MAX_DEPTH;
 use crate::command::{Action, Command, Outcome, TrashChange};
-use crate::feature_level::Feature;
 use crate::keys::{self, Table, VOLUME};
+use crate::migrate::rules::Rule;
 use crate::storage::{ReadView, StorageError, Transaction, Visit};
 use crate::test_kit::builders::{
     ROOT, allocation, batch, creation, inline_extent, link, move_to, named, remove_directory, rename_in, stamp,
@@ -150,7 +150,6 @@ fn the_trash_needs_level_8() {
     let before = files.machine.base.clone();
     assert_eq!(files.machine.act(Action::ChangeTrash(TrashChange::Set { keep_s: DAY })), Outcome::NotApplicable);
     assert!(files.machine.base == before);
-    assert_eq!(list_for(&files, ROOT, ROOT), Err(FsError::NotSupported));
 }
 
 #[test]
@@ -273,7 +272,7 @@ fn an_unlink_can_declare_only_its_own_writes_to_that_file_stored() {
 
 #[test]
 fn a_rename_can_declare_the_writes_to_its_target_stored_from_level_9() {
-    let new = Feature::StoredTargets.level();
+    let new = Rule::StoredTargets.level();
     for case @ (level, declared, is_marked) in [(new - 1, "a", true), (new, "a", false), (new, "b", true)] {
         let mut files = with_trash(DAY);
         files.machine.raise_to(level);
@@ -316,7 +315,7 @@ fn entries_expire_after_their_time_and_the_period_shows_it() {
 }
 
 fn keep_last_versions(files: &mut Files) {
-    files.machine.raise_to(Feature::LastVersions.level());
+    files.machine.raise_to(Rule::LastVersions.level());
 }
 
 fn ids(files: &Files) -> Vec<u64> {

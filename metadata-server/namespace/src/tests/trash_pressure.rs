@@ -12,7 +12,7 @@ use super::trash::list;
 use super::tree::Files;
 use crate::block_holders::REFERENCES_MAX;
 use crate::command::{Action, Outcome, TrashChange};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, allocation, copy, inline_extent, link, remove_directory, rename_in, unlink};
 use crate::trash::victims::{self, Position, Victims};
 use crate::trash::{SHORT_LIFE_S, sources};
@@ -21,7 +21,7 @@ const DAY: u64 = 86_400;
 
 fn at_level_9() -> Files {
     let mut files = with_trash(DAY);
-    files.machine.raise_to(Feature::LastVersions.level());
+    files.machine.raise_to(Rule::LastVersions.level());
     files
 }
 
@@ -232,7 +232,7 @@ fn entries_from_level_8_are_evicted_by_the_same_rules_but_only_at_level_9() {
     let (now, entries) = (files.machine.now(), search(&files, Position::default(), 1, 9).keys);
     let refused = files.machine.act(Action::ChangeTrash(TrashChange::Evict { now, entries, pressure: Space }));
     assert_eq!(refused, Outcome::NotApplicable);
-    files.machine.raise_to(Feature::LastVersions.level());
+    files.machine.raise_to(Rule::LastVersions.level());
     free_space(&mut files, u64::MAX);
     (0..2).for_each(|_| free_entries(&mut files, 9));
     assert_eq!(names(&files, ROOT), "… large! saved saved");

@@ -11,7 +11,7 @@ use cairn_proto::tunables::Tunables;
 
 use super::model_trash::with_trash;
 use super::tree::Files;
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::storage::{ReadView, StorageError, Visit};
 use crate::test_kit::builders::{ROOT, named, remove_directory, unlink};
 use crate::trash;
@@ -53,7 +53,7 @@ impl ReadView for Counting<'_> {
 fn start() -> Files {
     Tunables { server_page_entries: PAGE, ..Tunables::PRODUCTION }.install();
     let mut files = with_trash(86_400);
-    files.machine.raise_to(Feature::LastVersions.level());
+    files.machine.raise_to(Rule::LastVersions.level());
     files
 }
 

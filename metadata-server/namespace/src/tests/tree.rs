@@ -12,7 +12,7 @@ use rand::seq::IndexedRandom;
 
 use super::model_snapshots::{Blocks, Copies, create};
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::snapshots::catalog;
 use crate::test_kit::builders::{batch, named, stamp, whole_block, with_fences};
 use crate::test_kit::machine::Machine;
@@ -28,7 +28,7 @@ pub(super) struct Files {
 
 impl Files {
     pub(super) fn new() -> Self {
-        Self::at_level(Feature::Snapshots.level())
+        Self::at_level(Rule::Snapshots.level())
     }
 
     pub(super) fn at_level(level: u32) -> Self {

@@ -13,11 +13,11 @@ use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, CatalogChange, Outcome};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::test_kit::builders::{ROOT, allocation, copy, link, move_to, named, remove_directory, rename_in, unlink};
 use crate::usage::rows;
 
-const LEVEL: u32 = Feature::ProtectedNames.level();
+const LEVEL: u32 = Rule::ProtectedNames.level();
 const LIMIT: u64 = 8192;
 
 /// A directory with a quota, which the only part of an upload fills completely.
@@ -169,7 +169,4 @@ fn the_index_lists_the_uploads_below_a_directory_in_pages() {
     files.mutate(move_to(ROOT, "outside", near));
     assert_eq!(list(&files), (vec![(outside, 2), (far, 2)], 1));
     files.check();
-
-    let old = Files::at_level(LEVEL - 1);
-    assert_eq!(old.machine.ask(Query::UploadHolders { directory: ROOT, from: 0 }), Err(FsError::NotSupported));
 }

@@ -16,7 +16,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use crate::command::{Action, NewSnapshot, Outcome};
-use crate::feature_level::{Feature, Features};
+use crate::migrate::rules::Rule;
+use crate::migrate::steps::{self, Step};
 use crate::snapshots::{SnapshotView, catalog};
 use crate::test_kit::builders::{
     ROOT, allocation, creation, link, move_to, remove_directory, rename_in, truncate, unlink,
@@ -42,9 +43,13 @@ impl Files {
         (bytes, inodes)
     }
 
+    pub(super) fn is_counting(&self) -> bool {
+        steps::unfinished_scan(&self.machine.base).unwrap().is_some_and(|scan| scan.step <= Step::Recount)
+    }
+
     pub(super) fn finish_count(&mut self) {
         self.machine.act(Action::IndexNames { limit: u32::MAX });
-        while reports::is_behind(&self.machine.base).unwrap() {
+        while self.is_counting() || reports::is_behind(&self.machine.base).unwrap() {
             self.machine.act(Action::CountUsage { limit: tunables().usage_batch });
         }
     }
@@ -63,7 +68,7 @@ impl Files {
     /// Adds up what has a name below each directory, as `du` does. This uses none of the usage records.
     pub(super) fn walk(&self) -> BTreeMap<InodeId, (u64, u64)> {
         let (base, mut walked) = (&self.machine.base, BTreeMap::<InodeId, (u64, u64)>::new());
-        let is_strict = Features::read(base).unwrap().has(Feature::StrictQuotas);
+        let is_strict = Rule::StrictQuotas.holds_in(base).unwrap();
         let directories = self.inodes(NodeKind::Directory);
         for inode in [NodeKind::File, NodeKind::Symlink, NodeKind::Directory].into_iter().flat_map(|of| self.inodes(of))
         {
@@ -108,7 +113,7 @@ pub(super) fn set_xattr(inode: InodeId, name: &str, bytes: usize) -> Mutation {
 }
 
 /// Compares the usage of each directory with what the names show. The two agree once no file has several names or none.
-fn compare_with_a_walk(files: &mut Files) {
+pub(super) fn compare_with_a_walk(files: &mut Files) {
     for file in files.inodes(NodeKind::File) {
         files.mutate(Mutation::Release { opens: vec![(file, OpenMode::Read); 300] });
         for (parent, cookie) in ancestry::entries_of(&files.machine.base, file, usize::MAX).unwrap().into_iter().skip(1)
@@ -127,7 +132,7 @@ fn compare_with_a_walk(files: &mut Files) {
 #[test]
 fn usage_equals_a_recount_after_any_changes_during_and_after_an_upgrade() {
     let mut refused = 0;
-    for seed in 0..150 * cairn_testing::scale() as u64 {
+    for seed in 0..cairn_testing::size(40, 1500, 15_000) as u64 {
         eprintln!("seed {seed}");
         let Tunables { usage_levels, usage_batch, quota_links, .. } = Tunables::small(seed);
         let quota_depth = 1 + seed as usize % 7;
@@ -142,8 +147,8 @@ fn usage_equals_a_recount_after_any_changes_during_and_after_an_upgrade() {
             let inode = files.inodes(NodeKind::File).choose(rng).copied().unwrap_or(ROOT);
             let directory = *files.inodes(NodeKind::Directory).choose(rng).unwrap();
             let action = match rng.random_range(0..40) {
-                _ if step == 150 => Action::RaiseFeatureLevel { level: Feature::Quotas.level() },
-                _ if step == strict_from => Action::RaiseFeatureLevel { level: Feature::StrictQuotas.level() },
+                _ if step == 150 => Action::RaiseFeatureLevel { level: Rule::Quotas.level() },
+                _ if step == strict_from => Action::RaiseFeatureLevel { level: Rule::StrictQuotas.level() },
                 0..4 => Action::CountUsage { limit: rng.random_range(1..8) },
                 4 => Action::IndexNames { limit: 8 },
                 5 => Action::CollectGarbage { limit: rng.random_range(1..4) },

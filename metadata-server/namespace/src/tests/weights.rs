@@ -6,7 +6,6 @@ use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation, PartitionId, TableEpoch
 use cairn_proto::protocol::weights::Weighed;
 
 use crate::command::{Action, Outcome};
-use crate::feature_level::Feature;
 use crate::test_kit::builders::row;
 use crate::test_kit::machine::Machine;
 use crate::{cluster, weights};
@@ -26,13 +25,13 @@ fn disks(machine: &Machine) -> BTreeMap<u32, u64> {
 
 #[test]
 fn a_server_and_its_disks_count_for_what_was_said() {
-    let mut machine = Machine::new();
+    let mut machine = Machine::at_level(1);
     machine.register(1, "a", &[11, 12]);
     machine.register(2, "b", &[21]);
     let server = || Weighed::Server("a".into());
     weigh(&mut machine, server(), 0, 5);
     assert_eq!(disks(&machine)[&1], 1000, "below the feature level nothing changes");
-    machine.raise_to(Feature::Weights.level());
+    machine.raise_to(5);
     weigh(&mut machine, server(), 50, 5);
     weigh(&mut machine, Weighed::Disk(DiskId(2)), 10, 3);
     assert_eq!(disks(&machine), BTreeMap::from([(1, 500), (2, 50), (3, 1000)]));
@@ -52,7 +51,7 @@ fn a_server_and_its_disks_count_for_what_was_said() {
 
 #[test]
 fn a_removed_server_does_not_come_back() {
-    let mut machine = Machine::new();
+    let mut machine = Machine::at_level(1);
     machine.register(1, "a", &[11]);
     machine.register(2, "b", &[21]);
     let remove = |machine: &mut Machine, base: u64| {
@@ -63,7 +62,7 @@ fn a_removed_server_does_not_come_back() {
         }
     };
     assert_eq!(remove(&mut machine, 0), (0, false), "below the feature level");
-    machine.raise_to(Feature::Weights.level());
+    machine.raise_to(5);
     weigh(&mut machine, Weighed::Server("a".into()), 0, 0);
     assert_eq!(remove(&mut machine, 3), (0, false), "the table is another");
     assert_eq!(remove(&mut machine, 0), (1, true));

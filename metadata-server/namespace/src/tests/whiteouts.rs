@@ -7,11 +7,10 @@ use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
 use super::usage::REFUSED;
-use crate::feature_level::Feature;
 use crate::read;
 use crate::test_kit::builders::{ROOT, rename};
 
-const LEVEL: u32 = Feature::Whiteouts.level();
+const LEVEL: u32 = 7;
 
 fn whiteout(replaces: bool) -> RenameMode {
     RenameMode::Whiteout { replaces, uid: 3, gid: 4 }

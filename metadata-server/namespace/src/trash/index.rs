@@ -20,7 +20,7 @@ use crate::storage::{ReadView, StorageError};
 /// affects the replicated state.
 pub const SHORT_LIFE_S: u64 = 60;
 /// The longest retention time of a short-lived file that a later version has superseded, in seconds. Below
-/// `Feature::LastVersions`, it applies to every short-lived file. The value affects the replicated state.
+/// `Rule::LastVersions`, it applies to every short-lived file. The value affects the replicated state.
 pub const SHORT_KEEP_S: u64 = 3600;
 
 fn is_young(inode: &Inode, removed: Timestamp) -> bool {

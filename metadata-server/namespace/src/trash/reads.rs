@@ -146,10 +146,7 @@ impl<'v> Subtree<'v> {
     pub(super) fn path(&self, mut directory: InodeId) -> Result<Vec<Name>, Fault> {
         let mut names = Vec::new();
         while directory != self.top {
-            let entry = match ancestry::indexed_entry(self.view, directory)? {
-                None => ancestry::scan_for_entry(self.view, directory)?,
-                indexed => indexed,
-            };
+            let entry = ancestry::indexed_entry(self.view, directory)?;
             let (parent, name) = entry.ok_or_else(|| corrupt(format!("directory {directory} has no name")))?;
             names.push(Name::new(name)?);
             directory = parent;

@@ -9,7 +9,6 @@ use super::search;
 use super::shown::{self, Listing};
 use super::viewer::Viewer;
 use crate::fault::Fault;
-use crate::feature_level::{Feature, Features};
 use crate::storage::{ReadView, StorageError};
 
 /// Answers a request that changes nothing.
@@ -19,9 +18,6 @@ pub fn answer(
     now: Timestamp,
     request: &TrashRequest,
 ) -> Result<Result<TrashReply, FsError>, StorageError> {
-    if !Features::read(view)?.has(Feature::Trash) {
-        return Ok(Err(FsError::NotSupported));
-    }
     let mut subtree = Subtree::seen_by(view, viewer);
     Fault::split(match request {
         TrashRequest::Period(directory) => subtree.period(*directory, now),

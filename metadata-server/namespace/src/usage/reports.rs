@@ -10,7 +10,7 @@ use cairn_proto::protocol::quotas::{
 };
 use cairn_proto::tunables::tunables;
 
-use super::rows::{self, Stage};
+use super::rows;
 use super::walks::Walks;
 use crate::ancestry;
 use crate::keys::{self, KeyFields, Table, VOLUME};
@@ -18,23 +18,17 @@ use crate::read::{self, Direction};
 use crate::records::{self, Number, OrderedEntry, UsageRow};
 use crate::storage::{ReadView, StorageError};
 
-/// Returns whether the cluster is still counting what existed before feature level 6 or 7.
-pub fn is_counting(view: &dyn ReadView) -> Result<bool, StorageError> {
-    Ok(matches!(rows::stage(view)?, Stage::Directories | Stage::Inodes)
-        || rows::recount(view)?.is_some_and(|recount| !recount.is_complete()))
-}
-
 /// Returns whether `Action::CountUsage` has work to do.
 pub fn is_behind(view: &dyn ReadView) -> Result<bool, StorageError> {
-    Ok(is_counting(view)? && ancestry::names_are_indexed(view)? || rows::is_any_unreported(view)?)
+    rows::is_any_unreported(view)
 }
 
 /// Returns the usage and the limits of an inode, or `None` if the inode does not exist.
 pub fn of_inode(view: &dyn ReadView, id: InodeId) -> Result<Option<InodeUsage>, StorageError> {
     let Some(inode) = read::inode(view, id)? else { return Ok(None) };
-    let (row, is_complete) = (rows::get(view, id)?, rows::stage(view)? == Stage::Complete);
+    let row = rows::get(view, id)?;
     Ok(Some(InodeUsage {
-        used: row.filter(|_| is_complete).map(|row| row.total.usage()),
+        used: row.map(|row| row.total.usage()),
         quota: row.map(|row| row.quota).unwrap_or_default(),
         tightest: rows::payer(id, &inode).map(|payer| tightest(view, payer)).transpose()?.unwrap_or_default(),
     }))
@@ -107,7 +101,7 @@ fn page(
 
 /// Returns the totals over all quotas.
 pub fn summary(view: &dyn ReadView) -> Result<QuotaSummary, StorageError> {
-    let mut summary = QuotaSummary { is_counting: is_counting(view)?, ..QuotaSummary::default() };
+    let mut summary = QuotaSummary::default();
     let mut nearly_full = Vec::new();
     read::scan(view, keys::table_range(Table::Quota, VOLUME), Direction::Forward, &mut |key, _| {
         let directory = InodeId(KeyFields::of(key).u64()?);

@@ -1,4 +1,4 @@
-//! Counts what feature level 7 adds to the usage: the targets of symbolic links, extended attributes, and the balance
+//! Counts what format 7 adds to the usage: the targets of symbolic links, extended attributes, and the balance
 //! of hard links. One scan visits the inodes, the attributes and the names in the order of their keys. A record counts
 //! as soon as the scan has passed its key, so changes during the scan are neither missed nor counted twice.
 
@@ -15,7 +15,10 @@ use crate::state::State;
 use crate::storage::StorageError;
 use crate::usage::rows::{self, Stage};
 
-/// Starts the scan when the cluster reaches feature level 7. A new cluster is counted at once.
+/// The scanned tables, in the order of their keys.
+pub(super) const TABLES: [Table; 3] = [Table::Inode, Table::Xattr, Table::Name];
+
+/// Starts the scan. A new cluster is counted at once.
 pub(super) fn begin(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     let salt = ((state.time.seconds as u64) << 30) ^ u64::from(state.time.nanos);
     store(state, Recount { salt, next: Vec::new() })?;
@@ -29,7 +32,7 @@ pub(super) fn step(state: &mut State<'_, '_>, limit: usize) -> Result<(), Storag
         return Ok(());
     }
     let mut left = limit;
-    for table in [Table::Inode, Table::Xattr, Table::Name] {
+    for table in TABLES {
         let (start, end) = keys::table_range(table, VOLUME);
         if recount.next >= end {
             continue;

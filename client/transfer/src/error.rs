@@ -147,9 +147,6 @@ pub enum Error {
         /// The part that differs.
         what: String,
     },
-    /// The cluster is too old to have a trash.
-    #[error("the trash needs feature level 8; upgrade all servers, and run `cairnctl feature-level --raise`")]
-    NoTrash,
     /// The trash has nothing that a restore has asked for.
     #[error("the trash has nothing to restore at {path:?}: {reason}")]
     NotInTrash {

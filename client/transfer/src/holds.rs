@@ -17,7 +17,7 @@ const TAG_HASH_BYTES: usize = 8;
 
 impl Directory {
     /// Makes `snapshots` the only lasting holds that the client's certificate has under a tag, in one step. The tag may
-    /// be any text. Returns the reason if the cluster has no holds yet or a limit is reached; nothing has changed then.
+    /// be any text. Returns the reason if a limit is reached; nothing has changed then.
     pub async fn hold_exactly(
         &self,
         tag: &str,
@@ -38,10 +38,7 @@ impl Directory {
         let (mut holds, mut after) = (Vec::new(), None);
         loop {
             let request = typed!(HoldRequest::List { directory: Some(self.inode), after });
-            let page = match self.client.snapshot_holds("list holds", request).await {
-                Err(error) if error.is_unsupported() => Vec::new(),
-                page => page?,
-            };
+            let page = self.client.snapshot_holds("list holds", request).await?;
             let Some(last) = page.last() else { return Ok(holds) };
             after = Some(last.id.clone());
             holds.extend(page.into_iter().map(|hold| hold.id).filter(|hold| hold.session.is_none()));
@@ -76,7 +73,7 @@ impl SessionHold {
         Ok(hold)
     }
 
-    /// Returns the reason why the snapshots are not held, if the cluster has no holds yet or a limit is reached.
+    /// Returns the reason why the snapshots are not held, if a limit is reached.
     pub fn refusal(&self) -> Option<HoldError> {
         self.refusal
     }
@@ -98,11 +95,9 @@ impl Drop for SessionHold {
 }
 
 pub(crate) async fn place(client: &Client, within: InodeId, new: NewHolds) -> Result<Option<HoldError>> {
-    match client.snapshot_holds("hold snapshots", typed!(HoldRequest::Place { new, within })).await {
-        Ok(Err(HoldError::NoSnapshot(_))) => Err(Error::SnapshotGone),
-        Ok(placed) => Ok(placed.err()),
-        Err(error) if error.is_unsupported() => Ok(Some(HoldError::Unsupported)),
-        Err(error) => Err(error.into()),
+    match client.snapshot_holds("hold snapshots", typed!(HoldRequest::Place { new, within })).await? {
+        Err(HoldError::NoSnapshot(_)) => Err(Error::SnapshotGone),
+        placed => Ok(placed.err()),
     }
 }
 

@@ -37,7 +37,7 @@ impl Replaced {
     }
 
     /// Completes changes that have been applied to the state `start`, and returns a warning for each directory that
-    /// has lost something. `top` is the number of the top directory in the changes. Does nothing below feature level 7.
+    /// has lost something. `top` is the number of the top directory in the changes.
     #[boxed]
     pub(crate) async fn carry_over(self, start: &Tree, top: InodeId) -> Result<Vec<String>> {
         let Self { mut places, removed } = self;

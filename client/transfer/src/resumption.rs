@@ -1,7 +1,7 @@
 //! Tells what an interrupted transfer has left in a directory from what others have changed there since.
 //!
 //! The cluster does not record who has changed a file. A change therefore counts as the transfer's own if it concerns a
-//! path that the transfer had to change.
+//! path or a file that the transfer had to change.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,8 +9,9 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 
-use crate::change::{Action, Change, Each};
-use crate::diff::{Difference, diff};
+use crate::change::{Action, Change, Each, Place};
+use crate::diff::diff;
+use crate::equality::are_equal;
 use crate::error::Result;
 use crate::producer::Data;
 use crate::room::Incoming;
@@ -27,26 +28,41 @@ pub(crate) async fn explains(
 ) -> Result<bool> {
     let begun = Tree { snapshot: marker.id, ..present.clone() };
     let rollback = Touched::by(Incoming::Trees { old: Some(&begun), new: base }).await?;
-    let (copy, differences) = (Touched::by(incoming).await?, diff(&begun, present).await?);
+    let (mut copy, differences) = (Touched::by(incoming).await?, diff(&begun, present).await?);
+    // Without a rollback, files that equal those of the base stay, even if they have other inode numbers.
+    let start = if are_equal(base, &begun).await? { &begun } else { base };
+    let identified = start.translate(copy.top, std::mem::take(&mut copy.identified)).await?;
+    // A modified file is listed under only one of its names, and the changes may know it by another.
+    let mut inodes: HashSet<_> = rollback.entries.values().flatten().copied().collect();
+    inodes.extend(identified.into_values().map(|(inode, _)| inode));
     // Below a directory that the rollback has moved, the copy knows an entry by another path.
     let names = copy.entries.keys().filter(|_| rollback.moves_directory).map(|(_, name)| name.as_slice());
     let names: HashSet<&[u8]> = names.collect();
     let has_name = |path: &[u8]| path.rsplit(|byte| *byte == b'/').next().is_some_and(|name| names.contains(name));
-    Ok(changed_paths(&differences).into_iter().all(|path| rollback.has(path) || copy.has(path) || has_name(path)))
+    let others = differences.iter().filter(|one| !(one.is_modified && inodes.contains(&one.inode)));
+    let mut paths = others.flat_map(|one| one.old.iter().chain(&one.new));
+    let is_internal = |path: &[u8]| path == b"." || path.starts_with(STAGING_PREFIX.as_bytes());
+    Ok(paths.all(|path| is_internal(path) || rollback.has(path) || copy.has(path) || has_name(path)))
 }
 
 /// The entries that some changes concern, with their ancestors, both before and after the changes.
 struct Touched {
     top: InodeId,
     entries: HashMap<(InodeId, Vec<u8>), Vec<InodeId>>,
+    /// The places in the old tree of the inodes that the changes refer to.
+    identified: Vec<(InodeId, Place)>,
     moves_directory: bool,
 }
 
 impl Touched {
     async fn by(mut changes: Incoming<'_>) -> Result<Self> {
-        let mut touched = Self { top: changes.top(), entries: HashMap::new(), moves_directory: false };
+        let (entries, identified) = Default::default();
+        let mut touched = Self { top: changes.top(), entries, identified, moves_directory: false };
         let note = |Change { inode, action }| {
             touched.moves_directory |= matches!(action, Action::Link { kind: NodeKind::Directory, .. });
+            if let Action::Identify(place) = &action {
+                touched.identified.push((inode, place.clone()));
+            }
             if let Some(place) = action.place() {
                 let inodes = touched.entries.entry((place.parent, place.name.as_bytes().to_vec())).or_default();
                 inodes.extend((!inodes.contains(&inode)).then_some(inode));
@@ -66,15 +82,4 @@ impl Touched {
         }
         !reached.is_empty()
     }
-}
-
-/// Returns the paths that differ, except for the top and the staging directory.
-fn changed_paths(differences: &[Difference]) -> Vec<&[u8]> {
-    let unlinked: HashSet<_> = differences.iter().filter(|one| one.old.is_some()).map(|one| one.inode).collect();
-    // The source may know a modified file by another one of its names.
-    let has_other_name = |one: &Difference| {
-        one.kind != NodeKind::Directory && one.links.is_some_and(|links| links > 1 || unlinked.contains(&one.inode))
-    };
-    let paths = differences.iter().filter(|one| !has_other_name(one)).flat_map(|one| one.old.iter().chain(&one.new));
-    paths.filter(|path| *path != b"." && !path.starts_with(STAGING_PREFIX.as_bytes())).map(Vec::as_slice).collect()
 }

@@ -7,10 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use cairn_client::api::{Resolved, View};
-use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::protocol::restores::{Attachments, RestoreRequest};
 use cairn_proto::tunables::tunables;
@@ -49,7 +47,7 @@ impl Returning {
     }
 
     /// Completes a rollback to `wanted` whose changes have been applied, and returns a warning for each directory that
-    /// has lost something, in the order of their paths. Does nothing below feature level 7.
+    /// has lost something, in the order of their paths.
     #[boxed]
     pub(crate) async fn restore(self, directory: &Directory, wanted: &Tree) -> Result<Vec<String>> {
         let found = attachments(wanted, &self.0).await?;
@@ -71,10 +69,7 @@ pub(crate) async fn attachments(tree: &Tree, directories: &[InodeId]) -> Result<
 
 async fn page_of_attachments(tree: Tree, directories: Vec<InodeId>) -> Result<Vec<Attachments>> {
     let request = typed!(RestoreRequest::Attachments { snapshot: tree.snapshot, directories });
-    match tree.client.restore("read the settings of directories", request).await {
-        Err(error) if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => Ok(Vec::new()),
-        found => found.map_err(Error::of_read),
-    }
+    tree.client.restore("read the settings of directories", request).await.map_err(Error::of_read)
 }
 
 pub(crate) fn path_of(mut inode: InodeId, places: &HashMap<InodeId, Place>) -> PathBuf {

@@ -146,7 +146,11 @@ fn refuses_changes(cluster: &DevCluster) {
     assert_eq!(fs::read(&file).unwrap(), b"data");
 
     fs::write(top.join("directory/.snapshots"), b"real").unwrap();
-    cluster.administer(&["snapshot", "create", "/changes/directory", "s"]);
+    let hidden = "in place of the snapshots";
+    cluster.assert_refused(&["snapshot", "schedule", "/changes/directory", "--every=1h", "--keep-last=1"], hidden);
+    cluster.assert_refused(&["snapshot", "create", "/changes/directory", "s"], hidden);
+    cluster.administer(&["snapshot", "create", "/changes/directory", "s", "--yes"]);
+    cluster.administer(&["snapshot", "create", "/changes/directory", "unattended"]);
     assert_eq!(fs::read(top.join("directory/.snapshots")).unwrap(), b"real");
     fs::remove_file(top.join("directory/.snapshots")).unwrap();
     assert_eq!(fs::read(top.join("directory/.snapshots/s/.snapshots")).unwrap(), b"real");

@@ -12,9 +12,9 @@ use super::interval;
 use super::requests::Leader;
 use crate::admin::path_bytes;
 use crate::error::ControlError;
+use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::Target;
-use crate::{compat, output};
 
 /// `cairnctl snapshot expect`
 #[derive(Args)]
@@ -70,8 +70,8 @@ impl<V> WithHealth<V> {
     }
 }
 
-/// Returns the state of a directory's schedule and transfers. An older leader knows nothing about them.
+/// Returns the state of a directory's schedule and transfers.
 pub(super) async fn of(leader: &mut Leader<'_>, directory: InodeId) -> Result<DirectoryHealthView, ControlError> {
     let request = typed!(AdminRequest::DirectoryHealth { directory });
-    Ok(DirectoryHealthView::of(&compat::or_empty(leader.request("list snapshots", &request).await)?))
+    Ok(DirectoryHealthView::of(&leader.request("list snapshots", &request).await?))
 }

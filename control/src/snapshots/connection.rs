@@ -21,12 +21,13 @@ use super::session::{Session, cannot};
 use super::view::{DirectoryView, SnapshotView};
 use crate::admin::connect::connect;
 use crate::admin::{AdminClient, path_bytes};
+use crate::confirmation::Consent;
+use crate::dev;
 use crate::error::ControlError;
 use crate::files::locations::{name_ending, only_config};
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::system::units::CONFIG_DIRECTORY;
 use crate::target::own_administrator;
-use crate::{compat, dev};
 
 /// The options that select a cluster and a certificate.
 #[derive(Args)]
@@ -132,18 +133,21 @@ impl Connection<'_> {
         request.expected.of(reply).map_err(|_| ControlError::UnexpectedResponse { what })
     }
 
-    /// Works like [`Self::inspect`], but returns `None` if the leader predates the request.
-    pub(crate) async fn inspect_if_supported<T>(
-        &mut self,
-        what: &'static str,
-        request: Typed<InspectRequest, T>,
-    ) -> Result<Option<T>, ControlError> {
-        let Self::Client(session) = self else { return compat::if_supported(self.inspect(what, request).await) };
-        let reply = match session.0.inspect(what, request.message).await {
-            Err(error) if error.is_unsupported() => return Ok(None),
-            reply => reply.map_err(|error| cannot(what, error))?,
-        };
-        request.expected.of(reply).map(Some).map_err(|_| ControlError::UnexpectedResponse { what })
+    /// Asks before the first snapshot of a directory in which a real entry would hide `.snapshots`. Afterwards the
+    /// servers refuse that name.
+    pub(super) async fn check_visible(&mut self, directory: &Path, consent: &Consent) -> Result<(), ControlError> {
+        let entry = directory.join(".snapshots");
+        let found = self.inspect("look for .snapshots", typed!(InspectRequest::Path(path_bytes(&entry)))).await;
+        if found.as_ref().is_ok_and(|found| found.inode.is_none())
+            || self.directories(Some(directory)).await?.iter().any(|own| !own.snapshots.is_empty())
+        {
+            return Ok(());
+        }
+        found?;
+        consent.require(format!(
+            "{} exists, so users would see its contents in place of the snapshots; rename it to show them",
+            path_text(&entry)
+        ))
     }
 
     pub(super) async fn create(&mut self, directory: &Path, name: String) -> Result<SnapshotStatus, ControlError> {
@@ -211,19 +215,18 @@ impl Connection<'_> {
         }
     }
 
-    /// Sends a request about holds. Returns `None` if the leader predates holds.
+    /// Sends a request about holds.
     pub(super) async fn about_holds<T: 'static>(
         &mut self,
         what: &'static str,
         request: Typed<HoldRequest, T>,
-    ) -> Result<Option<T>, ControlError> {
+    ) -> Result<T, ControlError> {
         match self {
             Self::Administrator(leader) => {
-                let reply = leader.request(what, &typed!(SnapshotRequest::Holds(request.message))).await;
-                let contents = compat::if_supported(reply)?.map(|reply| request.expected.of(reply));
-                contents.transpose().map_err(|_| ControlError::UnexpectedResponse { what })
+                let reply = leader.request(what, &typed!(SnapshotRequest::Holds(request.message))).await?;
+                request.expected.of(reply).map_err(|_| ControlError::UnexpectedResponse { what })
             }
-            Self::Client(session) => session.about_holds(what, request).await,
+            Self::Client(session) => session.0.snapshot_holds(what, request).await.map_err(|error| cannot(what, error)),
         }
     }
 
@@ -232,10 +235,11 @@ impl Connection<'_> {
         let mut all: Vec<Hold> = Vec::new();
         loop {
             let after = all.last().map(|last| last.id.clone());
-            match self.about_holds("list holds", typed!(HoldRequest::List { directory, after })).await? {
-                Some(page) if !page.is_empty() => all.extend(page),
-                _ => return Ok(all),
+            let page = self.about_holds("list holds", typed!(HoldRequest::List { directory, after })).await?;
+            if page.is_empty() {
+                return Ok(all);
             }
+            all.extend(page);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::holds::{Hold, HoldError, HoldId, HoldMode, HoldRequest, NewHolds, check_tag};
+use cairn_proto::protocol::holds::{Hold, HoldId, HoldMode, HoldRequest, NewHolds, check_tag};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
@@ -131,8 +131,7 @@ pub(super) async fn hold(arguments: &HoldArguments) -> Result<(), ControlError> 
         let (snapshot, description) = (SnapshotId(view.id), String::new());
         let new = NewHolds { snapshots: vec![snapshot], tag: tag.clone(), description, mode: HoldMode::Add };
         let placed = connection.about_holds("hold the snapshot", typed!(HoldRequest::Place { new, within })).await?;
-        let refused = |reason| ControlError::failed("cannot hold the snapshot", reason);
-        placed.unwrap_or(Err(HoldError::Unsupported)).map_err(refused)?;
+        placed.map_err(|reason| ControlError::failed("cannot hold the snapshot", reason))?;
         view.holds = connection.holds(Some(within)).await?.iter().filter(|hold| hold.id.snapshot == snapshot).count();
         Ok(view)
     };
@@ -184,8 +183,7 @@ pub(super) async fn release(arguments: &ReleaseArguments) -> Result<(), ControlE
         let ids = Vec::from_iter(holds.iter().map(|hold| hold.id.clone()));
         let (what, views) = ("release holds", views_of(connection, holds).await?);
         for page in ids.chunks(tunables().holds_per_message) {
-            let released = connection.about_holds(what, typed!(HoldRequest::Release(page.to_vec()))).await?;
-            released.ok_or(ControlError::UnexpectedResponse { what })?;
+            connection.about_holds(what, typed!(HoldRequest::Release(page.to_vec()))).await?;
         }
         Ok(views)
     };

@@ -22,6 +22,7 @@ use clap::{Args, Subcommand};
 use self::connection::{Connection, Selection, Wanted, path_text};
 pub(crate) use self::requests::count;
 use self::view::{DirectoryView, SnapshotView};
+use crate::confirmation::Consent;
 use crate::error::ControlError;
 use crate::output;
 use crate::paths::{ClusterPath, Reading};
@@ -33,7 +34,7 @@ pub(crate) enum SnapshotCommand {
     ///
     /// Clients first store the changes that they have buffered. If a client does not respond, the command waits about
     /// 10 seconds, and the snapshot lacks that client's buffered changes. The snapshot appears as
-    /// `DIR/.snapshots/NAME`.
+    /// `DIR/.snapshots/NAME`. If a real entry named `.snapshots` would hide the first snapshot, the command asks.
     #[command(after_help = examples(&[
         ("Create a snapshot that is named after the current time", "cairnctl snapshot create /home"),
         ("Create a snapshot with a name", "cairnctl snapshot create /home before-upgrade"),
@@ -118,6 +119,8 @@ pub(crate) struct CreateArguments {
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// `cairnctl snapshot list` and `holds`
@@ -169,10 +172,11 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<(), ControlError> {
 
 #[boxed(?Send)]
 async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
-    let CreateArguments { selection, directory, name, json } = arguments;
+    let CreateArguments { selection, directory, name, json, consent } = arguments;
     let name = name.clone().unwrap_or_else(|| name_for_time(SystemClock.wall()));
     let create = async |connection: &mut Connection<'_>| {
         let directory = directory.resolve(connection.scope(), Reading::Directory).await?;
+        connection.check_visible(&directory, consent).await?;
         Ok((SnapshotView::of(connection.create(&directory, name).await?), directory))
     };
     let (view, directory) = selection.with(create).await?;

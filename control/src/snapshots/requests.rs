@@ -11,7 +11,6 @@ use cairn_proto::typed;
 use tokio::time::Instant;
 
 use crate::admin::{AdminClient, POLL_INTERVAL, Request};
-use crate::compat;
 use crate::error::ControlError;
 
 /// How long a request is repeated after its first failure.
@@ -80,10 +79,10 @@ pub(super) fn is_temporary(error: &ControlError) -> bool {
     )
 }
 
-/// Returns the number of snapshots in the cluster. A cluster whose leader predates snapshots has none.
+/// Returns the number of snapshots in the cluster.
 pub(crate) async fn count(client: &AdminClient) -> Result<u64, ControlError> {
-    let summary = Leader::find(client).await?.request("count the snapshots", &typed!(SnapshotRequest::Summary)).await;
-    compat::or_empty(summary.map(|summary| summary.snapshots))
+    let summary = Leader::find(client).await?.request("count the snapshots", &typed!(SnapshotRequest::Summary)).await?;
+    Ok(summary.snapshots)
 }
 
 #[cfg(test)]
@@ -96,7 +95,7 @@ mod tests {
     use cairn_proto::protocol::snapshots::{HistorySize, SnapshotReply};
 
     use super::*;
-    use crate::admin::tests::{client_of, client_of_old_leader, status_reply};
+    use crate::admin::tests::{client_of, status_reply};
 
     /// Returns a leader that fails with the given errors first. It has three directories, and a page holds two of them.
     fn leader(errors: Vec<ServiceError>) -> Arc<FakeTransport> {
@@ -147,13 +146,5 @@ mod tests {
         let client = client_of(1, leader(Vec::new()));
         let all = Leader::find(&client).await.unwrap().all().await.unwrap();
         assert_eq!(Vec::from_iter(all.iter().map(|(found, _)| found.directory.0)), [1, 2, 3]);
-    }
-
-    #[tokio::test]
-    async fn an_older_leader_has_no_snapshots_and_is_named_with_the_remedy() {
-        let client = client_of_old_leader();
-        assert_eq!(count(&client).await.unwrap(), 0);
-        let error = Leader::find(&client).await.unwrap().all().await.unwrap_err().to_string();
-        assert!(error.contains("cannot list snapshots: update the metadata servers"), "{error}");
     }
 }

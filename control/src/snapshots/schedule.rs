@@ -84,8 +84,9 @@ pub(super) async fn run(arguments: &ScheduleArguments) -> Result<(), ControlErro
     let schedule = (!arguments.off).then(|| arguments.applied_to(found.schedule));
     let schedule = schedule.transpose().map_err(|reason| ControlError::BadSchedule { reason })?;
     let mut doomed = schedule.map(|new| snapshot_retention::expired(&new, &snapshots)).unwrap_or_default();
+    let mut connection = Connection::Administrator(Leader::find(&client).await?);
     if !doomed.is_empty() {
-        let holds = Connection::Administrator(Leader::find(&client).await?).holds(Some(found.directory)).await?;
+        let holds = connection.holds(Some(found.directory)).await?;
         doomed.retain(|id| holds.iter().all(|hold| hold.id.snapshot != *id));
     }
     if let Some(old) = found.schedule.filter(|old| Some(*old) != schedule) {
@@ -101,6 +102,7 @@ pub(super) async fn run(arguments: &ScheduleArguments) -> Result<(), ControlErro
             .consent
             .require(format!("the new rules keep snapshots for less time, and delete {loss} at once"))?,
         (None, _) if !doomed.is_empty() => arguments.consent.require(format!("the new rules delete {loss}"))?,
+        (None, Some(_)) => connection.check_visible(directory, &arguments.consent).await?,
         _ => {}
     }
     let request = typed!(SnapshotRequest::SetSchedule { path: path_bytes(directory), schedule });

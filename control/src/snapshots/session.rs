@@ -8,10 +8,9 @@ use cairn_client::cluster::ClientError;
 use cairn_client::lifecycle::startup::Connector;
 use cairn_client::settings::{MountSettings, Relatime};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
-use cairn_proto::protocol::holds::HoldRequest;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::snapshots::SnapshotStatus;
-use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
@@ -83,7 +82,7 @@ impl Session {
         let inode = self.resolve(path).await?;
         let visible = self.0.snapshots(inode).await.map_err(|error| cannot(LIST, error))?;
         let own = match self.managed().await {
-            Err(error) if matches!(error, ClientError::Refused { .. }) || error.is_unsupported() => BTreeMap::new(),
+            Err(ClientError::Refused { .. }) => BTreeMap::new(),
             own => own.map_err(|error| cannot(LIST, error))?,
         };
         let own = own.get(&inode).map_or(&[][..], Vec::as_slice);
@@ -122,18 +121,6 @@ impl Session {
             paths.push(path_for_client(&self.0, *directory, &mut places).await?);
         }
         Ok(paths)
-    }
-
-    /// Sends a request about holds. Returns `None` if the leader predates holds.
-    pub(super) async fn about_holds<T: 'static>(
-        &self,
-        what: &'static str,
-        request: Typed<HoldRequest, T>,
-    ) -> Result<Option<T>, ControlError> {
-        match self.0.snapshot_holds(what, request).await {
-            Err(error) if error.is_unsupported() => Ok(None),
-            reply => reply.map(Some).map_err(|error| cannot(what, error)),
-        }
     }
 
     async fn resolve(&self, path: &Path) -> Result<InodeId, ControlError> {

@@ -44,7 +44,6 @@ struct File {
     before: Vec<usize>,
     added: Vec<usize>,
     has_links: bool,
-    has_moved: bool,
     is_gone: bool,
     /// As in [`LinkedFile`].
     is_charged_here: bool,
@@ -65,7 +64,6 @@ pub(super) struct Forecast<'a> {
     is_measured: bool,
     /// Whether the changes use the numbers of the destination's snapshots, which a later stage finds in its own.
     is_rollback: bool,
-    counts_extras: bool,
     /// The changes that wait for their lookups. They contain no data.
     waiting: Vec<Change>,
     /// The numbers that the identified directories have in the snapshot.
@@ -75,9 +73,8 @@ pub(super) struct Forecast<'a> {
 }
 
 impl<'a> Forecast<'a> {
-    /// The changes are a rollback if their old tree is `start` itself. `counts_extras` tells whether the cluster counts
-    /// extended attributes and the targets of symbolic links.
-    pub(super) fn new(ledger: &'a mut Ledger, start: Option<&Tree>, of: &Incoming<'_>, counts_extras: bool) -> Self {
+    /// The changes are a rollback if their old tree is `start` itself.
+    pub(super) fn new(ledger: &'a mut Ledger, start: Option<&Tree>, of: &Incoming<'_>) -> Self {
         let top = of.top();
         let (is_measured, is_rollback) = match of {
             Incoming::Trees { old, .. } => (true, old.zip(start).is_some_and(|(old, start)| std::ptr::eq(old, start))),
@@ -89,7 +86,6 @@ impl<'a> Forecast<'a> {
             top,
             is_measured,
             is_rollback,
-            counts_extras,
             waiting: Vec::new(),
             numbers: start.map(|start| (top, start.top)).into_iter().collect(),
             directories: HashMap::new(),
@@ -129,12 +125,12 @@ impl<'a> Forecast<'a> {
     async fn catch_up(&mut self) -> Result<()> {
         if !self.directories.contains_key(&self.top) {
             let extra = match &self.start {
-                Some(start) if self.counts_extras => extra_of(&start.metadata_of(start.top).await?),
-                _ => 0,
+                Some(start) => extra_of(&start.metadata_of(start.top).await?),
+                None => 0,
             };
             self.directories.insert(self.top, Directory { account: TOP, extra });
         }
-        let (changes, counts_extras) = (std::mem::take(&mut self.waiting), self.counts_extras);
+        let changes = std::mem::take(&mut self.waiting);
         let mut found = vec![None; changes.len()];
         let mut open = Vec::from_iter(changes.iter().enumerate().filter_map(|(index, change)| match &change.action {
             Action::Identify(place) | Action::Remove { place, is_kept: false, .. } => Some((index, place.clone())),
@@ -148,7 +144,7 @@ impl<'a> Forecast<'a> {
                 let start = start.clone();
                 async move {
                     let attributes = start.lookup(parent, name).await?.ok_or(Error::INCONSISTENT)?;
-                    let extra = if counts_extras { extra_of(&start.metadata(&attributes).await?) } else { 0 };
+                    let extra = extra_of(&start.metadata(&attributes).await?);
                     Ok((index, Old { attributes, extra }))
                 }
             });
@@ -169,7 +165,6 @@ impl<'a> Forecast<'a> {
             None => TOP,
         };
         let (inode, directory) = (change.inode, self.directories.get(&change.inode).copied());
-        self.ledger.has_staging |= matches!(change.action, Action::Remove { is_kept: true, .. });
         match (change.action, directory) {
             (Action::Identify(_), None) if old?.attributes.kind == NodeKind::Directory => {
                 let account = self.ledger.find(old?.attributes.inode, parent);
@@ -183,12 +178,12 @@ impl<'a> Forecast<'a> {
             (Action::Remove { is_kept: true, .. }, Some(_)) => {}
             (Action::Remove { .. }, Some(Directory { account, extra })) => {
                 self.ledger.accounts[account].is_removed = true;
-                self.ledger.book(Some(account), None, Course { old: Charge::bytes(extra), ..Course::default() }, false);
+                self.ledger.book(Some(account), None, Course { old: Charge::bytes(extra), ..Course::default() });
             }
-            (Action::Link { .. }, Some(Directory { account, .. })) => self.ledger.move_directory(account, parent),
+            (Action::Link { .. }, Some(Directory { account, .. })) => self.ledger.accounts[account].parent = parent,
             (Action::Finish(metadata), Some(Directory { account, extra })) => {
-                let [old, new] = [extra, self.counted(&metadata)].map(Charge::bytes);
-                self.ledger.book(Some(account), Some(account), Course { old, peak: new, new }, false);
+                let [old, new] = [extra, extra_of(&metadata)].map(Charge::bytes);
+                self.ledger.book(Some(account), Some(account), Course { old, peak: new, new });
             }
             (_, Some(_)) => return None,
             (action, None) => self.change_file(inode, parent, action, old)?,
@@ -215,7 +210,7 @@ impl<'a> Forecast<'a> {
                 if file.identified.take_if(|identified| *identified == place).is_none() {
                     file.before.push(parent);
                 }
-                (file.has_moved, is_last) = (true, !is_kept && !file.has_links);
+                is_last = !is_kept && !file.has_links;
             }
             Action::Link { .. } => {
                 let file = self.files.get_mut(&inode)?;
@@ -229,7 +224,7 @@ impl<'a> Forecast<'a> {
                 file.replaced.extend((file.old.is_some() && !self.is_measured).then(|| offset..offset + length));
             }
             Action::Finish(metadata) => {
-                let finished = Some((metadata.size, self.counted(&metadata)));
+                let finished = Some((metadata.size, extra_of(&metadata)));
                 let file = self.files.get_mut(&inode)?;
                 (file.finished, is_last) = (finished, file.old.is_none() && !file.has_links);
             }
@@ -244,22 +239,18 @@ impl<'a> Forecast<'a> {
     /// `kept` is the number of old allocated bytes that the changes leave in place.
     fn book_file(&mut self, file: File, kept: u64) -> Result<()> {
         let (course, links) = (file.course(kept), file.old.map_or(0, |old| old.attributes.links));
-        let File { before, added: mut after, has_moved, is_charged_here, .. } = file;
+        let File { before, added: mut after, is_charged_here, .. } = file;
         // A file that only loses a name stays somewhere in the tree.
         if file.identified.is_some() || after.is_empty() && !file.is_gone {
             after.push(*before.first().ok_or(Error::INCONSISTENT)?);
         }
         if file.has_links {
             let is_complete = before.len() >= links as usize;
-            self.ledger.linked.push(LinkedFile { course, before, after, is_complete, is_charged_here, has_moved });
+            self.ledger.linked.push(LinkedFile { course, before, after, is_complete, is_charged_here });
         } else {
-            self.ledger.book(before.first().copied(), after.first().copied(), course, has_moved);
+            self.ledger.book(before.first().copied(), after.first().copied(), course);
         }
         Ok(())
-    }
-
-    fn counted(&self, metadata: &Metadata) -> u64 {
-        if self.counts_extras { extra_of(metadata) } else { 0 }
     }
 }
 
@@ -327,7 +318,7 @@ impl File {
     }
 }
 
-/// Returns the bytes that an inode counts as apart from its data, from feature level 7 on.
+/// Returns the bytes that an inode counts as apart from its data.
 fn extra_of(metadata: &Metadata) -> u64 {
     let xattrs = metadata.xattrs.iter().map(|(name, value)| charge::of_xattr(name, value.len()));
     xattrs.fold(charge::of_target(metadata.kind, metadata.size), u64::saturating_add)

@@ -66,22 +66,10 @@ pub(super) struct Course {
     pub(super) new: Charge,
 }
 
-/// What a stage does after its removals.
-#[derive(Clone, Copy, Default)]
-struct Steps {
-    /// What is added.
-    added: Charge,
-    /// What moves in from the staging directory.
-    arrived: Charge,
-    /// What is freed, possibly only after everything else has been added.
-    freed: Charge,
-}
-
-impl AddAssign for Steps {
-    fn add_assign(&mut self, other: Self) {
-        self.added += other.added;
-        self.arrived += other.arrived;
-        self.freed += other.freed;
+impl Course {
+    /// Returns how much more than its result the inode can count as during the stage.
+    fn excess(self) -> Charge {
+        self.peak.larger(self.old).larger(self.new) - self.new
     }
 }
 
@@ -94,15 +82,11 @@ pub(super) struct Account {
     pub(super) before: Option<(Charge, Quota)>,
     /// The total after the stages so far.
     pub(super) total: Charge,
-    /// The highest total, for each unit that any step raises.
-    pub(super) peak: [Option<i128>; 2],
     pub(super) is_removed: bool,
     /// The parent after the changes so far. A removed directory keeps its last one.
-    parent: usize,
+    pub(super) parent: usize,
     /// The change of what is charged to the directory itself.
     change: Charge,
-    steps: Steps,
-    has_moved: bool,
 }
 
 /// A file with several names. The cluster charges it to one of their directories, and does not tell to which.
@@ -115,8 +99,6 @@ pub(super) struct LinkedFile {
     pub(super) is_complete: bool,
     /// Whether the file is known to have the same tightest limits as the directory of a name that it keeps.
     pub(super) is_charged_here: bool,
-    /// Whether the current stage changes a name.
-    pub(super) has_moved: bool,
 }
 
 /// The accounts of the directories.
@@ -125,14 +107,17 @@ pub(super) struct Ledger {
     /// The accounts by the numbers that the directories have in the destination's snapshots.
     pub(super) numbers: HashMap<InodeId, usize>,
     pub(super) linked: Vec<LinkedFile>,
-    /// Whether the current stage needs the staging directory.
-    pub(super) has_staging: bool,
+    /// What the current stage may free only after it has added everything else. Its removals come first.
+    excess: Charge,
+    /// How far the usage of the destination rises at most during the stages so far.
+    rise: Charge,
 }
 
 impl Ledger {
     pub(super) fn new(top: InodeId) -> Self {
         let accounts = vec![Account { live: Some((top, TOP)), ..Account::default() }];
-        Self { accounts, numbers: HashMap::from([(top, TOP)]), linked: Vec::new(), has_staging: false }
+        let (excess, rise) = Default::default();
+        Self { accounts, numbers: HashMap::from([(top, TOP)]), linked: Vec::new(), excess, rise }
     }
 
     /// Returns the account of a directory that a stage starts with. Without one, no earlier stage has affected it.
@@ -145,68 +130,43 @@ impl Ledger {
 
     /// Opens the account of a new directory.
     pub(super) fn create(&mut self, parent: usize) -> usize {
-        self.accounts[parent].steps.added += Charge::INODE;
         self.accounts.push(Account { parent, ..Account::default() });
         self.accounts.len() - 1
     }
 
-    pub(super) fn move_directory(&mut self, directory: usize, parent: usize) {
-        let account = &mut self.accounts[directory];
-        (account.parent, account.has_moved) = (parent, true);
-    }
-
     /// Books an inode that is charged to the directory `from` before the stage, and to `to` after it.
-    pub(super) fn book(&mut self, from: Option<usize>, to: Option<usize>, course: Course, has_moved: bool) {
+    pub(super) fn book(&mut self, from: Option<usize>, to: Option<usize>, course: Course) {
         if let Some(from) = from {
             self.accounts[from].change += Charge::default() - course.old;
         }
         if let Some(to) = to {
             self.accounts[to].change += course.new;
-            self.accounts[to].steps += steps_of(course, has_moved);
+            self.excess += course.excess();
         }
     }
 
-    /// Returns how far the usage of the destination rises at most.
+    /// Returns how far the usage of the destination rises at most. The staging directory takes one inode.
     pub(super) fn growth(&self) -> Usage {
-        let top = &self.accounts[TOP];
-        let rise = |unit: usize| top.peak[unit].map_or(0, |peak| peak - top.used().0[unit]);
-        let [bytes, inodes] = [0, 1].map(|unit| u64::try_from(rise(unit).max(0)).unwrap_or(u64::MAX));
+        let [bytes, inodes] = (self.rise + Charge::INODE).0.map(|rise| u64::try_from(rise).unwrap_or(u64::MAX));
         Usage { bytes, inodes }
     }
 
-    /// Computes the totals and the peaks of the destination and of the directories with a quota.
+    /// Computes the totals of the destination and of the directories with a quota.
     pub(super) fn close_stage(&mut self) -> Result<()> {
         let (order, accounts) = (self.bottom_up()?, &self.accounts);
         let mut totals = Vec::from_iter(accounts.iter().map(|account| account.used() + account.change));
-        let mut steps = Vec::from_iter(accounts.iter().map(|account| account.steps));
         for account in &accounts[1..] {
             if let Some((_, parent)) = account.live {
                 totals[parent] = totals[parent] - account.used() - Charge::INODE;
             }
         }
         for at in order.iter().copied() {
-            let account = &accounts[at];
-            let whole = totals[at] + if account.is_removed { Charge::default() } else { Charge::INODE };
-            let mut below = steps[at];
-            // A directory may move before its files shrink.
-            below.arrived += if account.has_moved { whole + below.freed } else { Charge::default() };
-            totals[account.parent] += whole;
-            steps[account.parent] += below;
+            let whole = totals[at] + if accounts[at].is_removed { Charge::default() } else { Charge::INODE };
+            totals[accounts[at].parent] += whole;
         }
-        self.add_linked_files(&order, &mut totals, &mut steps);
-        // Moves do not leave the destination. Its staging directory may be created before the first removal.
-        steps[TOP].arrived = Charge::default();
-        if std::mem::take(&mut self.has_staging) {
-            steps[TOP] += Steps { added: Charge::INODE, freed: Charge::INODE, ..Steps::default() };
-            let top = &mut self.accounts[TOP];
-            top.peak[1] = top.peak[1].max(Some(top.total.0[1] + 1));
-        }
-        for ((account, total), steps) in self.accounts.iter_mut().zip(totals).zip(steps) {
-            for unit in (0..2).filter(|unit| !account.is_removed && (steps.added + steps.arrived).0[*unit] > 0) {
-                account.peak[unit] = account.peak[unit].max(Some((total + steps.freed).0[unit]));
-            }
-            (account.total, account.steps, account.has_moved) = (total, Steps::default(), false);
-        }
+        self.add_linked_files(&order, &mut totals);
+        self.rise = self.rise.larger(totals[TOP] + std::mem::take(&mut self.excess) - self.accounts[TOP].used());
+        self.accounts.iter_mut().zip(totals).for_each(|(account, total)| account.total = total);
         Ok(())
     }
 
@@ -224,7 +184,7 @@ impl Ledger {
     }
 
     /// A file counts in every quota in which it ends with a name. It frees room only where it certainly counted.
-    fn add_linked_files(&mut self, bottom_up: &[usize], totals: &mut [Charge], steps: &mut [Steps]) {
+    fn add_linked_files(&mut self, bottom_up: &[usize], totals: &mut [Charge]) {
         let (accounts, mut nearest) = (&self.accounts, vec![TOP; self.accounts.len()]);
         for at in bottom_up.iter().rev().copied() {
             let has_quota = accounts[at].before.is_some_and(|(_, quota)| quota.is_set());
@@ -250,15 +210,10 @@ impl Ledger {
                     _ if is_certain || file.is_charged_here => new - old,
                     _ => (new - old).larger(Charge::default()),
                 };
-                steps[at] += steps_of(file.course, file.has_moved);
-                if file.has_moved && names_before > 0 && !is_certain && at != TOP {
-                    steps[at].freed += old;
-                }
             }
-        }
-        // The next stage counts these files again, but they no longer move.
-        for file in &mut self.linked {
-            (file.course.peak, file.has_moved) = (file.course.old.larger(file.course.new), false);
+            self.excess += if after.is_empty() { Charge::default() } else { file.course.excess() };
+            // The next stage counts the file again.
+            file.course.peak = new;
         }
     }
 }
@@ -267,9 +222,4 @@ impl Account {
     pub(super) fn used(&self) -> Charge {
         self.before.map(|(used, _)| used).unwrap_or_default()
     }
-}
-
-fn steps_of(Course { old, peak, new }: Course, has_moved: bool) -> Steps {
-    let peak = peak.larger(old).larger(new);
-    Steps { added: peak - old, arrived: if has_moved { old } else { Charge::default() }, freed: peak - new }
 }

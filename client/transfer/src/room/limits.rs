@@ -8,7 +8,7 @@ use cairn_proto::protocol::metadata::Query;
 use cairn_proto::protocol::quotas::{Limit, Quota, TightestLimits, Usage};
 use cairn_proto::typed;
 
-use super::ledger::{Account, Charge, Ledger, TOP};
+use super::ledger::{Charge, Ledger, TOP};
 use super::shortage::Shortage;
 use crate::directory::Directory;
 use crate::error::Result;
@@ -57,21 +57,27 @@ impl Limits {
 
     /// Returns the limits that an addition to the destination would exceed.
     pub(super) fn exceeded_by(&self, addition: Usage) -> Vec<Shortage> {
-        Vec::from_iter(self.0.iter().filter_map(|&Bound { directory, unit, limit, used }| {
-            let needed = used + Charge::of(addition).0[unit];
-            let shortage = Shortage { directory, is_of_inodes: unit == 1, limit, needed, is_temporary: false };
-            (needed > used.max(limit.into())).then_some(shortage)
-        }))
+        Vec::from_iter(self.0.iter().filter_map(|bound| bound.shortage(Charge::of(addition))))
     }
 
-    /// Returns the limits that are too low. Without an exemption, every step has to fit, and not only the result.
-    pub(super) fn shortages(&self, ledger: &Ledger, is_exempt: bool) -> Vec<Shortage> {
+    /// Returns the limits that are too low for the result.
+    pub(super) fn shortages(&self, ledger: &Ledger) -> Vec<Shortage> {
         let outer = self.0.iter().map(|bound| (*bound, &ledger.accounts[TOP]));
-        let nested = ledger.accounts[1..].iter().flat_map(|account| {
+        let nested = ledger.accounts[1..].iter().filter(|account| !account.is_removed).flat_map(|account| {
             let bounds = account.live.zip(account.before).map(|((at, _), (used, quota))| bounds_of(at, used, quota));
             bounds.into_iter().flatten().map(move |bound| (bound, account))
         });
-        Vec::from_iter(nested.chain(outer).filter_map(|(bound, account)| shortage(bound, account, is_exempt)))
+        let all = nested.chain(outer);
+        Vec::from_iter(all.filter_map(|(bound, account)| bound.shortage(account.total - account.used())))
+    }
+}
+
+impl Bound {
+    /// A usage that is above the limit already may stay there, but must not rise.
+    fn shortage(self, change: Charge) -> Option<Shortage> {
+        let Self { directory, unit, limit, used } = self;
+        let needed = used + change.0[unit];
+        (needed > used.max(limit.into())).then_some(Shortage { directory, is_of_inodes: unit == 1, limit, needed })
     }
 }
 
@@ -80,16 +86,6 @@ fn bounds_of(directory: InodeId, used: Charge, quota: Quota) -> impl Iterator<It
         Some(Bound { directory: Some(directory), unit, limit: limit?, used: used.0[unit] })
     };
     [quota.bytes, quota.inodes].into_iter().enumerate().filter_map(bound)
-}
-
-/// `account` is that of the quota's directory, or that of the destination for a quota above it.
-fn shortage(Bound { directory, unit, limit, used }: Bound, account: &Account, is_exempt: bool) -> Option<Shortage> {
-    let elsewhere = used - account.used().0[unit];
-    // The quota of a directory that the second stage removes still applies to the steps of the first.
-    let at_end = Some(elsewhere + account.total.0[unit]).filter(|total| *total > used && !account.is_removed);
-    let on_the_way = account.peak[unit].filter(|_| !is_exempt).map(|peak| elsewhere + peak);
-    let needed = at_end.max(on_the_way).filter(|needed| *needed > limit.into())?;
-    Some(Shortage { directory, is_of_inodes: unit == 1, limit, needed, is_temporary: Some(needed) != at_end })
 }
 
 /// Reads the usage and the quota of each existing directory that is new in the ledger.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use cairn_client::api::Client;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::quotas::Usage;
-use cairn_proto::protocol::restores::{RestoreRequest, Survey};
+use cairn_proto::protocol::restores::RestoreRequest;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 
@@ -52,7 +52,7 @@ pub(crate) async fn check_addition(directory: Directory, addition: Usage) -> Res
     Err(first.explain(&directory.client, shortages.len() - 1).await)
 }
 
-/// The permission to change a directory. It includes an exemption from quotas if the cluster offers one.
+/// The permission to change a directory. It includes an exemption from quotas, unless none is needed.
 #[derive(Default)]
 pub(crate) struct Room(Option<Client>);
 
@@ -60,8 +60,7 @@ impl Room {
     /// Checks a rollback. `present` is a fresh snapshot of the directory.
     #[boxed]
     pub(crate) async fn for_rollback(directory: &Directory, present: &Tree, wanted: &Tree) -> Result<Self> {
-        let (survey, growth) = check_quotas(directory, Some(present), wanted, None).await?;
-        Self::take(directory, survey, growth).await
+        Self::take(directory, check_quotas(directory, Some(present), wanted, None).await?).await
     }
 
     /// Checks both stages of a transfer: the return from `present` to `base`, which are snapshots of the directory, and
@@ -73,9 +72,9 @@ impl Room {
         mut incoming: Incoming<'_>,
         bytes: u64,
     ) -> Result<Self> {
-        let (survey, growth) = check_quotas(directory, Some(present), base, Some(&mut incoming)).await?;
+        let growth = check_quotas(directory, Some(present), base, Some(&mut incoming)).await?;
         disks::check(directory, &mut incoming, bytes).await?;
-        Self::take(directory, survey, growth).await
+        Self::take(directory, growth).await
     }
 
     /// Exempts the staging directory of a restore from the trash, whose own inode is no part of the checked result.
@@ -86,14 +85,11 @@ impl Room {
         }
         // The cluster must know the new directory.
         parent.client.sync().await?;
-        Self::take(&Directory::of(&parent.client, staging), survey(parent).await?, growth).await
+        Self::take(&Directory::of(&parent.client, staging), growth).await
     }
 
     /// Asks for the exemption even if no quota is involved yet, because a directory can return with one.
-    async fn take(directory: &Directory, survey: Survey, growth: Usage) -> Result<Self> {
-        if !survey.is_supported {
-            return Ok(Self(None));
-        }
+    async fn take(directory: &Directory, growth: Usage) -> Result<Self> {
         let growth = Usage { bytes: growth.bytes.saturating_add(INHERITED_BYTES), ..growth };
         let begin = typed!(RestoreRequest::Begin { directory: directory.inode, growth });
         directory.client.restore("ask for an exemption from quotas", begin).await?;
@@ -107,21 +103,14 @@ impl Room {
     }
 }
 
-async fn survey(directory: &Directory) -> Result<Survey> {
-    match directory.client.restore("look for quotas", typed!(RestoreRequest::Survey(directory.inode))).await {
-        Err(error) if error.is_unsupported() => Ok(Survey { is_supported: false, has_nested_quotas: true }),
-        survey => Ok(survey?),
-    }
-}
-
-/// Checks the change from `present`, or from an empty directory, to `wanted`, and then the incoming changes. Also
-/// returns how far the usage of the directory rises at most, or zero if no quota is involved.
+/// Checks the change from `present`, or from an empty directory, to `wanted`, and then the incoming changes.
+/// Returns how far the usage of the directory rises at most, or zero if no quota is involved.
 async fn check_quotas(
     directory: &Directory,
     present: Option<&Tree>,
     wanted: &Tree,
     mut incoming: Option<&mut Incoming<'_>>,
-) -> Result<(Survey, Usage)> {
+) -> Result<Usage> {
     let before = directory.client.usage(directory.inode).await?;
     let outcome = check_once(directory, present, wanted, incoming.as_deref_mut()).await;
     if !matches!(outcome, Err(Error::NoRoom { .. })) {
@@ -139,18 +128,18 @@ async fn check_once(
     present: Option<&Tree>,
     wanted: &Tree,
     incoming: Option<&mut Incoming<'_>>,
-) -> Result<(Survey, Usage)> {
-    let (limits, survey) = (Limits::above(directory).await?, survey(directory).await?);
-    if limits.is_empty() && !survey.has_nested_quotas {
-        return Ok((survey, Usage::default()));
+) -> Result<Usage> {
+    let (limits, survey) = (Limits::above(directory).await?, typed!(RestoreRequest::Survey(directory.inode)));
+    if limits.is_empty() && !directory.client.restore("look for quotas", survey).await?.has_nested_quotas {
+        return Ok(Usage::default());
     }
     let mut ledger = Ledger::new(directory.inode);
-    book_stage(&mut ledger, directory, survey, present, &mut Incoming::Trees { old: present, new: wanted }).await?;
+    book_stage(&mut ledger, directory, present, &mut Incoming::Trees { old: present, new: wanted }).await?;
     if let Some(incoming) = incoming {
-        book_stage(&mut ledger, directory, survey, Some(wanted), incoming).await?;
+        book_stage(&mut ledger, directory, Some(wanted), incoming).await?;
     }
-    let shortages = limits.shortages(&ledger, survey.is_supported);
-    let Some(first) = shortages.first() else { return Ok((survey, ledger.growth())) };
+    let shortages = limits.shortages(&ledger);
+    let Some(first) = shortages.first() else { return Ok(ledger.growth()) };
     Err(first.explain(&directory.client, shortages.len() - 1).await)
 }
 
@@ -159,11 +148,10 @@ async fn check_once(
 async fn book_stage(
     ledger: &mut Ledger,
     directory: &Directory,
-    survey: Survey,
     start: Option<&Tree>,
     changes: &mut Incoming<'_>,
 ) -> Result<()> {
-    let mut forecast = Forecast::new(ledger, start, changes, survey.is_supported);
+    let mut forecast = Forecast::new(ledger, start, changes);
     changes.push_to(Data::Measured, &mut forecast).await?;
     forecast.finish().await?;
     limits::read_usage(&directory.client, ledger).await?;

@@ -16,33 +16,27 @@ pub(super) struct Shortage {
     pub(super) is_of_inodes: bool,
     pub(super) limit: u64,
     pub(super) needed: i128,
-    /// Whether only an intermediate step needs this much.
-    pub(super) is_temporary: bool,
 }
 
 impl Shortage {
     /// `others` is the number of further limits that are too low.
     pub(super) async fn explain(&self, client: &Client, others: usize) -> Error {
-        let Self { directory, is_of_inodes, limit, needed, is_temporary } = *self;
+        let Self { directory, is_of_inodes, limit, needed } = *self;
         let path = match directory {
             Some(directory) => path_of(client, directory).await.ok().map(|path| quoted(&path)),
             None => None,
         };
         let (unit, shown) = (if is_of_inodes { "inodes" } else { "bytes" }, path.as_deref());
         let mut reason = format!(
-            "the quota of {} allows {limit} {unit}, but {needed} are needed{}, so nothing was changed; raise it with \
+            "the quota of {} allows {limit} {unit}, but {needed} are needed, so nothing was changed; raise it with \
              `cairnctl quota set {} --{unit} {needed}`",
             shown.unwrap_or("a directory above the destination"),
-            if is_temporary { " while the changes are applied" } else { "" },
             shown.unwrap_or("DIRECTORY"),
         );
         if path.is_none() {
             reason += " (`cairnctl quota list` shows the directory)";
         } else if client.is_in_subdirectory() {
             reason += " (put the client's granted directory before the path)";
-        }
-        if is_temporary {
-            reason += "; from feature level 7 on, only the result has to fit";
         }
         match others {
             0 => {}

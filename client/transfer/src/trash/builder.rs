@@ -255,13 +255,10 @@ impl Builder<'_> {
     }
 }
 
-/// Does nothing if the leader is too old to tell the label, or if the copy has been moved or labeled in the meantime.
+/// Does nothing if the copy has been moved or labeled in the meantime.
 async fn copy_label(staging: Staging, Item { path, place, original, entry, .. }: Item) -> Result<()> {
     let (client, Some(entry)) = (&staging.client, entry) else { return Ok(()) };
-    let label = match client.trash(typed!(TrashRequest::Label(entry.key))).await {
-        Err(error) if error.is_unsupported() => return Ok(()),
-        label => label.map_err(explain)?,
-    };
+    let label = client.trash(typed!(TrashRequest::Label(entry.key))).await.map_err(explain)?;
     if label.is_empty() {
         return Ok(());
     }

@@ -296,7 +296,6 @@ pub(super) async fn look_up(client: Client, parent: InodeId, name: Name) -> Resu
 pub(super) fn explain(error: ClientError) -> Error {
     match error {
         ClientError::Fs(FsError::Stale) => Error::TrashChanged,
-        error if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => Error::NoTrash,
         error => error.into(),
     }
 }

@@ -112,17 +112,15 @@ pub async fn list(
     let is_recursive = filter.recursive || filter.name.is_some() || filter.uid.is_some();
     if !is_whole {
         contents.entries = Vec::new();
-        if let Some(mut pages) = Pages::start(&client, search.clone()).await? {
-            let mut trees = Trees { client, path: contents.path, lines: HashMap::new() };
-            while let Some(page) = pages.next().await? {
-                let lines = if is_recursive { single_lines(&page) } else { trees.lines_of(&page).await? };
-                if lines.into_iter().try_for_each(&mut show).is_break() {
-                    break;
-                }
+        let mut pages = Pages::new(&client, search);
+        let mut trees = Trees { client, path: contents.path, lines: HashMap::new() };
+        while let Some(page) = pages.next().await? {
+            let lines = if is_recursive { single_lines(&page) } else { trees.lines_of(&page).await? };
+            if lines.into_iter().try_for_each(&mut show).is_break() {
+                break;
             }
-            return Ok(());
         }
-        contents = Contents::read_within(&client, path, Limit::NAMES).await?.0;
+        return Ok(());
     }
     let has_name = |entry: &TrashEntry| {
         filter.name.as_ref().is_none_or(|name| name.matches(&String::from_utf8_lossy(entry.key.name.as_bytes())))

@@ -45,9 +45,7 @@ async fn read_since(client: &Client, path: &Path, start: Moment, progress: &Prog
     }
     let (start, search) = (start.time(contents.period.now), TrashSearch::at(names_of(path)?));
     let mut tops = BTreeMap::new();
-    if !add_tops(client, TrashSearch { since: Some(start), ..search.clone() }, &contents.path, &mut tops).await? {
-        return Contents::read(client, path).await;
-    }
+    add_tops(client, TrashSearch { since: Some(start), ..search.clone() }, &contents.path, &mut tops).await?;
     if tops.is_empty() {
         let reason = "no removal matches; `cairnctl trash list` shows the times and IDs";
         return Err(Error::NotInTrash { path: contents.path.to_string_lossy().into_owned(), reason });
@@ -73,17 +71,16 @@ async fn read_since(client: &Client, path: &Path, start: Moment, progress: &Prog
     Ok(contents)
 }
 
-/// Adds the results of a search by their IDs, with a removed tree in the place of its contents. Returns whether the
-/// leader can search.
-async fn add_tops(client: &Client, search: TrashSearch, path: &Path, tops: &mut BTreeMap<u64, Found>) -> Result<bool> {
-    let Some(mut pages) = Pages::start(client, search).await? else { return Ok(false) };
+/// Adds the results of a search by their IDs, with a removed tree in the place of its contents.
+async fn add_tops(client: &Client, search: TrashSearch, path: &Path, tops: &mut BTreeMap<u64, Found>) -> Result<()> {
+    let mut pages = Pages::new(client, search);
     while let Some(page) = pages.next().await? {
         for (found, _) in &page.entries {
             let top = page.outermost(found, path);
             tops.entry(top.entry.key.id).or_insert_with(|| top.clone());
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 /// The list prints whole seconds, so an inode that was created in the same second counts too.

@@ -231,7 +231,7 @@ fn check_period(
 ) -> bool {
     let period = contents.period;
     if selected[0].path == *top && selected[0].entry.kind != NodeKind::Directory {
-        // Below feature level 9, a short-lived file can expire before its predecessors.
+        // Release 0.5.0 let a short-lived file expire before its predecessors, which may still be in the trash.
         if !matches!(selection, Selection::Id(_)) && period.short_lived_expired >= Some(selected[0].entry.removed) {
             report.is_doubtful = true;
             progress.warn("if a later version existed for less than a minute, it may have expired already".to_owned());

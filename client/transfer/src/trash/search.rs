@@ -1,5 +1,4 @@
-//! Lets the leader select entries by time, name, owner or number, and adds their paths. A leader of 0.5.0 cannot do
-//! that, so its clients read all entries below the path.
+//! Lets the leader select entries by time, name, owner or number, and adds their paths.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +11,7 @@ use cairn_proto::protocol::trash::{TrashFinds, TrashRequest, TrashSearch};
 use cairn_proto::typed;
 
 use super::contents::{Found, explain, join, names_of, recall};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::window::for_all;
 
 /// A point in time.
@@ -73,30 +72,18 @@ impl Page {
 pub(super) struct Pages {
     client: Client,
     search: TrashSearch,
-    /// The page that has been received, but not returned.
-    received: Option<TrashFinds>,
     has_next: bool,
 }
 
 impl Pages {
-    /// Returns `None` if the leader cannot search.
-    pub(super) async fn start(client: &Client, search: TrashSearch) -> Result<Option<Self>> {
-        let mut pages = Self { client: client.clone(), search, received: None, has_next: true };
-        match pages.receive().await {
-            Err(Error::NoTrash) => Ok(None),
-            first => Ok(Some(Self { received: Some(first?), ..pages })),
-        }
+    pub(super) fn new(client: &Client, search: TrashSearch) -> Self {
+        Self { client: client.clone(), search, has_next: true }
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Page>> {
-        Ok(match self.received.take() {
-            Some(first) => Some(Page::of(first)),
-            None if self.has_next => Some(Page::of(self.receive().await?)),
-            None => None,
-        })
-    }
-
-    async fn receive(&mut self) -> Result<TrashFinds> {
+        if !self.has_next {
+            return Ok(None);
+        }
         let ask = || self.client.trash(typed!(TrashRequest::Search(Box::new(self.search.clone()))));
         let mut finds = ask().await.map_err(explain)?;
         // A client may still buffer the rest of the latest removals.
@@ -106,15 +93,17 @@ impl Pages {
             finds = ask().await.map_err(explain)?;
         }
         (self.search.position, self.has_next) = (finds.next, finds.next.is_some());
-        Ok(finds)
+        Ok(Some(Page::of(finds)))
     }
 }
 
 /// Returns a path at or below which the entry with this ID must be sought, or `None` if `path` has no such entry.
 pub(super) async fn narrow(client: &Client, path: &Path, id: Option<u64>) -> Result<Option<PathBuf>> {
     let search = TrashSearch { id, ..TrashSearch::at(names_of(path)?) };
-    let pages = if id.is_some() { Pages::start(client, search).await? } else { None };
-    let Some(mut pages) = pages else { return Ok(Some(path.to_owned())) };
+    if id.is_none() {
+        return Ok(Some(path.to_owned()));
+    }
+    let mut pages = Pages::new(client, search);
     while let Some(mut page) = pages.next().await? {
         if let Some((found, _)) = page.entries.pop() {
             return Ok(Some(found.path));

@@ -134,8 +134,8 @@ impl<'a> Feed<'a> {
         // A feed that has begun to follow a schedule stays with it, since that may belong to another directory.
         if let Some(administrator) = self.options.administrator
             && done.is_none_or(|done| is_for_watch(done.uuid))
-            && let Some(new) = administrator.current(*top).await?
         {
+            let new = administrator.current(*top).await?;
             let point = Point { id: new.id, uuid: new.uuid, name: new.name, created: new.created };
             return Ok(done.is_none_or(|done| point.id > done.id).then_some((*top, point)));
         }

@@ -19,8 +19,8 @@ use crate::marks::Mark;
 /// An administrator's connection.
 #[async_trait(?Send)]
 pub trait TemporarySnapshots {
-    /// Sends `SnapshotRequest::Watch`. Returns `None` if the leader is too old for it.
-    async fn current(&self, directory: InodeId) -> Result<Option<SnapshotStatus>>;
+    /// Sends `SnapshotRequest::Watch`.
+    async fn current(&self, directory: InodeId) -> Result<SnapshotStatus>;
 }
 
 /// Returns the nearest directory on or above `top` whose newest lasting snapshot contains `top`, and that snapshot.

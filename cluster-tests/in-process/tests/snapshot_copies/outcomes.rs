@@ -90,6 +90,31 @@ async fn an_interruption_does_not_explain_the_same_name_in_another_directory() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_interruption_explains_only_the_linked_files_that_the_transfer_had_to_change() {
+    let Setup { site, source, .. } = Setup::new(100).await;
+    let (user, progress) = (Client::of(site.user.clone()), Progress::default());
+    for text in ["sent", "resting"] {
+        let file = site.write(source.inode(), text, 0, data(1, 1)).await;
+        user.link(file, source.inode(), name(&format!("link to {text}"))).await.expect("link");
+    }
+    let base = site.snapshot(&source, "base").await;
+    site.write(source.inode(), "sent", 0, data(2, 2)).await;
+    let next = site.snapshot(&source, "next").await;
+    for is_written in [false, true] {
+        let copy = site.directory(&format!("/copy-{is_written}")).await;
+        send(&source, &base, &copy, &site, &progress).await.expect("the base");
+        send(&source, &next, &copy, &Disturbed::new(&site, RESULT, None, true), &progress).await.expect_err("a crash");
+        if is_written {
+            site.write(copy.inode(), "resting", 0, data(3, 3)).await;
+        }
+        match send_with(&source, &next, &copy, &site, &Options::default(), &progress).await {
+            Ok(_) => assert!(!is_written, "another program's write was rolled back"),
+            Err(error) => assert!(is_written && matches!(error, Error::Changed), "{error}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn transfers_need_no_consent_after_their_own_interruptions() {
     let (site, options) = (Site::start().await, Options::default());
     let (home, vault) = (site.directory("/home").await, site.directory("/vault").await);

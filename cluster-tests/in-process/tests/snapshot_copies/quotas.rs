@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::memory_cluster::{MemoryCluster, name};
+use crate::memory_cluster::name;
 use cairn_client::api::Client;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
@@ -45,10 +45,7 @@ struct Scene {
 
 impl Scene {
     async fn new(way: Way) -> Self {
-        Self::on(Site::start().await, way).await
-    }
-
-    async fn on(site: Site, way: Way) -> Self {
+        let site = Site::start().await;
         site.directory("/top").await;
         let tree = site.directory("/top/tree").await;
         let source = if way == Way::Rollback { tree.clone() } else { site.directory("/source").await };
@@ -156,39 +153,23 @@ async fn only_the_result_has_to_fit_into_a_quota() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_exemption_every_step_has_to_fit() {
-    for way in WAYS {
-        let scene = with_pages_for_a_log(way).await;
-        scene.site.cluster.lacks_restores.store(true, Ordering::SeqCst);
-        scene.limit("/top/tree", Some(28 * PAGE - 1), None).await;
-        scene.assert_refused(&format!("/top/tree --bytes {}", 28 * PAGE)).await;
-        scene.limit("/top/tree", Some(28 * PAGE), None).await;
-        assert_eq!(scene.attempt().await, None);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn without_an_exemption_the_base_has_to_fit_into_a_directory_that_the_transfer_removes() {
-    for (way, level) in [(Way::Send, 6), (Way::File, 6), (Way::Send, 7)] {
-        let mut scene = Scene::on(Site::on(MemoryCluster::at_level(level).await).await, way).await;
+async fn the_base_need_not_fit_into_a_directory_that_the_transfer_removes() {
+    for way in [Way::Send, Way::File] {
+        let mut scene = Scene::new(way).await;
         scene.record().await;
         scene.fill(scene.site.mkdir(scene.source.inode(), "ann", 0o755).await, "text", 1).await;
         scene.record().await;
         scene.start_from(1).await;
         scene.user.unlink(scene.site.directory("/top/tree/ann").await.inode(), name("text")).await.expect("unlink");
         scene.limit("/top/tree/ann", None, Some(0)).await;
-        if level == 6 {
-            scene.assert_refused("/top/tree/ann --inodes 1").await;
-            scene.limit("/top/tree/ann", None, Some(1)).await;
-        }
         assert_eq!(scene.attempt().await, None);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_exemption_a_moved_directory_has_to_fit_before_its_files_are_emptied() {
+async fn a_moved_directory_need_not_fit_before_its_files_are_emptied() {
     for way in WAYS {
-        let mut scene = Scene::on(Site::on(MemoryCluster::at_level(6).await).await, way).await;
+        let mut scene = Scene::new(way).await;
         let top = scene.source.inode();
         let ann = scene.site.mkdir(top, "ann", 0o755).await;
         let thesis = scene.site.mkdir(ann, "thesis", 0o755).await;
@@ -199,15 +180,13 @@ async fn without_an_exemption_a_moved_directory_has_to_fit_before_its_files_are_
         scene.record().await;
         scene.start_from(1).await;
         scene.limit("/top/tree/ann", Some(PAGE - 1), None).await;
-        scene.assert_refused(&format!("/top/tree/ann --bytes {PAGE}")).await;
-        scene.limit("/top/tree/ann", Some(PAGE), None).await;
         assert_eq!(scene.attempt().await, None);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_exemption_the_removal_of_a_link_and_its_directory_needs_no_room() {
-    let mut scene = Scene::on(Site::on(MemoryCluster::at_level(6).await).await, Way::Rollback).await;
+async fn the_removal_of_a_link_and_its_directory_needs_no_room() {
+    let mut scene = Scene::new(Way::Rollback).await;
     let text = scene.fill(scene.tree.inode(), "text", 2).await;
     scene.record().await;
     let ann = scene.site.mkdir(scene.tree.inode(), "ann", 0o755).await;
@@ -229,9 +208,6 @@ async fn a_rename_is_undone_at_a_full_inode_quota() {
         scene.record().await;
         scene.start_from(1).await;
         scene.limit("/top/tree", None, Some(3)).await;
-        scene.site.cluster.lacks_restores.store(true, Ordering::SeqCst);
-        scene.assert_refused("/top/tree --inodes 4").await;
-        scene.site.cluster.lacks_restores.store(false, Ordering::SeqCst);
         assert_eq!(scene.attempt().await, None);
     }
 }
@@ -250,12 +226,21 @@ async fn renames_are_undone_above_a_nested_quota_also_for_a_file_with_two_names(
         scene.record().await;
         scene.start_from(1).await;
         scene.limit("/top/tree/ann's", Some(3 * PAGE), None).await;
-        scene.site.cluster.lacks_restores.store(true, Ordering::SeqCst);
-        let reason = scene.attempt().await.expect("a refusal");
-        assert!(reason.contains(r"quota set '/top/tree/ann'\''s' --bytes"), "{reason}");
-        scene.site.cluster.lacks_restores.store(false, Ordering::SeqCst);
         assert_eq!(scene.attempt().await, None);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_quotes_the_path_for_a_shell() {
+    let mut scene = Scene::new(Way::Rollback).await;
+    let ann = scene.site.mkdir(scene.source.inode(), "ann's", 0o755).await;
+    scene.fill(ann, "text", 1).await;
+    scene.record().await;
+    scene.user.unlink(ann, name("text")).await.expect("unlink");
+    scene.record().await;
+    scene.limit("/top/tree/ann's", Some(PAGE - 1), None).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    scene.assert_refused(&format!(r"'/top/tree/ann'\''s' --bytes {PAGE}")).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -387,8 +372,6 @@ enum Variant {
     /// No file has several names, so the forecast is exact.
     Exact,
     HardLinks,
-    /// The cluster is at feature level 6, which has no exemption.
-    Level6,
 }
 
 /// Makes random changes below a directory, and returns the result.
@@ -417,12 +400,8 @@ async fn run(seed: u64) -> usize {
         Tunables::PRODUCTION
     }
     .install();
-    let variant = [Variant::Exact, Variant::Level6, Variant::HardLinks, Variant::Exact][(seed / 3 % 4) as usize];
-    let site = match variant {
-        Variant::Level6 => Site::on(MemoryCluster::at_level(6).await).await,
-        _ => Site::start().await,
-    };
-    let (mut scene, rng) = (Scene::on(site, WAYS[(seed % 3) as usize]).await, &mut StdRng::seed_from_u64(seed));
+    let variant = [Variant::Exact, Variant::HardLinks, Variant::Exact][(seed / 3 % 3) as usize];
+    let (mut scene, rng) = (Scene::new(WAYS[(seed % 3) as usize]).await, &mut StdRng::seed_from_u64(seed));
     for count in [50, 30] {
         scramble(&scene, &scene.source, rng, variant, count).await;
         scene.record().await;
@@ -473,7 +452,7 @@ async fn run(seed: u64) -> usize {
 #[tokio::test(start_paused = true)]
 async fn random_changes_under_random_quotas_are_refused_or_done_as_predicted() {
     let mut refusals = 0;
-    for seed in 0..9 * cairn_testing::scale() as u64 {
+    for seed in 0..6 * cairn_testing::scale() as u64 {
         refusals += run(seed).await;
     }
     assert!(refusals > 0);

@@ -2,7 +2,6 @@
 
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::api::Client;
@@ -69,11 +68,12 @@ async fn add_unrelated(scene: &Scene, prefix: &str, count: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leader_finds_the_same_lines_as_a_client_of_a_leader_that_cannot_search() {
+async fn the_leader_finds_the_same_lines_as_a_client_that_reads_each_directory() {
     let seed = Seed::new("trash search");
     for round in 0..2 * cairn_testing::scale() as u64 {
         let mut rng = seed.rng(round);
-        let scene = with_pages_of(rng.random_range(1..6)).await;
+        let small = rng.random_range(1..6);
+        let scene = with_pages_of(small).await;
         add_unrelated(&scene, "other", 3).await;
         RandomChanges { rng, directories: vec![scene.tree] }.make(&scene.site.user, 100).await;
         scene.settle().await;
@@ -94,8 +94,9 @@ async fn the_leader_finds_the_same_lines_as_a_client_of_a_leader_that_cannot_sea
         ] {
             for path in ["/", TREE] {
                 let mut answers = Vec::new();
-                for lacks_search in [false, true] {
-                    scene.site.cluster.lacks_trash_search.store(lacks_search, Ordering::SeqCst);
+                // With large pages, the client reads the directories of the tree itself.
+                for server_page_entries in [Tunables::PRODUCTION.server_page_entries, small] {
+                    Tunables { server_page_entries, ..Tunables::PRODUCTION }.install();
                     answers.push(lines(&scene.site.copier, path, &filter).await);
                 }
                 assert_eq!(answers[0], answers[1], "{path} {filter:?}");
@@ -189,10 +190,9 @@ async fn a_period_that_ends_before_it_begins_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn before_selects_the_versions_of_that_time() {
-    // With small pages, the restore reads only the period, unless the leader cannot search.
-    for (page, lacks_search) in [(4096, false), (2, false), (2, true)] {
+    // With small pages, the restore reads only the period.
+    for page in [4096, 2] {
         let scene = with_pages_of(page).await;
-        scene.site.cluster.lacks_trash_search.store(lacks_search, Ordering::SeqCst);
         for text in ["a", "b", "removed", "removed earlier"] {
             scene.file(scene.tree, text, 1).await;
         }

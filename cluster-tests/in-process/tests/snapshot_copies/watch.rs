@@ -25,10 +25,10 @@ pub(super) const CLEANUP: Duration = Duration::from_secs(15);
 
 #[async_trait(?Send)]
 impl TemporarySnapshots for Site {
-    async fn current(&self, directory: InodeId) -> Result<Option<SnapshotStatus>, WatchError> {
+    async fn current(&self, directory: InodeId) -> Result<SnapshotStatus, WatchError> {
         let request = SnapshotRequest::Watch { directory, client: "guest".to_owned() };
         match self.cluster.administer(&AdminRequest::Snapshot(request)).await {
-            Ok(AdminReply::Snapshot(SnapshotReply::Created(created))) => Ok(Some(created)),
+            Ok(AdminReply::Snapshot(SnapshotReply::Created(created))) => Ok(created),
             other => panic!("{other:?}"),
         }
     }

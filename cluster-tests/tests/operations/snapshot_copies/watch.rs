@@ -7,9 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Running, Shape, read_log, released_programs, run, said, sync, wait_until, write_synced,
-};
+use cairn_cluster_tests::harness::{DevCluster, Running, Shape, read_log, run, sync, wait_until, write_synced};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -205,35 +203,4 @@ fn a_conversion_is_no_change_and_a_restored_file_is_added_within_the_quota() {
     wait_until("the file in the trash", BOUND, || cluster.administer(&["trash", "list", "/top"]).contains("/top/file"));
     cluster.administer(&["trash", "restore", "/top/file"]);
     watcher.prints("+ file\n");
-}
-
-#[test]
-fn clients_of_0_4_0_are_watched_and_send_no_temporary_snapshot() {
-    let cluster = DevCluster::with_shape(Shape::of(1));
-    make_top(&cluster);
-    let mut watcher = Watcher::start(&cluster, &mut cluster.command(&["watch", "/top"]));
-    watcher.prints("Watching");
-    let old = OwnMount::of_release(&cluster, "0.4.0");
-    write_synced(old.point().join("top/file"), "");
-    watcher.prints("+ file\n");
-    let mut send = Command::new(released_programs("0.4.0").join("cairnctl"));
-    let (_, text) = said(send.args(["snapshot", "send", "/top", "--to", "/copy", "--data"]).arg(cluster.data()));
-    assert!(text.contains("has no snapshot"), "{text}");
-}
-
-#[test]
-fn servers_of_0_4_0_suffice_with_their_own_snapshots() {
-    let cluster = DevCluster::on_data(Shape::of(1), |data, point| {
-        let mut up = Command::new(released_programs("0.4.0").join("cairnctl"));
-        run(up.args(["dev", "up", "--meta=1", "--chunk=1", "--data"]).arg(data).arg("--mount").arg(point));
-    });
-    let top = make_top(&cluster);
-    cluster.administer(&["snapshot", "create", "/top", "one"]);
-    let mut watcher = Watcher::start(&cluster, &mut cluster.command(&["watch", "/top"]));
-    watcher.prints("The newest, \"one\"");
-    write_synced(top.join("file"), "");
-    cluster.administer(&["snapshot", "create", "/top", "two"]);
-    watcher.prints("+ file\n");
-    fs::rename(&top, cluster.mount(1).join("moved")).expect("rename");
-    watcher.prints("/top has been moved to /moved");
 }

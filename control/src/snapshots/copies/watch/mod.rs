@@ -275,9 +275,8 @@ fn report(error: &WatchError, path: &Path, is_confined: bool, cursor: Option<&Cu
     };
     let remedy = match (error, cursor) {
         (WatchError::NoSnapshots, _) => format!(
-            "; wait for the next one if there is a schedule. Otherwise give an administrator's --config, which needs \
-             servers of release 0.5.0, or have one run `cairnctl snapshot schedule {directory} --every 1s \
-             --keep-last 5`{explanation}"
+            "; wait for the next one if there is a schedule. Otherwise give an administrator's --config, or have \
+             one run `cairnctl snapshot schedule {directory} --every 1s --keep-last 5`{explanation}"
         ),
         (Moved(_), None) => String::new(),
         (_, Some(cursor)) if has_ended => format!(

@@ -8,7 +8,6 @@ use cairn_transfer::Error;
 use cairn_transfer::watch::{TemporarySnapshots, WatchError};
 
 use crate::admin::AdminClient;
-use crate::compat;
 use crate::snapshots::requests::{Leader, is_temporary};
 
 /// An administrator who takes snapshots for a client.
@@ -20,25 +19,13 @@ pub(super) struct Administrator {
 
 #[async_trait(?Send)]
 impl TemporarySnapshots for Administrator {
-    async fn current(&self, directory: InodeId) -> Result<Option<SnapshotStatus>, WatchError> {
+    async fn current(&self, directory: InodeId) -> Result<SnapshotStatus, WatchError> {
         let request = typed!(SnapshotRequest::Watch { directory, client: self.client.clone() });
         let reply =
             async { Leader::find(&self.connection).await?.request("take a temporary snapshot", &request).await };
-        compat::if_supported(reply.await).map_err(|error| match is_temporary(&error) {
+        reply.await.map_err(|error| match is_temporary(&error) {
             true => WatchError::Unavailable(error.to_string()),
             false => WatchError::Other(Error::Admin { reason: error.to_string() }),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::admin::tests::client_of_old_leader;
-
-    #[tokio::test]
-    async fn an_older_leader_leaves_the_feed_to_a_schedule() {
-        let administrator = Administrator { connection: client_of_old_leader(), client: String::new() };
-        assert_eq!(administrator.current(InodeId::ROOT).await.unwrap(), None);
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Whereabouts {
 impl Whereabouts {
     /// Begins at the path that has resulted from the argument.
     pub(super) async fn new(path: PathBuf, argument: &ClusterPath, cluster: ClusterId) -> Self {
-        let is_own = |place: &OnMount| place.origin.as_ref().is_some_and(|origin| origin.cluster == cluster);
+        let is_own = |place: &OnMount| place.origin.cluster == cluster;
         // The argument has been read, so a mount that fails now had no part in that.
         let mount = argument.on_mount().await.ok().flatten().filter(is_own).and_then(|place| {
             let below = place.directory.strip_prefix(&place.point).ok().filter(|below| path.ends_with(below))?;

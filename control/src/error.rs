@@ -203,6 +203,16 @@ pub(crate) enum ControlError {
         /// The servers that were tried, each with its error.
         tried: Vec<(SocketAddr, String)>,
     },
+    /// The metadata servers speak another protocol.
+    #[error("cannot {what}: {address}: {reason}")]
+    OtherProtocol {
+        /// One of the servers.
+        address: SocketAddr,
+        /// A description of the request.
+        what: &'static str,
+        /// Both releases, and the remedy.
+        reason: String,
+    },
     /// The leader rejected the request.
     #[error("the leader {address} did not {what}: {error}")]
     Refused {
@@ -245,14 +255,6 @@ pub(crate) enum ControlError {
     BadSchedule {
         /// What is wrong with the schedule, and the remedy.
         reason: String,
-    },
-    /// The leader is too old to support the request.
-    #[error("the leader {address} runs an older release, which cannot {what}: update the metadata servers first")]
-    OldLeader {
-        /// The leader.
-        address: SocketAddr,
-        /// A description of the request.
-        what: &'static str,
     },
     /// A new metadata server has the same name or address as an existing member.
     #[error(

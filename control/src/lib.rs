@@ -8,7 +8,6 @@ mod admin;
 mod cache;
 mod clients;
 mod command_line;
-mod compat;
 mod confirmation;
 mod dev;
 mod error;
@@ -227,12 +226,8 @@ enum Command {
         ("Check all disks, and repair what is found", "cairnctl fsck --repair"),
     ]))]
     Fsck(fsck::FsckArguments),
-    /// Show the cluster's feature level, or raise it to enable new features after all metadata servers have been
-    /// upgraded.
-    #[command(after_help = examples(&[
-        ("Show the current and the highest supported level", "cairnctl feature-level"),
-        ("Raise the level after an upgrade", "cairnctl feature-level --raise"),
-    ]))]
+    /// Show the format of the cluster's metadata, which is called its feature level.
+    #[command(after_help = examples(&[("Show the feature level", "cairnctl feature-level")]))]
     FeatureLevel(feature_level::FeatureLevelArguments),
 }
 

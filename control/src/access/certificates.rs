@@ -3,10 +3,11 @@
 
 use std::path::PathBuf;
 
+use cairn_admin::cluster_report::table;
 use cairn_net::identity::{ShownCertificate, read_certificate};
 use cairn_proto::clock::{Clock, SystemClock, Timestamp};
 use cairn_proto::protocol::Role;
-use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
+use cairn_proto::protocol::access_list::AccessEntry;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::revocation::Revocation;
 use cairn_proto::typed;
@@ -59,10 +60,10 @@ pub(crate) enum CertificateCommand {
     },
     /// Stop accepting token-issued certificates that the cluster has no record of.
     ///
-    /// Run this command after an upgrade from version 0.2.0, which did not record the certificates of joining machines.
+    /// Run this command on a cluster that was created by release 0.2.0 or earlier, which did not record them.
     /// First check that `cairnctl certificate list` shows every machine as admitted.
     #[command(after_help = examples(&[
-        ("Finish an upgrade from release 0.2.0", "cairnctl certificate require-records"),
+        ("Accept only recorded certificates", "cairnctl certificate require-records"),
     ]))]
     RequireRecords {
         #[command(flatten)]
@@ -131,7 +132,7 @@ pub(crate) async fn run(command: &CertificateCommand) -> Result<(), ControlError
 }
 
 async fn list(target: &Target, json: bool) -> Result<(), ControlError> {
-    let Known { policy, entries, mut names } = Known::fetch(&target.client()?).await?;
+    let Known { entries, mut names } = Known::fetch(&target.client()?).await?;
     let mut views = Vec::new();
     for entry in entries {
         let AccessEntry::Key(record) = entry else { continue };
@@ -149,15 +150,8 @@ async fn list(target: &Target, json: bool) -> Result<(), ControlError> {
     };
     views.extend(names.into_iter().map(unrecorded));
     views.sort_by(|a, b| (a.role, &a.name, a.recorded_s).cmp(&(b.role, &b.name, b.recorded_s)));
-    let width = views.iter().map(|view| view.name.len()).max().unwrap_or(0);
-    output::write_list(&views, json, |view| {
-        let text =
-            format!("{:9} {:width$}  {:10}  {}", view.role, view.name, view.state, view.key.as_deref().unwrap_or(""));
-        text.trim_end().to_owned()
-    });
-    if !json && policy == RecordPolicy::NotRecorded {
-        output::line("Keys are recorded only at feature level 6 or higher: run `cairnctl feature-level --raise`.");
-    }
+    let rows = views.iter().map(|view| [view.role, &view.name, view.state, view.key.as_deref().unwrap_or("")]);
+    output::show_as(&views, json, table(rows, &[]).join("\n"));
     Ok(())
 }
 

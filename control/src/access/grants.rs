@@ -19,9 +19,9 @@ use super::known_names::NameCheck;
 use super::rights::{Changes, Rights};
 use crate::admin::{AdminClient, catalog, path_bytes};
 use crate::error::ControlError;
+use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
-use crate::{compat, output, quotas};
 
 /// `cairnctl grant …`
 #[derive(Subcommand)]
@@ -163,14 +163,6 @@ async fn add(
     let before = Rights { read_only, users, is_manager: managers.contains(name), is_gateway: gateways.contains(name) };
     let Rights { read_only, users, is_manager, is_gateway } = changes.apply(before).map_err(refusal)?;
 
-    let (appoint, appoint_gateway) = ("make the certificate a manager", "make the certificate a gateway");
-    // The grant must stay unchanged if the cluster does not support managers or gateways yet.
-    if is_manager {
-        quotas::usage(&client, appoint, &folder).await?;
-    }
-    if is_gateway {
-        catalog::keys(&client, appoint_gateway).await?;
-    }
     let message =
         typed!(AdminRequest::Grant { certificate: name.clone(), folder: Some(path_bytes(&folder)), read_only, users });
     client.request("change the grant", &message).await?;
@@ -182,13 +174,18 @@ async fn add(
     ));
     // A new grant ends both appointments.
     if is_manager {
-        client.request(appoint, &typed!(AdminRequest::AppointManager { certificate: name.clone() })).await?;
+        client
+            .request(
+                "make the certificate a manager",
+                &typed!(AdminRequest::AppointManager { certificate: name.clone() }),
+            )
+            .await?;
         output::line("it may set quotas and create snapshots below that directory");
     } else if before.is_manager {
         output::line("it no longer manages quotas and snapshots");
     }
     if is_gateway {
-        client.request(appoint_gateway, &typed!(CatalogRequest::AppointGateway(name.clone()))).await?;
+        client.request("make the certificate a gateway", &typed!(CatalogRequest::AppointGateway(name.clone()))).await?;
         output::line("it may run an S3 gateway");
     }
     Ok(())
@@ -202,9 +199,9 @@ async fn fetch(client: &AdminClient) -> Result<(Vec<GrantStatus>, Vec<String>, V
     Ok((grants?, managers?, catalog?.certificates))
 }
 
-/// Returns the names of the managers. A cluster whose leader predates managers has none.
+/// Returns the names of the managers.
 async fn managers(client: &AdminClient) -> Result<Vec<String>, ControlError> {
-    compat::or_empty(client.request("list the managers", &typed!(AdminRequest::Managers)).await)
+    client.request("list the managers", &typed!(AdminRequest::Managers)).await
 }
 
 fn users_text(users: (u32, u32)) -> Option<String> {
@@ -231,10 +228,5 @@ mod tests {
         assert_eq!(view(Some(grant), Some(b"/a\nb")), "laptop  /a\\nb  read-only  root is mapped to nobody");
         assert_eq!(view(Some(Grant { users: (5, 6), ..Grant::ALL }), Some(b"")), "laptop  /  users 5-6");
         assert_eq!(view(None, None), "laptop  no access");
-    }
-
-    #[tokio::test]
-    async fn an_older_leader_has_no_managers() {
-        assert!(managers(&crate::admin::tests::client_of_old_leader()).await.unwrap().is_empty());
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use cairn_net::identity::read_certificate;
 use cairn_proto::protocol::Role;
-use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
+use cairn_proto::protocol::access_list::AccessEntry;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
 use clap::Args;
@@ -22,7 +22,6 @@ const MAX_SUGGESTIONS: usize = 5;
 
 /// The cluster's access list, and all names that are on the list or in use.
 pub(crate) struct Known {
-    pub(crate) policy: RecordPolicy,
     pub(crate) entries: Vec<AccessEntry>,
     pub(crate) names: BTreeSet<(Role, String)>,
 }
@@ -44,7 +43,7 @@ impl Known {
             names.extend(reply.other_names);
             if !reply.page.more {
                 names.extend(entries.iter().map(AccessEntry::holder).map(|(role, name)| (role, name.to_owned())));
-                return Ok(Self { policy: reply.page.policy, entries, names });
+                return Ok(Self { entries, names });
             }
         }
     }

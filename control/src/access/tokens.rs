@@ -19,9 +19,9 @@ use serde::Serialize;
 use super::rights::parse_users;
 use crate::admin::{AdminClient, RETRY_DELAY, catalog, path_bytes, repeat};
 use crate::error::ControlError;
+use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
-use crate::{compat, output};
 
 const CREATE: &str = "create a token";
 /// The number of uses and the lifetime in hours of each token that `cluster create` prints.
@@ -93,7 +93,7 @@ pub(crate) struct CreateArguments {
     #[command(flatten)]
     target: Target,
     /// The role of the machines that join with the token.
-    #[arg(long = "for", alias = "role", value_name = "ROLE")]
+    #[arg(long = "for", value_name = "ROLE")]
     programs: TokenRole,
     /// The number of machines that may join with the token.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
@@ -204,7 +204,7 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
             let (all, managers) = (typed!(AdminRequest::Tokens), typed!(AdminRequest::ManagerTokens));
             let (all, catalog, managers) =
                 tokio::join!(client.request(what, &all), catalog::summary(&client), client.request(what, &managers));
-            let (all, gateways, managers) = (all?, catalog?.tokens, compat::or_empty(managers)?);
+            let (all, gateways, managers) = (all?, catalog?.tokens, managers?);
             let tokens = Vec::from_iter(all.into_iter().map(|token| TokenView::of(token, &gateways, &managers)));
             output::write_list(&tokens, *json, TokenView::text);
             Ok(())

@@ -4,7 +4,6 @@ use cairn_proto::protocol::catalog::{CatalogRequest, CatalogSummary, KeyStatus};
 use cairn_proto::typed;
 
 use super::client::{AdminClient, Request};
-use crate::compat;
 use crate::error::ControlError;
 
 /// Returns the items of all pages, sorted by name. `page_after` builds the request for the page that follows a name.
@@ -24,22 +23,12 @@ pub(crate) async fn all_pages<T>(
     }
 }
 
-/// Returns all access keys, sorted by name. Fails if the cluster does not support gateways yet.
+/// Returns all access keys, sorted by name.
 pub(crate) async fn keys(client: &AdminClient, what: &'static str) -> Result<Vec<KeyStatus>, ControlError> {
     all_pages(client, what, |after| typed!(CatalogRequest::Keys { after }), |key: &KeyStatus| key.name.clone()).await
 }
 
-/// Returns the gateways and their tokens. A cluster whose leader predates gateways has none.
+/// Returns the gateways and their tokens.
 pub(crate) async fn summary(client: &AdminClient) -> Result<CatalogSummary, ControlError> {
-    compat::or_empty(client.request("list the gateways", &typed!(CatalogRequest::Summary)).await)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn an_older_leader_has_no_gateways() {
-        assert_eq!(summary(&crate::admin::tests::client_of_old_leader()).await.unwrap(), CatalogSummary::default());
-    }
+    client.request("list the gateways", &typed!(CatalogRequest::Summary)).await
 }

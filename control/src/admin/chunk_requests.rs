@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cairn_net::identity::Identity;
-use cairn_net::membership::{KnownServers, RENEWED};
+use cairn_net::membership::{KnownServers, RENEWED, Round};
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{TransportError, request};
 use cairn_proto::ids::RequestId;
@@ -15,15 +15,13 @@ use futures::stream::{FuturesUnordered, StreamExt};
 
 use super::client::ELECTION_TIMEOUT;
 use super::connect::patient;
-use super::requests::{RETRY_DELAY, reason, repeat, unpack};
-use crate::compat;
+use super::requests::{RETRY_DELAY, no_response, repeat, unpack};
 use crate::error::ControlError;
 
 /// The timeout of a request. It is long because the leader may have to count replicas first.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Sends a query to all metadata servers, and returns the leader's response, also after an election. If no leader
-/// responds and one of the servers is too old to support the request, the error is [`ControlError::OldLeader`].
+/// Sends a query to all metadata servers, and returns the leader's response, also after an election.
 pub(crate) async fn request_from_leader<T>(
     config: &NodeConfig,
     what: &'static str,
@@ -46,18 +44,15 @@ async fn ask_all<T>(
     };
     let servers = KnownServers::kept_beside(&renewed, config.metadata.clone()).list();
     let mut waiting = servers.into_iter().map(send).collect::<FuturesUnordered<_>>();
-    let (mut tried, mut too_old) = (Vec::new(), None);
+    let mut round = Round::new(Vec::new());
     while let Some((address, response)) = waiting.next().await {
         match response {
             Ok((reply, _)) => return unpack(what, typed, reply),
             Err(TransportError::Refused { error: error @ ServiceError::Invalid { .. }, .. }) => {
                 return Err(ControlError::Refused { address, what, error });
             }
-            Err(error) => {
-                too_old = compat::old_leader(what, &error).or(too_old);
-                tried.push((address, reason(&error)));
-            }
+            Err(error) => round.failed(address, error),
         }
     }
-    Err(too_old.unwrap_or(ControlError::NoResponse { what, tried }))
+    Err(no_response(what, &round))
 }

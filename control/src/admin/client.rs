@@ -1,18 +1,18 @@
 //! Sends an administrator's requests to the metadata servers. Queries go to all servers in parallel, so that
 //! unresponsive servers cause no delay. Changes go only to the leader.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin::cluster_report::{Details, MissingDetail, Report};
+use cairn_admin::cluster_report::Report;
 use cairn_net::membership::{KnownServers, Round};
 use cairn_net::transport::{Transport, TransportError, request};
 use cairn_proto::ids::{ClusterId, MetadataNodeId, RequestId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, LocalStatus};
 use cairn_proto::protocol::progress::MemberProgress;
+use cairn_proto::protocol::status_report::{Details, reply_timeout};
 use cairn_proto::protocol::{Service, ServiceError, Typed};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
@@ -20,8 +20,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use super::requests::{failure, is_from_leader, no_response, repeat, unpack};
-use crate::compat;
+use super::requests::{failure, is_from_leader, no_response, other_protocol, repeat, unpack};
 use crate::error::ControlError;
 
 /// How long a report of the cluster's health, or a poll, waits for the leader.
@@ -78,8 +77,12 @@ impl AdminClient {
         let (what, request) = ("report the cluster status", typed!(AdminRequest::Status));
         let (address, reply) = self.send_to_all(what, &request.message, timeout).await?;
         let status = unpack(what, &request, reply)?;
-        self.metadata.learn(&status.metadata.iter().map(|seen| seen.member.address).collect::<Vec<_>>());
+        self.learn_members(&status);
         Ok((address, status))
+    }
+
+    fn learn_members(&self, status: &ClusterStatus) {
+        self.metadata.learn(&status.metadata.iter().map(|seen| seen.member.address).collect::<Vec<_>>());
     }
 
     /// Returns the leader's address. Unlike [`Self::status`], this neither waits for heartbeats nor counts open files.
@@ -100,10 +103,10 @@ impl AdminClient {
         join_all(self.metadata.list().into_iter().map(ask)).await
     }
 
-    /// Returns how long the oldest entries of the members have waited. The list is empty if the leader is too old.
+    /// Returns how long the oldest entries of the members have waited.
     pub(crate) async fn group_progress(&self, leader: SocketAddr) -> Result<Vec<MemberProgress>, ControlError> {
         let what = "report the progress of the metadata servers";
-        compat::or_empty(self.request_at(leader, what, &typed!(AdminRequest::GroupProgress)).await)
+        self.request_at(leader, what, &typed!(AdminRequest::GroupProgress)).await
     }
 
     /// Returns what the servers that respond report about themselves, for a cluster whose leader gives no status.
@@ -122,48 +125,16 @@ impl AdminClient {
         report
     }
 
-    /// Fetches additional details about the cluster from the leader. Waits at most `timeout`.
-    #[boxed(?Send)]
-    pub(crate) async fn details(&self, leader: SocketAddr, timeout: Duration) -> Details {
-        let reason = |error: TransportError| match error {
-            TransportError::Refused {
-                error: ServiceError::Invalid { .. } | ServiceError::Forbidden { .. }, ..
-            } => MissingDetail::Unsupported,
-            _ if error.is_unsupported() => MissingDetail::Unsupported,
-            _ => MissingDetail::Unanswered,
-        };
-        Details::ask(|message| async move { self.send(leader, &message, timeout).await.map_err(reason) }).await
-    }
-
-    /// Returns the status and its details. The leader answers each of these two requests only after it has waited for
-    /// the chunk servers' heartbeats. To wait only once, this function requests the details from all servers without
-    /// first finding out which one is the leader.
+    /// Returns the status and its details. A detail that takes longer than `timeout` is missing.
+    #[boxed]
     pub(crate) async fn status_with_details(
         &self,
         timeout: Duration,
     ) -> Result<(ClusterStatus, Details), ControlError> {
-        let ask = |address| async move { (address, self.details(address, timeout).await) };
-        let asked = self.metadata.list();
-        let mut waiting: FuturesUnordered<_> = asked.iter().copied().map(ask).collect();
-        let (mut status, mut arrived) = (std::pin::pin!(self.status(timeout)), BTreeMap::new());
-        let (leader, status) = loop {
-            tokio::select! {
-                status = &mut status => break status?,
-                Some(details) = waiting.next() => arrived.extend([details]),
-            }
-        };
-        while asked.contains(&leader)
-            && !arrived.contains_key(&leader)
-            && let Some(details) = waiting.next().await
-        {
-            arrived.extend([details]);
-        }
-        // The leader's details may be missing, because the leader was not among the servers asked or was elected only
-        // afterwards. In that case, ask the leader again.
-        match arrived.remove(&leader).filter(|details| details.redundancy.is_some()) {
-            Some(details) => Ok((status, details)),
-            None => Ok((status, self.details(leader, timeout).await)),
-        }
+        let request = typed!(AdminRequest::Report { part_timeout_ms: timeout.as_millis() as u32 });
+        let (status, details) = self.query("report the cluster status", &request, reply_timeout(timeout)).await?;
+        self.learn_members(&status);
+        Ok((status, details))
     }
 
     /// Allocates a node ID for a new metadata server.
@@ -173,7 +144,6 @@ impl AdminClient {
     }
 
     /// Sends a request to the leader. If that server has just lost its leadership, the request goes to the new leader.
-    /// Returns [`ControlError::OldLeader`] if the leader is too old for the request.
     pub(crate) async fn request<T>(&self, what: &'static str, request: &Request<T>) -> Result<T, ControlError> {
         unpack(what, request, self.send_to_leader(what, &request.message).await?)
     }
@@ -185,7 +155,7 @@ impl AdminClient {
         what: &'static str,
         request: &Request<T>,
     ) -> Result<T, ControlError> {
-        unpack(what, request, self.send_if_supported(leader, what, &request.message).await?)
+        unpack(what, request, self.send_change(leader, what, &request.message).await?)
     }
 
     /// Sends a request to all servers in parallel, and returns the leader's response. Use this method for requests that
@@ -215,12 +185,13 @@ impl AdminClient {
     /// operation that continues under a new leader.
     pub(crate) async fn follow<T>(&self, what: &'static str, request: &Request<T>) -> Result<T, ControlError> {
         let attempt = || self.send_to_all(what, &request.message, STATUS_TIMEOUT);
-        unpack(what, request, repeat(LEADERLESS_TIMEOUT, POLL_INTERVAL, attempt, Result::is_err).await?.1)
+        let may_pass = |reply: &Result<_, _>| !matches!(reply, Ok(_) | Err(ControlError::OtherProtocol { .. }));
+        unpack(what, request, repeat(LEADERLESS_TIMEOUT, POLL_INTERVAL, attempt, may_pass).await?.1)
     }
 
     #[boxed(?Send)]
     async fn send_to_leader(&self, what: &'static str, message: &AdminRequest) -> Result<AdminReply, ControlError> {
-        let attempt = || async { self.send_if_supported(self.status(BUSY_TIMEOUT).await?.0, what, message).await };
+        let attempt = || async { self.send_change(self.status(BUSY_TIMEOUT).await?.0, what, message).await };
         repeat(ELECTION_TIMEOUT, ELECTION_RETRY_DELAY, attempt, |response| {
             matches!(response, Err(ControlError::Refused { error: ServiceError::NotLeader { .. }, .. }))
         })
@@ -240,7 +211,8 @@ impl AdminClient {
             tokio::time::sleep(delay).await;
             (address, self.send(address, message, timeout).await)
         };
-        let (started, mut round) = (Instant::now(), Round::new(self.metadata.list()));
+        let (started, known) = (Instant::now(), self.metadata.list());
+        let mut round = Round::new(known.clone());
         let (mut waiting, mut refused) = (FuturesUnordered::new(), None);
         loop {
             while let Some(address) = round.next_server() {
@@ -264,17 +236,20 @@ impl AdminClient {
                 _ => {}
             }
             round.failed(address, error);
+            if let Some(error) = other_protocol(what, &round, known.len()) {
+                return Err(error);
+            }
         }
     }
 
-    async fn send_if_supported(
+    async fn send_change(
         &self,
         leader: SocketAddr,
         what: &'static str,
         message: &AdminRequest,
     ) -> Result<AdminReply, ControlError> {
         let reply = self.send(leader, message, CHANGE_TIMEOUT).await;
-        reply.map_err(|error| compat::old_leader(what, &error).unwrap_or_else(|| failure(leader, what, error)))
+        reply.map_err(|error| failure(leader, what, error))
     }
 
     /// Sends one request to one server. The timeout includes the time to connect.

@@ -15,7 +15,6 @@ use cairn_proto::protocol::{Service, Typed};
 use cairn_runtime::boxed;
 
 use super::requests::{RETRY_DELAY, failure, no_response, repeat, unpack};
-use crate::compat;
 use crate::error::ControlError;
 
 /// The description that error messages use for the requests of a joining machine.
@@ -57,15 +56,15 @@ impl Guest {
                 Ok((reply, _)) => return Ok(reply),
                 Err(error) => error,
             };
-            if let Some(reply) = compat::implied_reply(message, &error) {
-                return Ok(reply);
-            }
-            if !(error.is_not_leader() || error.is_unsupported() || matches!(error, TransportError::Unreachable { .. }))
+            if !(error.is_not_leader()
+                || matches!(error, TransportError::Unreachable { .. } | TransportError::OtherProtocol { .. }))
             {
                 return Err((failure(address, WHAT, error), false));
             }
             round.failed(address, error);
         }
-        Err((no_response(WHAT, &round), true))
+        let error = no_response(WHAT, &round);
+        let may_pass = matches!(error, ControlError::NoResponse { .. });
+        Err((error, may_pass))
     }
 }

@@ -63,31 +63,45 @@ pub(super) fn is_from_leader(request: &AdminRequest, refusal: &ServiceError) -> 
 pub(super) fn failure(address: SocketAddr, what: &'static str, error: TransportError) -> ControlError {
     match error {
         TransportError::Refused { error, .. } => ControlError::Refused { address, what, error },
+        TransportError::OtherProtocol { reason, .. } => ControlError::OtherProtocol { address, what, reason },
         other => ControlError::NoResponse { what, tried: vec![(address, reason(&other))] },
     }
 }
 
+/// Returns the error for a cluster of another protocol, once most of its servers have refused this program.
+pub(super) fn other_protocol(what: &'static str, round: &Round, servers: usize) -> Option<ControlError> {
+    let mut refusals =
+        round.failures().iter().filter(|(_, error)| matches!(error, TransportError::OtherProtocol { .. }));
+    refusals.nth(servers / 2).map(|(address, error)| failure(*address, what, error.clone()))
+}
+
 /// Returns the error for a request that has failed at all servers.
 pub(super) fn no_response(what: &'static str, round: &Round) -> ControlError {
+    let is_silent = |error: &TransportError| matches!(error, TransportError::Unreachable { .. });
+    let responding = round.failures().iter().filter(|(_, error)| !is_silent(error)).count();
+    if let Some(error) = other_protocol(what, round, responding) {
+        return error;
+    }
     let tried = round.failures().iter().map(|(address, error)| (*address, reason(error))).collect();
     ControlError::NoResponse { what, tried }
 }
 
 /// Describes an error. The description omits the server's address, because the caller prints the address.
-pub(super) fn reason(error: &TransportError) -> String {
+fn reason(error: &TransportError) -> String {
     match error {
         TransportError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
         TransportError::Identity { reason, .. } => format!("certificate verification failed: {reason}"),
+        TransportError::OtherProtocol { reason, .. } => reason.clone(),
         TransportError::NoAnswer { reason, .. } => format!("no response: {reason}"),
         TransportError::Invalid { reason, .. } => format!("invalid response: {reason}"),
         TransportError::Refused { error: ServiceError::NotLeader { leader: None }, .. } => {
-            "is running, but the group has no leader, because no majority of the metadata servers is up and connected"
+            "is running, but the group has no leader, because no majority of the metadata servers is up and connected, \
+             or an upgrade is migrating the metadata"
                 .to_owned()
         }
         TransportError::Refused { error: ServiceError::NotLeader { leader: Some(leader) }, .. } => {
             format!("is running, and reports that {leader} is the leader")
         }
         TransportError::Refused { error, .. } => error.to_string(),
-        other => other.to_string(),
     }
 }

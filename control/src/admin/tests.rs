@@ -4,11 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_admin::cluster_report::{Report, assess};
 use cairn_net::transport::fake::{FakeTransport, Fault, message, outcome};
 use cairn_proto::ids::{ClusterId, MetadataNodeId, TableEpoch};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus};
+use cairn_proto::protocol::status_report::{Details, MissingPart};
 use cairn_proto::protocol::write_reserve::ReserveStatus;
-use cairn_proto::protocol::{Service, ServiceError, WireVersion};
+use cairn_proto::protocol::{Service, ServiceError};
 use cairn_proto::typed;
 use tokio::time::Instant;
 
@@ -30,7 +32,7 @@ pub(crate) fn empty_status() -> ClusterStatus {
         under_replicated_blocks: 0,
         sessions: Vec::new(),
         write_reserve: ReserveStatus::default(),
-        feature_level: 1,
+        feature_level: 10,
     }
 }
 
@@ -46,13 +48,6 @@ fn address(port: u16) -> SocketAddr {
 /// Returns a client that knows this number of metadata servers.
 pub(crate) fn client_of(servers: u16, transport: Arc<FakeTransport>) -> AdminClient {
     AdminClient::new(transport, Vec::from_iter((1..=servers).map(address)).into())
-}
-
-/// Returns a client whose leader runs version 0.2.0.
-pub(crate) fn client_of_old_leader() -> AdminClient {
-    let leader = FakeTransport::answering(|_, _: AdminRequest| Ok(status_reply()));
-    leader.set_fault(address(1), Fault::Speaks(WireVersion::V2));
-    client_of(1, leader)
 }
 
 /// Returns a client of three servers with scripted responses. A server that is not in the script never responds.
@@ -118,41 +113,41 @@ async fn a_command_waits_for_a_busy_leader() {
     }
 }
 
-/// Server 1 is silent, and server 2 knows the leader. The leader needs 600 ms for each response.
+/// Server 1 is silent, and server 2 knows the leader. One detail takes the leader all the time that it is given.
 #[tokio::test(start_paused = true)]
-async fn the_status_and_its_details_share_one_wait_if_the_leader_is_listed() {
-    for (leader, waits) in [(address(3), 1), (address(4), 2)] {
+async fn the_status_is_one_request_that_outlasts_a_detail_that_hangs() {
+    for leader in [address(3), address(4)] {
         let servers = FakeTransport::answering_later(move |server, request: AdminRequest| async move {
+            let AdminRequest::Report { part_timeout_ms } = request else { panic!("{request:?}") };
             if server != leader {
                 return Err(ServiceError::NotLeader { leader: Some(leader) });
             }
-            tokio::time::sleep(Duration::from_millis(600)).await;
-            Ok(if request == AdminRequest::Status { status_reply() } else { AdminReply::Redundancy(Box::default()) })
+            tokio::time::sleep(Duration::from_millis(u64::from(part_timeout_ms) + 100)).await;
+            let missing = vec![MissingPart { name: "losses".into(), reason: "late".into() }];
+            Ok(AdminReply::Report(Box::new(empty_status()), Box::new(Details { missing, ..Details::default() })))
         });
         servers.set_fault(address(1), Fault::Hangs);
-        let begun = Instant::now();
-        let (_, details) = client_of(3, servers).status_with_details(STATUS_TIMEOUT).await.unwrap();
-        assert!(details.redundancy.is_some());
-        assert_eq!(begun.elapsed().as_millis() / 600, waits);
+        let (status, details) = client_of(3, servers).status_with_details(STATUS_TIMEOUT).await.unwrap();
+        let report = Report::of(&status, &details);
+        assert!(report.losses.is_none() && assess(&report).has("status-incomplete"));
     }
 }
 
-#[tokio::test]
-async fn a_detail_that_fails_makes_the_status_incomplete_unless_the_leader_is_too_old() {
-    for (error, is_incomplete) in [
-        (ServiceError::Internal { reason: "an I/O error".into() }, true),
-        (ServiceError::Unavailable { reason: "busy".into() }, true),
-        (ServiceError::NotLeader { leader: None }, true),
-        (ServiceError::Invalid { reason: "unknown request".into() }, false),
-    ] {
-        let details = client(vec![(1, Err(error))]).details(address(1), BUSY_TIMEOUT).await;
-        assert_eq!(details.unanswered > 0, is_incomplete);
-    }
-    let wrong_type = client(vec![(1, Ok(status_reply()))]);
-    assert!(wrong_type.details(address(1), BUSY_TIMEOUT).await.unanswered > 0);
-    let leader = FakeTransport::answering(|_, _: AdminRequest| Ok(status_reply()));
-    leader.set_fault(address(1), Fault::Speaks(WireVersion::V1));
-    assert_eq!(client_of(1, leader).details(address(1), BUSY_TIMEOUT).await.unanswered, 0);
+#[tokio::test(start_paused = true)]
+async fn only_a_majority_of_another_protocol_ends_a_command_at_once() {
+    let servers = FakeTransport::answering_later(|_, _: AdminRequest| async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        Ok(status_reply())
+    });
+    let client = client_of(3, servers.clone());
+    servers.set_fault(address(1), Fault::OtherProtocol);
+    client.status(STATUS_TIMEOUT).await.unwrap();
+    servers.set_fault(address(2), Fault::OtherProtocol);
+    servers.set_fault(address(3), Fault::Hangs);
+    let begun = Instant::now();
+    let error = client.follow("wait", &typed!(AdminRequest::Status)).await.unwrap_err().to_string();
+    assert!(error.contains("incompatible releases") && !error.contains('\n'), "{error}");
+    assert_eq!(begun.elapsed().as_secs(), 0);
 }
 
 #[tokio::test]

@@ -46,9 +46,6 @@ impl Tree {
             Err(NO_CACHE) => {
                 return refuse("its mount has no disk cache. Mount it with the options cache_dir and cache_size");
             }
-            Err(Errno::NODATA) => {
-                return refuse("the client of its mount is too old to have a disk cache. Upgrade the client to 0.4.0");
-            }
             Err(error) => return Err(io::Error::from(error)).doing("read", path),
         };
         Ok(Self { root, state, mount_points: mounts.into_iter().map(|mount| mount.path).collect() })

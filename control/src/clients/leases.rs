@@ -19,9 +19,9 @@ use serde::Serialize;
 
 use crate::admin::{AdminClient, BUSY_TIMEOUT, path_bytes};
 use crate::error::ControlError;
+use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
-use crate::{compat, output};
 
 /// `cairnctl leases`
 #[derive(Args)]
@@ -241,21 +241,18 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
             let conditions = typed!(AdminRequest::ClientConditions);
             let (report, origins, grants, conditions) = tokio::join!(
                 fetch(&client, LeasesOf::Cluster),
-                client.request("sessions", &origins),
-                client.request("grants", &grants),
+                client.request("list the sessions", &origins),
+                client.request("list grants", &grants),
                 client.request("list the rate limits", &conditions)
             );
             let mut sessions = Leases::of(report?, false).sessions;
-            // An older leader reports neither origins nor grants. The sessions are then shown without these details.
-            if let (Ok(origins), Ok(grants)) = (origins, grants) {
-                for session in &mut sessions {
-                    if let Some(origin) = origins.iter().find(|origin| origin.session == session.status.session) {
-                        session.add_origin(origin, &grants);
-                    }
+            let (origins, grants) = (origins?, grants?);
+            for session in &mut sessions {
+                if let Some(origin) = origins.iter().find(|origin| origin.session == session.status.session) {
+                    session.add_origin(origin, &grants);
                 }
             }
-            let limits =
-                compat::or_empty(conditions)?.into_iter().map(|(session, condition)| (session, condition.limits));
+            let limits = conditions?.into_iter().map(|(session, condition)| (session, condition.limits));
             let limits = BTreeMap::from_iter(limits.filter(|(_, limits)| *limits != Rates::default()));
             sessions.iter_mut().for_each(|session| session.rate_limits = limits.get(&session.status.session).copied());
             output::write_list(&sessions, *json, ToString::to_string);

@@ -95,7 +95,6 @@ pub(super) fn stop_clients(
                 "left alone, because the mount there is not known to be this cluster's"
             }
             Some(_) if client.pid.is_none() => "its client had died, so any changes that it had not stored are lost",
-            Some(_) if client.status.is_none() => "its client reports only in its log whether it stores all changes",
             _ => continue,
         };
         progress.note(&format!("{}: {note}", client.entry.path.display()));

@@ -8,7 +8,7 @@ use cairn_admin::cluster_report::LocalGatewayReport;
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::admin::AdminRequest;
-use cairn_proto::protocol::catalog::{CatalogRequest, Credentials, KeyUser};
+use cairn_proto::protocol::catalog::{BucketCreation, CatalogRequest, Credentials, KeyUser};
 use cairn_proto::typed;
 use cairn_runtime::durable_file::{self, Access};
 
@@ -138,9 +138,9 @@ async fn provide_key(
     // The root directory of a new cluster belongs to root, so a key of another user could create no bucket.
     let user = KeyUser { uid: 0, gid: 0, groups: Vec::new(), read_only: false };
     let (name, folder) = (KEY.to_owned(), b"/".to_vec());
-    client
-        .request(WHAT, &typed!(CatalogRequest::CreateKey { name, credentials: credentials.clone(), user, folder }))
-        .await?;
+    let creation = BucketCreation::Allowed;
+    let request = typed!(CatalogRequest::CreateKey { name, credentials: credentials.clone(), user, folder, creation });
+    client.request(WHAT, &request).await?;
     Ok(credentials)
 }
 

@@ -21,8 +21,6 @@ pub(super) struct OwnClient<'a> {
     pub(super) pid: Option<u32>,
     /// The file in which that process records whether it has stored all changes.
     pub(super) status: Option<Server>,
-    /// The device number of the file system that the process serves.
-    device: Option<String>,
 }
 
 impl<'a> OwnClient<'a> {
@@ -33,24 +31,16 @@ impl<'a> OwnClient<'a> {
         let source = format!("cairn-{cluster:.8}-{:x}-{:x}-{}", directory.dev(), directory.ino(), entry.name);
         let pid = running(layout, &entry.name)?;
         let found = pid.map_or(Ok(None), |pid| Server::of_process(pid).doing("list", format!("/proc/{pid}/fd")));
-        let (pid, (status, device)) = match found {
-            Err(_) if running(layout, &entry.name)?.is_none() => (None, (None, None)),
-            found => (pid, found?.unzip()),
+        let (pid, status) = match found {
+            Err(_) if running(layout, &entry.name)?.is_none() => (None, None),
+            found => (pid, found?),
         };
-        Ok(Self { entry, source, pid, status, device: device.flatten() })
+        Ok(Self { entry, source, pid, status })
     }
 
     /// Returns whether a mount shows this client's file system.
     pub(super) fn owns(&self, mount: &Mount) -> bool {
-        // Releases before 0.5.0 give all mounts this source, so only a running client can identify its mount.
-        if mount.source != "cairn" {
-            return mount.source == self.source.as_str();
-        }
-        match self.status {
-            Some(_) => self.device.as_ref() == Some(&mount.device),
-            // Release 0.1.0 has no status file, and is the only one whose mounts have this type.
-            None => self.pid.is_some() && mount.kind == "fuse" && mount.path == self.entry.path,
-        }
+        mount.source == self.source.as_str()
     }
 
     /// Returns the mount that is visible at the client's mount point, if it is the client's.

@@ -50,7 +50,7 @@ pub(super) fn running(layout: &Layout, name: &str) -> Result<Option<u32>, Contro
     }
 }
 
-/// Returns whether a process holds the lock of a log. Those that releases before 0.5.0 have started do not.
+/// Returns whether a process holds the lock of a log.
 fn is_locked(log: &Path) -> Result<bool, ControlError> {
     // Only NFS needs write access for this lock.
     let opened = fs::File::options().append(true).open(log).or_else(|_| fs::File::open(log));

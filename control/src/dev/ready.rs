@@ -1,11 +1,12 @@
 //! Waits until a local cluster is ready. A wait fails if a required process exits or a timeout expires, and the error
 //! then names the process and the reason.
 
+use std::cell::Cell;
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::admin::{ClusterStatus, NodeState};
-use cairn_proto::protocol::trash::TrashAdminRequest;
-use cairn_proto::typed;
 
 use super::layout::Layout;
 use super::mount_point::{Probe, probe};
@@ -13,8 +14,9 @@ use super::own_mount::OwnClient;
 use super::own_process::running;
 use super::process::failure;
 use super::settings::{MountEntry, Settings};
-use crate::admin::AdminClient;
+use crate::admin::{AdminClient, RETRY_DELAY};
 use crate::error::{ControlError, Failure};
+use crate::output::progress::Progress;
 
 /// The time that a cluster has to elect a leader, register its chunk servers and create its partition table.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,14 +31,45 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Waits until the cluster has a leader and a partition table, and the leader sees every running server. `lost` lists
 /// the servers that were not started, with the reasons. If the cluster works although some servers have failed, the
 /// function succeeds and returns the failures of those servers with the leader's status. If the cluster does not work,
-/// the function returns an error.
+/// the function returns an error. With `progress`, it shows a migration, and waits as long as that takes.
 pub(crate) async fn cluster(
     layout: &Layout,
     settings: &Settings,
     client: &AdminClient,
     lost: Vec<Failure>,
+    progress: Option<&mut Progress>,
 ) -> Result<(Vec<Failure>, ClusterStatus), ControlError> {
-    let start = Instant::now();
+    let start = Cell::new(Instant::now());
+    let Some(progress) = progress else { return servers(layout, settings, client, lost, &start).await };
+    tokio::select! {
+        ready = servers(layout, settings, client, lost, &start) => ready,
+        never = follow_migration(client, &start, progress) => match never {},
+    }
+}
+
+/// Shows the progress of a migration, and postpones `start` while a leader carries one out.
+async fn follow_migration(client: &AdminClient, start: &Cell<Instant>, progress: &mut Progress) -> Infallible {
+    let mut is_shown = false;
+    loop {
+        tokio::time::sleep(RETRY_DELAY).await;
+        let locals = client.local_statuses(STATUS_TIMEOUT).await.into_iter().filter_map(|(_, local)| local);
+        let mut leaders = locals.filter(|local| local.leader == Some(local.member.node));
+        let Some(step) = leaders.find_map(|local| local.upgrade.migration) else { continue };
+        start.set(Instant::now());
+        if !std::mem::replace(&mut is_shown, true) {
+            progress.step("migrating the metadata");
+        }
+        progress.detail(&step);
+    }
+}
+
+async fn servers(
+    layout: &Layout,
+    settings: &Settings,
+    client: &AdminClient,
+    lost: Vec<Failure>,
+    start: &Cell<Instant>,
+) -> Result<(Vec<Failure>, ClusterStatus), ControlError> {
     let mut leaderless_since: Option<Instant> = None;
     loop {
         let failures = exited_servers(layout, settings, &lost)?;
@@ -61,9 +94,14 @@ pub(crate) async fn cluster(
                 }
                 missing
             }
+            Err(error @ ControlError::OtherProtocol { .. }) => {
+                let remedy =
+                    format!("stop its servers with `cairnctl dev down --data {}` first", ShellPath(layout.dir()));
+                return Err(ControlError::failed(error, remedy));
+            }
             Err(error) => vec![("the cluster".to_owned(), error.to_string())],
         };
-        if start.elapsed() > CLUSTER_TIMEOUT {
+        if start.get().elapsed() > CLUSTER_TIMEOUT {
             let late = waiting_for.into_iter().map(|(name, reason)| match name.as_str() {
                 "the cluster" => Failure::new(&name, reason),
                 server => failure(layout, server, format!("{reason} within {}s", CLUSTER_TIMEOUT.as_secs())),
@@ -72,19 +110,6 @@ pub(crate) async fn cluster(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Waits until the leader of a new cluster has switched its trash on. It does so only while the cluster has no files.
-pub(crate) async fn trash(client: &AdminClient) -> Result<(), ControlError> {
-    let start = Instant::now();
-    while client.follow("report the trash", &typed!(TrashAdminRequest::Summary)).await?.period.enabled.is_none() {
-        if start.elapsed() > CLUSTER_TIMEOUT {
-            let reason = "the leader has not switched the trash on; `cairnctl workers` shows why".to_owned();
-            return Err(ControlError::NotReady(vec![Failure::new("the cluster", reason)]));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }
 
 /// Returns the servers that are not running, each with the end of its log.

@@ -37,7 +37,7 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
     progress.step(format!("looking for {name} in the group"));
     let client = admin_client(&layout, &settings)?;
     let lost = join(&layout, &mut settings, index, &client, &mut progress).await?;
-    let (failures, _) = ready::cluster(&layout, &settings, &client, Vec::new()).await?;
+    let (failures, _) = ready::cluster(&layout, &settings, &client, Vec::new(), None).await?;
     progress.finish();
     if !failures.is_empty() {
         return Err(ControlError::NotReady(failures));

@@ -23,7 +23,7 @@ use crate::system::directories::{exists, is_unused};
 /// The variable with which tests give a new cluster fewer partitions, so that it starts faster.
 const TEST_PARTITIONS: &str = "CAIRN_TEST_PARTITIONS";
 /// The variable with which tests that count space leave the trash of a new cluster off.
-pub(super) const TEST_NO_TRASH: &str = "CAIRN_TEST_NO_TRASH";
+const TEST_NO_TRASH: &str = "CAIRN_TEST_NO_TRASH";
 
 /// Name of the administrator's identity in a local cluster.
 pub(crate) const ADMIN: &str = "admin";

@@ -74,12 +74,12 @@ async fn request_report(layout: &Layout, settings: &Settings) -> Result<Report, 
         return Ok(Report { problem, ..empty });
     }
     let client = admin_client(layout, settings)?;
-    let (status, Report { mut nodes, followed, .. }) =
+    let (status, Report { mut nodes, followed, migration, refused_peers, .. }) =
         tokio::join!(client.status_with_details(REQUEST_TIMEOUT), client.leaderless_report(REQUEST_TIMEOUT));
     nodes.retain(|node| node.state != "down");
     Ok(match status {
         Ok((status, details)) => Report::of(&status, &details),
-        Err(error) => Report { problem: Some(error.to_string()), nodes, followed, ..empty },
+        Err(error) => Report { problem: Some(error.to_string()), nodes, followed, migration, refused_peers, ..empty },
     })
 }
 

@@ -65,11 +65,9 @@ pub(crate) async fn up(
     let lost = start_servers(&layout, &mut settings)?;
     progress.step("waiting for a leader and the chunk servers");
     let client = admin_client(&layout, &settings)?;
-    let (mut failures, status) = ready::cluster(&layout, &settings, &client, lost).await?;
+    let (mut failures, status) =
+        ready::cluster(&layout, &settings, &client, lost, existing.then_some(&mut progress)).await?;
     replace::complete_group(&layout, &mut settings, &client, &status, &mut failures, &mut progress).await?;
-    if !existing && failures.is_empty() && std::env::var_os(servers::TEST_NO_TRASH).is_none() {
-        ready::trash(&client).await?;
-    }
     let mut clients = settings.mount.iter().map(|it| &it.name).chain(settings.gateway.iter().map(|it| &it.name));
     if let Some(name) = clients.next().filter(|_| failures.is_empty()) {
         failures.extend(root_owner::give_to_user(&layout, name).await.err());

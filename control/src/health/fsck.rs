@@ -9,7 +9,6 @@ use std::time::Duration;
 use cairn_admin::cluster_report::{QuotasView, SnapshotsView, bytes, counted};
 use cairn_proto::ids::{DiskId, InodeId};
 use cairn_proto::printable::{Printable, escape_invalid};
-use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::{AdminRequest, ClusterStatus};
 use cairn_proto::protocol::block_report::{CheckedPage, MAX_FILES_OF_FINDING, MAX_FINDINGS};
 use cairn_proto::protocol::plan::ListedDisk;
@@ -25,7 +24,7 @@ use crate::admin::{AdminClient, BUSY_TIMEOUT, POLL_INTERVAL, STATUS_TIMEOUT, rep
 use crate::error::ControlError;
 use crate::output::progress::Progress;
 use crate::target::Target;
-use crate::{compat, output, snapshots};
+use crate::{output, snapshots};
 
 /// The timeout for one page of a disk check or of the search for paths.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -121,8 +120,6 @@ struct DiskFindings {
     damaged: u64,
     /// The number of data and parity shards that were read, with `--parity`.
     shards_read: u64,
-    /// Whether the leader or the chunk server is too old to read the shards. Parity is still compared.
-    shards_skipped: bool,
     /// The number of parity shards that were computed again, with `--parity`.
     parity_checked: u64,
     /// How many of these shards were wrong. `--repair` has replaced them.
@@ -180,9 +177,6 @@ impl fmt::Display for DiskFindings {
         }
         if self.shards_read > 0 {
             write!(f, ", {} read", counted(self.shards_read, "shard"))?;
-        }
-        if self.shards_skipped {
-            write!(f, ", shards NOT READ for damage (update the leader and {} first)", self.server)?;
         }
         if self.parity_checked > 0 {
             write!(f, ", {} checked", counted(self.parity_checked, "parity shard"))?;
@@ -295,21 +289,15 @@ pub(crate) async fn repair_servers(client: &AdminClient, names: &[String]) -> Re
 
 async fn check(client: &AdminClient, repair: bool, parity: bool) -> Result<Findings, ControlError> {
     let (leader, status) = client.status(BUSY_TIMEOUT).await?;
-    let listed = compat::if_supported(client.request_at(leader, "list the disks", &typed!(AdminRequest::Disks)).await)?;
-    let mut disks = disks(&status, listed.as_deref().unwrap_or_default());
+    let mut disks = disks(&status, &client.request_at(leader, "list the disks", &typed!(AdminRequest::Disks)).await?);
     let mut redundancy = count_replicas(client).await;
     let (mut progress, mut affected) = (Progress::new(), Affected::default());
     progress.step(format!("checking {}", counted(disks.len() as u64, "disk")));
     check_disks(client, &mut progress, &mut disks, &mut affected, repair, Pass::Inventory).await;
     if parity {
         // Computing parity reads the shards of other disks, and has damaged ones repaired. They must be counted first.
-        if listed.is_some() {
-            progress.step("reading shards");
-            check_disks(client, &mut progress, &mut disks, &mut affected, repair, Pass::Shards).await;
-        } else {
-            // A leader that is too old to list the disks cannot have shards read either.
-            disks.iter_mut().for_each(|disk| disk.shards_skipped = true);
-        }
+        progress.step("reading shards");
+        check_disks(client, &mut progress, &mut disks, &mut affected, repair, Pass::Shards).await;
         progress.step("checking parity");
         check_disks(client, &mut progress, &mut disks, &mut affected, repair, Pass::Parity).await;
         if !disks.iter().all(DiskFindings::is_intact) {
@@ -405,9 +393,6 @@ async fn check_disks(
                     pages.push(ask(index, disks[index].disk, Some(next)));
                 }
             }
-            Err(ControlError::Refused { error: ServiceError::Invalid { .. }, .. }) if matches!(pass, Pass::Shards) => {
-                disks[index].shards_skipped = true;
-            }
             Err(error) => {
                 disks[index].problem.get_or_insert_with(|| error.to_string());
             }
@@ -440,10 +425,10 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
 
 #[cfg(test)]
 mod tests {
-    use cairn_net::transport::fake::{FakeTransport, Fault};
+    use cairn_net::transport::fake::FakeTransport;
     use cairn_proto::block::{BlockHash, BlockId};
     use cairn_proto::ids::{ChunkNodeId, PoolId};
-    use cairn_proto::protocol::WireVersion;
+    use cairn_proto::protocol::ServiceError;
     use cairn_proto::protocol::admin::{AdminReply, ChunkStatus, NodeState};
     use cairn_proto::protocol::chunk_control::DiskReport;
     use tokio::time::Instant;
@@ -511,47 +496,44 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn older_servers_compare_parity_and_are_reported_as_not_reading_shards() {
-        for version in [WireVersion::V4, WireVersion::V5] {
-            let address = ([127, 0, 0, 1], 1).into();
-            let leader = FakeTransport::answering(move |_, request: AdminRequest| match request {
-                AdminRequest::Disks => Ok(AdminReply::Disks(Vec::new())),
-                AdminRequest::Redundancy => {
-                    Ok(AdminReply::Redundancy(Box::new(Redundancy { is_complete: true, ..Redundancy::default() })))
-                }
-                AdminRequest::Check { .. } | AdminRequest::CheckParity { .. } => {
-                    Ok(AdminReply::Checked(Box::new(CheckedPage { blocks: 1, ..CheckedPage::default() })))
-                }
-                AdminRequest::Status => {
-                    let disk = DiskReport {
-                        disk: DiskId(1),
-                        capacity_bytes: 1,
-                        free_bytes: 1,
-                        reserve_bytes: 0,
-                        room_bytes: 1,
-                        file_system: Default::default(),
-                        blocks: 1,
-                        damaged_blocks: 0,
-                        failure: None,
-                    };
-                    let server = ChunkStatus {
-                        node: ChunkNodeId(1),
-                        name: "chunk1".into(),
-                        address,
-                        failure_domain: String::new(),
-                        state: NodeState::Up,
-                        silent_ms: None,
-                        disks: vec![disk],
-                    };
-                    Ok(AdminReply::Status(Box::new(ClusterStatus { chunk: vec![server], ..empty_status() })))
-                }
-                _ => Err(ServiceError::Invalid { reason: "too old".into() }),
-            });
-            leader.set_fault(address, Fault::Speaks(version));
-            let findings = check(&client_of(1, leader), false, true).await.unwrap();
-            let text = findings.to_string();
-            assert!(findings.sound && text.contains("NOT READ") && text.contains("1 parity shard checked"), "{text}");
-        }
+    async fn a_disk_whose_shards_were_not_read_is_not_sound() {
+        let address = ([127, 0, 0, 1], 1).into();
+        let leader = FakeTransport::answering(move |_, request: AdminRequest| match request {
+            AdminRequest::Disks => Ok(AdminReply::Disks(Vec::new())),
+            AdminRequest::Redundancy => {
+                Ok(AdminReply::Redundancy(Box::new(Redundancy { is_complete: true, ..Redundancy::default() })))
+            }
+            AdminRequest::Check { .. } | AdminRequest::CheckParity { .. } => {
+                Ok(AdminReply::Checked(Box::new(CheckedPage { blocks: 1, ..CheckedPage::default() })))
+            }
+            AdminRequest::Status => {
+                let disk = DiskReport {
+                    disk: DiskId(1),
+                    capacity_bytes: 1,
+                    free_bytes: 1,
+                    reserve_bytes: 0,
+                    room_bytes: 1,
+                    file_system: Default::default(),
+                    blocks: 1,
+                    damaged_blocks: 0,
+                    failure: None,
+                };
+                let server = ChunkStatus {
+                    node: ChunkNodeId(1),
+                    name: "chunk1".into(),
+                    address,
+                    failure_domain: String::new(),
+                    state: NodeState::Up,
+                    silent_ms: None,
+                    disks: vec![disk],
+                };
+                Ok(AdminReply::Status(Box::new(ClusterStatus { chunk: vec![server], ..empty_status() })))
+            }
+            _ => Err(ServiceError::Invalid { reason: "unknown request".into() }),
+        });
+        let findings = check(&client_of(1, leader), false, true).await.unwrap();
+        let text = findings.to_string();
+        assert!(!findings.sound && text.contains("NOT CHECKED") && text.contains("1 parity shard checked"), "{text}");
     }
 
     #[test]

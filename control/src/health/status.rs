@@ -6,14 +6,12 @@ use std::time::Duration;
 use cairn_admin::cluster_report::{Assessed, Health, Report, assess};
 use clap::Args;
 
-use crate::admin::{AdminClient, STATUS_TIMEOUT, repeat};
+use crate::admin::{AdminClient, RETRY_DELAY, STATUS_TIMEOUT, repeat};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
 
-/// The interval between retries while the result of a check is still inconclusive.
-const RETRY_DELAY: Duration = Duration::from_millis(300);
-/// How long a command that has already failed waits for the servers to report a stall.
+/// How long a command that has already failed waits for the servers to report the cause.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `cairnctl status`
@@ -42,9 +40,17 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<ExitCode, Control
     let reported = report(&client, target).await;
     if let Err(error @ ControlError::NoResponse { .. }) = &reported {
         // The error says only that the leader is silent. The servers themselves may know why.
-        let report = Report { problem: Some(error.to_string()), ..client.leaderless_report(STALL_TIMEOUT).await };
-        if assess(&report).has("metadata-server-stalled") {
+        let report = client.leaderless_report(STALL_TIMEOUT).await;
+        let report = Report { problem: report.running_migration().is_none().then(|| error.to_string()), ..report };
+        let health = assess(&report);
+        if ["metadata-server-stalled", "migrating", "protocol-refused"].iter().any(|id| health.has(id)) {
             output::show(&Assessed::of(&report), arguments.json);
+        }
+        if let Some(progress) = report.running_migration() {
+            return Err(ControlError::failed(
+                "the cluster serves no requests until its metadata is migrated",
+                progress,
+            ));
         }
     }
     output::show(&Assessed::of(&reported?.0), arguments.json);

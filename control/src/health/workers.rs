@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use cairn_admin::cluster_report::table;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::workers::{WorkerError, WorkerRun, WorkerStatus};
 use cairn_proto::typed;
 use serde::Serialize;
 
-use crate::admin::AdminClient;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Listing;
@@ -34,30 +34,25 @@ impl From<WorkerStatus> for Worker {
 
 /// Prints the workers.
 pub(crate) async fn run(arguments: &Listing) -> Result<(), ControlError> {
-    let workers = fetch(&arguments.target.client()?).await?;
-    output::show_as(&workers, arguments.json, table(&workers));
+    let client = arguments.target.client()?;
+    let workers = client.request("list its background workers", &typed!(AdminRequest::Workers)).await?;
+    let workers = Vec::from_iter(workers.into_iter().map(Worker::from));
+    output::show_as(&workers, arguments.json, text(&workers));
     Ok(())
 }
 
-async fn fetch(client: &AdminClient) -> Result<Vec<Worker>, ControlError> {
-    let workers = client.request("list its background workers", &typed!(AdminRequest::Workers)).await?;
-    Ok(workers.into_iter().map(Worker::from).collect())
-}
-
 /// Formats one row for each worker, followed by the last error of each worker that has reported an error.
-fn table(workers: &[Worker]) -> String {
-    let row = |[name, state, runs, ago, took, errors, task]: [&str; 7]| {
-        format!("{name:<17} {state:<8} {runs:>8} {ago:>12} {took:>9} {errors:>6}  {task}")
-    };
-    let ago = |ms| format!("{} ago", duration(Duration::from_millis(ms)));
-    let mut lines = vec![row(["NAME", "STATE", "RUNS", "LAST RUN", "DURATION", "ERRORS", "TASK"])];
+fn text(workers: &[Worker]) -> String {
+    let ago = |ms: u64| format!("{} ago", output::seconds_text(ms / 1000));
+    let mut rows = vec![["NAME", "STATE", "RUNS", "LAST RUN", "DURATION", "ERRORS", "TASK"].map(str::to_owned)];
     for Worker { name, task, state, runs, last_run, errors, .. } in workers {
         let (ended, took) = match last_run {
-            Some(run) => (ago(run.ago_ms), duration(Duration::from_micros(run.duration_us))),
+            Some(run) => (ago(run.ago_ms), format!("{:.1?}", Duration::from_micros(run.duration_us))),
             None => ("never".to_owned(), "-".to_owned()),
         };
-        lines.push(row([name, state, &runs.to_string(), &ended, &took, &errors.to_string(), task]));
+        rows.push([name.clone(), state.to_string(), runs.to_string(), ended, took, errors.to_string(), task.clone()]);
     }
+    let mut lines = table(rows, &[2, 3, 4, 5]);
     for Worker { name, last_error, .. } in workers {
         if let Some(WorkerError { ago_ms, message }) = last_error {
             lines.push(format!("\nLast error of {name}, {}: {}", ago(*ago_ms), Printable(message)));
@@ -66,21 +61,12 @@ fn table(workers: &[Worker]) -> String {
     lines.join("\n")
 }
 
-/// Formats a duration in the largest unit in which the value is at least 1.
-fn duration(time: Duration) -> String {
-    let seconds = time.as_secs_f64();
-    let units = [(3600.0, "h"), (60.0, "min"), (1.0, "s")];
-    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= *length).unwrap_or((0.001, "ms"));
-    format!("{:.1} {unit}", seconds / length)
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_proto::protocol::workers::WorkerState;
     use serde_json::json;
 
     use super::*;
-    use crate::admin::tests::client_of_old_leader;
 
     #[test]
     fn workers_are_printed_with_their_last_run_and_error() {
@@ -103,29 +89,17 @@ mod tests {
             last_error: Some(WorkerError { ago_ms: 1500, message: "no majority".to_owned() }),
         };
         let workers = [unused, failing].map(Worker::from);
-        let text = "NAME              STATE        RUNS     LAST RUN  DURATION ERRORS  TASK\n\
-                    eviction          waiting         0        never         -      0  evict clients\n\
-                    repair            retrying       12    1.5 s ago    0.3 ms      2  assign repairs\n\
-                    \n\
-                    Last error of repair, 1.5 s ago: no majority";
-        assert_eq!(table(&workers), text);
+        let printed = "NAME      STATE     RUNS  LAST RUN  DURATION  ERRORS  TASK\n\
+                       eviction  waiting      0     never         -       0  evict clients\n\
+                       repair    retrying    12    1s ago   300.0µs       2  assign repairs\n\
+                       \n\
+                       Last error of repair, 1s ago: no majority";
+        assert_eq!(text(&workers), printed);
         let expected = json!({
             "name": "repair", "task": "assign repairs", "state": "retrying", "runs": 12, "errors": 2,
             "last_run": { "ago_ms": 1500, "duration_us": 300 },
             "last_error": { "ago_ms": 1500, "message": "no majority" },
         });
         assert_eq!(serde_json::to_value(&workers[1]).unwrap(), expected);
-    }
-
-    #[test]
-    fn a_duration_uses_the_largest_unit_that_it_reaches() {
-        let texts = [999, 1000, 59_000, 60_000, 3_540_000, 3_600_000].map(|ms| duration(Duration::from_millis(ms)));
-        assert_eq!(texts, ["999.0 ms", "1.0 s", "59.0 s", "1.0 min", "59.0 min", "1.0 h"]);
-    }
-
-    #[tokio::test]
-    async fn an_older_leader_is_named_with_the_remedy() {
-        let error = fetch(&client_of_old_leader()).await.err().unwrap().to_string();
-        assert!(error.contains("cannot list its background workers: update the metadata servers"), "{error}");
     }
 }

@@ -73,8 +73,7 @@ struct InfoView {
     snapshot_count: u64,
     /// The snapshots that have another inode at this path.
     replaced_snapshots: Vec<Snapshot>,
-    /// Null if the leader is too old to tell.
-    replaced_snapshot_count: Option<u64>,
+    replaced_snapshot_count: u64,
     leases: Vec<Lease>,
     lease_count: u64,
     /// Whether the leader has stopped granting leases.
@@ -115,20 +114,8 @@ async fn fetch(connection: &mut Connection<'_>, arguments: &InfoArguments) -> Re
             "give a path on a mount, or one from the cluster's root without `..`, `.snapshots` and symbolic links";
         ControlError::failed(format!("there is no file or directory \"{}\"", Printable(&path)), remedy)
     };
-    let found = connection.inspect_if_supported(WHAT, typed!(InspectRequest::Path(absolute.clone()))).await?;
-    let replaced_snapshot_count = found.as_ref().map(|found| found.replaced_count);
-    let PathDetails { inode, silent, replaced, .. } = match found {
-        Some(found) => found,
-        None => {
-            let inode = connection.inspect(WHAT, typed!(InspectRequest::Details(absolute))).await?;
-            if inode.is_none() {
-                output::remark(
-                    "a leader of release 0.4.0 cannot tell whether a client that hangs has created the file",
-                );
-            }
-            PathDetails { inode, ..PathDetails::default() }
-        }
-    };
+    let PathDetails { inode, silent, replaced, replaced_count: replaced_snapshot_count } =
+        connection.inspect(WHAT, typed!(InspectRequest::Path(absolute))).await?;
     let silent_client = silent.as_ref().filter(|(session, _)| *session != HIDDEN_SESSION).map(|(_, name)| name.clone());
     if inode.is_none() && silent.is_some() {
         let reason = format!("{}; check that client, and try again", out_of_date(silent_client.as_deref()));
@@ -210,7 +197,7 @@ impl InfoView {
             snapshots: snapshots.into_iter().map(Snapshot::of).collect(),
             snapshot_count,
             replaced_snapshots: Vec::new(),
-            replaced_snapshot_count: None,
+            replaced_snapshot_count: 0,
             leases,
             lease_count: shared_count + u64::from(exclusive.is_some()),
             uncached: is_uncached,
@@ -238,7 +225,7 @@ impl fmt::Display for InfoView {
         let free = free.into_iter().flatten().map(|free| format!("{free} left"));
         section(f, "quotas", self.quotas.iter().map(UsageView::to_string).chain(free))?;
         let own = self.snapshots.iter().map(Snapshot::text).chain(rest(self.snapshot_count, self.snapshots.len()));
-        let more = self.replaced_snapshot_count.and_then(|count| rest(count, self.replaced_snapshots.len()));
+        let more = rest(self.replaced_snapshot_count, self.replaced_snapshots.len());
         let replaced = self.replaced_snapshots.iter().map(Snapshot::text).chain(more);
         section(f, "snapshots", own.chain(replaced.map(|text| text + ", with an earlier file at this path")))?;
         let leases = self.leases.iter().map(|Lease { kind, session, client }| match session.zip(client.as_ref()) {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use cairn_admin::cluster_report::{bytes, counted};
+use cairn_admin::cluster_report::{bytes, counted, table};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::load::{ContendedInode, Load, LoadOverview, LoadRow};
@@ -21,7 +21,6 @@ pub(super) struct LoadView {
     time_s: i64,
     total: Figures,
     busy_clients: u64,
-    older_clients: u64,
     clients: Vec<Row>,
     users: Vec<Row>,
     processes: Vec<Row>,
@@ -101,8 +100,7 @@ fn path_text(path: Option<&String>, inode: Option<u64>) -> String {
 
 impl LoadView {
     pub(super) fn of(overview: LoadOverview) -> Self {
-        let LoadOverview { total, busy_clients, older_clients, clients, users, processes, paths, contended, .. } =
-            overview;
+        let LoadOverview { total, busy_clients, clients, users, processes, paths, contended, .. } = overview;
         let [clients, users, processes, paths] =
             [clients, users, processes, paths].map(|rows| rows.into_iter().map(Row::of).collect());
         let contended = contended.into_iter().map(|ContendedInode { inode, path, recalls, clients, is_uncached }| {
@@ -110,17 +108,7 @@ impl LoadView {
             Contended { inode: inode.0, path, recalls_per_s: recalls, clients, uncached: is_uncached }
         });
         let (time_s, total) = (Timestamp::from_system(SystemTime::now()).seconds, Figures::of(total));
-        Self {
-            time_s,
-            total,
-            busy_clients,
-            older_clients,
-            clients,
-            users,
-            processes,
-            paths,
-            contended: contended.collect(),
-        }
+        Self { time_s, total, busy_clients, clients, users, processes, paths, contended: contended.collect() }
     }
 
     pub(super) fn text(&self) -> String {
@@ -139,12 +127,9 @@ impl LoadView {
     fn lines(&self, limit: usize, width: usize) -> Vec<String> {
         let ([operations, read, written, ..], busy) = (self.total.cells(), counted(self.busy_clients, "busy client"));
         let mut lines = vec![format!("{busy}: {operations} operations, {read} read and {written} written a second")];
-        if self.older_clients > 0 {
-            lines.push(format!("not included: {} of release 0.3.0 or older", counted(self.older_clients, "client")));
-        }
         let mut add = |rows: &[Row], titles: &[&str], texts: fn(&Row) -> Vec<String>| {
             let rows = rows.iter().take(limit).map(|row| [&row.figures.cells()[..], &texts(row)].concat());
-            lines.extend(table((&FIGURES, titles), rows.collect(), width));
+            lines.extend(section((&FIGURES, titles), rows.collect(), width));
         };
         add(&self.clients, &["SESSION", "CLIENT"], |row| vec![row.session.to_string(), row.client.clone()]);
         add(&self.users, &["USER"], |row| vec![row.user.map_or_else(others, |user| user.to_string())]);
@@ -159,35 +144,24 @@ impl LoadView {
                 path_text(one.path.as_ref(), Some(one.inode)),
             ]
         });
-        lines.extend(table((&["RECALLS/S", "CLIENTS", "CACHING"], &["CONTENDED PATH"]), contended.collect(), width));
+        lines.extend(section((&["RECALLS/S", "CLIENTS", "CACHING"], &["CONTENDED PATH"]), contended.collect(), width));
         lines
     }
 }
 
 /// Aligns columns of figures and then columns of text. The last column is shortened so that the lines fit into `width`.
-fn table((figures, texts): (&[&str], &[&str]), rows: Vec<Vec<String>>, width: usize) -> Vec<String> {
+fn section((figures, texts): (&[&str], &[&str]), mut rows: Vec<Vec<String>>, width: usize) -> Vec<String> {
     if rows.is_empty() {
         return Vec::new();
     }
-    let mut lines = vec![String::new(); rows.len() + 1];
-    for (column, title) in figures.iter().chain(texts).enumerate() {
-        let cells = Vec::from_iter(
-            [*title].into_iter().chain(rows.iter().map(|row| &row[column][..])).map(|cell| Printable(cell).to_string()),
-        );
-        let widest = cells.iter().map(|cell| measure_text_width(cell)).max().unwrap_or(0);
-        for (line, cell) in lines.iter_mut().zip(cells) {
-            let padding = " ".repeat(widest - measure_text_width(&cell));
-            *line += &if column < figures.len() {
-                format!("{padding}{cell}  ")
-            } else if column + 1 < figures.len() + texts.len() {
-                format!("{cell}{padding}  ")
-            } else {
-                shorten(cell, width.saturating_sub(measure_text_width(line)).max(NARROWEST))
-            };
-        }
+    let (right, titles) = (Vec::from_iter(0..figures.len()), [figures, texts].concat());
+    let last = titles.len() - 1;
+    rows.insert(0, titles.iter().map(ToString::to_string).collect());
+    let indent = table(&rows, &right)[0].len() - titles[last].len();
+    for row in &mut rows {
+        row[last] = shorten(Printable(&row[last]).to_string(), width.saturating_sub(indent).max(NARROWEST));
     }
-    lines.insert(0, String::new());
-    lines
+    [vec![String::new()], table(&rows, &right)].concat()
 }
 
 /// Omits the middle of a text that is wider than `width`. The beginning names a host, and the end a file.

@@ -11,8 +11,8 @@ use clap::Args;
 
 use crate::admin::chunk_requests;
 use crate::error::ControlError;
+use crate::output;
 use crate::system::units;
-use crate::{compat, output};
 
 const WHAT: &str = "check whether the server can be restarted safely";
 
@@ -71,18 +71,11 @@ impl ChunkUnit {
         }
         let name = &config.name;
         let response = chunk_requests::request_from_leader(config, WHAT, &typed!(ChunkControlRequest::MayStop)).await;
-        let reasons = match compat::if_supported(response) {
-            Ok(Some((replicas, Some(without)))) => may_stop::chunk_objections(&without, replicas),
+        let reasons = match response {
+            Ok((replicas, Some(without))) => may_stop::chunk_objections(&without, replicas),
             // The cluster has no other chunk server. The restart is allowed, because waiting would not make it safer.
-            Ok(Some((_, None))) => {
+            Ok((_, None)) => {
                 output::line(format!("{name} is the only chunk server, so reads and writes wait until it is back."));
-                Vec::new()
-            }
-            Ok(None) => {
-                output::line(format!(
-                    "Warning: the metadata servers run an older release and cannot check whether {name} can be stopped \
-                     safely."
-                ));
                 Vec::new()
             }
             Err(error) => vec![error.to_string()],

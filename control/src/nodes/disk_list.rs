@@ -1,6 +1,6 @@
 //! `cairnctl disk list`. The JSON field names are a stable interface: fields may be added, but are never renamed.
 
-use cairn_admin::cluster_report::bytes;
+use cairn_admin::cluster_report::{bytes, table};
 use cairn_proto::pools::DiskLabel;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{AdminRequest, ClusterStatus};
@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use crate::admin::BUSY_TIMEOUT;
 use crate::error::ControlError;
+use crate::output;
 use crate::target::Listing;
-use crate::{compat, output};
 
 const HEADINGS: [&str; 12] =
     ["DISK", "SERVER", "LABEL", "STATE", "WEIGHT", "CAPACITY", "USED", "FREE", "UUID", "DOMAIN", "DEVICE", "DIRECTORY"];
@@ -76,11 +76,11 @@ impl DiskView {
 
     fn cells(&self) -> [String; 12] {
         let unknown = || "unknown".to_owned();
-        let text = |text: &Option<String>| text.as_ref().map_or_else(unknown, |text| Printable(text).to_string());
+        let text = |text: &Option<String>| text.clone().unwrap_or_else(unknown);
         let share = |(used, capacity): (u64, u64)| format!("{:.0}%", used as f64 * 100.0 / capacity.max(1) as f64);
         [
             self.disk.to_string(),
-            Printable(&self.server).to_string(),
+            self.server.clone(),
             self.label.to_owned(),
             self.state.to_owned(),
             format!("{}%", self.weight_percent),
@@ -99,24 +99,16 @@ impl DiskView {
 pub(super) async fn run(Listing { target, json }: &Listing) -> Result<(), ControlError> {
     let (client, what) = (target.client()?, "list the disks");
     let (leader, status) = client.status(BUSY_TIMEOUT).await?;
-    let disks = client.request_at(leader, what, &typed!(AdminRequest::Disks)).await;
-    let remedy = "the leader runs an older release; upgrade it, or find the disks in `cairnctl status --json`";
-    let disks = compat::if_supported(disks)?.ok_or_else(|| ControlError::failed("cannot list the disks", remedy))?;
-    let places = compat::or_empty(client.request_at(leader, what, &typed!(AdminRequest::DiskPlaces)).await)?;
+    let disks = client.request_at(leader, what, &typed!(AdminRequest::Disks)).await?;
+    let places = client.request_at(leader, what, &typed!(AdminRequest::DiskPlaces)).await?;
     let views = Vec::from_iter(disks.into_iter().map(|disk| DiskView::of(disk, &status, &places)));
     output::show_as(&views, *json, text(&views));
     Ok(())
 }
 
 fn text(views: &[DiskView]) -> String {
-    let rows = Vec::from_iter([HEADINGS.map(str::to_owned)].into_iter().chain(views.iter().map(DiskView::cells)));
-    let widths: [usize; 12] =
-        std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).fold(0, usize::max));
-    let line = |row: &[String; 12]| {
-        let cells = Vec::from_iter(row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")));
-        cells.join("  ").trim_end().to_owned()
-    };
+    let rows = [HEADINGS.map(str::to_owned)].into_iter().chain(views.iter().map(DiskView::cells));
     let failure =
         |view: &DiskView| Some(format!("disk {} has failed: {}", view.disk, Printable(view.failure.as_ref()?)));
-    Vec::from_iter(rows.iter().map(line).chain(views.iter().filter_map(failure))).join("\n")
+    Vec::from_iter(table(rows, &[]).into_iter().chain(views.iter().filter_map(failure))).join("\n")
 }

@@ -9,8 +9,8 @@ use clap::Args;
 
 use crate::admin::{BUSY_TIMEOUT, CHANGE_TIMEOUT, names};
 use crate::error::ControlError;
+use crate::output;
 use crate::target::Target;
-use crate::{compat, output};
 
 /// The exit code if the servers may not be stopped. Any other nonzero code means that the command itself failed.
 pub(super) const EXIT_UNSAFE: u8 = 3;
@@ -34,23 +34,22 @@ pub(crate) async fn run(arguments: &MayStopArguments) -> Result<ExitCode, Contro
     let (leader, status) = client.status(BUSY_TIMEOUT).await?;
     let names = names::servers(&status, &arguments.names)?;
     let planned =
-        client.request_at(leader, "list the servers in maintenance", &typed!(AdminRequest::Maintenance)).await;
-    let planned = Vec::from_iter(compat::or_empty(planned)?.into_iter().map(|maintenance| maintenance.server));
+        client.request_at(leader, "list the servers in maintenance", &typed!(AdminRequest::Maintenance)).await?;
+    let planned = Vec::from_iter(planned.into_iter().map(|maintenance| maintenance.server));
     let stopped = with_maintenance(&status, &names, &planned);
     let chunk = chunk_servers(&status, &stopped);
     let mut without = None;
     if !chunk.is_empty() {
         let request = typed!(AdminRequest::Availability { without: chunk });
         let response = client.query_at(leader, "report which data depends on a server", &request, CHANGE_TIMEOUT).await;
-        without = Some(response.map_err(|error| compat::not_understood(leader, error))?);
+        without = Some(response?);
     }
     let verdict = Verdict::of(&status, &stopped, without.as_ref(), &client.group_progress(leader).await?);
     let mut verdict = verdict.about(&status, &names, &planned);
     if verdict.has_down_server(&status) {
         let request = typed!(AdminRequest::Availability { without: Vec::new() });
         let response = client.query_at(leader, "report which data is available", &request, CHANGE_TIMEOUT).await;
-        let now = response.map_err(|error| compat::not_understood(leader, error))?;
-        verdict = verdict.during(&status, &now);
+        verdict = verdict.during(&status, &response?);
     }
     output::show(&verdict, arguments.json);
     Ok(if verdict.may_stop { ExitCode::SUCCESS } else { ExitCode::from(EXIT_UNSAFE) })

@@ -6,10 +6,12 @@ pub(crate) mod progress;
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use cairn_admin::cluster_report::json_text;
 pub(crate) use cairn_admin::cluster_report::quantity;
 use cairn_proto::printable::{PrintableLines, escape_invalid};
+use jiff::fmt::friendly::SpanPrinter;
 use serde::Serialize;
 
 /// The first error in writing.
@@ -58,4 +60,9 @@ pub(crate) fn write_list<V: Serialize>(views: &[V], json: bool, text: impl Fn(&V
 /// Formats a directory path from the leader for display. The empty path stands for the root.
 pub(crate) fn directory_text(path: &[u8]) -> String {
     escape_invalid(if path.is_empty() { b"/" } else { path })
+}
+
+/// Formats a time that has passed or that remains, such as "1m 40s".
+pub(crate) fn seconds_text(seconds: u64) -> String {
+    SpanPrinter::new().unsigned_duration_to_string(&Duration::from_secs(seconds))
 }

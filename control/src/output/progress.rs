@@ -59,7 +59,8 @@ impl Progress {
     pub(crate) fn part(&mut self, done: u64, all: u64, left: Option<Duration>) {
         let Some((what, _)) = &self.step else { return };
         let percent = (done.min(all) * 100).checked_div(all).unwrap_or(0);
-        let left = left.map_or_else(String::new, |left| format!(", about {} left", duration_text(left)));
+        let left = left
+            .map_or_else(String::new, |left| format!(", about {} left", super::seconds_text(left.as_secs().max(1))));
         match &self.bar {
             Some(bar) => {
                 let full = BAR_CELLS * percent as usize / 100;
@@ -97,30 +98,10 @@ impl Progress {
     }
 }
 
-/// Formats a duration in seconds, minutes or hours, depending on its length.
-fn duration_text(time: Duration) -> String {
-    match time.as_secs() {
-        seconds @ ..100 => format!("{} s", seconds.max(1)),
-        seconds @ 100..6000 => format!("{} min", seconds.div_ceil(60)),
-        seconds => format!("{} h", seconds.div_ceil(3600)),
-    }
-}
-
 impl Drop for Progress {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_said_in_their_largest_unit() {
-        let texts = [0, 99, 100, 5999, 6000].map(|seconds| duration_text(Duration::from_secs(seconds)));
-        assert_eq!(texts, ["1 s", "99 s", "2 min", "100 min", "2 h"]);
     }
 }

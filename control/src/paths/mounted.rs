@@ -10,7 +10,6 @@ use std::time::Duration;
 use cairn_client::xattrs::origin::{self, Origin};
 use cairn_proto::ids::{ClusterId, InodeId};
 use cairn_runtime::{blocking, mount_table};
-use rustix::io::Errno;
 
 use super::local::{self, Place};
 use super::scope::Scope;
@@ -36,8 +35,8 @@ pub(crate) struct OnMount {
     pub(crate) point: PathBuf,
     /// The path on this machine, without symbolic links.
     pub(crate) directory: PathBuf,
-    /// What the mount shows, unless its client is of release 0.4.0 or earlier.
-    pub(crate) origin: Option<Origin>,
+    /// What the mount shows.
+    pub(crate) origin: Origin,
     /// The directory, relative to the root of the mount's client.
     inside: PathBuf,
 }
@@ -45,7 +44,7 @@ pub(crate) struct OnMount {
 impl OnMount {
     /// Returns the path from the cluster's root, if the mount's client sees that root.
     pub(crate) fn in_cluster(&self) -> Option<PathBuf> {
-        let is_whole = self.origin.as_ref().is_some_and(|of| of.root == InodeId::ROOT && of.confined.is_none());
+        let is_whole = self.origin.root == InodeId::ROOT && self.origin.confined.is_none();
         is_whole.then(|| Path::new("/").join(&self.inside))
     }
 }
@@ -77,41 +76,32 @@ pub(super) async fn find(scope: Scope<'_>, typed: &Path, follows_last: bool) -> 
     };
     let (origin, own) = (probe(&point, origin_of).await?, scope.origin().await?);
     let root = match &origin {
-        Some(origin) if origin.cluster != own.cluster => return Ok(Mounted::Foreign(origin.cluster)),
-        Some(origin) if origin.root != InodeId::ROOT => scope.path_of(origin.root).await?,
-        Some(origin) if origin.confined == own.confined => Some(PathBuf::from("/")),
-        Some(Origin { confined: Some(certificate), .. }) => scope.granted_to(certificate).await?,
+        Origin { cluster, .. } if *cluster != own.cluster => return Ok(Mounted::Foreign(*cluster)),
+        Origin { root, .. } if *root != InodeId::ROOT => scope.path_of(*root).await?,
+        Origin { confined, .. } if *confined == own.confined => Some(PathBuf::from("/")),
+        Origin { confined: Some(certificate), .. } => scope.granted_to(certificate).await?,
         _ => None,
     };
-    let (guess, is_own) = (root.as_deref().unwrap_or(Path::new("/")).join(&inside), origin.is_some());
+    let guess = root.as_deref().unwrap_or(Path::new("/")).join(&inside);
     // A mount hides the inode number of its root, but a subdirectory can stand in for it.
-    let mut found =
-        if inside.as_os_str().is_empty() { root } else { locate(scope, &directory, &guess, is_own).await? };
+    let mut found = if inside.as_os_str().is_empty() { root } else { locate(scope, &directory, &guess).await? };
     if found.is_none()
         && let Some(name) = probe(&directory, first_subdirectory).await?
     {
-        let child = locate(scope, &directory.join(&name), &guess.join(&name), is_own).await?;
+        let child = locate(scope, &directory.join(&name), &guess.join(&name)).await?;
         found = child.filter(|child| child.ends_with(&name)).and_then(|child| child.parent().map(Path::to_owned));
     }
-    let reason = match found {
-        Some(found) => return Ok(Mounted::At(found.iter().chain(&rest).collect())),
-        None if is_own => {
-            "it lies in a snapshot or in .cairn-trash (give its original path), or this command's certificate cannot \
-             reach it"
-        }
-        None => "a mount of release 0.4.0 or earlier does not name its cluster, so update its client",
-    };
+    if let Some(found) = found {
+        return Ok(Mounted::At(found.iter().chain(&rest).collect()));
+    }
+    let reason = "it lies in a snapshot or in .cairn-trash (give its original path), or this command's certificate \
+                  cannot reach it";
     Err(ControlError::failed("its place in the cluster is unknown", reason))
 }
 
 /// Finds a local directory in the cluster. Asking for `guess` also makes a client send a directory that it has just
-/// created. Unless the mount is known to be the cluster's own, the change time must match to the nanosecond.
-async fn locate(
-    scope: Scope<'_>,
-    directory: &Path,
-    guess: &Path,
-    is_own: bool,
-) -> Result<Option<PathBuf>, ControlError> {
+/// created.
+async fn locate(scope: Scope<'_>, directory: &Path, guess: &Path) -> Result<Option<PathBuf>, ControlError> {
     let inode = InodeId(probe(directory, Path::metadata).await?.ino());
     let (mut path, mut found) = (guess.to_owned(), scope.attributes(guess).await?);
     if found.as_ref().is_none_or(|found| found.inode != inode) {
@@ -119,10 +109,7 @@ async fn locate(
         path = scope.path_of(inode).await?.unwrap_or_else(|| PathBuf::from("/"));
         found = scope.attributes(&path).await?;
     }
-    let Some(found) = found.filter(|found| found.inode == inode) else { return Ok(None) };
-    let seen = probe(directory, Path::metadata).await?;
-    let has_same_time = (seen.ctime(), seen.ctime_nsec()) == (found.ctime.seconds, i64::from(found.ctime.nanos));
-    Ok((is_own || has_same_time).then_some(path))
+    Ok(found.is_some_and(|found| found.inode == inode).then_some(path))
 }
 
 /// Runs system calls on a thread that is abandoned if they hang.
@@ -140,13 +127,10 @@ async fn probe<T: Send + 'static>(
     Err(ControlError::failed("it cannot be followed on this machine", reason))
 }
 
-fn origin_of(point: &Path) -> io::Result<Option<Origin>> {
+fn origin_of(point: &Path) -> io::Result<Origin> {
     let mut value = [0_u8; 1024];
-    match rustix::fs::getxattr(point, origin::XATTR, &mut value[..]) {
-        Ok(length) => Ok(Origin::parse(&value[..length])),
-        Err(Errno::OPNOTSUPP | Errno::NODATA) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    let length = rustix::fs::getxattr(point, origin::XATTR, &mut value[..])?;
+    Origin::parse(&value[..length]).ok_or_else(|| io::Error::other("the mount does not name its cluster"))
 }
 
 /// Returns the name of a subdirectory on which nothing else is mounted.

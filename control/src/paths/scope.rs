@@ -68,7 +68,7 @@ impl Scope<'_> {
 
     /// Returns the attributes at a path, if the certificate can reach it.
     pub(super) async fn attributes(self, path: &Path) -> Result<Option<Attributes>, ControlError> {
-        let request = typed!(InspectRequest::Details(path_bytes(path)));
+        let request = typed!(InspectRequest::Path(path_bytes(path)));
         let reply = match self {
             Self::Administrator(client) => ask(client, &typed!(AdminRequest::Inspect(request.message))).await?,
             Self::Client(client) => match client.inspect(WHAT, request.message).await {
@@ -77,7 +77,7 @@ impl Scope<'_> {
             },
         };
         let details = request.expected.of(reply).map_err(|_| ControlError::UnexpectedResponse { what: WHAT })?;
-        Ok(details.map(|details| details.stored.attributes))
+        Ok(details.inode.map(|details| details.stored.attributes))
     }
 
     /// Returns whether a path exists. For an administrator, this leaves the leases on its inode as they are.

@@ -105,13 +105,13 @@ async fn from_leader(
     directory: &ClusterPath,
     lists: bool,
 ) -> Result<(DirectoryView, Vec<DirectoryUsage>), ControlError> {
-    let (found, counting) = total(client, directory).await?;
+    let found = total(client, directory).await?;
     let page_after = |after| typed!(QuotaRequest::Subdirectories { directory: found.directory, after });
     let below = if lists { requests::all_pages(client, WHAT, page_after).await? } else { Vec::new() };
-    Ok((DirectoryView::of(&found, counting), below))
+    Ok((DirectoryView::of(&found), below))
 }
 
-async fn total(client: &AdminClient, directory: &ClusterPath) -> Result<(DirectoryUsage, bool), ControlError> {
+async fn total(client: &AdminClient, directory: &ClusterPath) -> Result<DirectoryUsage, ControlError> {
     let path = directory.resolve(Scope::Administrator(client), Reading::Directory).await?;
     requests::usage(client, WHAT, &path).await
 }
@@ -127,9 +127,9 @@ async fn by_owner(
         By::User => OwnerKind::User,
         By::Group => OwnerKind::Group,
     };
-    let (found, counting) = total(client, directory).await?;
+    let found = total(client, directory).await?;
     let mut all = Vec::from_iter(owners::count(client, found.directory, kind).await?);
     all.sort_by_key(|(_, used)| order.key(*used));
-    output::show(&owners::OwnersView::of(kind, &all, DirectoryView::of(&found, counting)), json);
+    output::show(&owners::OwnersView::of(kind, &all, DirectoryView::of(&found)), json);
     Ok(())
 }

@@ -18,7 +18,7 @@ pub(super) fn bytes(text: &str) -> Result<Limit, String> {
 
 /// Parses a number of inodes. The units are powers of 1000.
 pub(super) fn inodes(text: &str) -> Result<Limit, String> {
-    parse(text, |text| quantity::parse(text, 1000)).ok_or_else(|| {
+    parse(text, quantity::count).ok_or_else(|| {
         format!("expected a number below 2^64 with an optional unit K, M or G, such as 5000 or 1M, or `{NONE}`")
     })
 }
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn ambiguous_and_oversized_limits_are_rejected() {
-        for text in ["", "G", "-1", "+1", "1.5", "1.G", ".5G", "1,5G", "1iB", "1e3", "16384P", "1ü"] {
+        for text in ["", "G", "-1", "+1", "1.5", ".5G", "1,5G", "1iB", "1e3", "16384P", "1ü"] {
             assert!(bytes(text).is_err(), "{text}");
         }
         assert!(bytes(&"9".repeat(60)).is_err() && inodes("1KiB").is_err());

@@ -18,7 +18,6 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use self::limit::Limit;
-pub(crate) use self::requests::usage;
 use crate::admin::path_bytes;
 use crate::error::ControlError;
 use crate::output;
@@ -80,14 +79,12 @@ pub(crate) struct SetArguments {
 struct DirectoryView {
     #[serde(flatten)]
     usage: UsageView,
-    /// Whether the cluster is still counting its files after an upgrade. The usage is too low until then.
+    /// Always false. Scripts wait for that before they trust the usage.
     counting: bool,
     /// The subdirectories, or null if they were not requested.
     subdirectories: Option<Vec<UsageView>>,
     /// The subdirectories whose usage a mount has not shown. They count in the total.
     unreadable: Vec<Unreadable>,
-    /// Whether the usage comes from a mount that is too old to show limits. They are null then.
-    limits_unknown: bool,
 }
 
 #[derive(Serialize)]
@@ -97,9 +94,8 @@ struct Unreadable {
 }
 
 impl DirectoryView {
-    fn of(found: &DirectoryUsage, counting: bool) -> Self {
-        let usage = UsageView::of(found);
-        Self { usage, counting, subdirectories: None, unreadable: Vec::new(), limits_unknown: false }
+    fn of(found: &DirectoryUsage) -> Self {
+        Self { usage: UsageView::of(found), counting: false, subdirectories: None, unreadable: Vec::new() }
     }
 }
 
@@ -109,14 +105,7 @@ impl fmt::Display for DirectoryView {
         for Unreadable { path, reason } in &self.unreadable {
             writeln!(f, "{}: unknown; {reason}", Printable(path))?;
         }
-        writeln!(f, "{}", self.usage)?;
-        if self.limits_unknown {
-            writeln!(f, "this mount is too old to show quotas: update its client, or use `df`")?;
-        }
-        if self.counting {
-            writeln!(f, "the cluster is still counting its files after an upgrade, so the real usage may be higher")?;
-        }
-        Ok(())
+        writeln!(f, "{}", self.usage)
     }
 }
 
@@ -149,11 +138,11 @@ async fn change(
 ) -> Result<(), ControlError> {
     let client = target.client()?;
     let directory = &directory.resolve(Scope::Administrator(&client), Reading::Directory).await?;
-    let (before, counting) = usage(&client, what, directory).await?;
+    let before = requests::usage(&client, what, directory).await?;
     let changed = |given: Option<Limit>, old| given.map_or(old, |Limit(new)| new);
     let quota = Quota { bytes: changed(bytes, before.quota.bytes), inodes: changed(inodes, before.quota.inodes) };
     client.request(what, &typed!(QuotaRequest::Set { path: path_bytes(directory), quota })).await?;
-    output::show(&DirectoryView::of(&DirectoryUsage { quota, ..before }, counting), *json);
+    output::show(&DirectoryView::of(&DirectoryUsage { quota, ..before }), *json);
     if !quota.is_set() && !json {
         output::line("the directory has no quota now");
     }

@@ -23,13 +23,10 @@ pub(super) fn read(place: &OnMount, lists: bool) -> Result<(DirectoryView, Vec<D
         ControlError::failed(format!("cannot read the usage of {}", ShellPath(directory)), why(&error))
     };
     let (top, shown) = (directory.metadata().map_err(failed)?, place.in_cluster().unwrap_or_else(|| directory.clone()));
-    let (used, quota) = usage_of(directory).map_err(failed)?;
+    let usage = usage_of(directory).map_err(failed)?;
     // A mount hides the inode number of its root.
-    let inode = origin.as_ref().filter(|_| top.ino() == InodeId::ROOT.0).map_or(top.ino(), |origin| origin.root.0);
-    let mut view = DirectoryView {
-        limits_unknown: quota.is_none(),
-        ..DirectoryView::of(&described(inode, &shown, (used, quota)), false)
-    };
+    let inode = if top.ino() == InodeId::ROOT.0 { origin.root.0 } else { top.ino() };
+    let mut view = DirectoryView::of(&described(inode, &shown, usage));
     let mut below = Vec::new();
     for name in if lists { subdirectories(directory).doing("list", directory)? } else { Vec::new() } {
         let (local, shown) = (directory.join(&name), shown.join(&name));
@@ -49,8 +46,8 @@ pub(super) fn read(place: &OnMount, lists: bool) -> Result<(DirectoryView, Vec<D
     Ok((view, below))
 }
 
-fn described(inode: u64, path: &Path, (used, quota): (Usage, Option<Quota>)) -> DirectoryUsage {
-    DirectoryUsage { directory: InodeId(inode), path: Some(path_bytes(path)), used, quota: quota.unwrap_or_default() }
+fn described(inode: u64, path: &Path, (used, quota): (Usage, Quota)) -> DirectoryUsage {
+    DirectoryUsage { directory: InodeId(inode), path: Some(path_bytes(path)), used, quota }
 }
 
 fn subdirectories(directory: &Path) -> io::Result<Vec<PathBuf>> {
@@ -65,29 +62,20 @@ fn subdirectories(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(names)
 }
 
-/// Returns the usage of a directory, and its quota unless the mount is too old to show that.
-fn usage_of(directory: &Path) -> io::Result<(Usage, Option<Quota>)> {
-    let text = |name: &str| {
-        let mut value = [0_u8; 1024];
-        let length = rustix::fs::lgetxattr(directory, name, &mut value[..])?;
-        Ok::<_, Errno>(String::from_utf8_lossy(&value[..length]).into_owned())
-    };
-    let found = match text(usage::ALL) {
-        Err(Errno::OPNOTSUPP) => {
-            let numbers = text(usage::BYTES)?.parse().ok().zip(text(usage::INODES)?.parse().ok());
-            numbers.map(|(bytes, inodes)| (Usage { bytes, inodes }, None))
-        }
-        all => usage::parse(&all?).map(|(used, quota)| (used, Some(quota))),
-    };
+/// Returns the usage and the quota of a directory.
+fn usage_of(directory: &Path) -> io::Result<(Usage, Quota)> {
+    let mut value = [0_u8; 1024];
+    let length = rustix::fs::lgetxattr(directory, usage::ALL, &mut value[..])?;
+    let found = usage::parse(&String::from_utf8_lossy(&value[..length]));
     found.ok_or_else(|| io::Error::other("the mount's response is not a usage"))
 }
 
 fn why(error: &io::Error) -> String {
     match Errno::from_io_error(error) {
         Some(Errno::ACCESS) => "you lack the permission to read it".to_owned(),
-        Some(Errno::NODATA | Errno::OPNOTSUPP) => "the mount does not show it. That applies to snapshots and the \
-            trash, to mounts older than 0.3.0, and while the cluster counts its files after an upgrade"
-            .to_owned(),
+        Some(Errno::NODATA | Errno::OPNOTSUPP) => {
+            "the mount does not show it. That applies to snapshots and the trash".to_owned()
+        }
         _ => error.to_string(),
     }
 }

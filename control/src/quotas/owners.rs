@@ -76,16 +76,16 @@ pub(super) async fn count(
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use cairn_net::transport::fake::{FakeTransport, Fault};
+    use cairn_net::transport::fake::FakeTransport;
+    use cairn_proto::protocol::ServiceError;
     use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
     use cairn_proto::protocol::quotas::{OwnerPage, QuotaReply};
-    use cairn_proto::protocol::{ServiceError, WireVersion};
 
     use super::*;
     use crate::admin::tests::{client_of, status_reply};
 
     #[tokio::test(start_paused = true)]
-    async fn a_count_continues_under_a_new_leader_and_an_older_one_is_named() {
+    async fn a_count_continues_under_a_new_leader() {
         let has_changed = AtomicBool::new(false);
         let leader = FakeTransport::answering(move |_, request: AdminRequest| {
             let AdminRequest::Quota(QuotaRequest::Owners { after, .. }) = request else { return Ok(status_reply()) };
@@ -96,12 +96,8 @@ mod tests {
             let page = OwnerPage { owners, examined: 1, all: 4, next: (after < 3).then_some(after + 1) };
             Ok(AdminReply::Quota(QuotaReply::Owners(page)))
         });
-        let client = client_of(1, leader.clone());
+        let client = client_of(1, leader);
         let owners = count(&client, InodeId::ROOT, OwnerKind::User).await.unwrap();
         assert_eq!(Vec::from_iter(owners), [(7, Usage { bytes: 0b1101, inodes: 3 })]);
-
-        leader.set_fault(client.leader().await.unwrap(), Fault::Speaks(WireVersion::V5));
-        let error = count(&client, InodeId::ROOT, OwnerKind::User).await.unwrap_err().to_string();
-        assert!(error.contains("cannot count by owner: update the metadata servers"), "{error}");
     }
 }

@@ -8,13 +8,12 @@ use cairn_proto::typed;
 use crate::admin::{AdminClient, Request, path_bytes};
 use crate::error::ControlError;
 
-/// Returns the usage of a directory, and whether the cluster is still counting its files. The request fails if the
-/// cluster does not support quotas yet.
-pub(crate) async fn usage(
+/// Returns the usage of a directory.
+pub(super) async fn usage(
     client: &AdminClient,
     what: &'static str,
     directory: &Path,
-) -> Result<(DirectoryUsage, bool), ControlError> {
+) -> Result<DirectoryUsage, ControlError> {
     client.request_at(client.leader().await?, what, &typed!(QuotaRequest::Usage(path_bytes(directory)))).await
 }
 
@@ -43,7 +42,7 @@ mod tests {
     use cairn_proto::protocol::quotas::{Quota, QuotaReply, Usage};
 
     use super::*;
-    use crate::admin::tests::{client_of, client_of_old_leader, status_reply};
+    use crate::admin::tests::{client_of, status_reply};
 
     /// The leader has three pages, of which the second is empty.
     #[tokio::test]
@@ -58,11 +57,5 @@ mod tests {
         let client = client_of(1, leader);
         let all = all_pages(&client, "list", |after| typed!(QuotaRequest::List { after })).await.unwrap();
         assert_eq!(Vec::from_iter(all.iter().map(|found| found.directory.0)), [2, 0]);
-    }
-
-    #[tokio::test]
-    async fn an_older_leader_is_named_with_the_remedy() {
-        let error = usage(&client_of_old_leader(), "set the quota", Path::new("/")).await.unwrap_err().to_string();
-        assert!(error.contains("cannot set the quota: update the metadata servers"), "{error}");
     }
 }

@@ -12,7 +12,6 @@ use serde::Serialize;
 
 use super::values::{day_text, parse_day, parse_id, parse_user};
 use crate::admin::{catalog, path_bytes};
-use crate::compat;
 use crate::error::ControlError;
 use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
@@ -141,7 +140,7 @@ pub(super) async fn run(command: &KeyCommand) -> Result<(), ControlError> {
         KeyCommand::List(Listing { target, json }) => {
             let (client, what) = (target.client()?, "list the access keys");
             let keys = catalog::keys(&client, what).await?;
-            let creations = compat::or_empty(client.request(what, &typed!(CatalogRequest::KeyCreations)).await)?;
+            let creations = client.request(what, &typed!(CatalogRequest::KeyCreations)).await?;
             let creations: HashMap<_, _> = creations.into_iter().collect();
             let views: Vec<_> = keys.into_iter().map(|key| KeyView::of(key, &creations)).collect();
             output::write_list(&views, *json, KeyView::text);
@@ -165,16 +164,14 @@ async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
         (false, true) => BucketCreation::WithExpiry { day_s: arguments.day_seconds.unwrap_or(DAY_SECONDS) },
         (false, false) => BucketCreation::Allowed,
     };
-    let request = {
-        let (name, credentials, folder) = (name.clone(), credentials.clone(), path_bytes(folder));
-        let user = KeyUser { uid: *uid, gid: *gid, groups: groups.clone(), read_only: *read_only };
-        // An ordinary key needs neither a current leader nor the newest feature level.
-        if creation == BucketCreation::Allowed {
-            typed!(CatalogRequest::CreateKey { name, credentials, user, folder })
-        } else {
-            typed!(CatalogRequest::CreateKeyWith { name, credentials, user, folder, creation })
-        }
-    };
+    let user = KeyUser { uid: *uid, gid: *gid, groups: groups.clone(), read_only: *read_only };
+    let request = typed!(CatalogRequest::CreateKey {
+        name: name.clone(),
+        credentials: credentials.clone(),
+        user,
+        folder: path_bytes(folder),
+        creation
+    });
     client.request("create the access key", &request).await?;
     let Credentials { id, secret } = &credentials;
     let text = format!(

@@ -14,8 +14,8 @@ use super::values::{day_text, parse_day, parse_id, parse_user};
 use crate::admin::{AdminClient, catalog};
 use crate::confirmation::Consent;
 use crate::error::ControlError;
+use crate::output;
 use crate::target::Target;
-use crate::{compat, output};
 
 const LIST: &str = "list the settings of the buckets";
 const SET_ANONYMOUS: &str = "change the anonymous reads of the bucket";
@@ -185,7 +185,7 @@ impl SettingsView {
 
 /// Returns the settings by the names of their buckets.
 pub(super) async fn all(client: &AdminClient) -> Result<HashMap<String, SettingsView>, ControlError> {
-    let all = compat::or_empty(stored(client, LIST).await)?;
+    let all = stored(client, LIST).await?;
     let has_rules = all.iter().any(|(_, settings)| settings.lifecycle.is_some());
     let keys = if has_rules { catalog::keys(client, LIST).await? } else { Vec::new() };
     Ok(all.into_iter().map(|(name, settings)| (name, SettingsView::of(settings, &keys))).collect())

@@ -12,6 +12,7 @@ use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{Transport, ask};
 use cairn_proto::ids::TableEpoch;
 use cairn_proto::protocol::metadata::MetadataRequest;
+use cairn_proto::table_changes::TableUpdate;
 use cairn_proto::typed;
 use cairn_runtime::config::NodeConfig;
 use futures::stream::{self, FuturesUnordered, StreamExt};
@@ -52,19 +53,18 @@ async fn chunk_servers(
     transport: &dyn Transport,
     metadata: &[SocketAddr],
 ) -> Result<BTreeMap<SocketAddr, String>, ControlError> {
-    let request = typed!(MetadataRequest::WholeTable { known: TableEpoch(0) });
+    let request = typed!(MetadataRequest::Table { known: TableEpoch(0) });
     let mut responses =
         FuturesUnordered::from_iter(metadata.iter().map(|at| ask(transport, *at, TABLE_TIMEOUT, &request)));
     let mut errors = Vec::new();
     while let Some(response) = responses.next().await {
         match response {
-            Ok(table) => {
-                return Ok(table
-                    .into_iter()
-                    .flat_map(|it| it.disks.into_values())
-                    .map(|at| (at.address, at.name))
-                    .collect());
+            Ok(TableUpdate::Whole(table)) => {
+                return Ok(table.disks.into_values().map(|at| (at.address, at.name)).collect());
             }
+            // The cluster has no table yet.
+            Ok(TableUpdate::Unchanged) => return Ok(BTreeMap::new()),
+            Ok(TableUpdate::Changes(_)) => return Err(ControlError::UnexpectedResponse { what: "list them" }),
             Err(error) => errors.push(error.to_string()),
         }
     }

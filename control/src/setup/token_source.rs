@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
-use cairn_proto::protocol::join_token::{JoinToken, TokenError};
+use cairn_proto::protocol::join_token::JoinToken;
 use clap::Args;
 
 use crate::error::{ControlError, FileContext};
@@ -44,13 +44,16 @@ impl TokenSource {
             (None, None, Some(text)) => (VARIABLE.to_owned(), text.into_encoded_bytes()),
             _ => ("standard input".to_owned(), read_standard_input().doing("read", "standard input")?),
         };
-        parse(&text).map_err(|error| ControlError::BadToken { origin, error })
+        parse(origin, &text)
     }
 }
 
-/// Parses a token. The text need not be UTF-8, because the parser skips extra bytes such as the zero bytes of UTF-16.
-fn parse(text: &[u8]) -> Result<JoinToken, TokenError> {
-    String::from_utf8_lossy(text).parse()
+fn parse(origin: String, text: &[u8]) -> Result<JoinToken, ControlError> {
+    let Ok(text) = str::from_utf8(text) else {
+        let reason = "it is not UTF-8 text; save it as UTF-8 or ASCII, and not as UTF-16";
+        return Err(ControlError::failed(format!("cannot read the token from {origin}"), reason));
+    };
+    text.parse().map_err(|error| ControlError::BadToken { origin, error })
 }
 
 fn read_all(input: impl Read) -> io::Result<Vec<u8>> {
@@ -73,7 +76,7 @@ fn read_pasted(terminal: impl BufRead) -> io::Result<Vec<u8>> {
     for line in terminal.take(MAX_BYTES).split(b'\n') {
         let line = line?;
         text.extend(line.iter().chain(b"\n"));
-        if line.trim_ascii().is_empty() || parse(&text).is_ok() {
+        if line.trim_ascii().is_empty() || parse(String::new(), &text).is_ok() {
             break;
         }
     }
@@ -83,7 +86,7 @@ fn read_pasted(terminal: impl BufRead) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 pub(crate) mod tests {
     use cairn_proto::ids::ClusterId;
-    use cairn_proto::protocol::join_token::{AuthorityPin, TokenSecret};
+    use cairn_proto::protocol::join_token::{AuthorityPin, TokenError, TokenSecret};
 
     use super::*;
 
@@ -103,10 +106,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_file_may_be_utf16_but_not_endless() {
+    fn a_file_must_be_utf8_and_have_an_end() {
         let token = token();
-        let utf16: Vec<u8> = format!("\u{feff}{token}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(parse(&read_all(&utf16[..]).unwrap()), Ok(token));
-        assert_eq!(parse(&read_all(io::repeat(0)).unwrap()), Err(TokenError::TooLong));
+        let (text, parse) = (format!("\u{feff}{token}\r\n"), |text: &[u8]| parse("a file".to_owned(), text));
+        assert_eq!(parse(text.as_bytes()).unwrap(), token);
+        let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        assert!(parse(&utf16).unwrap_err().to_string().contains("not as UTF-16"));
+        let endless = parse(&read_all(io::repeat(0)).unwrap());
+        assert!(matches!(endless, Err(ControlError::BadToken { error: TokenError::TooLong, .. })));
     }
 }

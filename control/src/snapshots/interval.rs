@@ -13,15 +13,10 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
     found.ok_or_else(|| "expected a positive duration in s, m, h, d or w, such as 10m, 1h30m or \"30 days\"".to_owned())
 }
 
-/// Works like [`parse`], but also accepts whole milliseconds, such as `0.5s` and `500ms`.
+/// Works like [`parse`], but also accepts fractions of a second, such as `0.5s` and `500ms`.
 pub(crate) fn parse_short(text: &str) -> Result<Duration, String> {
-    let milliseconds = || match text.trim().to_ascii_lowercase().strip_suffix('s')? {
-        number if number.ends_with('m') => number.strip_suffix('m')?.trim().parse().ok(),
-        number => quantity::parse(&format!("{number}K"), 1000),
-    };
-    let found = parse(text).ok().map(Duration::from_secs).or_else(|| milliseconds().map(Duration::from_millis));
-    let expected = "expected a duration of at least 1ms, such as 500ms, 0.5s, 10m or 1h30m";
-    found.filter(|pause| !pause.is_zero()).ok_or_else(|| expected.to_owned())
+    let found = quantity::duration(text).filter(|pause| *pause >= Duration::from_millis(1));
+    found.ok_or_else(|| "expected a duration of at least 1ms, such as 500ms, 0.5s, 10m or 1h30m".to_owned())
 }
 
 /// Formats an interval in the longest unit that divides it.

@@ -3,10 +3,9 @@
 
 use std::fmt;
 
-use cairn_admin::cluster_report::{StoredDataView, bytes, counted, least_tolerated};
+use cairn_admin::cluster_report::{StoredDataView, bytes, counted, least_tolerated, table};
 use cairn_proto::ids::PoolId;
 use cairn_proto::pools::DiskLabel;
-use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::classes::{ClassReport, LabelReport, StoredData};
 use cairn_proto::protocol::folder_replicas::ReplicasReport;
@@ -16,8 +15,8 @@ use serde::Serialize;
 
 use crate::admin::{AdminClient, BUSY_TIMEOUT};
 use crate::error::ControlError;
+use crate::output;
 use crate::snapshots::interval;
-use crate::{compat, output};
 
 #[derive(Serialize)]
 pub(super) struct ClassesView {
@@ -26,8 +25,8 @@ pub(super) struct ClassesView {
     directories: Vec<ClassView>,
     /// The classes that no directory has, but in which snapshots, backups or unconverted files still have data.
     former_classes: Vec<ClassView>,
-    /// What holds for all data, or null if the leader is too old to report it.
-    stored_data: Option<StoredDataView>,
+    /// What holds for all data.
+    stored_data: StoredDataView,
     labels: Vec<LabelView>,
     /// At least this many files and directories remain to be converted now.
     pending: u64,
@@ -68,28 +67,23 @@ impl ClassesView {
         // The leader waits for the reports of the chunk servers before it answers any of these.
         let (status, classes, stored) =
             tokio::join!(client.status(BUSY_TIMEOUT), client.request(what, &classes), client.request(what, &stored));
-        let (degraded, classes, stored) = (status?.1.under_replicated_blocks, classes?, compat::if_supported(stored)?);
+        let (degraded, classes, stored) = (status?.1.under_replicated_blocks, classes?, stored?);
         let replicas = client.request(what, &typed!(AdminRequest::Replicas)).await?;
-        Ok(Self::of(&classes, stored.as_ref(), replicas, degraded))
+        Ok(Self::of(&classes, &stored, replicas, degraded))
     }
 
-    fn of(report: &ClassReport, stored: Option<&StoredData>, replicas: ReplicasReport, degraded: u64) -> Self {
+    fn of(report: &ClassReport, stored: &StoredData, replicas: ReplicasReport, degraded: u64) -> Self {
         let ReplicasReport { pending, waits_for, .. } = replicas;
-        let (stored_data, mut warnings) = (stored.map(|data| StoredDataView::of(data, report.default)), Vec::new());
-        let caveat = match stored {
-            Some(data) if data.have_reported => None,
-            Some(_) => {
-                Some("a chunk server has not reported yet, so these figures may be wrong; run the command again")
-            }
-            None => Some("the figures ignore snapshots, backups, conversions and repairs; update the metadata servers"),
-        };
-        warnings.extend(caveat.map(str::to_owned));
+        let (stored_data, mut warnings) = (StoredDataView::of(stored, report.default), Vec::new());
+        if !stored.have_reported {
+            let caveat = "a chunk server has not reported yet, so these figures may be wrong; run the command again";
+            warnings.push(caveat.to_owned());
+        }
         if degraded > 0 {
             let blocks = output::quantity(degraded, "block lacks", "blocks lack");
             warnings.push(format!("{blocks} replicas or shards; `cairnctl status` shows the repair"));
         }
-        warnings
-            .extend(stored_data.iter().flat_map(|data| data.pools.iter().filter_map(|pool| data.confinement(pool))));
+        warnings.extend(stored_data.pools.iter().filter_map(|pool| stored_data.confinement(pool)));
         let find = |pool: PoolId| report.pools.iter().find(|known| known.pool == pool);
         let mut view = |directory, class: StorageClass, first: PoolId| {
             let (pool, label) = (find(class.last_pool(report.default)), class.pool.label());
@@ -125,17 +119,13 @@ impl ClassesView {
         let root = report.directories.iter().find(|(path, _)| output::directory_text(path) == "/");
         let root = root.map_or(StorageClass::with_replicas(report.default), |(_, class)| *class);
         let default = view(None, root, root.first_pool(report.default));
-        let former = stored_data.iter().flat_map(|data| &data.pools).filter(|stored| !stored.has_class);
+        let former = stored_data.pools.iter().filter(|stored| !stored.has_class);
         let former = former.map(|stored| StorageClass { pool: stored.pool, after_s: 0 });
         let former_classes = former.map(|class| view(None, class, class.last_pool(report.default))).collect();
         let rows =
             || directories.iter().chain([&default]).filter_map(|row| row.tolerated_servers.zip(row.tolerated_domains));
         let is_weaker = |(servers, domains): (u8, u8)| rows().any(|row| servers < row.0 || domains < row.1);
-        if stored_data
-            .iter()
-            .flat_map(|data| &data.pools)
-            .any(|pool| pool.has_blocks && pool.tolerated.is_some_and(is_weaker))
-        {
+        if stored_data.pools.iter().any(|pool| pool.has_blocks && pool.tolerated.is_some_and(is_weaker)) {
             // The leader does not report which directories use the blocks of a pool.
             let warning = "if snapshots, backups or hard links keep some of a directory's data in a weaker class, the \
                            directory's row does not cover that data";
@@ -168,8 +158,8 @@ impl LabelView {
 
 impl fmt::Display for ClassesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "CLASS  DISKS  AFTER  MAY FAIL               WAITING      DIRECTORY")?;
-        let is_unknown = self.stored_data.iter().flat_map(|data| &data.pools).any(|pool| pool.tolerated.is_none());
+        let mut rows = vec![["CLASS", "DISKS", "AFTER", "MAY FAIL", "WAITING", "DIRECTORY"].map(str::to_owned)];
+        let is_unknown = self.stored_data.pools.iter().any(|pool| pool.tolerated.is_none());
         let has_root = self.directories.iter().any(|view| view.directory.as_deref() == Some("/"));
         let present =
             self.directories.iter().chain((!has_root).then_some(&self.default)).map(|view| (view, "(all other files)"));
@@ -184,16 +174,11 @@ impl fmt::Display for ClassesView {
                 None => "(being placed)".to_owned(),
             };
             let waiting = format!("{}{}", if self.counted { "" } else { ">" }, bytes(view.waiting_bytes));
-            let directory = Printable(view.directory.as_deref().unwrap_or(users));
-            writeln!(
-                f,
-                "{:<5}  {:<5}  {after:<5}  {tolerated:<21}  {waiting:<11}  {directory}",
-                view.class, view.disks
-            )?;
+            let directory = view.directory.as_deref().unwrap_or(users).to_owned();
+            rows.push([view.class.clone(), view.disks.to_owned(), after, tolerated, waiting, directory]);
         }
-        if let Some(data) = &self.stored_data {
-            writeln!(f, "may fail for all data, including snapshots and backups: {data}")?;
-        }
+        writeln!(f, "{}", table(rows, &[]).join("\n"))?;
+        writeln!(f, "may fail for all data, including snapshots and backups: {}", self.stored_data)?;
         for LabelView { label, disks, servers, capacity_bytes, free_bytes } in
             self.labels.iter().filter(|_| self.labels.len() > 1)
         {
@@ -226,8 +211,7 @@ mod tests {
     use super::*;
 
     /// Shows a 4+2 directory whose small files are in one failure domain, and a snapshot that has one replica.
-    /// `have_reported` is `None` for an older leader.
-    fn shown(is_complete: bool, have_reported: Option<bool>, degraded: u64) -> String {
+    fn shown(is_complete: bool, have_reported: bool, degraded: u64) -> String {
         let (coded, single) = (PoolId::with_code(Code::ALL[1]), PoolId::with_replicas(1));
         let all = [(PoolId::DEFAULT, Some((2, 0))), (single, Some((0, 0))), (coded, Some((1, 1)))];
         let pools = all.map(|(pool, tolerated)| PoolReport { pool, tolerated, waiting_bytes: 2048 }).into();
@@ -242,21 +226,20 @@ mod tests {
             missing_labelled_servers: 0,
             confined_domains: None,
         });
-        let stored =
-            have_reported.map(|have_reported| StoredData { pools: pools.into(), have_reported, lost_backup_blocks: 0 });
+        let stored = StoredData { pools: pools.into(), have_reported, lost_backup_blocks: 0 };
         let replicas =
             ReplicasReport { default: 3, folders: Vec::new(), pending: 0, converted_bytes: 0, waits_for: None };
-        ClassesView::of(&report, stored.as_ref(), replicas, degraded).to_string()
+        ClassesView::of(&report, &stored, replicas, degraded).to_string()
     }
 
     #[test]
     fn an_incomplete_count_is_shown_as_a_lower_bound() {
-        assert!(shown(true, None, 0).contains(" 2.0 KiB") && shown(false, None, 0).contains(" >2.0 KiB"));
+        assert!(shown(true, true, 0).contains(" 2.0 KiB") && shown(false, true, 0).contains(" >2.0 KiB"));
     }
 
     #[test]
     fn small_files_and_snapshots_count() {
-        let text = shown(true, Some(true), 0);
+        let text = shown(true, true, 0);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].starts_with("4+2") && lines[1].contains("1 server, 0 domains"), "{text}");
         assert!(
@@ -268,8 +251,7 @@ mod tests {
 
     #[test]
     fn repairs_and_uncertain_figures_have_warnings() {
-        assert!(shown(true, Some(true), 1).contains("warning: 1 block lacks replicas or shards"));
-        assert!(shown(true, Some(false), 0).contains("warning: a chunk server has not reported"));
-        assert!(shown(true, None, 0).contains("warning: the figures ignore snapshots"));
+        assert!(shown(true, true, 1).contains("warning: 1 block lacks replicas or shards"));
+        assert!(shown(true, false, 0).contains("warning: a chunk server has not reported"));
     }
 }

@@ -9,7 +9,6 @@ use cairn_proto::typed;
 use clap::Args;
 use serde::Serialize;
 
-use crate::compat;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -35,9 +34,9 @@ pub(crate) async fn run(arguments: &DefragArguments) -> Result<(), ControlError>
     let message = typed!(AdminRequest::Defrag { enable: (arguments.on || arguments.off).then_some(arguments.on) });
     let (client, what) = (arguments.target.client()?, "control defragmentation");
     let status = client.request(what, &message).await?;
-    let shared_with_snapshots = compat::if_supported(client.request(what, &typed!(AdminRequest::SharedRanges)).await)?;
-    let text = format!("{}{}", text(&status), shared_text(shared_with_snapshots.unwrap_or(0)));
-    output::show_as(&View { status, shared_with_snapshots }, arguments.json, text);
+    let shared_with_snapshots = client.request(what, &typed!(AdminRequest::SharedRanges)).await?;
+    let text = format!("{}{}", text(&status), shared_text(shared_with_snapshots));
+    output::show_as(&View { status, scanning: false, shared_with_snapshots }, arguments.json, text);
     Ok(())
 }
 
@@ -46,8 +45,10 @@ pub(crate) async fn run(arguments: &DefragArguments) -> Result<(), ControlError>
 struct View {
     #[serde(flatten)]
     status: DefragStatus,
-    /// The number of ranges that wait for the deletion of snapshots, or null if the leader is too old to report it.
-    shared_with_snapshots: Option<u64>,
+    /// Always false. Scripts wait for that before they trust `queued`.
+    scanning: bool,
+    /// The number of ranges that wait for the deletion of snapshots.
+    shared_with_snapshots: u64,
 }
 
 fn shared_text(ranges: u64) -> String {
@@ -63,13 +64,12 @@ fn text(status: &DefragStatus) -> String {
     let state = match &status.waits_for {
         _ if !status.enabled => "off; switch it on with `cairnctl defrag --on`".to_owned(),
         Some(reason) => format!("waiting: {}", Printable(reason)),
-        None if status.scanning || status.queued > 0 => "on".to_owned(),
+        None if status.queued > 0 => "on".to_owned(),
         None => "on and has nothing to do".to_owned(),
     };
     let at_least = if status.queued < MAX_COUNTED { "" } else { "at least " };
-    let scan = if status.scanning { "; older files are still being scanned" } else { "" };
     format!(
-        "Defragmentation is {state}.\nRanges and blocks to examine: {at_least}{}{scan}.\nSince the last leader change: \
+        "Defragmentation is {state}.\nRanges and blocks to examine: {at_least}{}.\nSince the last leader change: \
          {} merged, {} relocated, {} written.",
         status.queued,
         counted(merged_extents, "extent"),
@@ -85,20 +85,23 @@ mod tests {
     #[test]
     fn the_text_gives_the_state_and_the_json_keeps_its_names() {
         let done = DefragWork { merged_extents: 12, relocated_blocks: 1, written_bytes: 100 };
-        let idle = DefragStatus { enabled: true, scanning: false, queued: 0, waits_for: None, done };
+        let idle = DefragStatus { enabled: true, queued: 0, waits_for: None, done };
         let says = |status: DefragStatus, part: &str| assert!(text(&status).contains(part), "{}", text(&status));
         says(idle.clone(), "is on and has nothing to do.");
         says(idle.clone(), "12 extents merged, 1 block relocated");
         says(DefragStatus { enabled: false, ..idle.clone() }, "is off");
         says(DefragStatus { waits_for: Some("c1 is full".into()), ..idle.clone() }, "is waiting: c1 is full.");
         says(DefragStatus { queued: MAX_COUNTED - 1, ..idle.clone() }, "examine: 99999.");
-        says(DefragStatus { queued: MAX_COUNTED, scanning: true, ..idle.clone() }, "at least 100000; older files");
+        says(DefragStatus { queued: MAX_COUNTED, ..idle.clone() }, "at least 100000.");
         assert!(shared_text(0).is_empty() && shared_text(MAX_COUNTED - 1).ends_with("deleted: 99999."));
         assert!(shared_text(MAX_COUNTED).ends_with("deleted: at least 100000."));
         let expected = serde_json::json!({
             "enabled": true, "scanning": false, "queued": 0, "waits_for": null, "shared_with_snapshots": 3,
             "done": { "merged_extents": 12, "relocated_blocks": 1, "written_bytes": 100 },
         });
-        assert_eq!(serde_json::to_value(View { status: idle, shared_with_snapshots: Some(3) }).unwrap(), expected);
+        assert_eq!(
+            serde_json::to_value(View { status: idle, scanning: false, shared_with_snapshots: 3 }).unwrap(),
+            expected
+        );
     }
 }

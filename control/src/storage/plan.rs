@@ -9,7 +9,7 @@ use clap::Args;
 
 use crate::admin::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT, repeat};
 use crate::error::ControlError;
-use crate::{compat, output};
+use crate::output;
 
 /// The last line of a successful dry run.
 pub(crate) const NOTHING_CHANGED: &str = "dry run: nothing was changed";
@@ -26,16 +26,10 @@ impl Preview {
     /// Prints the plan of a change, and returns whether to request the change. The leader then checks it again.
     pub(crate) async fn show(&self, client: &AdminClient, change: Change) -> Result<bool, ControlError> {
         let request = typed!(AdminRequest::Plan(change));
-        // A class may have to wait until a new client has reported its version.
+        // In a new cluster, a class has to wait for the first partition table.
         let attempt = || client.request("plan the change", &request);
-        let planned = repeat(STATUS_TIMEOUT, POLL_INTERVAL, attempt, |done| {
-            done.as_ref().is_err_and(ControlError::is_unavailable)
-        })
-        .await;
-        let Some(outcome) = (if self.dry_run { Some(planned?) } else { compat::if_supported(planned)? }) else {
-            output::line("note: the leader runs an older release, which cannot predict what this change does");
-            return Ok(true);
-        };
+        let must_wait = |done: &Result<_, _>| done.as_ref().is_err_and(ControlError::is_unavailable);
+        let outcome = repeat(STATUS_TIMEOUT, POLL_INTERVAL, attempt, must_wait).await?;
         lines(&outcome).into_iter().for_each(output::line);
         if self.dry_run {
             if let Some(reason) = outcome.refusal {

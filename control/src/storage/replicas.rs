@@ -19,12 +19,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::plan::Preview;
-use crate::admin::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT, path_bytes, repeat};
+use crate::admin::{AdminClient, POLL_INTERVAL, path_bytes};
 use crate::error::ControlError;
 use crate::output::progress::Progress;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::target::{Listing, Target};
-use crate::{compat, output, snapshots};
+use crate::{output, snapshots};
 
 const LIST: &str = "list the replication factors";
 /// The warning about a directory with one replica.
@@ -180,12 +180,7 @@ impl DirectoryArguments {
         if !self.preview.show(&client, Change::Class(path.clone(), class)).await? {
             return Ok(None);
         }
-        // To create a pool, the leader needs to know the versions of the clients, and a client that has just connected
-        // takes a second to report its version. Retry until it has done so.
-        let request = request(path, class);
-        let attempt = || client.request(what, &request);
-        repeat(STATUS_TIMEOUT, POLL_INTERVAL, attempt, |done| done.as_ref().is_err_and(ControlError::is_unavailable))
-            .await?;
+        client.request(what, &request(path, class)).await?;
         if class.is_some_and(|class| class.pool.replicas() == Some(1)) {
             output::line(ONE_REPLICA);
         }
@@ -202,8 +197,7 @@ async fn own_class(
     what: &'static str,
     path: &[u8],
 ) -> Result<Option<StorageClass>, ControlError> {
-    let report = client.request(what, &typed!(AdminRequest::Classes)).await;
-    let mut classes = compat::or_empty(report.map(|report| report.directories))?.into_iter();
+    let mut classes = client.request(what, &typed!(AdminRequest::Classes)).await?.directories.into_iter();
     // The report has an empty path for the root.
     let path = path.strip_suffix(b"/").unwrap_or(path);
     Ok(classes.find(|(listed, _)| listed == path).map(|(_, class)| class))

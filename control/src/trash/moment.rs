@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use cairn_proto::clock::Timestamp;
 use cairn_transfer::trash::Moment;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 
 use crate::snapshots::interval;
 
@@ -18,12 +20,9 @@ pub(super) fn parse(text: &str) -> Result<Moment, String> {
 fn time(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     let text = text.strip_suffix("UTC").or_else(|| text.strip_suffix('Z')).unwrap_or(text).trim_end();
-    let (date, clock) = text.split_once([' ', 'T']).unwrap_or((text, "0:0"));
-    let (year, rest) = date.split_once('-').filter(|(year, _)| year.len() == 4)?;
-    let ((month, day), (hour, rest)) = (rest.split_once('-')?, clock.split_once(':')?);
-    let (minute, second) = rest.split_once(':').unwrap_or((rest, "0"));
-    let [month, day, hour, minute, second] = [month, day, hour, minute, second].map(|field| field.parse::<u8>().ok());
-    Timestamp::from_utc((year.parse().ok()?, month?, day?), (hour?, minute?, second?))
+    let pieces = Pieces::parse(text).ok().filter(|it| it.offset().is_none() && it.time_zone_annotation().is_none())?;
+    let time = Offset::UTC.to_timestamp(pieces.date().to_datetime(pieces.time().unwrap_or_default())).ok()?;
+    Some(Timestamp { seconds: time.as_second(), nanos: 0 })
 }
 
 pub(super) fn text(moment: Moment) -> String {

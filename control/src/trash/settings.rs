@@ -17,10 +17,10 @@ use super::text::{amount, text_of};
 use crate::admin::path_bytes;
 use crate::confirmation::Consent;
 use crate::error::ControlError;
+use crate::output;
 use crate::paths::{ClusterPath, Reading, Scope};
 use crate::snapshots::requests::Leader;
 use crate::target::Listing;
-use crate::{compat, output};
 
 /// `cairnctl trash set`
 #[derive(Args)]
@@ -84,8 +84,7 @@ pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
     let client = arguments.listing.target.client()?;
     let mut leader = Leader::find(&client).await?;
     let summary = leader.request("configure the trash", &typed!(TrashAdminRequest::Summary)).await?;
-    let was_browsable = leader.request("configure the trash", &typed!(TrashAdminRequest::Browsable)).await;
-    let was_browsable = compat::or_empty(was_browsable)?;
+    let was_browsable = leader.request("configure the trash", &typed!(TrashAdminRequest::Browsable)).await?;
     let (keep_s, browse) = (arguments.keep.unwrap_or(summary.period.keep_s), arguments.browse.unwrap_or(was_browsable));
     let (loss, dry_run) = (loss(&mut leader, &summary, keep_s).await?, arguments.dry_run);
     let json = serde_json::json!({ "keep_s": keep_s, "browse": browse, "dry_run": dry_run, "destroys_entries": loss.is_some() });
@@ -98,7 +97,6 @@ pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
         let (old, loss) = (retention(summary.period.keep_s), loss.as_deref().unwrap_or("nothing yet"));
         arguments.consent.require(format!("this shortens the retention time of {old}, and destroys {loss}"))?;
     }
-    // Browsing needs the higher feature level, so its refusal leaves both settings as they were.
     if browse != was_browsable {
         leader.request("switch .cairn-trash", &typed!(TrashAdminRequest::Browse { on: browse })).await?;
     }
@@ -123,11 +121,10 @@ pub(super) async fn set(arguments: &SetArguments) -> Result<(), ControlError> {
 /// Describes what a new retention time destroys at once, if anything.
 async fn loss(leader: &mut Leader<'_>, summary: &TrashSummary, keep_s: u64) -> Result<Option<String>, ControlError> {
     let Some(oldest) = oldest_lost(summary, keep_s) else { return Ok(None) };
-    let total = amount(summary.entries, summary.bytes);
     if keep_s == 0 {
-        return Ok(Some(format!("the whole trash: {total}")));
+        return Ok(Some(format!("the whole trash: {}", amount(summary.entries, summary.bytes))));
     }
-    let lost = compat::if_supported(count_older(leader, keep_s).await)?.unwrap_or_else(|| format!("up to {total}"));
+    let lost = count_older(leader, keep_s).await?;
     Ok(Some(format!("all removals older than {}, back to {oldest}: {lost}", retention(keep_s))))
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairn_admin::cluster_report::{bytes, counted, json_text};
-use cairn_proto::printable::{Printable, PrintableLines};
+use cairn_proto::printable::{Printable, PrintableLines, escape_invalid};
 use cairn_transfer::{Amount, Stage, Status};
 use serde::Serialize;
 
@@ -156,8 +156,7 @@ fn titled(name: &str) -> String {
 
 /// Returns a path within a snapshot as text. Backslashes and bytes that are not UTF-8 are escaped.
 pub(crate) fn path_text(path: &[u8]) -> String {
-    let chunks = path.utf8_chunks();
-    chunks.map(|chunk| format!("{}{}", chunk.valid().replace('\\', "\\\\"), chunk.invalid().escape_ascii())).collect()
+    escape_invalid(&Vec::from_iter(path.split(|byte| *byte == b'\\')).join(&br"\\"[..]))
 }
 
 /// Shows a step that concerns a local file, until the result is dropped.

@@ -129,8 +129,8 @@ impl JoinToken {
     }
 }
 
-/// Finds the token in pasted text, which may contain quotes, line breaks, invisible characters or surrounding words.
-/// Characters that cannot occur in a token are skipped, and the checksum determines where the token ends.
+/// Finds the token in pasted text. White space may interrupt it, and any text may surround it. The checksum determines
+/// the word with which it ends.
 impl FromStr for JoinToken {
     type Err = TokenError;
 
@@ -138,23 +138,22 @@ impl FromStr for JoinToken {
         if text.len() > MAX_TEXT_BYTES {
             return Err(TokenError::TooLong);
         }
-        // Word processors substitute typographic hyphens.
-        let text = text.replace(['\u{2010}', '\u{2011}', '\u{2212}'], "-");
-        let (mut joined, mut ends) = (String::new(), Vec::new());
-        for piece in text.split(|c| !Self::has_character(c)).filter(|piece| !piece.is_empty()) {
-            joined.push_str(piece);
-            ends.push(joined.len());
-        }
-        let starts: Vec<usize> =
-            joined.to_ascii_lowercase().match_indices(PREFIX).map(|(at, _)| at + PREFIX.len()).collect();
-        let token_at = |start: &usize| ends.iter().find_map(|end| Self::decode(joined.get(*start..*end)?));
-        let mut tokens = starts.iter().filter_map(token_at).collect::<Result<Vec<_>, _>>()?;
+        let token_in = |rest: &str| {
+            let run = rest.split(|c: char| !Self::has_character(c) && !c.is_whitespace()).next()?;
+            let mut joined = String::new();
+            run.split_whitespace().find_map(|word| {
+                joined.push_str(word);
+                Self::decode(&joined)
+            })
+        };
+        let candidates = text.match_indices(PREFIX).map(|(at, _)| &text[at + PREFIX.len()..]);
+        let mut tokens = candidates.filter_map(token_in).collect::<Result<Vec<_>, _>>()?;
         tokens.dedup();
         match tokens.pop() {
             Some(token) if tokens.is_empty() => Ok(token),
             Some(_) => Err(TokenError::Several),
-            None if joined.is_empty() => Err(TokenError::Empty),
-            None if starts.is_empty() => Err(TokenError::NoPrefix),
+            None if text.trim().is_empty() => Err(TokenError::Empty),
+            None if !Self::has_prefix(text) => Err(TokenError::NoPrefix),
             None => Err(TokenError::Damaged),
         }
     }
@@ -207,14 +206,11 @@ mod tests {
             format!("“{text}”"),
             format!("```\n{text}\n```"),
             format!("Use {text}. Thanks"),
-            format!("C{}", &text[1..]),
-            format!("> {head}\r\n> {tail}"),
-            format!("{head} \\\n  {tail}"),
+            format!("{head}\r\n{tail}"),
+            format!("{head}\n  {tail} and more"),
             format!("CAIRN_TOKEN='{text}'"),
             format!("root@cairn1-a:~# cairnctl join {text} --name b"),
             format!("{text}\n{text}"),
-            text.replace('-', "\u{2011}"),
-            text.chars().flat_map(|c| [c, '\0']).collect(),
             format!("{text:MAX_TEXT_BYTES$}"),
         ] {
             assert_eq!(pasted.parse().as_ref(), Ok(&own), "{pasted:?}");
@@ -224,6 +220,8 @@ mod tests {
             (" \n".to_owned(), TokenError::Empty),
             (text[1..].to_owned(), TokenError::NoPrefix),
             (text.to_uppercase(), TokenError::Damaged),
+            (format!("{head}\u{200b}{tail}"), TokenError::Damaged),
+            (text.chars().flat_map(|c| [c, '\0']).collect(), TokenError::NoPrefix),
             (format!("{text}x"), TokenError::Damaged),
             (format!("{text}\n{other}"), TokenError::Several),
             (format!("{text:MAX_TEXT_BYTES$} "), TokenError::TooLong),
@@ -235,13 +233,13 @@ mod tests {
 
     #[test]
     fn random_edits_yield_the_same_token_or_an_error() {
-        const NOISE: [char; 10] = [' ', '\n', '\r', '\0', '"', '\\', '>', '\u{ad}', '\u{200b}', '文'];
+        const NOISE: [char; 5] = [' ', '\n', '\r', '\t', '\u{a0}'];
         let rng = &mut StdRng::seed_from_u64(3);
         for _ in 0..2000 {
             let token = token(rng);
             let mut text: Vec<char> = token.to_string().chars().collect();
             for _ in 0..rng.random_range(0..6) {
-                text.insert(rng.random_range(0..=text.len()), *NOISE.choose(rng).unwrap());
+                text.insert(rng.random_range(PREFIX.len()..=text.len()), *NOISE.choose(rng).unwrap());
             }
             assert_eq!(String::from_iter(&text).parse().as_ref(), Ok(&token), "{text:?}");
             for _ in 0..rng.random_range(1..4) {

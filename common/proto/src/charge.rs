@@ -12,12 +12,12 @@ pub fn of_data(allocated: u64) -> u64 {
     allocated.div_ceil(512).saturating_mul(512)
 }
 
-/// Returns the bytes that the target of a symbolic link counts as from feature level 7 on, or 0 for any other inode.
+/// Returns the bytes that the target of a symbolic link counts as, or 0 for any other inode.
 pub fn of_target(kind: NodeKind, size: u64) -> u64 {
     if kind == NodeKind::Symlink { size } else { 0 }
 }
 
-/// Returns the bytes that an extended attribute or an ACL counts as from feature level 7 on. Flags, the label of an
+/// Returns the bytes that an extended attribute or an ACL counts as. Flags, the label of an
 /// S3 object and the mark of a volume are free, because they are Cairn's own short records.
 pub fn of_xattr(name: &[u8], value_bytes: usize) -> u64 {
     if is_hidden_xattr(name) || name == VOLUME_XATTR.as_bytes() { 0 } else { (name.len() + value_bytes) as u64 }

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
 
 /// A point in wall-clock time: seconds since 1970 (may be negative) and 0..1e9 nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -22,22 +21,14 @@ pub struct Timestamp {
 /// Formats the time with a precision of one second, as in `2026-11-05 07:08:09 UTC`.
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match OffsetDateTime::from_unix_timestamp(self.seconds) {
-            Ok(time) => {
-                write!(f, "{} {:02}:{:02}:{:02} UTC", time.date(), time.hour(), time.minute(), time.second())
-            }
+        match jiff::Timestamp::from_second(self.seconds) {
+            Ok(time) => write!(f, "{}", time.strftime("%Y-%m-%d %H:%M:%S UTC")),
             Err(_) => write!(f, "second {} since 1970", self.seconds),
         }
     }
 }
 
 impl Timestamp {
-    /// Returns the time with this year, month and day, and this hour, minute and second in UTC, if it exists.
-    pub fn from_utc((year, month, day): (i32, u8, u8), (hour, minute, second): (u8, u8, u8)) -> Option<Self> {
-        let date = time::Date::from_calendar_date(year, month.try_into().ok()?, day).ok()?;
-        Some(Self { seconds: date.with_hms(hour, minute, second).ok()?.assume_utc().unix_timestamp(), nanos: 0 })
-    }
-
     /// Converts from the standard library's time.
     pub fn from_system(time: SystemTime) -> Self {
         match time.duration_since(UNIX_EPOCH) {

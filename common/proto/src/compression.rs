@@ -22,7 +22,6 @@ const ENTRY_BYTES: usize = 2;
 pub enum Encoding {
     /// The bytes are exactly as the application wrote them.
     Plain,
-    // The following variant was added in cairn/4.
     /// The bytes are compressed as this module describes.
     Lz4,
 }

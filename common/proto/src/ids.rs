@@ -180,6 +180,9 @@ impl InodeId {
 }
 
 impl RequestId {
+    /// Marks the commands that the leader proposes by itself.
+    pub const NONE: Self = Self(0);
+
     /// Generates a random request ID, which is never zero.
     pub fn random() -> Self {
         Self(rand::random::<u64>() | 1)

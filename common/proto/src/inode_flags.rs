@@ -1,5 +1,5 @@
 //! The flags that `chattr` sets. They are stored in an extended attribute that is never listed, because the attributes
-//! of an inode cannot gain a field. From feature level 7 on, `SetXattr` and `RemoveXattr` accept its name.
+//! of an inode cannot gain a field. `SetXattr` and `RemoveXattr` accept its name.
 
 use serde::{Deserialize, Serialize};
 

@@ -85,7 +85,7 @@ pub const MAX_LEASES_PER_SESSION: usize = 1 << 20;
 /// two is allowed to exceed the limit.
 pub const MAX_LOCKS_PER_SESSION: u64 = 65_536;
 /// The maximum number of locks on one file, across all sessions. Further requests fail with ENOLCK. The limit exists
-/// because each new lock is compared with all existing ones. From feature level 9 on, retained locks do not count.
+/// because each new lock is compared with all existing ones. Retained locks do not count.
 pub const MAX_LOCKS_PER_FILE: usize = 16_384;
 /// The maximum number of locks that one session may wait for at once. Further requests fail with ENOLCK.
 pub const MAX_LOCK_WAITS_PER_SESSION: usize = 1024;

@@ -105,44 +105,15 @@ pub struct PartitionTable {
     pub rows: Vec<PartitionRow>,
     /// The location of every disk that appears in a row.
     pub disks: BTreeMap<DiskId, DiskLocation>,
-    /// The rows of the directory pools, which hold the blocks of directories with their own replication factor. The
-    /// `cairn/1` protocol does not support these pools, so the rows are sent only as part of a [`WholeTable`].
-    #[serde(skip)]
+    /// The rows of the directory pools, which hold the blocks of directories with their own replication factor.
     pub folder_pools: BTreeMap<PoolId, Vec<PartitionRow>>,
-    /// Whether the cluster's feature level allows compressed blocks. The kind of the response conveys this.
-    #[serde(skip)]
-    pub allows_compression: bool,
-}
-
-/// The wire format of a table that includes its directory pools.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WholeTable(PartitionTable, BTreeMap<PoolId, Vec<PartitionRow>>);
-
-impl WholeTable {
-    /// Returns the table of a cluster that allows compressed blocks.
-    pub fn with_compression(self) -> PartitionTable {
-        PartitionTable { allows_compression: true, ..self.into() }
-    }
-}
-
-impl From<PartitionTable> for WholeTable {
-    fn from(mut table: PartitionTable) -> Self {
-        let folder_pools = std::mem::take(&mut table.folder_pools);
-        Self(table, folder_pools)
-    }
-}
-
-impl From<WholeTable> for PartitionTable {
-    fn from(WholeTable(table, folder_pools): WholeTable) -> Self {
-        Self { folder_pools, ..table }
-    }
 }
 
 impl Default for PartitionTable {
     /// Returns the empty table of a cluster in which no disk has registered yet.
     fn default() -> Self {
-        let (rows, disks, folder_pools, allows_compression) = Default::default();
-        Self { epoch: TableEpoch(0), pool: PoolId::DEFAULT, replicas: 0, rows, disks, folder_pools, allows_compression }
+        let (rows, disks, folder_pools) = Default::default();
+        Self { epoch: TableEpoch(0), pool: PoolId::DEFAULT, replicas: 0, rows, disks, folder_pools }
     }
 }
 

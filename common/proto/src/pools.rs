@@ -140,7 +140,7 @@ impl PoolId {
         self.replicas().is_some() || self.code().is_some()
     }
 
-    /// Returns whether the pool has a label or a code, which releases before 0.4.0 do not support.
+    /// Returns whether the pool has a label or a code.
     pub fn needs_classes(self) -> bool {
         let pool = self.whole();
         pool.code().is_some() || pool.replicas().is_some() && pool.label().is_some()

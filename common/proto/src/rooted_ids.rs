@@ -37,14 +37,7 @@ pub fn with_chosen_root<T>(folder: InodeId, work: impl FnOnce() -> T) -> T {
 }
 
 fn with<T>(exchange: Exchange, work: impl FnOnce() -> T) -> T {
-    /// Restores the previous translation when dropped, even after a panic.
-    struct Restore(Exchange);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            EXCHANGE.set(self.0);
-        }
-    }
-    let _restore = Restore(EXCHANGE.replace(exchange));
+    let _restore = std::mem::DropGuard::new(EXCHANGE.replace(exchange), |previous| EXCHANGE.set(previous));
     work()
 }
 

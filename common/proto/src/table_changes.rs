@@ -17,14 +17,12 @@ pub struct TableChanges {
     pub rows: Vec<(PartitionId, PartitionRow)>,
     /// The locations that are new or have changed. A chunk server also receives all disks that own no partition.
     pub disks: BTreeMap<DiskId, DiskLocation>,
-    /// As in [`PartitionTable`].
-    pub allows_compression: bool,
     /// The [digest](PartitionTable::digest) of the new table.
     pub digest: u64,
 }
 
 /// The response to a request for a newer table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TableUpdate {
     /// The caller has the newest table.
     Unchanged,
@@ -38,7 +36,7 @@ impl TableChanges {
     /// Returns the new table, or `None` if the changes were not made for `old`. That can happen after a restore of the
     /// metadata, which may use an epoch a second time. The caller must then fetch the whole table.
     pub fn apply_to(self, old: &PartitionTable) -> Option<PartitionTable> {
-        let mut new = PartitionTable { epoch: self.epoch, allows_compression: self.allows_compression, ..old.clone() };
+        let mut new = PartitionTable { epoch: self.epoch, ..old.clone() };
         for (partition, row) in self.rows {
             let pool = partition.pool();
             let rows = if pool == new.pool { &mut new.rows } else { new.folder_pools.get_mut(&pool)? };
@@ -99,7 +97,7 @@ mod tests {
 
     fn changes() -> TableChanges {
         let (rows, disks, digest) = (vec![(PartitionId(1), row(3))], [location(3)].into(), table(2, [1, 3]).digest());
-        TableChanges { epoch: TableEpoch(2), rows, disks, allows_compression: false, digest }
+        TableChanges { epoch: TableEpoch(2), rows, disks, digest }
     }
 
     #[test]

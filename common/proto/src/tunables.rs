@@ -114,16 +114,15 @@ tunables! {
     /// The maximum number of old versions that one command examines after a snapshot was deleted.
     history_release_batch: u32 = 1000, small 1..=8;
     /// The copy of an extent to one history counts as this many removals, because the extent may have inline data.
-    /// This limit affects the replicated state from feature level 7 on.
+    /// This limit affects the replicated state.
     old_version_cost: usize = 4, small 1..=2;
     /// A scan in a snapshot reads the old versions of at most this many keys at once.
     history_page_keys: usize = 128, small 1..=3;
     /// A scan in a snapshot steps over this many old versions of a key. If there are more, it seeks past them.
     stepped_versions: usize = 8, small 0..=2;
-    /// The leader remembers for at least this many inodes whether a snapshot contains them, and for at most twice as
-    /// many, at about 70 bytes each.
+    /// The leader remembers for this many inodes whether a snapshot contains them, at about 100 bytes each.
     subtree_answers: usize = 131_072, small 1..=8;
-    /// The maximum number of extents that one copy out of a snapshot shares from feature level 7 on.
+    /// The maximum number of extents that one copy out of a snapshot shares.
     snapshot_copy_extents: usize = 1024, small 2..=8;
     /// A page of the differences between two snapshots ends after about this many old versions.
     change_page_records: usize = 2048, small 1..=8;
@@ -136,7 +135,7 @@ tunables! {
     /// Without quotas, one command carries a change of usage up this many directories. Later commands carry it further.
     /// This limit affects the replicated state.
     usage_levels: usize = 64, small 1..=3;
-    /// The maximum number of inodes that one command counts after an upgrade.
+    /// The maximum number of directories whose usage one command carries further towards the root.
     usage_batch: u32 = 1000, small 1..=8;
     /// The maximum number of extents in the response to an open. This affects the replicated state.
     opened_extents: usize = 16, small 0..=3;

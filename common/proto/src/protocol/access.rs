@@ -69,8 +69,7 @@ pub struct GrantStatus {
 pub struct SessionOrigin {
     /// The session.
     pub session: SessionId,
-    /// The name in the certificate that opened the session. The value is `None` if the session was opened before the
-    /// cluster reached the feature level that records this name.
+    /// The name in the certificate that opened the session. It is `None` if no name was recorded.
     pub certificate: Option<String>,
     /// The address from which the current leader last received a message of the client.
     pub address: Option<SocketAddr>,

@@ -1,5 +1,5 @@
-//! The wire format of the access list, which was added in `cairn/3`. The list contains the cluster's records of keys,
-//! revocations and grants, and the metadata servers distribute it to all other programs.
+//! The wire format of the access list. The list contains the cluster's records of keys, revocations and grants, and the
+//! metadata servers distribute it to all other programs.
 //! `cairn_net::identity::AccessList` contains the rules that apply these records.
 
 use serde::{Deserialize, Serialize};
@@ -32,14 +32,14 @@ pub struct KeyRecord {
     pub since: Timestamp,
 }
 
-/// Whether a certificate signed by the joining CA needs a [`KeyRecord`].
+/// Whether a certificate signed by the joining CA needs a [`KeyRecord`]. Servers store the policy with their copy of
+/// the list, whose digest depends on the position of the variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordPolicy {
-    /// The access list contains only revocations, because the cluster or its leader is too old to provide the other
-    /// kinds of entries.
+    /// The list contains only revocations. The empty list, with which a process starts, has this policy.
     #[default]
     RevocationsOnly,
-    /// The cluster is below feature level 6 and cannot record keys.
+    /// The list was stored before feature level 6, when keys were not recorded.
     NotRecorded,
     /// The first key that appears under a name is admitted and recorded. This policy exists for machines that joined
     /// before feature level 6, when keys were not recorded.
@@ -79,7 +79,7 @@ pub struct AccessVersion {
     /// A counter that increases with each restore or recovery of the metadata servers. A Raft group with a lower
     /// lineage has been superseded.
     pub lineage: u64,
-    /// From feature level 6 on, this counter increases with each change to a key, a revocation or a grant.
+    /// A counter that increases with each change to a key, a revocation or a grant.
     pub changes: u64,
     /// A hash of the policy and the entries.
     pub digest: u64,

@@ -1,4 +1,4 @@
-//! Messages for the metadata backups that administrators take. They were added in `cairn/2`.
+//! Messages for the metadata backups that administrators take.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

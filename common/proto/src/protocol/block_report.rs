@@ -14,8 +14,6 @@ pub const MAX_FILES_OF_FINDING: usize = 8;
 /// The total space that blocks occupy on all disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceReport {
-    /// Whether the cluster's feature level enables garbage collection of blocks.
-    pub is_collecting: bool,
     /// The size of the live blocks on the disks, in bytes.
     pub live_bytes: u64,
     /// The space of deleted blocks that has not been reclaimed yet, in bytes.

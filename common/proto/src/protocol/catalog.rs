@@ -183,28 +183,11 @@ pub fn check_bucket_name(name: &str) -> Result<(), String> {
 /// A request from a gateway. A directory outside the gateway's grant is treated as if it did not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GatewayRequest {
-    /// Fetches the parts of the catalog that differ from the sender's copy. The read is linearizable. The keys that
-    /// must not create buckets are omitted, because the sender would let them.
-    Fetch {
+    /// Fetches the parts of the catalog that differ from the sender's copy. The read is linearizable.
+    FetchAll {
         /// The version of the sender's keys, if it has any.
         keys: Option<u64>,
         /// The version of the sender's buckets, if it has any.
-        buckets: Option<u64>,
-    },
-    /// Adds a bucket, unless the name already refers to this directory. The error is `Exists` if the name or the
-    /// directory belongs to another bucket, `NotFound` if there is no such directory, and `NoSpace` if the cluster has
-    /// [`MAX_BUCKETS`]. From feature level 7, a directory that is not empty also causes `Exists`.
-    AddBucket {
-        /// The name.
-        name: String,
-        /// The directory.
-        directory: InodeId,
-    },
-    /// Works like `Fetch`, but includes all keys, and tells which buckets have settings.
-    FetchAll {
-        /// As in `Fetch`.
-        keys: Option<u64>,
-        /// As in `Fetch`.
         buckets: Option<u64>,
     },
     /// Fetches the settings of a directory's bucket, without anonymous reads whose user exceeds the sender's grant.
@@ -212,7 +195,10 @@ pub enum GatewayRequest {
         /// The directory.
         directory: InodeId,
     },
-    /// Works like `AddBucket`, on behalf of an access key. The error is `AccessDenied` if the key may not do this.
+    /// Adds a bucket on behalf of an access key, unless the name already refers to this directory. The error is `Exists`
+    /// if the name or the directory belongs to another bucket, or if the directory is not empty. It is `NotFound` if
+    /// there is no such directory, `NoSpace` if the cluster has [`MAX_BUCKETS`], and `AccessDenied` if the key may not
+    /// do this.
     CreateBucket {
         /// The name.
         name: String,
@@ -241,14 +227,10 @@ pub enum GatewayRequest {
 
 crate::requests! {
     GatewayRequest => GatewayReply;
-    V3 Fetch -> (Option<(u64, Vec<AccessKey>)>, Option<(u64, Vec<Bucket>)>): {
-        Catalog { keys, buckets } => (keys, buckets)
-    }
-    V3 AddBucket -> (): { Done => () }
-    V4 FetchAll -> (Option<KeyList>, Option<BucketList>): { WholeCatalog { keys, buckets } => (keys, buckets) }
-    V4 Settings -> (BucketSettings, Timestamp): { Settings { settings, now } => (*settings, now) }
-    V4 CreateBucket | SetLifecycle -> (): { Done => () }
-    V5 LastMove -> Option<Timestamp>: { LastMove(time) => time }
+    FetchAll -> (Option<KeyList>, Option<BucketList>): { WholeCatalog { keys, buckets } => (keys, buckets) }
+    Settings -> (BucketSettings, Timestamp): { Settings { settings, now } => (*settings, now) }
+    CreateBucket | SetLifecycle -> (): { Done => () }
+    LastMove -> Option<Timestamp>: { LastMove(time) => time }
 }
 
 /// The response to a [`GatewayRequest`].
@@ -257,18 +239,11 @@ pub enum GatewayReply {
     /// The request succeeded and has no result.
     Done,
     /// The parts of the catalog that have changed, each with its version.
-    Catalog {
+    WholeCatalog {
         /// The keys that allow nothing beyond the gateway's grant. The gateway could use the secret of any other key to
         /// exceed its grant through another gateway.
-        keys: Option<(u64, Vec<AccessKey>)>,
-        /// The buckets within the gateway's grant, sorted by name.
-        buckets: Option<(u64, Vec<Bucket>)>,
-    },
-    /// The response to `FetchAll`.
-    WholeCatalog {
-        /// As in `Catalog`.
         keys: Option<KeyList>,
-        /// As in `Catalog`.
+        /// The buckets within the gateway's grant, sorted by name.
         buckets: Option<BucketList>,
     },
     /// The settings of a bucket.
@@ -295,6 +270,8 @@ pub enum CatalogRequest {
         user: KeyUser,
         /// The path of the key's directory.
         folder: Vec<u8>,
+        /// Whether the key may create buckets.
+        creation: BucketCreation,
     },
     /// Removes the access key with this name.
     RemoveKey(String),
@@ -334,19 +311,6 @@ pub enum CatalogRequest {
     },
     /// Returns the gateways and the size of the catalog.
     Summary,
-    /// Works like `CreateKey`, and says whether the key may create buckets.
-    CreateKeyWith {
-        /// As in `CreateKey`.
-        name: String,
-        /// As in `CreateKey`.
-        credentials: Credentials,
-        /// As in `CreateKey`.
-        user: KeyUser,
-        /// As in `CreateKey`.
-        folder: Vec<u8>,
-        /// Whether the key may create buckets.
-        creation: BucketCreation,
-    },
     /// Returns the IDs of the access keys whose [`BucketCreation`] is not the default.
     KeyCreations,
     /// Replaces or ends the anonymous reads of a bucket.

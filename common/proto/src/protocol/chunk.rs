@@ -9,12 +9,12 @@ use crate::block_part::BlockPart;
 pub use crate::compression::Encoding;
 use crate::erasure::{Shard, Stripe};
 use crate::extent::Extent;
-use crate::ids::{DiskId, Generation, Incarnation, PartitionId, PoolId, TableEpoch};
+use crate::ids::{DiskId, Generation, Incarnation, PoolId, TableEpoch};
+use crate::protocol::Service;
 use crate::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock};
 use crate::protocol::classes::Compression;
 use crate::protocol::plan::DiskPlace;
 use crate::protocol::programs::Program;
-use crate::protocol::{Service, Versioned, WireVersion};
 
 /// A request to a chunk server. The response is a [`ChunkReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,10 @@ pub enum ChunkRequest {
         table: TableEpoch,
         /// The blocks.
         blocks: Vec<PutBlock>,
+        /// The minimum garbage collection generation of each block. If a replica with an older generation exists, the
+        /// server durably raises its generation to this value. A value of 0 leaves the replica unchanged. The server
+        /// rejects a generation that the leader has not confirmed.
+        at_least: Vec<Generation>,
     },
     /// Reads ranges of blocks. For each range that was found, the payload of the response contains the verification
     /// groups (see `GotRange`) followed by the proof. A data shard returns the part of a range that it contains.
@@ -33,40 +37,8 @@ pub enum ChunkRequest {
         /// The ranges.
         ranges: Vec<GetRange>,
     },
-    /// Asks whether blocks are stored durably on a disk and are not known to be damaged.
-    Has {
-        /// The disk to query.
-        disk: DiskId,
-        /// The blocks.
-        blocks: Vec<BlockId>,
-    },
-    /// Lists the block IDs of a partition in ascending order.
-    List {
-        /// The disk to query.
-        disk: DiskId,
-        /// The partition.
-        partition: PartitionId,
-        /// The total number of partitions that the sender assumes.
-        partitions: u32,
-        /// The listing starts after this block.
-        after: Option<BlockId>,
-        /// The maximum number of blocks to return.
-        limit: u32,
-    },
-    // The following variants were added in cairn/2.
     /// Asks which chunk server is at this address. Only the metadata leader sends this.
     Identify,
-    /// Like `Put`, but the response includes the generations of the replicas.
-    PutNewer {
-        /// As in `Put`.
-        table: TableEpoch,
-        /// As in `Put`.
-        blocks: Vec<PutBlock>,
-        /// The minimum garbage collection generation of each block. If a replica with an older generation exists, the
-        /// server durably raises its generation to this value. A value of 0 leaves the replica unchanged. The server
-        /// rejects a generation that the leader has not confirmed.
-        at_least: Vec<Generation>,
-    },
     /// Asks which blocks are intact and durable on a disk, and which generations their replicas have. The server
     /// reports a block only if the disk owns the block's partition. For this check, the server uses a partition table
     /// that is at least as new as the sender's table.
@@ -105,14 +77,13 @@ pub enum ChunkRequest {
         limit: u32,
     },
     /// Asks the server to fetch a block from another disk that owns the block's partition, and to store the block. The
-    /// request has no payload. The leader and clients of releases before 0.4.0 use this request. Response: `PutNewer`,
-    /// with one outcome.
+    /// request has no payload. Only the metadata leader sends this. Response: `Put`, with one outcome.
     Fetch {
         /// As in `Put`.
         table: TableEpoch,
         /// As in `Put`.
         block: PutBlock,
-        /// As in `PutNewer`.
+        /// As in `Put`.
         at_least: Generation,
         /// The disk to fetch the block from.
         from: DiskId,
@@ -133,7 +104,6 @@ pub enum ChunkRequest {
         /// The pool to fetch the data from.
         from: PoolId,
     },
-    // The following variants were added in cairn/3.
     /// Authenticates a connection to one of the server's local sockets. The server treats the local connection as
     /// belonging to the certificate with which this request was sent.
     AttachLocal(LocalConnection),
@@ -149,7 +119,6 @@ pub enum ChunkRequest {
         /// The minimum generation of the replica.
         at_least: Generation,
     },
-    // The following variants were added in cairn/4.
     /// Places a block in the memory of one of its owners, the first owner. The payload is the block's data. The server
     /// responds as soon as it has verified the data. It stores nothing, and may drop the block at any time.
     Stage {
@@ -160,14 +129,14 @@ pub enum ChunkRequest {
         /// The disks that will be asked to store the block. The server frees the memory once all have taken it.
         takers: Vec<DiskId>,
     },
-    /// Stores a staged block, with the same checks and guarantees as `PutNewer`. The request has no payload. The client
+    /// Stores a staged block, with the same checks and guarantees as `Put`. The request has no payload. The client
     /// sends it to every owner, including the first owner.
     StoreStaged {
         /// As in `Put`.
         table: TableEpoch,
         /// As in `Put`.
         block: PutBlock,
-        /// As in `PutNewer`.
+        /// As in `Put`.
         at_least: Generation,
         /// The first owner. The server looks up its address in the partition table.
         from: DiskId,
@@ -183,13 +152,13 @@ pub enum ChunkRequest {
     /// beyond the shard's end. All chaining values of the block take the place of the proof. Response: `Got`.
     GetShard(GetRange),
     /// Stores a shard that the sender has computed from the verified block. Unlike a client's shard, it replaces a
-    /// different shard of the same name. Only chunk servers send this. Response: `PutNewer`, with one outcome.
+    /// different shard of the same name. Only chunk servers send this. Response: `Put`, with one outcome.
     PutShard {
         /// As in `Put`.
         table: TableEpoch,
         /// As in `Put`.
         shard: PutBlock,
-        /// As in `PutNewer`.
+        /// As in `Put`.
         at_least: Generation,
     },
     /// Reads a block from another pool, and stores its shards on all their owners. The server responds with an error
@@ -217,7 +186,6 @@ pub enum ChunkRequest {
     },
     /// Asks what compression saves on the server's working disks. Only the metadata leader sends this.
     Compression,
-    // The following variants were added in cairn/5.
     /// Reads a shard from its disk, and verifies its checksum. Only the metadata leader sends this.
     VerifyShard {
         /// The name of the shard.
@@ -244,37 +212,33 @@ pub enum ChunkRequest {
         /// The disk that will store it.
         disk: DiskId,
     },
-    // The following variants were added in cairn/6.
     /// Asks where the server's disks are. Only the metadata leader sends this.
     DiskPlaces,
 }
 
 crate::requests! {
     ChunkRequest => ChunkReply in Service::Chunk;
-    V1 Put[blocks: Vec<PutBlock>] -> Vec<PutOutcome>: { Put(outcomes) => outcomes }
-    V1 Get -> Vec<GotRange>: { Got(ranges) => ranges }
-    V1 Has -> Vec<bool>: { Has(found) => found }
-    V1 List -> (Vec<BlockId>, bool): { Listed { blocks, end } => (blocks, end) }
-    V2 Identify -> Incarnation: { Identified { incarnation } => incarnation }
-    V2 PutNewer[blocks: Vec<PutBlock>] | Fetch | Convert -> Vec<(PutOutcome, Generation)>: { PutNewer(outcomes) => outcomes }
-    V2 Held -> Vec<Option<Generation>>: { Held(generations) => generations }
-    V2 Collect -> (u64, Vec<bool>, Vec<DiskSpace>): { Collected { run, done, space } => (run, done, space) }
-    V2 Inventory -> (Vec<HeldBlock>, bool): { Inventory { blocks, end } => (blocks, end) }
-    V2 Describe -> Program: { Described(program) => program }
-    V3 AttachLocal -> bool: { Attached(is_attached) => is_attached }
-    V3 Compose -> (BlockId, Option<(DiskId, PutOutcome, Generation)>): { Composed { block, stored } => (block, stored) }
-    V4 Stage -> Result<(), PutOutcome>: { Staged(result) => result }
-    V4 StoreStaged -> Option<(PutOutcome, Generation)>: { StoredStaged(stored) => stored }
-    V4 GetStaged -> bool: { GotStaged(is_found) => is_found }
-    V4 GetShard -> Vec<GotRange>: { Got(ranges) => ranges }
-    V4 PutShard -> Vec<(PutOutcome, Generation)>: { PutNewer(outcomes) => outcomes }
-    V4 Encode -> (): { Encoded => () }
-    V4 CheckParity -> bool: { ParityChecked { is_wrong } => is_wrong }
-    V4 Compression -> Compression: { Compression(compression) => compression }
-    V5 EncodeIfSmaller -> bool: { Encoded => true, NotSmaller => false }
-    V5 LendSpace -> (): { Lent => () }
-    V5 VerifyShard -> ShardState: { ShardVerified(state) => state }
-    V6 DiskPlaces -> Vec<DiskPlace>: { DiskPlaces(places) => places }
+    Get -> Vec<GotRange>: { Got(ranges) => ranges }
+    Identify -> Incarnation: { Identified { incarnation } => incarnation }
+    Put | Fetch | Convert -> Vec<(PutOutcome, Generation)>: { Put(outcomes) => outcomes }
+    Held -> Vec<Option<Generation>>: { Held(generations) => generations }
+    Collect -> (u64, Vec<bool>, Vec<DiskSpace>): { Collected { run, done, space } => (run, done, space) }
+    Inventory -> (Vec<HeldBlock>, bool): { Inventory { blocks, end } => (blocks, end) }
+    Describe -> Program: { Described(program) => program }
+    AttachLocal -> bool: { Attached(is_attached) => is_attached }
+    Compose -> (BlockId, Option<(DiskId, PutOutcome, Generation)>): { Composed { block, stored } => (block, stored) }
+    Stage -> Result<(), PutOutcome>: { Staged(result) => result }
+    StoreStaged -> Option<(PutOutcome, Generation)>: { StoredStaged(stored) => stored }
+    GetStaged -> bool: { GotStaged(is_found) => is_found }
+    GetShard -> Vec<GotRange>: { Got(ranges) => ranges }
+    PutShard -> Vec<(PutOutcome, Generation)>: { Put(outcomes) => outcomes }
+    Encode -> (): { Encoded => () }
+    CheckParity -> bool: { ParityChecked { is_wrong } => is_wrong }
+    Compression -> Compression: { Compression(compression) => compression }
+    EncodeIfSmaller -> bool: { Encoded => true, NotSmaller => false }
+    LendSpace -> (): { Lent => () }
+    VerifyShard -> ShardState: { ShardVerified(state) => state }
+    DiskPlaces -> Vec<DiskPlace>: { DiskPlaces(places) => places }
 }
 
 /// Identifies a connection to a local socket. The client and the server each compute this value, and their results must
@@ -328,13 +292,6 @@ impl PutBlock {
     }
 }
 
-impl Versioned for Vec<PutBlock> {
-    fn wire_version(&self) -> WireVersion {
-        let is_new = |put: &PutBlock| put.encoding != Encoding::Plain || put.block.pool.shard().is_some();
-        if self.iter().any(is_new) { WireVersion::V4 } else { WireVersion::V1 }
-    }
-}
-
 /// A range of a block to read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetRange {
@@ -385,7 +342,6 @@ pub enum GotRange {
     Damaged,
     /// This server does not have the disk, or the disk failed.
     NoDisk,
-    // The following variant was added in cairn/4, and is sent only on such a connection.
     /// Like `Found`, but the groups are compressed ([`crate::compression`]).
     Compressed {
         /// As in `Found`.
@@ -432,28 +388,16 @@ impl GotRange {
 /// The response to a [`ChunkRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkReply {
-    /// One outcome per block, in the order of the request.
-    Put(Vec<PutOutcome>),
+    /// The outcome and the generation of each replica, in the order of the request. The generation is 0 if the replica
+    /// was not stored durably.
+    Put(Vec<(PutOutcome, Generation)>),
     /// One outcome per range, in the order of the request.
     Got(Vec<GotRange>),
-    /// One result per block, in the order of the request.
-    Has(Vec<bool>),
-    /// A page of block IDs.
-    Listed {
-        /// The block IDs in ascending order.
-        blocks: Vec<BlockId>,
-        /// True if this is the last page.
-        end: bool,
-    },
-    // The following variants were added in cairn/2.
     /// The identity of the chunk server. The server's name is in its certificate.
     Identified {
         /// The incarnation of the server's data directory.
         incarnation: Incarnation,
     },
-    /// The outcome and the generation of each replica, in the order of the request. The generation is 0 if the replica
-    /// was not stored durably.
-    PutNewer(Vec<(PutOutcome, Generation)>),
     /// The generation of each replica, in the order of the request. `None` means that the disk does not own the block's
     /// partition or has no replica of the block.
     Held(Vec<Option<Generation>>),
@@ -476,7 +420,6 @@ pub enum ChunkReply {
     },
     /// The server's program.
     Described(Program),
-    // The following variants were added in cairn/3.
     /// Whether the local connection may be used. If not, the client uses the network.
     Attached(bool),
     /// The result of a `Compose` request.
@@ -486,7 +429,6 @@ pub enum ChunkReply {
         /// The disk, the outcome and the generation of the replica, or `None` if no disk of the server owns the block.
         stored: Option<(DiskId, PutOutcome, Generation)>,
     },
-    // The following variants were added in cairn/4.
     /// The block is in the server's memory, or the server refuses it for the given reason.
     Staged(Result<(), PutOutcome>),
     /// The outcome and the generation of the replica, or `None` if the first owner did not supply the block.
@@ -502,14 +444,12 @@ pub enum ChunkReply {
     },
     /// What compression saves.
     Compression(Compression),
-    // The following variants were added in cairn/5.
     /// The result of a `VerifyShard` request.
     ShardVerified(ShardState),
     /// The shards would be larger than the replicas, and were not stored.
     NotSmaller,
     /// The server has noted the loan.
     Lent,
-    // The following variants were added in cairn/6.
     /// Where the disks are.
     DiskPlaces(Vec<DiskPlace>),
 }

@@ -6,12 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
 use crate::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, TableEpoch};
-use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::Service;
 use crate::protocol::availability::Availability;
 use crate::protocol::metadata_space::SharedFloor;
-use crate::protocol::revocation::Revocation;
-use crate::table_changes::{TableChanges, TableUpdate};
+use crate::table_changes::TableUpdate;
 
 /// A request from a chunk server. The response is a [`ChunkControlReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,73 +17,38 @@ pub enum ChunkControlRequest {
     /// Registers the server and its disks. A server sends this after every start.
     Register(Registration),
     /// Reports the server's state periodically.
-    Heartbeat(Heartbeat),
-    /// Fetches the partition table, unless the server already has the newest one.
-    PartitionTable {
-        /// The epoch that the server has.
-        known: TableEpoch,
-    },
-    // The following variants were added in cairn/2.
-    /// A `Heartbeat` that includes the sender's address. The leader needs the address to distinguish a server from its
-    /// clone, because a clone has the same IDs.
-    HeartbeatFrom {
-        /// The address that the server listens on.
+    Heartbeat {
+        /// The address that the server listens on. It distinguishes a server from its clone, which has the same IDs.
         address: SocketAddr,
         /// The recent sync duration of each disk, in microseconds. Disks that performed few syncs are omitted.
         sync_micros: Vec<(DiskId, u32)>,
         /// The report.
         heartbeat: Heartbeat,
     },
-    /// Fetches the revoked certificates.
-    Revocations,
-    /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable`,
-    /// `TableWithCompression` or `Table(None)`.
-    WholeTable {
-        /// The epoch that the sender has.
+    /// Fetches the newest partition table, or its differences from the sender's.
+    Table {
+        /// The epoch that the sender has. With 0, the response never consists of differences.
         known: TableEpoch,
     },
     /// Asks whether one of the sender's disks can be removed. Response: `Removable`, or `Invalid` with the reason why
     /// the cluster still needs the disk.
     MayRemoveDisk(DiskUuid),
-    // The following variants were added in cairn/3.
     /// Asks what would happen if the sender were stopped.
     MayStop,
-    // The following variant was added in cairn/4.
-    /// Like `WholeTable`, but the response may also be `TableChanges`.
-    TableChanges {
-        /// The epoch that the server has.
-        known: TableEpoch,
-    },
-    // The following variant was added in cairn/6.
     /// Asks how much space the metadata servers need on their file systems.
     MetadataFloors,
 }
 
 crate::requests! {
     ChunkControlRequest => ChunkControlReply in Service::ChunkControl;
-    V1 Register -> (ChunkNodeId, Vec<DiskId>): { Registered { node, disks } => (node, disks) }
-    V1 Heartbeat -> (TableEpoch, Vec<RepairTask>, bool): {
-        Heard { table, tasks, register } => (table, tasks, register)
+    Register -> (ChunkNodeId, Vec<DiskId>): { Registered { node, disks } => (node, disks) }
+    Table -> TableUpdate: { Table(update) => update }
+    Heartbeat -> (TableEpoch, Vec<RepairTask>, bool, Vec<SocketAddr>): {
+        Heard { table, tasks, register, servers } => (table, tasks, register, servers)
     }
-    V1 PartitionTable -> Option<PartitionTable>: { Table(table) => table }
-    V2 HeartbeatFrom -> (TableEpoch, Vec<RepairTask>, bool, Vec<SocketAddr>): {
-        HeardFrom { table, tasks, register, servers, .. } => (table, tasks, register, servers)
-    }
-    V2 Revocations -> (u64, Vec<Revocation>): { Revocations { count, revoked } => (count, revoked) }
-    V2 WholeTable -> Option<PartitionTable>: {
-        WholeTable(table) => Some((*table).into()),
-        TableWithCompression(table) => Some(table.with_compression()),
-        Table(None) => None,
-    }
-    V2 MayRemoveDisk -> (): { Removable => () }
-    V3 MayStop -> (u8, Option<Availability>): { WithoutSender { replicas, availability } => (replicas, availability) }
-    V4 TableChanges -> TableUpdate: {
-        TableChanges(changes) => TableUpdate::Changes(changes),
-        WholeTable(table) => TableUpdate::Whole((*table).into()),
-        TableWithCompression(table) => TableUpdate::Whole(table.with_compression()),
-        Table(None) => TableUpdate::Unchanged,
-    }
-    V6 MetadataFloors -> Vec<SharedFloor>: { MetadataFloors(floors) => floors }
+    MayRemoveDisk -> (): { Removable => () }
+    MayStop -> (u8, Option<Availability>): { WithoutSender { replicas, availability } => (replicas, availability) }
+    MetadataFloors -> Vec<SharedFloor>: { MetadataFloors(floors) => floors }
 }
 
 /// The information with which a chunk server registers.
@@ -187,35 +150,13 @@ pub enum ChunkControlReply {
         /// The sender is not registered and must register again. This happens if the Raft group is new or the server
         /// was removed.
         register: bool,
-    },
-    /// The partition table, or `None` if the chunk server already has the newest table.
-    Table(Option<PartitionTable>),
-    // The following variants were added in cairn/2.
-    /// Like `Heard`, with the revocation counter. The chunk server requests `Revocations` when the counter has changed.
-    HeardFrom {
-        /// As in `Heard`.
-        table: TableEpoch,
-        /// As in `Heard`.
-        tasks: Vec<RepairTask>,
-        /// As in `Heard`.
-        register: bool,
-        /// A counter that increases with each revocation.
-        revocations: u64,
         /// The addresses of the metadata servers.
         servers: Vec<SocketAddr>,
     },
-    /// The revoked certificates.
-    Revocations {
-        /// A counter that increases with each revocation.
-        count: u64,
-        /// All revocations.
-        revoked: Vec<Revocation>,
-    },
-    /// A newer partition table.
-    WholeTable(Box<WholeTable>),
+    /// What the sender lacks of the newest partition table.
+    Table(TableUpdate),
     /// The disk can be removed.
     Removable,
-    // The following variants were added in cairn/3.
     /// What would happen if the sender were stopped.
     WithoutSender {
         /// The replication factor of the default pool.
@@ -224,12 +165,6 @@ pub enum ChunkControlReply {
         /// other chunk server.
         availability: Option<Availability>,
     },
-    // The following variants were added in cairn/4.
-    /// Like `WholeTable`, in a cluster whose feature level allows compressed blocks.
-    TableWithCompression(Box<WholeTable>),
-    /// The differences between the server's partition table and the newest one.
-    TableChanges(Box<TableChanges>),
-    // The following variant was added in cairn/6.
     /// The floors of the voters whose disks the leader has measured.
     MetadataFloors(Vec<SharedFloor>),
 }

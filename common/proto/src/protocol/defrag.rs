@@ -10,8 +10,6 @@ pub const MAX_COUNTED: u64 = 100_000;
 pub struct DefragStatus {
     /// False if an administrator has switched defragmentation off.
     pub enabled: bool,
-    /// Whether the leader is still scanning the files that were written before feature level 6.
-    pub scanning: bool,
     /// The number of file ranges and blocks that wait to be examined, at most [`MAX_COUNTED`].
     pub queued: u64,
     /// The reason why the queued work cannot proceed.

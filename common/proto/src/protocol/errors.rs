@@ -85,7 +85,6 @@ pub enum FsError {
     /// ENOLCK: there are too many locks, or too many waiting lock requests.
     #[error("no locks available")]
     NoLocks,
-    // The following variants were added in cairn/2.
     /// The replicas of a block may have been deleted, or may be deleted soon. The client stores the block again with at
     /// least the given garbage collection generation, and never returns this error to an application.
     #[error("replicas of a block are older than {0}")]
@@ -94,13 +93,11 @@ pub enum FsError {
     /// block in the default pool instead, and never returns this error to an application.
     #[error("a block has fewer replicas than its directory requires")]
     TooFewReplicas,
-    // The following variants were added in cairn/3.
-    /// EDQUOT. An older client receives `NoSpace` instead.
+    /// EDQUOT
     #[error("quota exceeded")]
     QuotaExceeded,
-    // The following variants were added in cairn/4.
     /// EIO: the change was buffered under a lease that the cluster has revoked, and another client has made a
-    /// conflicting change since. The session of an older client ends instead.
+    /// conflicting change since.
     #[error("another client has made a conflicting change")]
     Conflict,
 }

@@ -92,9 +92,9 @@ pub enum HoldRequest {
 
 crate::requests! {
     HoldRequest => HoldReply;
-    V4 Place -> Result<(), HoldError>: { Done => Ok(()), Refused(error) => Err(error) }
-    V4 Release -> (): { Done => () }
-    V4 List -> Vec<Hold>: { Page(page) => page }
+    Place -> Result<(), HoldError>: { Done => Ok(()), Refused(error) => Err(error) }
+    Release -> (): { Done => () }
+    List -> Vec<Hold>: { Page(page) => page }
 }
 
 /// The response to a [`HoldRequest`].
@@ -111,9 +111,6 @@ pub enum HoldReply {
 /// The reason why no hold was placed or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HoldError {
-    /// The cluster has no holds yet.
-    #[error("holds need feature level 7; update the metadata servers, and run `cairnctl feature-level --raise`")]
-    Unsupported,
     /// A snapshot does not exist, or the client cannot see it.
     #[error("the snapshot with the ID {0} has been deleted, or lies outside the client's grant")]
     NoSnapshot(SnapshotId),

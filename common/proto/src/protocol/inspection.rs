@@ -27,8 +27,6 @@ pub enum InspectRequest {
         /// The most rows in each list.
         limit: u32,
     },
-    /// Describes the inode at a path. Symbolic links are not followed.
-    Details(Vec<u8>),
     /// Asks the chunk servers about one page of a file's blocks.
     Blocks {
         /// The file.
@@ -36,16 +34,15 @@ pub enum InspectRequest {
         /// The offset at which the page begins.
         from: u64,
     },
-    /// Works like `Details`, and also describes the path.
+    /// Describes a path and its inode. Symbolic links are not followed.
     Path(Vec<u8>),
 }
 
 crate::requests! {
     InspectRequest => InspectReply;
-    V4 Load -> LoadOverview: { Load(overview) => *overview }
-    V4 Details -> Option<InodeDetails>: { Details(details) => Some(*details), NotFound => None }
-    V4 Blocks -> Option<BlockPage>: { Blocks(page) => Some(page), NotFound => None }
-    V5 Path -> PathDetails: { Path(details) => *details }
+    Load -> LoadOverview: { Load(overview) => *overview }
+    Blocks -> Option<BlockPage>: { Blocks(page) => Some(page), NotFound => None }
+    Path -> PathDetails: { Path(details) => *details }
 }
 
 /// The response to an [`InspectRequest`].
@@ -53,11 +50,9 @@ crate::requests! {
 pub enum InspectReply {
     /// The current load.
     Load(Box<LoadOverview>),
-    /// The description of an inode.
-    Details(Box<InodeDetails>),
     /// A page of a file's blocks.
     Blocks(BlockPage),
-    /// The path or the file does not exist.
+    /// The file does not exist.
     NotFound,
     /// The description of a path.
     Path(Box<PathDetails>),

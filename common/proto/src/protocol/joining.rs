@@ -1,6 +1,6 @@
 //! The `Joining` service, which provides certificates and the access list to programs of every role. A machine that has
 //! a join token uses this service to request its first certificates. The leader responds, and other servers redirect
-//! the caller with `NotLeader`. The service was added in `cairn/2`.
+//! the caller with `NotLeader`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -34,7 +34,6 @@ pub enum JoiningRequest {
         /// The public key of the certificate that is being renewed.
         public_key: Vec<u8>,
     },
-    // The following variants were added in cairn/3.
     /// Fetches a page of the access list if the list differs from the caller's. A server that is not the leader returns
     /// a page only if the server's list is newer than the caller's.
     AccessList {
@@ -42,15 +41,12 @@ pub enum JoiningRequest {
         known: AccessVersion,
         /// The index of the first entry.
         from: u64,
-        /// How long the leader waits for the list to change, in milliseconds.
-        wait_ms: u32,
     },
     /// Asks whether the clients that join with a token become S3 gateways.
     IsForGateways {
         /// The token's secret.
         secret: TokenSecret,
     },
-    // The following variant was added in cairn/4.
     /// Waits until the access list differs from the caller's, and fetches the differences. Only the leader responds.
     AccessChanges {
         /// The version that the caller has.
@@ -62,12 +58,12 @@ pub enum JoiningRequest {
 
 crate::requests! {
     JoiningRequest => JoiningReply in Service::Joining;
-    V2 Look -> TokenTerms: { Terms(terms) => terms }
-    V2 Join -> Joined: { Joined(joined) => *joined }
-    V2 Renew -> String: { Renewed { certificate } => certificate }
-    V3 AccessList -> Option<AccessPage>: { AccessList(page) => page }
-    V3 IsForGateways -> bool: { IsForGateways(is_for_gateways) => is_for_gateways }
-    V4 AccessChanges -> Option<AccessChanges>: { AccessChanges(changes) => changes }
+    Look -> TokenTerms: { Terms(terms) => terms }
+    Join -> Joined: { Joined(joined) => *joined }
+    Renew -> String: { Renewed { certificate } => certificate }
+    AccessList -> Option<AccessPage>: { AccessList(page) => page }
+    IsForGateways -> bool: { IsForGateways(is_for_gateways) => is_for_gateways }
+    AccessChanges -> Option<AccessChanges>: { AccessChanges(changes) => changes }
 }
 
 /// The response to a [`JoiningRequest`].
@@ -82,12 +78,10 @@ pub enum JoiningReply {
         /// The certificate in PEM format.
         certificate: String,
     },
-    // The following variants were added in cairn/3.
     /// A page of the access list. None means that the caller's list is current.
     AccessList(Option<AccessPage>),
     /// Whether the token is for gateways.
     IsForGateways(bool),
-    // The following variant was added in cairn/4.
     /// The changes of the access list. None means that the caller's list is current.
     AccessChanges(Option<AccessChanges>),
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{CommitSequence, InodeId, LeaseGeneration};
+use crate::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId};
 use crate::name::Name;
 use crate::protocol::attributes::Attributes;
 
@@ -42,33 +42,35 @@ pub struct Covered {
     pub open: bool,
 }
 
-/// An event that a client must handle. The module `compat` encodes it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An event that a client must handle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionEvent {
     /// Another client is waiting for an inode.
     Recall(LeaseRecall),
     /// The client must release its retained lock on this inode, and every lock whose open file description has been
-    /// closed. It then sends `RecallDone` with this ticket, and keeps its leases.
+    /// closed. It then sends `RecallsDone` with this ticket, and keeps its leases.
     ReleaseCheck(InodeId, u64),
-    /// The client must repeat the request that has this `wake_ticket`, whose response was `Busy`.
-    Wake(u64),
+    /// The client must repeat this request, whose response was `Busy`.
+    Wake(RequestId),
     /// The client must measure its load.
     MeasureLoad,
 }
 
-/// Tells a client to release its leases on an inode, and then to send `RecallDone`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Tells a client to release its leases on an inode, and then to send `RecallsDone`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRecall {
     /// The inode.
     pub inode: InodeId,
-    /// The ID of the recall, which the client returns in `RecallDone`. It includes the [`RecallOptions`].
+    /// The ID of the recall, which the client returns in `RecallsDone`.
     pub ticket: u64,
     /// The recall includes the exclusive lease. The client first flushes its changes and sends `GiveUpExclusive`.
     pub exclusive: bool,
     /// The inode's last link is being removed. The client must report whether an application has the file open.
     pub last_name: bool,
-    /// What can change besides the attributes. A client older than `cairn/6` must be sent `Everything`.
+    /// What can change besides the attributes.
     pub scope: RecallScope,
+    /// What the holder may do instead of releasing everything at once.
+    pub options: RecallOptions,
 }
 
 /// The part of an inode that the mutations which wait for a shared recall can change, besides its attributes. The holder
@@ -96,8 +98,8 @@ impl RecallScope {
     }
 }
 
-/// What a recall allows the holder to do. An older client ignores these options, and releases everything at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a recall allows the holder to do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RecallOptions {
     /// The waiting client wants to write or lock the file, so the holder of the exclusive lease may finish its turn.
     pub after_turn: bool,

@@ -129,8 +129,6 @@ pub struct LoadOverview {
     pub total: Load,
     /// The number of clients that have any load.
     pub busy_clients: u64,
-    /// The number of clients whose release cannot report its load.
-    pub older_clients: u64,
     /// The loads by client.
     pub clients: Vec<LoadRow>,
     /// The loads by user.

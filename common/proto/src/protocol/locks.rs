@@ -10,12 +10,12 @@ use crate::ids::{InodeId, SessionId};
 pub enum LockKind {
     /// An fcntl(2) lock, which belongs to a process or to an open file description.
     Posix,
-    /// An fcntl(F_OFD_SETLK) lock that a client of release 0.4.0 or older has acquired.
+    /// An fcntl(F_OFD_SETLK) lock. Only the Raft logs of release 0.4.0 and older contain this kind.
     Ofd,
     /// A flock(2) lock. It belongs to an open file description and covers the whole file.
     Flock,
-    /// A lock for which a client of release 0.4.0 or older could not tell which system call requested it. It conflicts
-    /// with locks of all kinds.
+    /// A lock whose system call is unknown. It conflicts with locks of all kinds. Outside old Raft logs, only
+    /// [`LockOwner::UNKNOWN`] and [`LockOwner::RETAINED`] have this kind.
     Unseen,
 }
 
@@ -44,7 +44,7 @@ impl LockOwner {
     /// it for the locks that a silent client may have granted.
     pub const UNKNOWN: Self = Self { kind: LockKind::Unseen, id: u64::MAX };
     /// The owner of a lock that its application has released, and that the session retains until it has stored the
-    /// application's changes. Such a lock conflicts only with the locks of other sessions. From feature level 9 on, it
+    /// application's changes. Such a lock conflicts only with the locks of other sessions. It
     /// [keeps its kind](Self::retained), and an unlock for this owner applies to all kinds.
     pub const RETAINED: Self = Self::retained(LockKind::Unseen);
 

@@ -52,9 +52,9 @@ pub enum ManageRequest {
 
 crate::requests! {
     ManageRequest => ManageReply;
-    V3 CreateSnapshot -> SnapshotStatus: { Snapshot(snapshot) => snapshot }
-    V3 DeleteSnapshot | RenameSnapshot | SetQuota -> (): { Done => () }
-    V3 Snapshots -> Vec<(InodeId, SnapshotStatus)>: { Snapshots(page) => page }
+    CreateSnapshot -> SnapshotStatus: { Snapshot(snapshot) => snapshot }
+    DeleteSnapshot | RenameSnapshot | SetQuota -> (): { Done => () }
+    Snapshots -> Vec<(InodeId, SnapshotStatus)>: { Snapshots(page) => page }
 }
 
 /// The response to a [`ManageRequest`].

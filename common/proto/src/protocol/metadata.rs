@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 pub use super::attributes::{AccessRule, Attributes, DirectoryEntry, NodeKind};
-pub use super::compat::{is_release_check, release_check_ticket, wake_ticket};
 pub use super::lease_grant::{
     ChangeEffects, Covered, LeaseGrant, LeaseRecall, RecallOptions, RecallScope, SessionEvent,
 };
@@ -22,7 +21,6 @@ use crate::ids::{
     TableEpoch,
 };
 use crate::name::Name;
-use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
 use crate::protocol::catalog::{GatewayReply, GatewayRequest};
 use crate::protocol::client_condition::ClientCondition;
@@ -44,7 +42,7 @@ use crate::protocol::trash::{TrashReply, TrashRequest};
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 use crate::protocol::{FsError, Service};
 use crate::spread::Spread;
-use crate::table_changes::{TableChanges, TableUpdate};
+use crate::table_changes::TableUpdate;
 
 /// A request from a client. The response is a [`MetadataReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,8 +72,10 @@ pub enum MetadataRequest {
         /// The session's epoch.
         epoch: SessionEpoch,
     },
-    /// Applies a mutation. Response: `Mutated` or `NotCovered`.
+    /// Applies a mutation. Response: `Mutated`, `NotCovered` or `Busy`.
     Mutate {
+        /// The user who asks for the mutation, for the audit log.
+        user: Option<u32>,
         /// The session, slot and sequence number.
         stamp: Stamp,
         /// The mutation to apply.
@@ -128,23 +128,24 @@ pub enum MetadataRequest {
         /// The maximum time to wait, in milliseconds.
         wait_ms: u32,
     },
-    /// Acknowledges a recall. The client no longer serves the inode from its cache. If the recall was for an exclusive
-    /// lease, the client has also flushed all changes and released that lease.
-    RecallDone {
+    /// Acknowledges recalls and release checks. The client no longer serves a recalled inode from its cache. If the
+    /// recall was for an exclusive lease, the client has also flushed all changes and released that lease.
+    RecallsDone {
         /// The session.
         session: SessionId,
-        /// The event's ticket.
-        ticket: u64,
-        /// Whether an application on the client has the file open, even if the open is not registered with the cluster.
-        /// The leader remembers this flag, and asks the client again when the file's last link is removed
-        /// (`SessionEvent::Recall::last_name`). If the file is still open at that point, the leader registers one
-        /// additional read-only open for the client, so that the file stays readable. The client releases that
-        /// registration after the file is closed.
-        open: bool,
+        /// The ticket of each event, at most `MAX_LEASES_PER_MESSAGE`, and a flag. For a release check, the flag says
+        /// that the client cannot pass on its retained locks.
+        ///
+        /// For a recall, it says that an application on the client has the file open, even if the open is not registered
+        /// with the cluster. The leader remembers this, and asks the client again when the file's last link is removed
+        /// ([`LeaseRecall::last_name`]). If the file is still open at that point, the leader registers one additional
+        /// read-only open for the client, so that the file stays readable. The client releases that registration after
+        /// the file is closed.
+        recalls: Vec<(u64, bool)>,
     },
-    /// Fetches the partition table, unless the client already has the newest one.
-    PartitionTable {
-        /// The epoch that the client has.
+    /// Fetches the newest partition table, or its differences from the sender's.
+    Table {
+        /// The epoch that the sender has. With 0, the response never consists of differences.
         known: TableEpoch,
     },
     /// Reports replicas that are corrupt or missing, so that the cluster repairs them.
@@ -174,7 +175,6 @@ pub enum MetadataRequest {
         /// The ID of the wait.
         ticket: u64,
     },
-    // The following variants were added in cairn/2.
     /// Reports blocks that the client has stored but will never commit. The leader treats them as candidates for
     /// garbage collection.
     Discard {
@@ -183,54 +183,12 @@ pub enum MetadataRequest {
         /// The blocks, at most `MAX_DELETES`.
         blocks: Vec<BlockId>,
     },
-    /// Reports that the client has sent more of the file data that a recall is waiting for. Only the leaders of release
-    /// 0.3.0 and older need this report.
-    StillSending {
-        /// The session.
-        session: SessionId,
-    },
-    /// Reports the round-trip times to the metadata servers, which the client measures periodically.
-    Distances {
-        /// The session.
-        session: SessionId,
-        /// The number of queries and mutations that the client has sent since its last report.
-        asked: u32,
-        /// The round-trip time to the leader, in microseconds.
-        leader_us: u32,
-        /// The round-trip times to the other servers, in microseconds. The list is empty if the latency to the leader
-        /// is low.
-        others_us: Vec<(SocketAddr, u32)>,
-    },
-    /// A `Mutate` that also identifies the user, for the audit log.
-    MutateFor {
-        /// The user.
-        user: u32,
-        /// As in `Mutate`.
-        stamp: Stamp,
-        /// As in `Mutate`.
-        mutation: Mutation,
-        /// As in `Mutate`.
-        covered: Vec<Covered>,
-        /// As in `Mutate`.
-        taken_for: Vec<TakenFor>,
-    },
-    /// Asks whether the client's certificate is limited to read-only access.
-    Rights {
-        /// The session.
-        session: SessionId,
-    },
     /// Reports the client's program version, which is shown to administrators.
     Describe {
         /// The session.
         session: SessionId,
         /// The client's program version.
         program: Program,
-    },
-    /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable`,
-    /// `TableWithCompression` or `Table(None)`.
-    WholeTable {
-        /// The epoch that the sender has.
-        known: TableEpoch,
     },
     /// Asks which pool the new blocks of a file belong in. The result is advisory, because blocks stored in another
     /// pool are converted later.
@@ -241,28 +199,10 @@ pub enum MetadataRequest {
         /// directory tree. It returns the pool for the first inode that it can locate.
         inodes: Vec<InodeId>,
     },
-    // The following variants were added in cairn/3.
     /// Fetches the complete grant of the client's certificate.
     Grant {
         /// The session.
         session: SessionId,
-    },
-    /// A `Mutate` with which a client of release 0.3.0 asks for a turn. It is served like a `Mutate`,
-    /// because every writer takes turns.
-    MutateInTurn {
-        /// As in `Mutate`.
-        stamp: Stamp,
-        /// As in `Mutate`.
-        mutation: Mutation,
-        /// As in `Mutate`.
-        covered: Vec<Covered>,
-    },
-    /// Acknowledges several recalls, each as `RecallDone` does.
-    RecallsDone {
-        /// The session.
-        session: SessionId,
-        /// The `ticket` and the `open` flag of each recall, at most `MAX_LEASES_PER_MESSAGE`.
-        recalls: Vec<(u64, bool)>,
     },
     /// Lists the snapshots that a client shows in the `.snapshots` directory of a directory.
     Snapshots {
@@ -332,7 +272,6 @@ pub enum MetadataRequest {
         /// The request.
         request: GatewayRequest,
     },
-    // The following variants were added in cairn/4.
     /// Continues a session in the next epoch, even if the session has expired. The session keeps its exclusive leases,
     /// claims, registrations and locks, but loses its shared leases. The client must no longer use those. A repeated
     /// request receives the same epoch. Response: `Resumed`, or `SessionEnded` if the session was closed or evicted.
@@ -395,11 +334,6 @@ pub enum MetadataRequest {
         /// As in `KeepAlive`.
         reserve: ReserveReport,
     },
-    /// Like `WholeTable`, but the response may also be `TableChanges`.
-    TableChanges {
-        /// The epoch that the sender has.
-        known: TableEpoch,
-    },
     /// Shows the load, or describes a file.
     Inspect {
         /// The session.
@@ -414,7 +348,6 @@ pub enum MetadataRequest {
         /// The loads per second, at most `MAX_ENTRIES`.
         entries: Vec<(LoadSource, Load)>,
     },
-    // The following variants were added in cairn/5.
     /// Reports that the client writes a file through a shared mapping, in turn with another client's changes. The
     /// receipt has the path of the file.
     ReportSharedMapping {
@@ -432,7 +365,6 @@ pub enum MetadataRequest {
         /// The request.
         request: TrashRequest,
     },
-    // The following variants were added in cairn/6.
     /// Asks what has become of files that the session has used. The response has one fate for each inode.
     FileFates {
         /// The session.
@@ -467,70 +399,55 @@ pub enum MetadataRequest {
 
 crate::requests! {
     MetadataRequest => MetadataReply in Service::Metadata;
-    V1 OpenSession -> (SessionId, SessionEpoch, u16, Vec<SocketAddr>): {
+    OpenSession -> (SessionId, SessionEpoch, u16, Vec<SocketAddr>): {
         Session { session, epoch, slots, servers, .. } => (session, epoch, slots, servers)
     }
-    V1 KeepAlive -> (Timestamp, TableEpoch, Vec<SocketAddr>, LeaseGeneration, (u32, u32), Option<ReserveShare>): {
+    KeepAlive -> (Timestamp, TableEpoch, Vec<SocketAddr>, LeaseGeneration, (u32, u32), Option<ReserveShare>): {
         KeptAlive { time, table, servers, leases, shared_lease_ms, exclusive_lease_ms, reserve } => {
             (time, table, servers, leases, (shared_lease_ms, exclusive_lease_ms), reserve)
         }
     }
-    V1 CloseSession | ReturnLeases | RecallDone | ReportDamage | LeaveLockQueue -> (): { Done => () }
-    V1 Mutate[mutation: Mutation] -> MutationAttempt: {
+    CloseSession | ReturnLeases | RecallsDone | ReportDamage | LeaveLockQueue -> (): { Done => () }
+    Mutate -> MutationAttempt: {
         Mutated { result, effects } => MutationAttempt::Settled(result, effects),
         NotCovered { inodes } => MutationAttempt::NotCovered(inodes),
         Busy => MutationAttempt::Busy,
     }
-    V1 Query[query: Query] -> Option<(Result<QueryResult, FsError>, CommitSequence, Option<LeaseGrant>)>: {
+    Query -> Option<(Result<QueryResult, FsError>, CommitSequence, Option<LeaseGrant>)>: {
         Answered { answer, sequence, grant } => Some((answer, sequence, grant)),
         Busy => None,
     }
-    V1 Reclaim -> (Vec<Attributes>, CommitSequence, LeaseGeneration): {
+    Reclaim -> (Vec<Attributes>, CommitSequence, LeaseGeneration): {
         Reclaimed { held, sequence, generation } => (held, sequence, generation)
     }
-    V1 PollEvents -> Vec<SessionEvent>: { Events(events) => events }
-    V1 PartitionTable -> Option<PartitionTable>: { Table(table) => table }
-    V1 AwaitLock -> LockWait: { LockWait(wait) => wait }
-    V2 Discard | StillSending | Distances | Describe -> (): { Done => () }
-    V2 MutateFor[mutation: Mutation] -> MutationAttempt: (Mutate)
-    V2 Rights -> bool: { Rights { read_only } => read_only }
-    V2 WholeTable -> Option<PartitionTable>: {
-        WholeTable(table) => Some((*table).into()),
-        TableWithCompression(table) => Some(table.with_compression()),
-        Table(None) => None,
-    }
-    V2 PoolOf -> PoolId: { Pool(pool) => pool }
-    V3 Grant -> KnownGrant: { Grant(grant) => grant }
-    V3 MutateInTurn[mutation: Mutation] -> MutationAttempt: (Mutate)
-    V3 RecallsDone -> (): { Done => () }
-    V3 Snapshots -> Vec<VisibleSnapshot>: { Snapshots(snapshots) => snapshots }
-    V3 QueryAt[query: Query] -> Result<QueryResult, FsError>: { Answered { answer, .. } => answer }
-    V3 SnapshotChanges -> Result<ChangePage, FsError>: { Changes(page) => page }
-    V3 Locate -> Result<Vec<Option<Location>>, FsError>: { Located(locations) => locations }
-    V3 Usage -> Result<InodeUsage, FsError>: { Usage(usage) => usage }
-    V3 Manage[request: ManageRequest] -> Result<ManageReply, FsError>: { Managed(reply) => reply }
-    V3 Gateway[request: GatewayRequest] -> Result<GatewayReply, FsError>: { Gateway(reply) => reply }
-    V4 ResumeSession -> Resumed: { Resumed(resumed) => resumed }
-    V4 SnapshotHolds[request: HoldRequest] -> HoldReply: { SnapshotHolds(reply) => reply }
-    V4 Holdings -> Vec<Holding>: { Holdings(page) => page }
-    V4 Restore[request: RestoreRequest] -> Result<RestoreReply, FsError>: { Restore(reply) => reply }
-    V4 ReportLosses -> LossReceipt: { Losses(receipt) => receipt }
-    V4 Idle -> (Option<Spread>, Vec<SocketAddr>): { Idle { accepted, servers } => (accepted, servers) }
-    V4 Inspect[request: InspectRequest] -> InspectReply: { Inspect(reply) => reply }
-    V4 ReportLoad -> (): { Done => () }
-    V4 Wake -> Woken: { Woken(woken) => woken }
-    V4 TableChanges -> TableUpdate: {
-        TableChanges(changes) => TableUpdate::Changes(changes),
-        WholeTable(table) => TableUpdate::Whole((*table).into()),
-        TableWithCompression(table) => TableUpdate::Whole(table.with_compression()),
-        Table(None) => TableUpdate::Unchanged,
-    }
-    V5 Trash[request: TrashRequest] -> Result<TrashReply, FsError>: { Trash(reply) => reply }
-    V5 ReportSharedMapping -> LossReceipt: { Losses(receipt) => receipt }
-    V6 FileFates -> Vec<FileFate>: { FileFates(fates) => fates }
-    V6 SpaceReturns -> bool: { SpaceReturns(returns) => returns }
-    V6 ReportStops -> (): { Done => () }
-    V6 ReportCondition -> Vec<ChunkNodeId>: { ServersDown(servers) => servers }
+    PollEvents -> Vec<SessionEvent>: { Events(events) => events }
+    Table -> TableUpdate: { Table(update) => update }
+    AwaitLock -> LockWait: { LockWait(wait) => wait }
+    Discard | Describe -> (): { Done => () }
+    PoolOf -> PoolId: { Pool(pool) => pool }
+    Grant -> KnownGrant: { Grant(grant) => grant }
+    Snapshots -> Vec<VisibleSnapshot>: { Snapshots(snapshots) => snapshots }
+    QueryAt -> Result<QueryResult, FsError>: { Answered { answer, .. } => answer }
+    SnapshotChanges -> Result<ChangePage, FsError>: { Changes(page) => page }
+    Locate -> Result<Vec<Option<Location>>, FsError>: { Located(locations) => locations }
+    Usage -> Result<InodeUsage, FsError>: { Usage(usage) => usage }
+    Manage -> Result<ManageReply, FsError>: { Managed(reply) => reply }
+    Gateway -> Result<GatewayReply, FsError>: { Gateway(reply) => reply }
+    ResumeSession -> Resumed: { Resumed(resumed) => resumed }
+    SnapshotHolds -> HoldReply: { SnapshotHolds(reply) => reply }
+    Holdings -> Vec<Holding>: { Holdings(page) => page }
+    Restore -> Result<RestoreReply, FsError>: { Restore(reply) => reply }
+    ReportLosses -> LossReceipt: { Losses(receipt) => receipt }
+    Idle -> (Option<Spread>, Vec<SocketAddr>): { Idle { accepted, servers } => (accepted, servers) }
+    Inspect -> InspectReply: { Inspect(reply) => reply }
+    ReportLoad -> (): { Done => () }
+    Wake -> Woken: { Woken(woken) => woken }
+    Trash -> Result<TrashReply, FsError>: { Trash(reply) => reply }
+    ReportSharedMapping -> LossReceipt: { Losses(receipt) => receipt }
+    FileFates -> Vec<FileFate>: { FileFates(fates) => fates }
+    SpaceReturns -> bool: { SpaceReturns(returns) => returns }
+    ReportStops -> (): { Done => () }
+    ReportCondition -> Vec<ChunkNodeId>: { ServersDown(servers) => servers }
 }
 
 /// The outcome of one attempt to send a mutation. The variants are explained in [`MetadataReply`].
@@ -630,23 +547,14 @@ pub enum MetadataReply {
     },
     /// The events that the client must handle.
     Events(Vec<SessionEvent>),
-    /// The partition table, or None if the client already has the newest one.
-    Table(Option<PartitionTable>),
+    /// What the sender lacks of the newest partition table.
+    Table(TableUpdate),
     /// The request succeeded and has no result.
     Done,
     /// The outcome of waiting for a lock.
     LockWait(LockWait),
-    // The following variants were added in cairn/2.
-    /// The access that the certificate authorizes.
-    Rights {
-        /// The client cannot change anything.
-        read_only: bool,
-    },
-    /// A newer partition table.
-    WholeTable(Box<WholeTable>),
     /// The pool of a file.
     Pool(PoolId),
-    // The following variants were added in cairn/3.
     /// The grant of the certificate.
     Grant(KnownGrant),
     /// Snapshots in the order of their IDs. The list is empty if the directory has none or does not exist.
@@ -661,7 +569,6 @@ pub enum MetadataReply {
     Managed(Result<ManageReply, FsError>),
     /// The outcome of a gateway's request.
     Gateway(Result<GatewayReply, FsError>),
-    // The following variants were added in cairn/4.
     /// The session continues.
     Resumed(Resumed),
     /// A page of what the cluster has recorded for a session. Only the last page is empty.
@@ -670,14 +577,12 @@ pub enum MetadataReply {
     Losses(LossReceipt),
     /// This attempt of a `Query` or a mutation has had no effect, because it would have to wait for another client's
     /// exclusive lease. The leader keeps the request's place for a short time. The client repeats the request under the
-    /// same request ID when it receives the event with the [`wake_ticket`] of that ID, or after one attempt timeout.
+    /// same request ID when it receives a [`SessionEvent::Wake`] with that ID, or after one attempt timeout.
     Busy,
     /// The outcome of a request about holds on snapshots.
     SnapshotHolds(HoldReply),
     /// The outcome of a request about a restore.
     Restore(Result<RestoreReply, FsError>),
-    /// Like `WholeTable`, in a cluster whose feature level allows compressed blocks.
-    TableWithCompression(Box<WholeTable>),
     /// The session of an idle client was renewed.
     Idle {
         /// The pace of further requests if the leader treats the session as idle. If not, the client must send `Wake`.
@@ -687,14 +592,10 @@ pub enum MetadataReply {
     },
     /// The session is no longer idle.
     Woken(Woken),
-    /// The differences between the sender's partition table and the newest one.
-    TableChanges(Box<TableChanges>),
     /// The load, or the description of a file.
     Inspect(InspectReply),
-    // The following variants were added in cairn/5.
     /// The outcome of a request about the trash.
     Trash(Result<TrashReply, FsError>),
-    // The following variants were added in cairn/6.
     /// What has become of the files.
     FileFates(Vec<FileFate>),
     /// Whether space is about to return.
@@ -704,27 +605,6 @@ pub enum MetadataReply {
 }
 
 impl MetadataRequest {
-    /// Splits a `MutateFor` into the equivalent `Mutate` and its user. Other requests are returned unchanged.
-    pub fn without_user(self) -> (Self, Option<u32>) {
-        match self {
-            Self::MutateFor { user, stamp, mutation, covered, taken_for } => {
-                (Self::Mutate { stamp, mutation, covered, taken_for }, Some(user))
-            }
-            other => (other, None),
-        }
-    }
-
-    /// Turns a `MutateInTurn` into the equivalent `Mutate`. Other requests are returned unchanged.
-    #[must_use]
-    pub fn without_turn(self) -> Self {
-        match self {
-            Self::MutateInTurn { stamp, mutation, covered } => {
-                Self::Mutate { stamp, mutation, covered, taken_for: Vec::new() }
-            }
-            other => other,
-        }
-    }
-
     /// Returns the session that the request belongs to, if there is one.
     pub fn session(&self) -> Option<SessionId> {
         match self {
@@ -736,11 +616,8 @@ impl MetadataRequest {
             | Self::PollEvents { session, .. }
             | Self::AwaitLock { session, .. }
             | Self::LeaveLockQueue { session, .. }
-            | Self::RecallDone { session, .. }
             | Self::RecallsDone { session, .. }
             | Self::Discard { session, .. }
-            | Self::Distances { session, .. }
-            | Self::Rights { session }
             | Self::Grant { session }
             | Self::Snapshots { session, .. }
             | Self::QueryAt { session, .. }
@@ -765,16 +642,9 @@ impl MetadataRequest {
             | Self::ReportStops { session, .. }
             | Self::SpaceReturns { session }
             | Self::ReportCondition { session, .. }
-            | Self::Wake { session, .. }
-            | Self::StillSending { session } => Some(*session),
-            Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {
-                Some(stamp.session)
-            }
-            Self::OpenSession { .. }
-            | Self::PartitionTable { .. }
-            | Self::WholeTable { .. }
-            | Self::TableChanges { .. }
-            | Self::ReportDamage { .. } => None,
+            | Self::Wake { session, .. } => Some(*session),
+            Self::Mutate { stamp, .. } => Some(stamp.session),
+            Self::OpenSession { .. } | Self::Table { .. } | Self::ReportDamage { .. } => None,
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The messages that Cairn's programs exchange, with one module per service. The encoding of a released message never
-//! changes. New messages are variants appended to the enums, and they belong to the newest [`WireVersion`] (see
-//! `docs/formats.md`). The table below each enum of requests states the version and the response of every request.
-//! Block data never passes through the codec: it follows the message as a raw payload.
+//! The messages that Cairn's programs exchange, with one module per service. Once a [`PROTOCOL`] is released, its
+//! messages never change, and new ones are variants appended to the enums (see `docs/formats.md`). The table below each
+//! enum of requests states the response to every request. Block data never passes through the codec: it follows the
+//! message as a raw payload.
 
 pub mod access;
 pub mod access_list;
@@ -19,7 +19,6 @@ pub mod chunk_control;
 pub mod classes;
 pub mod client_condition;
 mod cluster_status;
-mod compat;
 pub mod defrag;
 pub mod errors;
 pub mod folder_replicas;
@@ -56,6 +55,7 @@ pub mod snapshot_changes;
 pub mod snapshot_health;
 pub mod snapshots;
 mod statfs;
+pub mod status_report;
 pub mod stops;
 pub mod trash;
 pub mod trash_risk;
@@ -70,7 +70,7 @@ mod xattr_presence;
 
 pub use errors::{FsError, ServiceError};
 pub use typed::{Expected, Request, ServiceRequest, Typed, UnexpectedReply};
-pub use version::{Versioned, WireVersion};
+pub use version::{PROTOCOL, Protocol, RELEASE};
 
 use serde::{Deserialize, Serialize};
 

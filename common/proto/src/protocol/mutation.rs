@@ -96,9 +96,8 @@ pub enum Mutation {
         /// Requests the exclusive lease if the mode is `Write`. The leader may clear this flag.
         exclusive_lease: bool,
     },
-    /// Requests the exclusive lease on a file that the session has open for writing. If the feature level allows
-    /// `Batch`, the inode may also be a directory. Result: `Opened`, or `Stale` if the session does not have the file
-    /// open for writing.
+    /// Requests the exclusive lease on a file that the session has open for writing. The inode may also be a directory.
+    /// Result: `Opened`, or `Stale` if the session does not have the file open for writing.
     AcquireExclusive {
         /// The file.
         inode: InodeId,
@@ -159,7 +158,7 @@ pub enum Mutation {
         mode: RenameMode,
     },
     /// Adds extents to a file. Their blocks must already be durable on a write quorum. The new extents replace the
-    /// overlapping parts of older ones.
+    /// overlapping parts of older ones. Only old Raft logs contain this form: clients send `CommitStored`.
     Commit {
         /// The file.
         inode: InodeId,
@@ -298,7 +297,6 @@ pub enum Mutation {
         /// Whether `Link` may give the file a name later.
         may_be_named: bool,
     },
-    // The following variants were added in cairn/2.
     /// A `Commit` that includes the generations of its blocks' replicas. It can also fail with `PutNewer`.
     CommitStored {
         /// As in `Commit`.
@@ -319,14 +317,12 @@ pub enum Mutation {
     },
     /// Applies a list of mutations in order. The client has already performed these mutations locally. Each mutation is
     /// expected to succeed, because the client has exclusive use of all affected inodes and holds the exclusive leases
-    /// on the directories. The effects in the response list only the inodes on which the session has no lease. The
-    /// request is rejected if the cluster's feature level is too low for batches.
+    /// on the directories. The effects in the response list only the inodes on which the session has no lease.
     Batch {
         /// The mutations, at most `MAX_OPERATIONS_PER_BATCH`.
         operations: Vec<LoggedOperation>,
     },
-    /// Reserves inode numbers for the inodes that the session will create in batches. It requires the same feature
-    /// level as `Batch`.
+    /// Reserves inode numbers for the inodes that the session will create in batches.
     ReserveInodes {
         /// The number of inode numbers to reserve, at most `MAX_INODES_RESERVED`.
         count: u32,
@@ -334,16 +330,13 @@ pub enum Mutation {
     /// Requests exclusive leases for a session that is about to perform namespace operations. Directories can be
     /// leased. Any other inode can be leased only if it has exactly one link and is not open. Inodes that other
     /// sessions hold or use are skipped. Each lease normally lasts until the session releases it. However, if the
-    /// session opens a leased file, the lease ends when the file is closed. This mutation requires the same feature
-    /// level as `Batch`.
+    /// session opens a leased file, the lease ends when the file is closed.
     #[serde(rename = "Hold")] // The name in the released formats.
     LeaseInAdvance {
         /// The inodes, at most `MAX_OPERATIONS_PER_BATCH`.
         inodes: Vec<InodeId>,
     },
-    // The following variants were added in cairn/3.
-    /// Like `Accessed`, but follows [`AccessRule::Strict`]. The request is rejected if the cluster's feature level is
-    /// too low for this mutation.
+    /// Like `Accessed`, but follows [`AccessRule::Strict`].
     ///
     /// [`AccessRule::Strict`]: super::metadata::AccessRule::Strict
     AccessedStrictly {
@@ -379,10 +372,8 @@ pub enum Mutation {
         /// What the name must refer to.
         condition: Condition,
     },
-    // The following variants were added in cairn/5.
     /// Keeps an owner's locks in a range from other sessions, because the sender has not stored the changes that were
     /// made under them. The session's lock of [`LockOwner::RETAINED`] grows to cover them, until an `Unlock` ends it.
-    /// Below feature level 8, nothing is retained.
     RetainLocks {
         /// The file.
         inode: InodeId,
@@ -395,7 +386,7 @@ pub enum Mutation {
     },
     /// Like `CopyRange`, but the source is a removed file in the trash, and the suid and sgid bits stay. The grant must
     /// include the user root. The mutation fails with `Stale` if the entry has expired or lies outside the grant. It
-    /// requires feature level 8, and cannot be part of a batch.
+    /// cannot be part of a batch.
     CopyFromTrash {
         /// An entry of the source file.
         source: TrashKey,
@@ -406,17 +397,16 @@ pub enum Mutation {
         /// As in `CopyRange`.
         length: u64,
     },
-    // The following variants were added in cairn/6.
     /// Makes the session's lock of [`LockOwner::RETAINED`] a write lock on the whole file. It takes the place of the
     /// session's exclusive lease or claim, which has kept other sessions from the file's locks so far. Without either,
-    /// nothing is retained. It requires feature level 9.
+    /// nothing is retained.
     RetainFile {
         /// The file.
         inode: InodeId,
     },
     /// A `CommitStored` of data that the client has derived from the file's contents without the exclusive lease. It
-    /// fails with `Exists` if the file no longer has those contents, or is too short for the extents. It requires feature
-    /// level 9, and cannot be part of a batch.
+    /// fails with `Exists` if the file no longer has those contents, or is too short for the extents. It cannot be
+    /// part of a batch.
     CommitMerged {
         /// As in `Commit`.
         inode: InodeId,
@@ -431,11 +421,11 @@ pub enum Mutation {
         /// As in `Commit`.
         clear_suid_sgid: bool,
     },
-    // The following variants were added in cairn/7.
     /// A `Publish` of a file that opens the data to no new reader. If the name refers to a regular file, the new file
     /// gets its permission bits, its group and its access ACL, and has no setuid or setgid bit. It also gets its owner
     /// if the publication's user may write that file, as with `cp`. The mutation fails with `Invalid` for a directory.
-    /// It requires feature level 10.
+    /// A file that replaces a symbolic link is private to its owner. Otherwise an unnamed file gets the permissions of
+    /// a new file.
     PublishFile {
         /// As in `Publish`.
         publication: Box<Publication>,
@@ -446,7 +436,7 @@ pub enum Mutation {
         source: Option<Box<Permissions>>,
     },
     /// Changes some bits of a mode, so that a concurrent change of the others is not undone. The other effects are
-    /// those of a new mode in `SetAttributes`. It requires feature level 10.
+    /// those of a new mode in `SetAttributes`.
     ChangeMode {
         /// The inode.
         inode: InodeId,
@@ -459,32 +449,32 @@ pub enum Mutation {
 
 crate::requests! {
     Mutation => MutationResult;
-    V1 GiveUpExclusive | Release | Unlink | RemoveDirectory | Rename[mode: RenameMode] -> (): { Done => () }
-    V1 SetXattr | RemoveXattr | Unlock | Accessed -> (): { Done => () }
-    V1 Create | CreateUnnamed -> (Attributes, bool, bool): {
+    GiveUpExclusive | Release | Unlink | RemoveDirectory | Rename -> (): { Done => () }
+    SetXattr | RemoveXattr | Unlock | Accessed -> (): { Done => () }
+    Create | CreateUnnamed -> (Attributes, bool, bool): {
         Node { attributes, created, exclusive } => (attributes, created, exclusive)
     }
-    V1 Open | AcquireExclusive -> (Attributes, bool, Option<Vec<Extent>>): {
+    Open | AcquireExclusive -> (Attributes, bool, Option<Vec<Extent>>): {
         Opened { attributes, exclusive, extents } => (attributes, exclusive, extents)
     }
-    V1 SetAttributes | SetAcl -> Attributes: { Attributes(attributes) => attributes }
-    V1 Link -> Attributes: { Node { attributes, .. } => attributes }
-    V1 Commit -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
-    V1 Allocate | CopyRange -> u64: { Ranged { done, .. } => done }
-    V1 SetLock -> bool: { Done => true, LockRefused => false }
-    V2 CommitStored -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
-    V2 Batch -> (Vec<(u32, Attributes)>, Vec<(u32, FsError)>): { Batch { stored, refused } => (stored, refused) }
-    V2 ReserveInodes -> (InodeId, u32): { InodeNumbers { first, count } => (first, count) }
-    V2 LeaseInAdvance -> Vec<InodeId>: { Leased { inodes } => inodes }
-    V3 AccessedStrictly | RemoveIf -> (): { Done => () }
-    V3 CopyFromSnapshot -> u64: { Ranged { done, .. } => done }
-    V3 Publish -> Attributes: { Node { attributes, .. } => attributes }
-    V5 RetainLocks -> (): { Done => () }
-    V5 CopyFromTrash -> u64: { Ranged { done, .. } => done }
-    V6 RetainFile -> (): { Done => () }
-    V6 CommitMerged -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
-    V7 PublishFile -> Attributes: { Node { attributes, .. } => attributes }
-    V7 ChangeMode -> Attributes: { Attributes(attributes) => attributes }
+    SetAttributes | SetAcl -> Attributes: { Attributes(attributes) => attributes }
+    Link -> Attributes: { Node { attributes, .. } => attributes }
+    Commit -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
+    Allocate | CopyRange -> u64: { Ranged { done, .. } => done }
+    SetLock -> bool: { Done => true, LockRefused => false }
+    CommitStored -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
+    Batch -> (Vec<(u32, Attributes)>, Vec<(u32, FsError)>): { Batch { stored, refused } => (stored, refused) }
+    ReserveInodes -> (InodeId, u32): { InodeNumbers { first, count } => (first, count) }
+    LeaseInAdvance -> Vec<InodeId>: { Leased { inodes } => inodes }
+    AccessedStrictly | RemoveIf -> (): { Done => () }
+    CopyFromSnapshot -> u64: { Ranged { done, .. } => done }
+    Publish -> Attributes: { Node { attributes, .. } => attributes }
+    RetainLocks -> (): { Done => () }
+    CopyFromTrash -> u64: { Ranged { done, .. } => done }
+    RetainFile -> (): { Done => () }
+    CommitMerged -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
+    PublishFile -> Attributes: { Node { attributes, .. } => attributes }
+    ChangeMode -> Attributes: { Attributes(attributes) => attributes }
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -505,7 +495,7 @@ pub struct LoggedOperation {
 
 impl LoggedOperation {
     /// States that the sender has closed the file that loses its name and stored all its writes, although it is still
-    /// registered as a writer. No inode has this number, so older servers and clients ignore it.
+    /// registered as a writer. No inode has this number.
     pub const ALL_STORED: InodeId = InodeId(u64::MAX);
 
     /// Returns whether the operation stores the first data or attributes of a file that the same batch creates. It is
@@ -603,26 +593,6 @@ impl Mutation {
             | Self::LeaseInAdvance { .. } => ([None, None], None),
         }
     }
-
-    /// Returns the equivalent mutation for a cluster that cannot retain locks.
-    pub fn without_retention(self) -> Self {
-        match self {
-            Self::RetainLocks { inode, owner, range, unlock } => {
-                Self::Unlock { inode, owners: Vec::from_iter(unlock.then_some(owner)), range }
-            }
-            other => other,
-        }
-    }
-
-    /// Returns the equivalent mutation for metadata servers that support only `cairn/1`.
-    pub fn for_old_servers(self) -> Self {
-        match self {
-            Self::CommitStored { inode, extents, generations: _, append, minimum_size, mtime, clear_suid_sgid } => {
-                Self::Commit { inode, extents, append, minimum_size, mtime, clear_suid_sgid }
-            }
-            other => other,
-        }
-    }
 }
 
 /// The result of a mutation.
@@ -667,7 +637,6 @@ pub enum MutationResult {
     },
     /// Another owner holds a conflicting lock.
     LockRefused,
-    // The following variants were added in cairn/2.
     /// The results of a batch. Operations are identified by their zero-based index.
     Batch {
         /// The new attributes of the files whose data or attributes were stored.

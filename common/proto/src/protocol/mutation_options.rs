@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::clock::Timestamp;
-use crate::protocol::{Versioned, WireVersion};
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -24,9 +23,7 @@ pub enum RenameMode {
     NoReplace,
     /// RENAME_EXCHANGE: swaps the two entries, both of which must exist.
     Exchange,
-    // The following variants were added in cairn/4.
-    /// RENAME_WHITEOUT: leaves a new [`NewNode::WHITEOUT`] under the old name. It requires feature level 7, and cannot
-    /// be part of a batch.
+    /// RENAME_WHITEOUT: leaves a new [`NewNode::WHITEOUT`] under the old name. It cannot be part of a batch.
     ///
     /// [`NewNode::WHITEOUT`]: super::metadata::NewNode::WHITEOUT
     Whiteout {
@@ -48,12 +45,6 @@ impl RenameMode {
     /// Returns whether the old name still exists after the rename.
     pub fn keeps_old_name(self) -> bool {
         matches!(self, Self::Exchange | Self::Whiteout { .. })
-    }
-}
-
-impl Versioned for RenameMode {
-    fn wire_version(&self) -> WireVersion {
-        if matches!(self, Self::Whiteout { .. }) { WireVersion::V4 } else { WireVersion::V1 }
     }
 }
 

@@ -33,7 +33,7 @@ impl Progress {
 pub struct MemberProgress {
     /// The member.
     pub node: MetadataNodeId,
-    /// The member's own report, or `None` if it has not responded or is too old to give one.
+    /// The member's own report, or `None` if it has not responded.
     pub own: Option<Progress>,
     /// For how many milliseconds the leader has waited for the member to acknowledge an entry. Only the leader knows
     /// this, and only about the other members that respond to its heartbeats.

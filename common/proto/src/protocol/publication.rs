@@ -19,8 +19,8 @@ pub const LABEL_MAX_BYTES: usize = 1 << 10;
 pub const CONTENTS_XATTRS_MAX: usize = 4;
 /// The hidden extended attribute that stores a label, in the form that [`stored_label`] returns.
 pub const LABEL_XATTR: &[u8] = b"system.cairn.label";
-/// The label of a directory that exists only because the key of an object leads through it. From feature level 7 on,
-/// the label ends when anybody changes or renames the directory.
+/// The label of a directory that exists only because the key of an object leads through it. The label
+/// ends when anybody changes or renames the directory.
 pub const IMPLICIT_LABEL: &[u8] = b"implicit";
 /// The label of a directory that was deleted as an object while it still had entries. It ends like [`IMPLICIT_LABEL`].
 pub const DELETED_LABEL: &[u8] = b"deleted";
@@ -45,8 +45,8 @@ pub enum Condition {
         /// The version of its data.
         data_version: DataVersion,
     },
-    /// The name must refer to an inode with this label. The errors are those of `Unchanged`. From feature level 7 on,
-    /// the removal of a directory on this condition fails with `NotPermitted` if a setting would be lost with it.
+    /// The name must refer to an inode with this label. The errors are those of `Unchanged`. The removal of
+    /// a directory on this condition fails with `NotPermitted` if a setting would be lost with it.
     Labeled(Bytes),
 }
 

@@ -95,7 +95,6 @@ pub enum Query {
         /// The maximum number of inodes to return.
         limit: u32,
     },
-    // The following variants were added in cairn/3.
     /// Like `Extents`, but limits prefetching: the response contains at most `spare` extents beyond the range that the
     /// client needs now.
     SomeExtents {
@@ -137,7 +136,6 @@ pub enum Query {
         /// The names of the attributes. More than [`super::publication::CONTENTS_XATTRS_MAX`] are `Invalid`.
         xattrs: Vec<Bytes>,
     },
-    // The following variants were added in cairn/4.
     /// Returns whether an inode is a directory or has a name below it. No lease covers the result.
     LiesWithin {
         /// The inode.
@@ -146,7 +144,7 @@ pub enum Query {
         top: InodeId,
     },
     /// Lists the directories strictly below a directory that contain [`super::publication::UPLOADS_DIRECTORY`]. No
-    /// lease covers the result. The error is `NotSupported` below feature level 7.
+    /// lease covers the result.
     UploadHolders {
         /// The directory.
         directory: InodeId,
@@ -160,7 +158,6 @@ pub enum Query {
         /// The files. Those beyond the limit `files_per_query` are omitted.
         inodes: Vec<InodeId>,
     },
-    // The following variants were added in cairn/6.
     /// Looks up the names that an application is expected to use next. The response has the entries that exist, in the
     /// order of the request. An inode whose exclusive lease another session keeps has no attributes.
     Lookups {
@@ -177,26 +174,26 @@ pub enum Query {
 
 crate::requests! {
     Query => QueryResult;
-    V1 Lookup | Attributes | Parent -> Attributes: { Attributes(attributes) => attributes }
-    V1 ReadLink | Xattr -> Bytes: { Bytes(bytes) => bytes }
-    V1 ReadDirectory -> (Vec<DirectoryEntry>, bool, u64): {
+    Lookup | Attributes | Parent -> Attributes: { Attributes(attributes) => attributes }
+    ReadLink | Xattr -> Bytes: { Bytes(bytes) => bytes }
+    ReadDirectory -> (Vec<DirectoryEntry>, bool, u64): {
         Entries { entries, end, last_cookie } => (entries, end, last_cookie)
     }
-    V1 Extents -> (Vec<Extent>, u64): { Extents { extents, complete_to, .. } => (extents, complete_to) }
-    V1 Xattrs -> Vec<Bytes>: { Names(names) => names }
-    V1 Statfs -> Statfs: { Statfs(statfs) => statfs }
-    V1 LockInTheWay -> Option<HeldLock>: { Lock(held) => held }
-    V1 KeptForReaders -> Vec<InodeId>: { Inodes(inodes) => inodes }
-    V3 SomeExtents -> (Vec<Extent>, u64): { Extents { extents, complete_to, .. } => (extents, complete_to) }
-    V3 Neighbors -> (Vec<(Name, InodeId)>, bool, bool): { Neighbors { names, start, end } => (names, start, end) }
-    V3 Scan -> (Vec<ScannedName>, bool): { Scanned { entries, end } => (entries, end) }
-    V3 Contents -> (Vec<Option<Bytes>>, Option<Vec<Extent>>, DataVersion): {
+    Extents -> (Vec<Extent>, u64): { Extents { extents, complete_to, .. } => (extents, complete_to) }
+    Xattrs -> Vec<Bytes>: { Names(names) => names }
+    Statfs -> Statfs: { Statfs(statfs) => statfs }
+    LockInTheWay -> Option<HeldLock>: { Lock(held) => held }
+    KeptForReaders -> Vec<InodeId>: { Inodes(inodes) => inodes }
+    SomeExtents -> (Vec<Extent>, u64): { Extents { extents, complete_to, .. } => (extents, complete_to) }
+    Neighbors -> (Vec<(Name, InodeId)>, bool, bool): { Neighbors { names, start, end } => (names, start, end) }
+    Scan -> (Vec<ScannedName>, bool): { Scanned { entries, end } => (entries, end) }
+    Contents -> (Vec<Option<Bytes>>, Option<Vec<Extent>>, DataVersion): {
         Contents { values, extents, data_version } => (values, extents, data_version)
     }
-    V4 LiesWithin -> bool: { LiesWithin(is_inside) => is_inside }
-    V4 UploadHolders -> (Vec<(InodeId, u32)>, Option<u64>): { UploadHolders { found, next } => (found, next) }
-    V4 Files -> Vec<(Attributes, Option<Vec<Extent>>)>: { Files(files) => files }
-    V6 Lookups -> Vec<DirectoryEntry>: { Entries { entries, .. } => entries }
+    LiesWithin -> bool: { LiesWithin(is_inside) => is_inside }
+    UploadHolders -> (Vec<(InodeId, u32)>, Option<u64>): { UploadHolders { found, next } => (found, next) }
+    Files -> Vec<(Attributes, Option<Vec<Extent>>)>: { Files(files) => files }
+    Lookups -> Vec<DirectoryEntry>: { Entries { entries, .. } => entries }
 }
 
 impl Query {
@@ -258,7 +255,6 @@ pub enum QueryResult {
     Lock(Option<HeldLock>),
     /// Inodes.
     Inodes(Vec<InodeId>),
-    // The following variants were added in cairn/3.
     /// Consecutive entries of a directory. No other entry lies between the first and the last name.
     Neighbors {
         /// The names in ascending order, each with the inode that it refers to.
@@ -284,7 +280,6 @@ pub enum QueryResult {
         /// The version of the data.
         data_version: DataVersion,
     },
-    // The following variants were added in cairn/4.
     /// Whether the inode lies within the directory.
     LiesWithin(bool),
     /// A page of the directories that contain uploads. It can be empty even if another page follows.

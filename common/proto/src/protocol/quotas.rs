@@ -120,8 +120,6 @@ pub struct QuotaSummary {
     pub full: u64,
     /// The fullest of the quotas that are nearly full or full, in descending order.
     pub fullest: Vec<DirectoryUsage>,
-    /// Whether the cluster is still counting the files from before feature level 6. All usage is too low until then.
-    pub is_counting: bool,
 }
 
 /// Which of an inode's two owners a count goes by.
@@ -189,12 +187,7 @@ pub enum QuotaReply {
     /// The request succeeded and has no result.
     Done,
     /// The usage of one directory.
-    Usage {
-        /// The usage.
-        usage: DirectoryUsage,
-        /// As in [`QuotaSummary`].
-        is_counting: bool,
-    },
+    Usage(DirectoryUsage),
     /// A page of directories, which may be empty even if more pages follow.
     Page {
         /// The directories.

@@ -1,8 +1,10 @@
-//! The chunk servers that are running, but whose registration the leader refuses.
+//! The programs that are running, but that the cluster refuses.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
+
+use super::{Protocol, Role};
 
 /// A chunk server whose latest attempt to register was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,4 +17,17 @@ pub struct RefusedServer {
     pub moved_from: Option<SocketAddr>,
     /// The cause of the refusal, and the remedy.
     pub reason: String,
+}
+
+/// A peer with which a server has recently had no connection, because it speaks another protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedPeer {
+    /// The address of its machine.
+    pub address: IpAddr,
+    /// The role and the name in its certificate, or `None` if it has shown none that the cluster admits.
+    pub certificate: Option<(Role, String)>,
+    /// The protocol that it speaks.
+    pub protocol: Protocol,
+    /// The milliseconds since the last attempt to connect.
+    pub silent_ms: u64,
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{InodeId, SnapshotId};
 use crate::protocol::quotas::Usage;
 
-/// A request about a restore. Below feature level 7, all but `Survey` fail with `NotSupported`.
+/// A request about a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreRequest {
     /// Asks what a restore of this directory has to take into account.
@@ -45,9 +45,9 @@ pub enum RestoreRequest {
 
 crate::requests! {
     RestoreRequest => RestoreReply;
-    V4 Survey -> Survey: { Survey(survey) => survey }
-    V4 Begin | End | CopySettings -> (): { Done => () }
-    V4 Attachments -> Vec<Attachments>: { Attachments(found) => found }
+    Survey -> Survey: { Survey(survey) => survey }
+    Begin | End | CopySettings -> (): { Done => () }
+    Attachments -> Vec<Attachments>: { Attachments(found) => found }
 }
 
 /// The response to a [`RestoreRequest`].
@@ -64,9 +64,6 @@ pub enum RestoreReply {
 /// What a restore of one directory has to take into account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
-    /// Whether the cluster is at feature level 7. It then grants exemptions, and counts extended attributes and the
-    /// targets of symbolic links.
-    pub is_supported: bool,
     /// Whether a directory strictly below may have a quota.
     pub has_nested_quotas: bool,
 }

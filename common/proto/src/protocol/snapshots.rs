@@ -166,10 +166,8 @@ pub enum SnapshotRequest {
     },
     /// Returns the totals. Metadata servers may also send this request.
     Summary,
-    // The following variants were added in cairn/4.
     /// Places, releases or lists holds.
     Holds(HoldRequest),
-    // The following variants were added in cairn/5.
     /// Returns a temporary snapshot of what is stored in a directory now, and recalls nothing. The snapshot is new only
     /// if the directory has changed. The leader deletes it unless it is held. Response: `Created`.
     Watch {
@@ -193,7 +191,6 @@ pub enum SnapshotReply {
     Directories(Vec<SnapshotDirectory>),
     /// The totals.
     Summary(SnapshotSummary),
-    // The following variants were added in cairn/4.
     /// The outcome of a request about holds.
     Holds(HoldReply),
 }
@@ -238,19 +235,17 @@ pub fn is_for_watch(uuid: SnapshotUuid) -> bool {
 
 /// Returns the name that a schedule gives to a snapshot: the time in UTC, formatted as `%Y-%m-%d_%H%M%S`.
 pub fn name_for_time(time: Timestamp) -> String {
-    let at = utc(time);
-    let (date, (hour, minute, second)) = (at.date(), at.to_hms());
-    format!("{date}_{hour:02}{minute:02}{second:02}")
+    utc(time).strftime("%Y-%m-%d_%H%M%S").to_string()
 }
 
 /// Returns the number of months between the year 0 and a time, in UTC.
 pub fn month_of(time: Timestamp) -> i64 {
     let at = utc(time);
-    i64::from(at.year()) * 12 + i64::from(u8::from(at.month()))
+    i64::from(at.year()) * 12 + i64::from(at.month())
 }
 
-fn utc(time: Timestamp) -> time::OffsetDateTime {
-    time::OffsetDateTime::from_unix_timestamp(time.seconds).unwrap_or(time::OffsetDateTime::UNIX_EPOCH)
+fn utc(time: Timestamp) -> jiff::civil::DateTime {
+    jiff::tz::Offset::UTC.to_datetime(jiff::Timestamp::from_second(time.seconds).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -190,7 +190,7 @@ pub struct TrashPeriod {
 }
 
 /// A client's request about the trash. Except for `Shown` and `Query`, the grant must include the user root. The error
-/// is `NotSupported` below feature level 8. It is `Stale` if the subject has expired, or if the grant does not cover it.
+/// is `Stale` if the subject has expired, or if the grant does not cover it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrashRequest {
     /// Returns the period that the trash covers, and whether this existing directory lies in an excluded subtree.
@@ -233,7 +233,6 @@ pub enum TrashRequest {
         /// The offset at which the page begins.
         from: u64,
     },
-    // The following variants were added in cairn/6.
     /// Lists what users may recover from an existing or a removed directory. The error is `NotSupported` while
     /// browsing is off.
     Shown {
@@ -255,16 +254,16 @@ pub enum TrashRequest {
 
 crate::requests! {
     TrashRequest => TrashReply;
-    V5 Period -> (TrashPeriod, bool): { Period(period, is_excluded) => (period, is_excluded) }
-    V5 Directories -> (Vec<TrashDirectory>, Option<InodeId>): { Directories(page, next) => (page, next) }
-    V5 Entries -> (Vec<TrashEntry>, Option<TrashKey>): { Entries(page, next) => (page, next) }
-    V5 Xattrs -> (Vec<(Bytes, Bytes)>, bool): { Xattrs(page, more) => (page, more) }
-    V5 Extents -> (Vec<Extent>, u64): { Extents(page, end) => (page, end) }
-    V5 CopySettings -> (): { Done => () }
-    V6 Shown -> ShownPage: { Shown(page) => page }
-    V6 Query -> QueryResult: { Answered(answer) => answer }
-    V6 Search -> TrashFinds: { Finds(page) => page }
-    V6 Label -> Bytes: { Label(label) => label }
+    Period -> (TrashPeriod, bool): { Period(period, is_excluded) => (period, is_excluded) }
+    Directories -> (Vec<TrashDirectory>, Option<InodeId>): { Directories(page, next) => (page, next) }
+    Entries -> (Vec<TrashEntry>, Option<TrashKey>): { Entries(page, next) => (page, next) }
+    Xattrs -> (Vec<(Bytes, Bytes)>, bool): { Xattrs(page, more) => (page, more) }
+    Extents -> (Vec<Extent>, u64): { Extents(page, end) => (page, end) }
+    CopySettings -> (): { Done => () }
+    Shown -> ShownPage: { Shown(page) => page }
+    Query -> QueryResult: { Answered(answer) => answer }
+    Search -> TrashFinds: { Finds(page) => page }
+    Label -> Bytes: { Label(label) => label }
 }
 
 /// The response to a [`TrashRequest`].
@@ -282,7 +281,6 @@ pub enum TrashReply {
     Xattrs(Vec<(Bytes, Bytes)>, bool),
     /// A page of extents, and the offset up to which it is complete.
     Extents(Vec<Extent>, u64),
-    // The following variants were added in cairn/6.
     /// A page of `.cairn-trash`.
     Shown(ShownPage),
     /// The result of a query.
@@ -293,7 +291,7 @@ pub enum TrashReply {
     Label(Bytes),
 }
 
-/// An administrator's request about the trash. Changes need feature level 8.
+/// An administrator's request about the trash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrashAdminRequest {
     /// Sets the retention time, also for the existing entries.
@@ -318,8 +316,7 @@ pub enum TrashAdminRequest {
     Purge(Vec<TrashKey>),
     /// Returns the totals. It needs no quorum.
     Summary,
-    // The following variants were added in cairn/6.
-    /// Decides whether mounts show `.cairn-trash`. It needs feature level 9.
+    /// Decides whether mounts show `.cairn-trash`.
     Browse {
         /// Whether they do. They show only what has been removed since browsing was last off.
         on: bool,
@@ -344,7 +341,6 @@ pub enum TrashAdminReply {
     Exclusions(Vec<(InodeId, Option<Vec<u8>>)>),
     /// The totals.
     Summary(TrashSummary),
-    // The following variants were added in cairn/6.
     /// Whether mounts show `.cairn-trash`.
     Browsable(bool),
     /// What a page of the trash has of old entries.

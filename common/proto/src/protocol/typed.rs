@@ -1,12 +1,11 @@
-//! Ties each request to its wire version and to its response. Every enum of requests has one table, written with
-//! [`requests!`](crate::requests). A variant that is missing from the table does not compile. A caller wraps its
-//! request in [`typed!`](crate::typed), and receives the contents of the right response instead of the enum of all
-//! responses.
+//! Ties each request to its response. Every enum of requests has one table, written with
+//! [`requests!`](crate::requests). A caller wraps its request in [`typed!`](crate::typed), and receives the contents of
+//! the right response instead of the enum of all responses.
 
-use super::{Service, Versioned};
+use super::Service;
 
 /// An enum of requests that has a table.
-pub trait Request: Versioned {
+pub trait Request {
     /// The enum of the responses.
     type Reply;
     /// The type that has one function per request, which unpacks the response to that request.
@@ -58,11 +57,11 @@ macro_rules! typed {
     };
 }
 
-/// Defines the table of an enum of requests. Each row has the form `Version Request | ... -> Type: { responses }`,
-/// where the responses are match arms that produce the type. `(Other)` stands for the responses of another row.
+/// Defines the table of an enum of requests. Each row has the form `Request | ... -> Type: { responses }`, where the
+/// responses are match arms that produce the type. A request that is missing from the table does not compile.
 ///
-/// `Request[field: Nested]` also requires the version of the nested request in that field. A header that ends with
-/// `within Requests::Variant => Replies` makes [`typed!`](crate::typed) wrap the request in that variant.
+/// A header that ends with `within Requests::Variant => Replies` makes [`typed!`](crate::typed) wrap the request in that
+/// variant.
 #[macro_export]
 macro_rules! requests {
     ($requests:ident => $replies:ident within $outer:ident::$variant:ident => $outer_replies:ident; $($rows:tt)+) => {
@@ -78,23 +77,17 @@ macro_rules! requests {
         $crate::requests!(@table $requests $replies [] $requests, $replies, Some; $($rows)+);
     };
     (@table $requests:ident $replies:ident [$($wrap:tt)*] $sent:ty, $received:ty, $unwrap:expr;
-        $($version:ident $($name:ident $([$field:tt: $nested:ty])?)|+ -> $contents:ty: $arms:tt)+
+        $($($name:ident)|+ -> $contents:ty: $arms:tt)+
     ) => {
         #[allow(non_snake_case, unreachable_pub, unused_parens, unused_braces, dead_code, clippy::type_complexity)]
         const _: () = {
-            use $crate::protocol::{Request, Versioned, WireVersion};
-
-            impl Versioned for $requests {
-                fn wire_version(&self) -> WireVersion {
-                    match self {
-                        $($(Self::$name { $($field: nested,)? .. } => {
-                            WireVersion::$version$(.max(<$nested>::wire_version(nested)))?
-                        })+)+
-                    }
+            fn is_in_table(request: &$requests) {
+                match request {
+                    $($($requests::$name { .. } => {})+)+
                 }
             }
 
-            impl Request for $requests {
+            impl $crate::protocol::Request for $requests {
                 type Reply = $replies;
                 type Table = ReplyTable;
             }
@@ -114,9 +107,6 @@ macro_rules! requests {
                 })+)+
             }
         };
-    };
-    (@unpack $reply:expr, $replies:ident ($other:ident)) => {
-        Self::$other($reply)
     };
     (@unpack $reply:expr, $replies:ident {
         $($variant:ident $(($($items:tt)*))? $({$($fields:tt)*})? => $value:expr),+ $(,)?

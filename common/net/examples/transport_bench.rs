@@ -117,7 +117,6 @@ async fn run(
                         timeout: Duration::from_secs(10),
                         header: header.clone(),
                         payload: vec![payload.clone()],
-                        version: Default::default(),
                     };
                     let sent = Instant::now();
                     match transport.call(address, call).await {

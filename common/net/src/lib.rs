@@ -1,6 +1,5 @@
 //! Connections between Cairn programs: certificates, the QUIC and local transports, and finding the metadata leader.
 
-pub mod compat;
 pub mod exit_status;
 pub mod identity;
 pub mod membership;

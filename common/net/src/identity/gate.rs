@@ -1,6 +1,7 @@
 //! The access list that a process currently applies, shared by its server and its transport.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,15 +45,6 @@ pub struct Gate {
 struct Watchers {
     last: u64,
     waiting: BTreeMap<u64, (ShownCertificate, oneshot::Sender<()>)>,
-}
-
-/// Removes a watcher when its connection ends.
-struct Watching<'g>(&'g Gate, u64);
-
-impl Drop for Watching<'_> {
-    fn drop(&mut self) {
-        self.0.watchers.lock().waiting.remove(&self.1);
-    }
 }
 
 /// Implements the rule of [`Gate::revoked`].
@@ -125,7 +117,7 @@ impl Gate {
             let number = watchers.last + 1;
             watchers.last = number;
             watchers.waiting.insert(number, (shown.clone(), sender));
-            Watching(self, number)
+            DropGuard::new(number, |number| drop(self.watchers.lock().waiting.remove(&number)))
         };
         let _ = excluded.await;
     }

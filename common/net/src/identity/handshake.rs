@@ -42,7 +42,7 @@ macro_rules! signatures_of_tls13 {
 
 pub(super) use signatures_of_tls13;
 
-/// Prefers X25519, as all releases do. By default, rustls computes shares for ML-KEM and P-384 in every handshake. These
+/// Prefers X25519. By default, rustls computes shares for ML-KEM and P-384 in every handshake. These
 /// need more time and a second packet, which matters when all clients connect to a new leader at once.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     use aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};

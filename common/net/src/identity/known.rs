@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use super::credentials::Current;
 use super::ends::{renewal, warning};
-use super::{Gate, PeerCertificates, ShownCertificate, parse_certificate};
+use super::{Gate, PeerCertificates, RefusedPeers, ShownCertificate, parse_certificate};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::certificates::CertificateStatus;
+use cairn_proto::protocol::refused_servers::RefusedPeer;
 
 /// If the certificate of a client or administrator has been expired for longer than this, the report omits the
 /// certificate. Such a certificate may no longer be in use.
@@ -21,6 +22,7 @@ const MAX_USERS: usize = 100;
 pub struct KnownCertificates {
     pub(super) current: Arc<Current>,
     pub(super) peers: Arc<PeerCertificates>,
+    pub(super) refused: Arc<RefusedPeers>,
     pub(super) gate: Arc<Gate>,
 }
 
@@ -28,6 +30,11 @@ impl KnownCertificates {
     /// Returns the gate of this server.
     pub fn gate(&self) -> &Arc<Gate> {
         &self.gate
+    }
+
+    /// Returns the peers that this server has recently refused because they speak another protocol.
+    pub fn refused_peers(&self) -> Vec<RefusedPeer> {
+        self.refused.list()
     }
 
     /// Returns the certificate that this server presents.

@@ -1,8 +1,10 @@
 //! Tracks when the certificates of this process's peers expire, so that an administrator can be warned in time. The
 //! transport records each certificate that it admits.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
+use lru::LruCache;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 
@@ -11,52 +13,37 @@ use super::period::Period;
 use cairn_proto::protocol::Role;
 
 /// The maximum number of peers that are remembered. The peer that connected least recently is evicted first.
-const PEERS: usize = 20_000;
+const PEERS: NonZeroUsize = NonZeroUsize::new(20_000).expect("the limit is positive");
 
 /// The validity periods of peers' certificates. Each [`super::Identity`] has one instance, which the process's server
 /// and transport share.
-#[derive(Debug, Default)]
-pub struct PeerCertificates {
-    known: Mutex<Known>,
-}
-
-#[derive(Debug, Default)]
-struct Known {
-    peers: HashMap<(Role, String), Noted>,
-    count: u64,
-}
-
 #[derive(Debug)]
-struct Noted {
-    period: Period,
-    /// The sequence number of the peer's latest connection.
-    order: u64,
+pub struct PeerCertificates {
+    known: Mutex<LruCache<(Role, String), Period>>,
+}
+
+impl Default for PeerCertificates {
+    fn default() -> Self {
+        Self { known: Mutex::new(LruCache::sparse(PEERS)) }
+    }
 }
 
 impl PeerCertificates {
     /// Records a certificate that TLS has verified.
     pub(crate) fn note(&self, certificate: &CertificateDer<'_>) {
         let (Ok(peer), Some(period)) = (peer_of_certificate(certificate), Period::of(certificate)) else { return };
-        let mut known = self.known.lock();
-        known.count += 1;
-        let noted = Noted { period, order: known.count };
-        known.peers.insert((peer.role, peer.name), noted);
-        if known.peers.len() > PEERS
-            && let Some(oldest) = known.peers.iter().min_by_key(|(_, noted)| noted.order).map(|(key, _)| key.clone())
-        {
-            known.peers.remove(&oldest);
-        }
+        self.known.lock().put((peer.role, peer.name), period);
     }
 
     /// Returns the expiry, in seconds since 1970, of the certificate that this peer presented most recently. Returns
     /// `None` if the peer is unknown.
     pub fn until_s(&self, role: Role, name: &str) -> Option<i64> {
-        self.known.lock().peers.get(&(role, name.to_owned())).map(|noted| noted.period.until_s)
+        self.known.lock().peek(&(role, name.to_owned())).map(|period| period.until_s)
     }
 
     /// Returns the validity period of the certificate that each peer presented most recently.
     pub(super) fn periods(&self) -> BTreeMap<(Role, String), Period> {
-        self.known.lock().peers.iter().map(|(peer, noted)| (peer.clone(), noted.period)).collect()
+        self.known.lock().iter().map(|(peer, period)| (peer.clone(), *period)).collect()
     }
 }
 
@@ -82,6 +69,6 @@ mod tests {
         assert!((ends[1] - ends[0] - 4 * 86_400).abs() < 60, "{ends:?}");
         assert_eq!(peers.until_s(Role::Metadata, "chunk1"), None);
         peers.note(&CertificateDer::from(b"no certificate".to_vec()));
-        assert_eq!(peers.known.lock().peers.len(), 1);
+        assert_eq!(peers.known.lock().len(), 1);
     }
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::credentials::{Credentials, Current};
 use super::ends::{self, CertificateEnds};
 use super::handshake::is_signed_by;
-use super::{Gate, IdentityError, KnownCertificates, PeerCertificates, Renewable};
+use super::{Gate, IdentityError, KnownCertificates, PeerCertificates, RefusedPeers, Renewable};
 use crate::transport::PeerIdentity;
 use cairn_proto::clock::Clock;
 use cairn_proto::protocol::join_token::AuthorityPin;
@@ -27,6 +28,7 @@ pub struct Identity {
     peer: PeerIdentity,
     current: Arc<Current>,
     peers: Arc<PeerCertificates>,
+    refused: Arc<RefusedPeers>,
     gate: Arc<Gate>,
     files: IdentityFiles,
     renewed: Option<PathBuf>,
@@ -56,6 +58,7 @@ impl Identity {
             peer: credentials.peer.clone(),
             current: Current::new(credentials),
             peers: Arc::default(),
+            refused: Arc::default(),
             gate: Arc::default(),
             files: files.clone(),
             renewed: renewed.map(Path::to_owned),
@@ -134,7 +137,8 @@ impl Identity {
 
     /// Returns all certificates that this process knows.
     pub fn known(&self) -> KnownCertificates {
-        KnownCertificates { current: self.current.clone(), peers: self.peers.clone(), gate: self.gate.clone() }
+        let Self { current, peers, refused, gate, .. } = self.clone();
+        KnownCertificates { current, peers, refused, gate }
     }
 
     /// Returns the certificates of the trusted CAs.
@@ -144,12 +148,8 @@ impl Identity {
 
     /// Returns the trusted CAs in the format of a `ca.pem` file.
     pub fn trusted_pem(&self) -> String {
-        let mut base64 = data_encoding::BASE64.specification();
-        (base64.wrap.width, base64.wrap.separator) = (64, "\n".to_owned());
-        let base64 = base64.encoding().expect("this is the line format of PEM");
-        let pem = |der: &CertificateDer<'_>| {
-            format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", base64.encode(der))
-        };
+        let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+        let pem = |der: &CertificateDer<'_>| pem::encode_config(&Pem::new("CERTIFICATE", der.to_vec()), config);
         self.current.get().trusted.iter().map(pem).collect()
     }
 
@@ -167,6 +167,10 @@ impl Identity {
     pub fn trusts(&self, certificate_pem: &str) -> bool {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate_pem.as_bytes()).map_while(Result::ok).collect();
         self.current.get().trusted.iter().any(|authority| is_signed_by(&chain, authority, UnixTime::now()))
+    }
+
+    pub(crate) fn refused(&self) -> &Arc<RefusedPeers> {
+        &self.refused
     }
 
     pub(super) fn current(&self) -> &Arc<Current> {

@@ -1,4 +1,4 @@
-//! Builds TLS configurations. They allow only TLS 1.3, use certificates on both sides, and negotiate the wire version
+//! Builds TLS configurations. They allow only TLS 1.3, use certificates on both sides, and compare protocols
 //! with ALPN. The crypto provider is always aws-lc-rs, never the process default. 0-RTT is disabled, because early data
 //! would allow a mutation to be replayed.
 
@@ -16,8 +16,15 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Distinguishe
 use super::credentials::Current;
 use super::handshake::{provider, server_verifier, signatures_of_tls13, trusting};
 use super::{Identity, IdentityError};
-use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::join_token::AuthorityPin;
+use cairn_proto::protocol::{PROTOCOL, Protocol};
+
+/// Returns the names of a protocol and of all earlier ones, newest first. A handshake without a common name would fail
+/// before either side knows what the other is. So a caller also offers the earlier names, and a server accepts every
+/// name. The handshake then reveals a peer's protocol, and the transport closes the connection unless it is its own.
+fn names_up_to(newest: Protocol) -> Vec<Vec<u8>> {
+    (1..=newest.0).rev().map(|number| Protocol(number).to_string().into_bytes()).collect()
+}
 
 /// Supplies the current certificates and verifiers to each handshake.
 #[derive(Debug)]
@@ -41,7 +48,7 @@ pub fn server_config(identity: &Identity, admits_guests: bool) -> Result<ServerC
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(newest.clone())
         .with_cert_resolver(newest);
-    config.alpn_protocols = WireVersion::offered();
+    config.alpn_protocols = names_up_to(Protocol(u8::MAX));
     config.max_early_data_size = 0;
     // Session resumption is disabled, because a resumed session would not detect that the client's certificate has
     // expired.
@@ -57,7 +64,7 @@ pub fn client_config(identity: &Identity) -> Result<ClientConfig, IdentityError>
         .dangerous()
         .with_custom_certificate_verifier(newest.clone())
         .with_client_cert_resolver(newest);
-    config.alpn_protocols = WireVersion::offered();
+    config.alpn_protocols = names_up_to(PROTOCOL);
     Ok(config)
 }
 
@@ -122,7 +129,7 @@ pub fn guest_config(authority: AuthorityPin) -> Result<ClientConfig, IdentityErr
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PinnedAuthority(authority)))
         .with_no_client_auth();
-    config.alpn_protocols = WireVersion::offered();
+    config.alpn_protocols = names_up_to(PROTOCOL);
     Ok(config)
 }
 
@@ -157,6 +164,6 @@ pub fn client_config_without_certificate(authority: &CertificateDer<'static>) ->
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(trusting(std::slice::from_ref(authority))?)
         .with_no_client_auth();
-    config.alpn_protocols = WireVersion::offered();
+    config.alpn_protocols = names_up_to(PROTOCOL);
     Ok(config)
 }

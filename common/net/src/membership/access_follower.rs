@@ -13,7 +13,6 @@ use tokio::task::JoinHandle;
 
 use super::leader::Round;
 use super::leader_search::LeaderSearch;
-use crate::compat;
 use crate::identity::{AccessList, Gate, Identity, read_access_list, write_access_list};
 use crate::transport::{Transport, TransportError, ask};
 use cairn_proto::ids::ClusterId;
@@ -50,7 +49,7 @@ pub fn follow_access_list(
         }
     }
     gate.set_awaits_leader(role != Role::Metadata);
-    let mut follower = Follower { gate: gate.clone(), transport, role, search, leader: None };
+    let mut follower = Follower { gate: gate.clone(), transport, search, leader: None };
     let stored = gate.list().version();
     cairn_runtime::task::spawn(async move {
         let following = async move {
@@ -78,7 +77,6 @@ async fn keep_in_file(gate: Arc<Gate>, cluster: ClusterId, file: Option<PathBuf>
 struct Follower {
     gate: Arc<Gate>,
     transport: Arc<dyn Transport>,
-    role: Role,
     search: LeaderSearch,
     /// The server that last responded as the leader.
     leader: Option<SocketAddr>,
@@ -101,20 +99,13 @@ impl Follower {
         servers.sort_by_key(|server| Some(*server) == former);
         let mut round = Round::new(servers.into_iter().chain(former));
         while let Some(server) = round.next_server() {
-            match self.fetch_from(server, 0).await {
+            match self.fetch_from(server).await {
                 Ok(true) => {
                     self.leader = Some(server);
                     return self.gate.set_awaits_leader(false);
                 }
                 Ok(false) => {}
                 Err(error) => round.failed(server, error),
-            }
-        }
-        // A server that is too old to provide an access list may or may not be the leader.
-        for (server, error) in round.failures() {
-            if error.is_unsupported() && (self.role != Role::Chunk || self.fetch_revocations(*server).await) {
-                self.gate.set_awaits_leader(false);
-                break;
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -125,28 +116,22 @@ impl Follower {
     async fn await_changes(&self, leader: SocketAddr) -> Result<bool, TransportError> {
         let (known, wait_ms) = (self.gate.list(), ACCESS_POLL_MS);
         let message = typed!(JoiningRequest::AccessChanges { known: known.version(), wait_ms });
-        let changes =
-            match ask(&*self.transport, leader, TIMEOUT + Duration::from_millis(wait_ms.into()), &message).await {
-                Ok(Some(changes)) => changes,
-                Ok(None) => return Ok(true),
-                Err(error) if error.is_unsupported() => return self.fetch_from(leader, wait_ms).await,
-                Err(error) => return Err(error),
-            };
+        let timeout = TIMEOUT + Duration::from_millis(wait_ms.into());
+        let Some(changes) = ask(&*self.transport, leader, timeout, &message).await? else { return Ok(true) };
         match known.with_changes(changes).filter(|list| list.version().lineage >= self.gate.list().version().lineage) {
             Some(list) => self.gate.install(Arc::new(list)),
-            None => return self.fetch_from(leader, 0).await,
+            None => return self.fetch_from(leader).await,
         }
         Ok(true)
     }
 
     /// Returns whether the server is the leader, in which case this process now applies its access list.
-    async fn fetch_from(&self, server: SocketAddr, wait_ms: u32) -> Result<bool, TransportError> {
+    async fn fetch_from(&self, server: SocketAddr) -> Result<bool, TransportError> {
         let known = self.gate.list().version();
         let (mut entries, mut reading) = (Vec::new(), None);
         loop {
-            let message = typed!(JoiningRequest::AccessList { known, from: entries.len() as u64, wait_ms });
-            let timeout = TIMEOUT + Duration::from_millis(wait_ms.into());
-            let Some(page) = ask(&*self.transport, server, timeout, &message).await? else { return Ok(true) };
+            let message = typed!(JoiningRequest::AccessList { known, from: entries.len() as u64 });
+            let Some(page) = ask(&*self.transport, server, TIMEOUT, &message).await? else { return Ok(true) };
             if *reading.get_or_insert(page.version) != page.version {
                 (entries, reading) = (Vec::new(), None);
                 continue;
@@ -167,20 +152,5 @@ impl Follower {
             }
             return Ok(page.is_current);
         }
-    }
-
-    /// Fetches the revocations from a server that is too old to provide an access list. Returns true if this process
-    /// now has the cluster's revocations.
-    async fn fetch_revocations(&self, server: SocketAddr) -> bool {
-        let Some(list) = compat::revocations_as_access_list(&*self.transport, server, TIMEOUT).await else {
-            return false;
-        };
-        // Older servers do not report a lineage, so keep the lineage of the current list. The lineage
-        // (`AccessVersion::lineage`) increases when the cluster is restored or recovered.
-        let list = list.with_lineage(self.gate.list().version().lineage);
-        if list.version() != self.gate.list().version() {
-            self.gate.install(Arc::new(list));
-        }
-        true
     }
 }

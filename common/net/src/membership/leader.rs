@@ -5,7 +5,7 @@
 //! The leader may delay a request while it waits for other clients. Such a leader is not treated as failed, as long as
 //! it responds to other requests.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub struct Leader {
     /// Paces the attempts while the leader is unknown.
     pub search: LeaderSearch,
     /// Returns whether an error ends a call. A wrong certificate does so only after as many attempts as there are
-    /// servers.
+    /// servers, and another protocol only if a majority of the servers speaks it.
     is_final: fn(&TransportError) -> bool,
     /// The server that responded last, and the time of its response.
     answered: Mutex<Option<(SocketAddr, Instant)>>,
@@ -90,9 +90,15 @@ impl Leader {
     ) -> Result<R, LeaderError> {
         let begun = Instant::now();
         let (mut backoff, mut identity_refusals, mut tried) = (BACKOFF, 0, String::from("nobody"));
+        // The errors of the servers that speak another protocol.
+        let mut incompatible = BTreeMap::<SocketAddr, String>::new();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
+                let errors = Vec::from_iter(incompatible.into_values());
+                if let Some(error) = errors.first().filter(|_| !errors.contains(&tried)) {
+                    tried = format!("{tried}; also {error}");
+                }
                 return Err(LeaderError::TimedOut { waited: begun.elapsed(), tried });
             }
             let (address, attempted) = (self.route.current(), Instant::now());
@@ -109,9 +115,18 @@ impl Leader {
                     true
                 }
                 Err(Miss::Failed(error)) => {
-                    let is_identity = matches!(error, TransportError::Identity { .. });
-                    identity_refusals += usize::from(is_identity);
-                    if (self.is_final)(&error) && (!is_identity || identity_refusals >= self.route.server_count()) {
+                    let is_conclusive = match error {
+                        TransportError::Identity { .. } => {
+                            identity_refusals += 1;
+                            identity_refusals >= self.route.server_count()
+                        }
+                        TransportError::OtherProtocol { .. } => {
+                            incompatible.insert(address, error.to_string());
+                            incompatible.len() > self.route.server_count() / 2
+                        }
+                        _ => true,
+                    };
+                    if is_conclusive && (self.is_final)(&error) {
                         return Err(LeaderError::Refused(error));
                     }
                     tried = error.to_string();

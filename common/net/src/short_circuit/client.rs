@@ -223,9 +223,9 @@ impl Server {
 }
 
 fn exchange(socket: &UnixStream, wanted: BlockRequest) -> io::Result<Option<(Record, OwnedFd)>> {
-    send(socket.as_fd(), (&wanted, true), None)?;
+    send(socket.as_fd(), &wanted, None)?;
     match receive::<Option<Record>>(socket)? {
-        Some((Some(record), is_compressed, Some(file))) => Ok(Some((Record { is_compressed, ..record }, file))),
+        Some((Some(record), Some(file))) => Ok(Some((record, file))),
         // The file descriptor does not arrive if this process has reached its limit of open files.
         Some(_) => Ok(None),
         None => Err(io::ErrorKind::UnexpectedEof.into()),

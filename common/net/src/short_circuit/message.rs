@@ -1,8 +1,5 @@
 //! The request and the response of short-circuit reads. Each is sent as a length byte, the encoded message, and zero
 //! padding up to a fixed size. A response that contains a record also carries the file descriptor of its segment.
-//!
-//! The last byte of the padding is a flag. In a request, it says that the client can read compressed records. In a
-//! response, it says that the record is compressed. Releases before 0.4.0 send a zero there and ignore what they receive.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -45,22 +42,16 @@ pub struct Record {
     pub bytes_at: u64,
     /// The plain length of the block's data, in bytes.
     pub bytes: u32,
-    /// Whether the data is compressed. This is sent as the flag.
-    #[serde(skip)]
+    /// Whether the data is compressed.
     pub is_compressed: bool,
 }
 
-/// Sends a message and its flag, optionally with a file descriptor.
-pub(super) fn send(
-    socket: BorrowedFd<'_>,
-    (message, flag): (&impl Serialize, bool),
-    file: Option<BorrowedFd<'_>>,
-) -> io::Result<()> {
+/// Sends a message, optionally with a file descriptor.
+pub(super) fn send(socket: BorrowedFd<'_>, message: &impl Serialize, file: Option<BorrowedFd<'_>>) -> io::Result<()> {
     let encoded = codec::encode(message).map_err(io::Error::other)?;
     let mut bytes = [0; MESSAGE_BYTES];
     bytes[0] = encoded.len() as u8;
     bytes.get_mut(1..=encoded.len()).ok_or(io::ErrorKind::InvalidInput)?.copy_from_slice(&encoded);
-    bytes[MESSAGE_BYTES - 1] = flag.into();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     let files = file.as_slice();
@@ -71,8 +62,8 @@ pub(super) fn send(
     if sent == MESSAGE_BYTES { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }
 
-/// Waits for a message and its flag. Returns None if the peer has closed the connection.
-pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, bool, Option<OwnedFd>)>> {
+/// Waits for a message. Returns None if the peer has closed the connection.
+pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, Option<OwnedFd>)>> {
     let (mut bytes, mut space) = ([0; MESSAGE_BYTES], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::WAITALL;
@@ -87,7 +78,7 @@ pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Opti
     }
     let encoded = bytes.get(1..=usize::from(bytes[0])).filter(|_| received.bytes == MESSAGE_BYTES);
     let message = codec::decode(encoded.ok_or(io::ErrorKind::InvalidData)?).map_err(io::Error::other)?;
-    Ok(Some((message, bytes[MESSAGE_BYTES - 1] == 1, file)))
+    Ok(Some((message, file)))
 }
 
 #[cfg(test)]
@@ -96,7 +87,7 @@ mod tests {
     use cairn_proto::block::BlockHash;
     use cairn_proto::ids::PoolId;
 
-    /// The encoding must not change, because clients and chunk servers of different releases communicate.
+    /// The encoding may change only with the protocol, because several releases can speak one protocol.
     #[test]
     fn golden_bytes() {
         let block = BlockId { pool: PoolId(1), hash: BlockHash([0xab; 32]) };
@@ -104,7 +95,7 @@ mod tests {
         assert_eq!(wanted, [&[7, 1][..], &[0xab; 32]].concat());
         let record = Record { segment: 2, groups_at: 192, bytes_at: 300, bytes: 70_000, is_compressed: true };
         let found = codec::encode(&Some(record)).unwrap();
-        assert_eq!(found, [1, 2, 192, 251, 44, 1, 252, 112, 17, 1, 0]);
+        assert_eq!(found, [1, 2, 192, 251, 44, 1, 252, 112, 17, 1, 0, 1]);
         assert_eq!(codec::encode(&None::<Record>).unwrap(), [0]);
     }
 }

@@ -2,6 +2,7 @@
 //! machine has few clients, and the threads do nothing slower than a lookup in the disk's index.
 
 use std::io;
+use std::mem::DropGuard;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -43,21 +44,12 @@ pub fn serve(
     })
 }
 
-/// A guard that shuts a connection down when the guard is dropped. The shutdown also ends the connection's thread.
-struct Open(Arc<UnixStream>);
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        // The call fails only if the connection is already closed.
-        let _ = self.0.shutdown(Shutdown::Both);
-    }
-}
-
 async fn serve_mount(mount: tokio::net::UnixStream, locator: Arc<dyn BlockLocator>) -> io::Result<()> {
     let mount = Arc::new(mount.into_std()?);
     mount.set_nonblocking(false)?;
     mount.set_write_timeout(Some(SEND_TIMEOUT))?;
-    let _open = Open(mount.clone());
+    // The shutdown also ends the connection's thread. It fails only if the connection is already closed.
+    let _open = DropGuard::new(mount.clone(), |mount| drop(mount.shutdown(Shutdown::Both)));
     let (result, ended) = oneshot::channel();
     thread::Builder::new()
         .name("local-mount".to_owned())
@@ -66,11 +58,9 @@ async fn serve_mount(mount: tokio::net::UnixStream, locator: Arc<dyn BlockLocato
 }
 
 fn answer_all(mount: &UnixStream, locator: &dyn BlockLocator) -> io::Result<()> {
-    while let Some((BlockRequest { disk, block }, may_compress, _)) = receive(mount)? {
-        let (record, file) =
-            locator.find(disk, &block).filter(|(record, _)| may_compress || !record.is_compressed).unzip();
-        let is_compressed = record.is_some_and(|record| record.is_compressed);
-        send(mount.as_fd(), (&record, is_compressed), file.as_ref().map(AsFd::as_fd))?;
+    while let Some((BlockRequest { disk, block }, _)) = receive(mount)? {
+        let (record, file) = locator.find(disk, &block).unzip();
+        send(mount.as_fd(), &record, file.as_ref().map(AsFd::as_fd))?;
     }
     Ok(())
 }

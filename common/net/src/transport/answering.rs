@@ -69,7 +69,7 @@ pub(super) fn outcome(result: &Result<Answer, TransportError>) -> &'static str {
         Err(TransportError::Identity { .. }) => "identity",
         Err(TransportError::NoAnswer { .. }) => "no_answer",
         Err(TransportError::Invalid { .. }) => "invalid",
-        Err(TransportError::TooOld { .. }) => "too_old",
+        Err(TransportError::OtherProtocol { .. }) => "other_protocol",
         Err(TransportError::Refused { .. }) => "refused",
     }
 }

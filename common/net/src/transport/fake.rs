@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_proto::codec;
-use cairn_proto::protocol::{ServiceError, WireVersion};
+use cairn_proto::protocol::{PROTOCOL, Protocol, ServiceError};
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending, ready};
 use parking_lot::Mutex;
@@ -30,8 +30,8 @@ pub enum Fault {
     Down,
     /// Calls never end, not even after their timeout.
     Hangs,
-    /// The server supports no newer wire version than this one.
-    Speaks(WireVersion),
+    /// The server speaks the previous protocol.
+    OtherProtocol,
 }
 
 /// A call that a [`FakeTransport`] has recorded.
@@ -154,10 +154,8 @@ impl Transport for FakeTransport {
         match fault {
             Some(Fault::Down) => Err(unreachable(address)),
             Some(Fault::Hangs) => pending().await,
-            Some(Fault::Speaks(speaks)) if call.version > speaks => {
-                Err(TransportError::TooOld { address, speaks, needs: call.version })
-            }
-            _ => (self.responder)(address, call).await,
+            Some(Fault::OtherProtocol) => Err(other_protocol(address)),
+            None => (self.responder)(address, call).await,
         }
     }
 
@@ -194,10 +192,16 @@ pub fn no_answer(address: SocketAddr) -> TransportError {
     TransportError::NoAnswer { address, reason: "the test has lost the message".into() }
 }
 
-/// Returns a call as a server receives it from a peer that supports `version`.
-pub fn incoming(call: Call, from: Option<SocketAddr>, version: WireVersion) -> Incoming {
-    let Call { service, request, timeout, header, payload, .. } = call;
-    Incoming { service, request, timeout, from, certificate: None, version, header, payload: payload.concat().into() }
+/// Returns the error of a call to a server that speaks the previous protocol.
+pub fn other_protocol(address: SocketAddr) -> TransportError {
+    let reason = super::incompatibility::of_server(Some(Protocol(PROTOCOL.0 - 1)));
+    TransportError::OtherProtocol { address, reason, is_earlier: true }
+}
+
+/// Returns a call as a server receives it.
+pub fn incoming(call: Call, from: Option<SocketAddr>) -> Incoming {
+    let Call { service, request, timeout, header, payload } = call;
+    Incoming { service, request, timeout, from, certificate: None, header, payload: payload.concat().into() }
 }
 
 /// Request handlers in this process, by address.
@@ -215,18 +219,13 @@ impl Routes {
         self.0.lock().remove(&address)
     }
 
-    /// Returns the transport of a peer that supports `version`. If the peer is a server, `own` is its address.
-    pub fn link(
-        self: &Arc<Self>,
-        own: Option<SocketAddr>,
-        peer: PeerIdentity,
-        version: WireVersion,
-    ) -> Arc<FakeTransport> {
+    /// Returns the transport of a peer. If the peer is a server, `own` is its address.
+    pub fn link(self: &Arc<Self>, own: Option<SocketAddr>, peer: PeerIdentity) -> Arc<FakeTransport> {
         let (routes, peer) = (self.clone(), Arc::new(peer));
         FakeTransport::unrecorded(move |address, call| {
             let handlers = routes.0.lock();
             let handler = handlers.get(&address).filter(|_| own.is_none_or(|own| handlers.contains_key(&own)));
-            deliver(handler.cloned(), peer.clone(), address, incoming(call, own, version))
+            deliver(handler.cloned(), peer.clone(), address, incoming(call, own))
         })
     }
 }

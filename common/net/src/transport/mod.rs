@@ -6,6 +6,7 @@ mod answering;
 #[cfg(feature = "fake")]
 pub mod fake;
 pub mod frame;
+mod incompatibility;
 pub mod local;
 pub mod quic;
 pub mod transfer_timeout;
@@ -22,7 +23,7 @@ use serde::de::DeserializeOwned;
 use crate::identity::{Gate, ShownCertificate};
 use cairn_proto::codec;
 use cairn_proto::ids::{ClusterId, RequestId};
-use cairn_proto::protocol::{Role, Service, ServiceError, ServiceRequest, Typed, Versioned, WireVersion};
+use cairn_proto::protocol::{RELEASE, Role, Service, ServiceError, ServiceRequest, Typed};
 
 /// An outgoing request.
 #[derive(Clone, Debug)]
@@ -38,9 +39,6 @@ pub struct Call {
     pub header: Bytes,
     /// The raw payload. The buffers are sent in order.
     pub payload: Vec<Bytes>,
-    /// The wire version that introduced the message. The transport does not send the message to older peers, which
-    /// could not decode it.
-    pub version: WireVersion,
 }
 
 /// A request that a server has received.
@@ -57,8 +55,6 @@ pub struct Incoming {
     pub from: Option<SocketAddr>,
     /// The certificate that the peer presented, or `None` for a guest or a simulated peer.
     pub certificate: Option<Arc<ShownCertificate>>,
-    /// The newest wire version that the caller understands. The response must not use a newer one.
-    pub version: WireVersion,
     /// The encoded message.
     pub header: Bytes,
     /// The raw payload.
@@ -100,7 +96,7 @@ impl AdmittedServer {
     }
 }
 
-/// The reason why a call failed. After any error other than `Refused` and `TooOld`, the server may have executed the
+/// The reason why a call failed. After any error other than `Refused` and `OtherProtocol`, the server may have executed the
 /// request.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
@@ -136,15 +132,15 @@ pub enum TransportError {
         /// The cause.
         reason: String,
     },
-    /// The server supports no wire version that includes this message, so the message was not sent.
-    #[error("{address} uses wire version {speaks}, but this request needs {needs}: update the program there first")]
-    TooOld {
+    /// The server belongs to a release with another protocol, so no request was read.
+    #[error("{address}: {reason}")]
+    OtherProtocol {
         /// The server's address.
         address: SocketAddr,
-        /// The newest version that both sides support.
-        speaks: WireVersion,
-        /// The version that introduced the message.
-        needs: WireVersion,
+        /// Both releases, and the remedy.
+        reason: String,
+        /// Whether the server has proven its identity and knows only earlier protocols.
+        is_earlier: bool,
     },
     /// The server responded with an error.
     #[error("{address}: {error}")]
@@ -230,9 +226,14 @@ impl Answer {
 }
 
 impl Incoming {
-    /// Decodes the message.
+    /// Decodes the message. The error is the only response to a request that this release does not know.
     pub fn message<T: DeserializeOwned>(&self) -> Result<T, ServiceError> {
-        codec::decode(&self.header).map_err(|e| ServiceError::Invalid { reason: e.to_string() })
+        codec::decode(&self.header).map_err(|error| ServiceError::Invalid {
+            reason: format!(
+                "this server runs Cairn {RELEASE} and does not know the request; if the caller is newer, upgrade the \
+                 servers first ({error})"
+            ),
+        })
     }
 }
 
@@ -263,13 +264,12 @@ pub async fn request<Q, R>(
     payload: Vec<Bytes>,
 ) -> Result<(R, Bytes), TransportError>
 where
-    Q: Serialize + Versioned + Sync,
+    Q: Serialize + Sync,
     R: DeserializeOwned,
 {
     let invalid = |error| TransportError::invalid(address, error);
     let header = codec::encode(message).map_err(invalid)?.into();
-    let version = message.wire_version();
-    let answer = transport.call(address, Call { service, request, timeout, header, payload, version }).await?;
+    let answer = transport.call(address, Call { service, request, timeout, header, payload }).await?;
     let reply = codec::decode(&answer.header).map_err(invalid)?;
     let payload = match answer.payload.len() {
         0 => Bytes::new(),

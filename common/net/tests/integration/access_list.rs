@@ -10,13 +10,11 @@ use cairn_net::identity::{ACCESS_FILE, AccessList, Closed, Identity, NotAdmitted
 use cairn_net::membership::{LeaderSearch, follow_access_list};
 use cairn_net::transport::fake::{self, FakeTransport, Outcome};
 use cairn_net::transport::quic::{QuicServer, QuicTransport};
-use cairn_net::transport::{Call, Transport, TransportError};
+use cairn_net::transport::{Call, Transport};
 use cairn_proto::clock::Timestamp;
-use cairn_proto::protocol::access_list::{AccessEntry, KeyRecord, RecordPolicy};
-use cairn_proto::protocol::chunk_control::ChunkControlReply;
+use cairn_proto::protocol::access_list::{AccessChanges, AccessEntry, KeyRecord, RecordPolicy};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
-use cairn_proto::protocol::revocation::Revocation;
-use cairn_proto::protocol::{Role, Service, ServiceError, WireVersion};
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use parking_lot::Mutex;
 
 use crate::support::{Cluster, Echo, assert_reason, call, eventually, local, tuning};
@@ -84,14 +82,12 @@ async fn a_certificate_of_the_joining_authority_needs_a_record_at_both_ends() {
     ask(of_mount, of_server).await.expect("both are recorded");
 }
 
-/// How a simulated metadata server behaves. It sends only whole lists, as release 0.3.0 does.
+/// How a simulated metadata server behaves. It remembers no changes, so it sends only whole lists.
 #[derive(Clone)]
 enum Server {
-    /// It serves the first list, and moves on to the next one after each page.
+    /// It serves the first list, and moves on to the next one after each request.
     Leader(Vec<Arc<AccessList>>),
     Follower(Arc<AccessList>),
-    /// It is the leader, of release 0.2.0.
-    Old(Vec<Revocation>),
 }
 
 #[derive(Default)]
@@ -108,31 +104,28 @@ impl Servers {
         let server = self.0.lock().get(&address).cloned();
         let (list, is_leader) = match server {
             None => return Err(fake::unreachable(address)),
-            Some(Server::Old(_)) if call.version > WireVersion::V2 => {
-                return Err(TransportError::TooOld { address, speaks: WireVersion::V2, needs: call.version });
-            }
-            Some(_) if call.version > WireVersion::V3 => {
-                return Err(TransportError::TooOld { address, speaks: WireVersion::V3, needs: call.version });
-            }
-            Some(Server::Old(revoked)) => {
-                return fake::outcome(address, Ok(ChunkControlReply::Revocations { count: 1, revoked }));
-            }
             Some(Server::Follower(list)) => (list, false),
             Some(Server::Leader(lists)) => {
                 self.0.lock().insert(address, Server::Leader(lists[usize::from(lists.len() > 1)..].to_vec()));
                 (lists[0].clone(), true)
             }
         };
-        let JoiningRequest::AccessList { known, from, wait_ms } = fake::message(&call) else { panic!() };
-        let page = if list.version() != known {
-            Some(list.page(from as usize, PAGE, is_leader))
-        } else if is_leader {
-            tokio::time::sleep(Duration::from_millis(wait_ms.into())).await;
-            None
-        } else {
-            return Err(TransportError::Refused { address, error: ServiceError::NotLeader { leader: None } });
+        let reply = match fake::message(&call) {
+            JoiningRequest::AccessList { known, from } if list.version() != known => {
+                Ok(JoiningReply::AccessList(Some(list.page(from as usize, PAGE, is_leader))))
+            }
+            _ if !is_leader => Err(ServiceError::NotLeader { leader: None }),
+            JoiningRequest::AccessChanges { known, .. } if list.version() != known => {
+                let changes = AccessChanges { version: list.version(), policy: list.policy(), edits: Vec::new() };
+                Ok(JoiningReply::AccessChanges(Some(changes)))
+            }
+            JoiningRequest::AccessChanges { wait_ms, .. } => {
+                tokio::time::sleep(Duration::from_millis(wait_ms.into())).await;
+                Ok(JoiningReply::AccessChanges(None))
+            }
+            _ => Ok(JoiningReply::AccessList(None)),
         };
-        fake::outcome(address, Ok(JoiningReply::AccessList(page)))
+        fake::outcome(address, reply)
     }
 }
 
@@ -167,11 +160,8 @@ async fn a_chunk_server_follows_the_newest_list() {
     let mixed = |list: &AccessList| list.entries().contains(&before.entries()[0]);
     tokio::select! {
         () = chunk.gate().until(mixed) => panic!("pages of two versions were put together"),
-        entries = in_force_with(Server::Leader(vec![before.clone(), after.clone()])) => assert_eq!(entries, after.entries()),
+        entries = in_force_with(Server::Leader(vec![before.clone(), before.clone(), after.clone()])) => assert_eq!(entries, after.entries()),
     }
-
-    in_force_with(Server::Old(vec![Revocation { role: Role::Mount, name: "m".into(), valid_from_s: i64::MAX }])).await;
-    assert_eq!(chunk.gate().admit(&mount).await, Err(Closed::Refused(NotAdmitted::Revoked)));
 }
 
 #[tokio::test]

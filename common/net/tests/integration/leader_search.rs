@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_net::membership::leader::Urgency;
+use cairn_net::membership::leader::{LeaderError, Urgency};
 use cairn_net::membership::{Leader, follow_access_list};
-use cairn_net::transport::fake::{self, FakeTransport};
+use cairn_net::transport::TransportError;
+use cairn_net::transport::fake::{self, FakeTransport, Fault};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use cairn_proto::spread::Spread;
@@ -77,5 +78,19 @@ async fn the_poll_for_the_access_list_follows_the_regular_requests_to_a_new_lead
         // The process fetches the leader's list, and then waits for its changes.
         assert_eq!(polled(), [2, 3, 3].map(local)[usize::from(event == "a response")..], "{event}");
         follower.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_protocol_ends_a_call_if_most_servers_speak_it_and_is_always_named() {
+    for incompatible in 1..=2 {
+        let transport = FakeTransport::unreachable();
+        (1..=incompatible).for_each(|port| transport.set_fault(local(port), Fault::OtherProtocol));
+        let is_final = |error: &TransportError| matches!(error, TransportError::OtherProtocol { .. });
+        let leader = Leader::new(transport.clone(), vec![local(1), local(2), local(3)].into(), is_final).unwrap();
+        let (call, deadline) = (call(Service::Metadata, "", vec![]), Instant::now() + 10 * SECOND);
+        let error = leader.call(call, Urgency::Prompt, deadline, |_| Ok(()), |_| ()).await.unwrap_err();
+        assert_eq!(error.to_string().matches("incompatible releases").count(), 1, "{error}");
+        assert_eq!([matches!(error, LeaderError::Refused(_)), transport.sent().len() == 2], [incompatible == 2; 2]);
     }
 }

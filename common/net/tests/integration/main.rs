@@ -8,7 +8,7 @@ mod quic_failure;
 mod quic_handshake;
 mod quic_identity;
 mod quic_limits;
+mod quic_protocols;
 mod quic_transport;
-mod quic_versions;
 mod support;
 mod telemetry;

@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
 use super::connecting::{Connector, ServerCheck};
-use super::socket::{Socket, VERSION};
+use super::socket::Socket;
 use super::stream::{invalid, read_body, write};
 use crate::transport::answering::{outcome, payload_bytes, received};
 use crate::transport::frame::{ANSWER_BYTES, AnswerFrame, RequestFrame, Status};
@@ -128,7 +128,7 @@ impl LocalTransport {
 }
 
 async fn exchange(stream: &mut UnixStream, call: &Call, payload_bytes: usize) -> io::Result<(Status, Bytes, Bytes)> {
-    let Call { service, request, timeout, ref header, ref payload, .. } = *call;
+    let Call { service, request, timeout, ref header, ref payload } = *call;
     let frame = RequestFrame { service, header_bytes: header.len(), payload_bytes, timeout, request };
     write(stream, &frame.encode().map_err(invalid)?, header, payload).await?;
     let mut fixed = [0; ANSWER_BYTES];
@@ -144,7 +144,6 @@ impl Transport for LocalTransport {
         let bytes = payload_bytes(&call.payload);
         if call.service == Service::Chunk
             && bytes >= LEAST_BYTES
-            && call.version <= VERSION
             && let Some(result) = self.call_here(address, &call, bytes).await
         {
             return result;

@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,15 +43,6 @@ impl PendingConnections {
     /// Starts serving a connection. Returns false if this server has no such connection pending.
     pub fn attach(&self, connection: &LocalConnection, attachment: Attachment) -> bool {
         self.0.lock().remove(connection).is_some_and(|waiting| waiting.send(attachment).is_ok())
-    }
-}
-
-/// A guard that removes a connection from the pending connections when the guard is dropped.
-struct Pending<'a>(&'a PendingConnections, LocalConnection);
-
-impl Drop for Pending<'_> {
-    fn drop(&mut self) {
-        self.0.0.lock().remove(&self.1);
     }
 }
 
@@ -142,7 +134,7 @@ async fn attachment(
     let connection = socket.connection(rand::random(), namespace, client);
     let (sender, mut receiver) = oneshot::channel();
     pending.0.lock().insert(connection, sender);
-    let _pending = Pending(pending, connection);
+    let _pending = DropGuard::new(connection, |connection| drop(pending.0.lock().remove(&connection)));
     stream.write_u128(connection.challenge).await?;
     // The socket becomes readable in two cases. Either the client has authenticated the connection and sent a request,
     // or the authentication was rejected and the client has closed the connection. In both cases the wait can end.

@@ -16,7 +16,6 @@ use crate::transport::answering::{handle, outgoing, payload_bytes};
 use crate::transport::frame::{AnswerFrame, REQUEST_BYTES, RequestFrame};
 use crate::transport::{Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::protocol::ServiceError;
-use cairn_proto::protocol::WireVersion;
 use cairn_runtime::telemetry::metric_names;
 
 /// The maximum number of concurrent connections. Further clients use the network.
@@ -66,10 +65,7 @@ async fn answer_all(mut stream: UnixStream, peer: Arc<PeerIdentity>, shared: Arc
         let RequestFrame { service, request, timeout, .. } = frame;
         let result = match service.admits(peer.role) {
             true => {
-                // Local sockets negotiate no version.
-                let version = WireVersion::V1;
-                let incoming =
-                    Incoming { service, request, timeout, from: None, certificate: None, version, header, payload };
+                let incoming = Incoming { service, request, timeout, from: None, certificate: None, header, payload };
                 handle(&*shared.handler, peer.clone(), incoming).await
             }
             false => Err(ServiceError::Forbidden {

@@ -4,12 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 
-use cairn_proto::protocol::WireVersion;
+use cairn_proto::protocol::PROTOCOL;
 use cairn_proto::protocol::chunk::LocalConnection;
-
-/// The wire version of the messages on [`Socket::Requests`]. Each version has its own socket name. A server that
-/// supports a newer version must therefore listen on both the old and the new name.
-pub(super) const VERSION: WireVersion = WireVersion::V3;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const NETWORK_NAMESPACE: &str = "/proc/thread-self/ns/net";
@@ -24,12 +20,12 @@ pub(crate) enum Socket {
 }
 
 impl Socket {
-    /// Returns the abstract socket name for the server with this address. The number in the name must change whenever
-    /// the protocol changes.
+    /// Returns the abstract socket name for the server with this address. It includes the number of the protocol,
+    /// so programs that speak different protocols never meet.
     pub(super) fn name(self, server: SocketAddr) -> String {
         match self {
-            Self::Requests => format!("\0cairn-requests/3/{server}"),
-            Self::Files => format!("\0cairn-blocks/2/{server}"),
+            Self::Requests => format!("\0cairn-requests/{}/{server}", PROTOCOL.0),
+            Self::Files => format!("\0cairn-blocks/{}/{server}", PROTOCOL.0),
         }
     }
 

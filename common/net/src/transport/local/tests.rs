@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
 use super::listener::PENDING_TIMEOUT;
-use super::socket::{Namespace, VERSION};
+use super::socket::Namespace;
 use super::test_network::{NAME, Network, address};
 use super::*;
 use crate::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
@@ -41,7 +41,7 @@ fn patient(network: Arc<Network>) -> LocalTransport {
 fn call(service: Service, header: &'static [u8], bytes: usize) -> Call {
     let payload = vec![Bytes::from(vec![7; bytes / 2]), Bytes::from(vec![9; bytes - bytes / 2])];
     let (request, timeout) = (RequestId(1), Duration::from_secs(60));
-    Call { service, request, timeout, header: header.into(), payload, version: VERSION }
+    Call { service, request, timeout, header: header.into(), payload }
 }
 
 #[tokio::test]

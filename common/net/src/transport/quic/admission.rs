@@ -1,4 +1,5 @@
-//! Applies the access list to a connection. The connecting side and the accepting side perform the same check.
+//! Applies the access list to a connection, and refuses other protocols.
+//! The connecting side and the accepting side perform the same check.
 
 use std::sync::Arc;
 
@@ -7,9 +8,11 @@ use rustls::pki_types::CertificateDer;
 
 use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_REVOKED};
 use crate::identity::{
-    Closed, Gate, Identity, IdentityError, NotAdmitted, PeerCertificates, ShownCertificate, parse_certificate,
+    Closed, Gate, Identity, IdentityError, NotAdmitted, PeerCertificates, RefusedPeers, ShownCertificate,
+    parse_certificate,
 };
 use crate::transport::AdmittedServer;
+use cairn_proto::protocol::Protocol;
 
 /// Decides whether this process accepts the peer at the other end of a connection. The default admits every peer that
 /// TLS has verified.
@@ -17,11 +20,12 @@ use crate::transport::AdmittedServer;
 pub(super) struct Admission {
     gate: Arc<Gate>,
     peers: Arc<PeerCertificates>,
+    refused: Arc<RefusedPeers>,
 }
 
 impl Admission {
     pub(super) fn of(identity: &Identity) -> Self {
-        Self { gate: identity.gate().clone(), peers: identity.peers().clone() }
+        Self { gate: identity.gate().clone(), peers: identity.peers().clone(), refused: identity.refused().clone() }
     }
 
     /// Checks the peer against the access list. If the peer is not admitted, closes the connection and sends the
@@ -29,10 +33,24 @@ impl Admission {
     pub(super) async fn admit(&self, connection: &Connection, shown: &ShownCertificate) -> Result<(), Closed> {
         let decision = self.gate.admit(shown).await;
         match decision {
-            Ok(()) => leaf(connection).iter().for_each(|certificate| self.peers.note(certificate)),
+            Ok(()) => {
+                leaf(connection).iter().for_each(|certificate| self.peers.note(certificate));
+                self.refused.forget(shown.key.role, &shown.key.name);
+            }
             Err(why) => close(connection, shown, why),
         }
         decision
+    }
+
+    /// Remembers a peer that speaks another protocol, and logs the reason for its refusal once.
+    pub(super) fn note_incompatible(&self, connection: &Connection, protocol: Protocol, reason: &str) {
+        let shown = shown_by(connection).ok().flatten().filter(|shown| self.gate.list().admit(shown).is_ok());
+        let (address, certificate) = (connection.remote_address(), shown.map(|shown| (shown.key.role, shown.key.name)));
+        if self.refused.note(address.ip(), certificate.clone(), protocol)
+            && let Some((role, name)) = certificate
+        {
+            tracing::warn!(%address, peer = %name, role = role.as_str(), "connection refused: {reason}");
+        }
     }
 
     /// Returns a handle for checking later whether the server's certificate has been revoked.

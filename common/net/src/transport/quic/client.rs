@@ -123,10 +123,6 @@ impl QuicTransport {
         let mut second = false;
         loop {
             let link = self.pool.link(key).await?;
-            if link.version() < call.version {
-                let (address, speaks, needs) = (key.address, link.version(), call.version);
-                return Err(TransportError::TooOld { address, speaks, needs });
-            }
             // Every process always has a long poll for the access list in progress, which must not cause pings.
             let is_long_poll = call.service == Service::Joining && call.timeout > self.unused_timeout;
             let in_use = link.begin_request(!is_long_poll);
@@ -142,7 +138,7 @@ impl QuicTransport {
                 }
                 Err(error) => {
                     let error = unsent(key.address, &error);
-                    if second || matches!(error, TransportError::Identity { .. }) {
+                    if second || !matches!(error, TransportError::Unreachable { .. }) {
                         return Err(error);
                     }
                     second = true;
@@ -318,8 +314,8 @@ mod tests {
             refusals.store(0, Ordering::SeqCst);
             let tuning = Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, ..Tuning::default() };
             let transport = QuicTransport::with_tuning(&identity(role, name), tuning).unwrap();
-            let (service, request, version) = (Service::Admin, RequestId::random(), Default::default());
-            let call = Call { service, request, timeout: LIMIT, header: Bytes::new(), payload: Vec::new(), version };
+            let (service, request) = (Service::Admin, RequestId::random());
+            let call = Call { service, request, timeout: LIMIT, header: Bytes::new(), payload: Vec::new() };
             let error = transport.call(address, call).await.unwrap_err().to_string();
             assert!(error.contains(words), "{error}");
             assert_eq!(refusals.load(Ordering::SeqCst), attempts, "{name}");
@@ -346,9 +342,9 @@ mod tests {
                 (QuicTransport::with_tuning(&mount, tuning(large)).unwrap(), server.local_address());
             transport.bulk_lanes.moved(address, earlier_bytes);
             let calls = payloads.iter().map(|sent| {
-                let (service, request, version) = (Service::Chunk, RequestId::random(), Default::default());
+                let (service, request) = (Service::Chunk, RequestId::random());
                 let (header, payload) = (sent.slice(..1), vec![sent.clone()]);
-                transport.call(address, Call { service, request, timeout: LIMIT, header, payload, version })
+                transport.call(address, Call { service, request, timeout: LIMIT, header, payload })
             });
             for (answer, sent) in try_join_all(calls).await.unwrap().into_iter().zip(&payloads) {
                 assert!(answer.payload.first() == Some(sent), "call {} to {machine:?}", sent[0]);

@@ -90,7 +90,7 @@ async fn half_sent_requests_take_a_peers_share_and_no_more() {
     let modest = QuicTransport::with_tuning(&identity(Role::Mount, "modest"), tuning).unwrap();
     let (service, request, timeout) = (Service::Chunk, RequestId::random(), LIMIT);
     let (header, payload) = (vec![1].into(), vec![vec![0; MAX_PAYLOAD_BYTES].into()]);
-    let call = Call { service, request, timeout, header, payload, version: Default::default() };
+    let call = Call { service, request, timeout, header, payload };
     modest.call(server.local_address(), call).await.expect("others have their own share");
     assert!(!senders.iter().any(|sender| sender.is_finished()), "the call waited until requests were given up");
 }

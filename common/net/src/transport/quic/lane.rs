@@ -18,7 +18,7 @@ const USUAL_BULK_LANES: u64 = 4;
 const BUSY_LANE_BYTES: u64 = 100 << 20;
 
 /// Decides how many connections to each server may carry file data. Only heavy traffic gets more than four, because each
-/// costs a handshake, a descriptor and a buffer. A small or older server also gives only six a full window.
+/// costs a handshake, a descriptor and a buffer. A small server also gives only six a full window.
 pub(super) struct BulkLanes {
     most: u64,
     traffic: Mutex<HashMap<SocketAddr, Throughput>>,

@@ -19,15 +19,14 @@ use super::batching::BatchingRuntime;
 use super::exit::{CLOSE_TIMEOUT, ExitWatch};
 use super::lane::Lane;
 use super::liveness::{Liveness, Sample, Verdict};
-use super::negotiated;
 use super::observed::Observed;
 use super::refusal::{Refusal, TOO_MANY, explain};
 use super::socket::{TunedSocket, address_towards};
 use super::tuning::{CONNECTION_WINDOW_BYTES, Side, Tuning};
-use super::{CLOSE_DONE, CLOSE_UNREACHABLE, STREAM_ABORTED};
+use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_UNREACHABLE, STREAM_ABORTED, chosen_protocol};
 use crate::identity::{Closed, ShownCertificate};
-use crate::transport::TransportError;
-use cairn_proto::protocol::{Role, WireVersion};
+use crate::transport::{TransportError, incompatibility};
+use cairn_proto::protocol::{PROTOCOL, Role};
 use cairn_runtime::telemetry::metric_names as names;
 
 /// The configuration and shared state from which a transport creates its links.
@@ -77,7 +76,6 @@ impl Path {
 pub(super) struct Link {
     address: SocketAddr,
     connection: Connection,
-    version: WireVersion,
     unreachable: AtomicBool,
     unresponsive: AtomicBool,
     born: Instant,
@@ -157,12 +155,12 @@ impl LinkMaker {
             },
             () = closed_port.notified() => return Err(unreachable(NOBODY.to_owned())),
         };
+        self.check_protocol(address, &connection)?;
         let server = self.admit(address, &connection).await?;
         cairn_runtime::task::spawn(open_window_when_confirmed(connection.clone()));
         self.observed.admitted.lock().insert(address, self.admission.server(&server));
         let link = Arc::new(Link {
             address,
-            version: negotiated(&connection),
             connection,
             unreachable: AtomicBool::new(false),
             unresponsive: AtomicBool::new(false),
@@ -181,6 +179,18 @@ impl LinkMaker {
         metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);
         cairn_runtime::task::spawn(link.clone().watch(path, (side, lane), self.admission.clone(), server, exit));
         Ok(link)
+    }
+
+    /// Rejects a server that has chosen an earlier protocol, before any request is sent to that server.
+    fn check_protocol(&self, address: SocketAddr, connection: &Connection) -> Result<(), TransportError> {
+        let Some(protocol) = chosen_protocol(connection).filter(|protocol| *protocol < PROTOCOL) else { return Ok(()) };
+        let reason = incompatibility::of_server(Some(protocol));
+        // A metadata server calls its peers in the background. All other programs report the error themselves.
+        if self.role == Role::Metadata {
+            self.admission.note_incompatible(connection, protocol, &reason);
+        }
+        connection.close(CLOSE_NOBODY, reason.as_bytes());
+        Err(TransportError::OtherProtocol { address, reason, is_earlier: true })
     }
 
     /// Rejects a server that the access list does not admit, before any request is sent to that server.
@@ -213,6 +223,7 @@ const NOBODY: &str = "nothing is listening there (port unreachable); is the serv
 pub(super) fn unsent(address: SocketAddr, error: &ConnectionError) -> TransportError {
     match explain(error) {
         Refusal::Identity(reason) => TransportError::Identity { address, reason },
+        Refusal::Protocol(reason) => TransportError::OtherProtocol { address, reason, is_earlier: false },
         Refusal::Broken(reason) => TransportError::Unreachable { address, reason },
     }
 }
@@ -242,8 +253,8 @@ impl Link {
         is_reset || self.unreachable.load(Ordering::Relaxed)
     }
 
-    /// Makes the server send a packet. quinn cannot send a ping on demand, but servers of every version silently
-    /// acknowledge a stream that is reset at once. Returns false if all streams are in use.
+    /// Makes the server send a packet. quinn cannot send a ping on demand, but servers silently acknowledge
+    /// a stream that is reset at once. Returns false if all streams are in use.
     fn ping(&self) -> bool {
         let streams = self.connection.open_bi().now_or_never().and_then(Result::ok);
         streams.is_some_and(|(mut send, _)| send.reset(STREAM_ABORTED).is_ok())
@@ -252,8 +263,7 @@ impl Link {
     /// Pings the server or closes the connection if necessary. Returns false if no check is needed before the next
     /// request.
     fn check_server(&self, liveness: &mut Liveness, stats: &ConnectionStats, tuning: &Tuning) -> bool {
-        // An older server closes a connection that is silent for the idle timeout.
-        let is_awaited = || self.version < WireVersion::V4 || self.awaited.load(Ordering::SeqCst) > 0;
+        let is_awaited = || self.awaited.load(Ordering::SeqCst) > 0;
         let (received, ended) = (stats.udp_rx.datagrams, self.ended.load(Ordering::Relaxed));
         let verdict =
             liveness.check(Sample { received, ended, is_awaited: is_awaited(), round_trip: stats.path.rtt }, tuning);
@@ -273,11 +283,6 @@ impl Link {
         true
     }
 
-    /// Returns the newest wire version that both ends support.
-    pub(super) fn version(&self) -> WireVersion {
-        self.version
-    }
-
     /// Returns whether the connection is still open, as far as this side knows.
     pub(super) fn is_open(&self) -> bool {
         self.connection.close_reason().is_none()
@@ -288,7 +293,7 @@ impl Link {
         let address = self.address;
         let is_unresponsive = self.unresponsive.load(Ordering::Relaxed);
         match explain(if is_unresponsive { &ConnectionError::TimedOut } else { error }) {
-            Refusal::Identity(reason) => TransportError::Identity { address, reason },
+            Refusal::Identity(_) | Refusal::Protocol(_) => unsent(address, error),
             Refusal::Broken(_) if self.unreachable.load(Ordering::Relaxed) => {
                 TransportError::NoAnswer { address, reason: NOBODY.to_owned() }
             }
@@ -297,12 +302,10 @@ impl Link {
         }
     }
 
-    /// Returns the error if the connection was closed because a certificate was rejected.
-    pub(super) fn identity_error(&self) -> Option<TransportError> {
-        match explain(&self.connection.close_reason()?) {
-            Refusal::Identity(reason) => Some(TransportError::Identity { address: self.address, reason }),
-            Refusal::Broken(_) => None,
-        }
+    /// Returns the error if the connection was closed because a certificate or the protocol was rejected.
+    pub(super) fn rejection(&self) -> Option<TransportError> {
+        Some(unsent(self.address, &self.connection.close_reason()?))
+            .filter(|error| !matches!(error, TransportError::Unreachable { .. }))
     }
 
     /// Waits until the connection has ended.

@@ -36,7 +36,7 @@ use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, VarInt};
 
 use crate::identity::IdentityError;
-use cairn_proto::protocol::WireVersion;
+use cairn_proto::protocol::Protocol;
 
 /// An error in setting up an endpoint.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,8 @@ const CLOSE_DONE: VarInt = VarInt::from_u32(0);
 /// The close code for a connection that ends because the peer's port has become unreachable. Only the local side sees
 /// this code, because the peer can no longer be reached.
 const CLOSE_UNREACHABLE: VarInt = VarInt::from_u32(1);
-/// The close code for a peer whose certificate has no valid identity or is not recorded in the cluster.
+/// The close code for a peer that speaks another protocol, or whose certificate has no valid identity or is not recorded
+/// in the cluster. Every release prints the reason, and does not take it for an outage.
 const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);
 /// The close code for a peer whose certificate was revoked.
 const CLOSE_REVOKED: VarInt = VarInt::from_u32(3);
@@ -81,9 +82,7 @@ const STREAM_NOT_ACCEPTED: VarInt = VarInt::from_u32(16);
 /// The stream error code for an invalid frame, or for a response that would arrive too late.
 const STREAM_ABORTED: VarInt = VarInt::from_u32(17);
 
-/// Returns the wire version that the handshake negotiated. The handshake fails if there is no common version.
-fn negotiated(connection: &Connection) -> WireVersion {
-    let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-    let name = handshake.and_then(|data| data.protocol);
-    name.and_then(|name| WireVersion::from_alpn(&name)).unwrap_or_default()
+/// Returns the protocol whose name the handshake has chosen.
+fn chosen_protocol(connection: &Connection) -> Option<Protocol> {
+    Protocol::from_name(&connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol?)
 }

@@ -56,8 +56,8 @@ impl Pool {
                 Some(State::Ready(link)) if link.is_open() => return Ok(link.clone()),
                 Some(State::Failed { until, error }) if Instant::now() < *until => return Err(error.clone()),
                 Some(State::Connecting(attempt)) => attempt.clone(),
-                Some(State::Ready(link)) if let Some(error) = link.identity_error() => {
-                    // The server rejected this process's certificate after the handshake, and would reject it again.
+                Some(State::Ready(link)) if let Some(error) = link.rejection() => {
+                    // The server rejected this process after the handshake, and would reject it again.
                     // Treat the rejection as a failed connection attempt, so that calls fail immediately for a short
                     // time.
                     let until = Instant::now() + self.maker.tuning.back_off;
@@ -119,11 +119,11 @@ impl Pool {
         result
     }
 
-    /// Frees the socket and the buffers of a connection that has ended. A connection whose certificate was rejected
+    /// Frees the socket and the buffers of a connection that has ended. A connection that was rejected
     /// stays, because the next call reports the reason.
     async fn remove_when_closed(pool: Weak<Self>, key: Key, link: Arc<Link>) {
         link.closed().await;
-        let Some(pool) = pool.upgrade().filter(|_| link.identity_error().is_none()) else { return };
+        let Some(pool) = pool.upgrade().filter(|_| link.rejection().is_none()) else { return };
         let mut states = pool.states.lock();
         if matches!(states.get(&key), Some(State::Ready(current)) if Arc::ptr_eq(current, &link)) {
             states.remove(&key);

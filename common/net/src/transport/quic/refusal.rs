@@ -4,11 +4,15 @@
 
 use quinn::ConnectionError;
 
+use crate::transport::incompatibility::{self, INCOMPATIBLE};
+
 /// The kind of connection failure, from the caller's point of view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     /// A certificate was rejected, so retrying does not help.
     Identity(String),
+    /// The peer speaks another protocol.
+    Protocol(String),
     /// Any other failure.
     Broken(String),
 }
@@ -17,10 +21,21 @@ pub(super) enum Refusal {
 pub(super) const TOO_MANY: &str = "it has too many connections; run fewer commands or clients at the same time";
 
 const CRYPTO: std::ops::Range<u64> = 0x100..0x200;
+/// The error code of the alert `no_application_protocol`.
+const NO_COMMON_PROTOCOL: u64 = CRYPTO.start + 120;
 
 /// Explains why a connection was closed.
 pub(super) fn explain(error: &ConnectionError) -> Refusal {
     match error {
+        ConnectionError::ApplicationClosed(close) if close.reason.starts_with(INCOMPATIBLE.as_bytes()) => {
+            Refusal::Protocol(String::from_utf8_lossy(&close.reason).into_owned())
+        }
+        ConnectionError::ConnectionClosed(close) if u64::from(close.error_code) == NO_COMMON_PROTOCOL => {
+            Refusal::Protocol(incompatibility::of_server(None))
+        }
+        ConnectionError::TransportError(e) if u64::from(e.code) == NO_COMMON_PROTOCOL => {
+            Refusal::Protocol(incompatibility::of_caller(None))
+        }
         // This side detected the problem.
         ConnectionError::TransportError(e) if CRYPTO.contains(&u64::from(e.code)) => {
             Refusal::Identity(local(u64::from(e.code) - CRYPTO.start, &e.reason))
@@ -62,8 +77,6 @@ fn local(alert: u64, text: &str) -> String {
         "its certificate is not valid yet; set the clocks"
     } else if text.contains("sent no certificates") || alert == 116 {
         "it presented no certificate; give it a certificate of this cluster ([identity] in its configuration)"
-    } else if alert == 120 {
-        "it has no wire version in common with this process; upgrade the older of the two programs"
     } else {
         return format!("TLS failed: {text}");
     };
@@ -81,7 +94,6 @@ fn remote(alert: u64, text: &str) -> String {
             "this process's certificate has expired, or the clocks differ; issue a new one with cairnctl, or set the clocks"
         }
         42 | 43 | 46 | 51 => "it does not accept this process's certificate; issue a new one with cairnctl",
-        120 => "it has no wire version in common with this process; upgrade the older of the two programs",
         _ => "TLS failed",
     };
     format!("{advice} (alert {alert}{}{text})", if text.is_empty() { "" } else { ": " })

@@ -2,6 +2,7 @@
 //! admits guests. Every request is checked against the peer's role before it reaches the handler (guarantee P8). Once
 //! started, a handler runs to completion. If the caller disconnects or times out, only the response is dropped.
 
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use tracing::Instrument;
 use super::admission::{Admission, shown_by};
 use super::batching::BatchingRuntime;
 use super::budget::{Budgets, Member, Taken};
-use super::negotiated;
+use super::chosen_protocol;
 use super::refusal::{Refusal, explain};
 use super::reset_key::reset_key;
 use super::socket::{TunedSocket, granted_buffer_bytes};
@@ -24,10 +25,9 @@ use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_TOO_MANY, NO_ROOM, QuicError, STREAM
 use crate::identity::{Identity, ShownCertificate, server_config};
 use crate::transport::answering::{handle, outgoing};
 use crate::transport::frame::RequestFrame;
-use crate::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use crate::transport::{Answer, Incoming, PeerIdentity, RequestHandler, incompatibility};
 use cairn_proto::ids::ClusterId;
-use cairn_proto::protocol::WireVersion;
-use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::protocol::{PROTOCOL, Role, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
 
 /// The server abandons a partly received request if no further data arrives for this long.
@@ -61,22 +61,6 @@ struct Shared {
     budgets: Arc<Budgets>,
     /// The number of requests that are being received, handled or responded to.
     active: watch::Sender<usize>,
-}
-
-/// A guard that counts a request as active until the guard is dropped.
-struct Active<'a>(&'a watch::Sender<usize>);
-
-impl<'a> Active<'a> {
-    fn new(count: &'a watch::Sender<usize>) -> Self {
-        count.send_modify(|n| *n += 1);
-        Self(count)
-    }
-}
-
-impl Drop for Active<'_> {
-    fn drop(&mut self) {
-        self.0.send_modify(|n| *n -= 1);
-    }
 }
 
 impl QuicServer {
@@ -191,7 +175,9 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
             metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
             match explain(&error) {
                 Refusal::Identity(reason) => tracing::warn!(%from, "connection refused: {reason}"),
-                Refusal::Broken(reason) => tracing::debug!(%from, "handshake failed: {reason}"),
+                Refusal::Protocol(reason) | Refusal::Broken(reason) => {
+                    tracing::debug!(%from, "handshake failed: {reason}")
+                }
             }
             return;
         }
@@ -205,6 +191,15 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
             return connection.close(CLOSE_NOBODY, reason.as_bytes());
         }
     };
+    let protocol = chosen_protocol(&connection);
+    if protocol != Some(PROTOCOL) {
+        metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
+        let reason = incompatibility::of_caller(protocol);
+        if let Some(protocol) = protocol {
+            shared.admission.note_incompatible(&connection, protocol, &reason);
+        }
+        return connection.close(CLOSE_NOBODY, reason.as_bytes());
+    }
     let Some(member) = shared.budgets.join(&peer, &connection).map(Arc::new) else {
         metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
         tracing::debug!(%from, peer = %peer.name, "connection refused: too many connections");
@@ -220,7 +215,6 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
     tracing::debug!(%from, peer = %peer.name, role = peer.role.as_str(), "connection accepted");
     let gauge = metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "server", "lane" => peer.role.as_str());
     gauge.increment(1.0);
-    let version = negotiated(&connection);
     let ended = loop {
         let accepted = tokio::select! {
             biased;
@@ -246,7 +240,7 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
             connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
         }
         let (from, certificate) = (connection.remote_address(), certificate.clone());
-        let caller = Caller { peer: peer.clone(), certificate, from, version, member: member.clone() };
+        let caller = Caller { peer: peer.clone(), certificate, from, member: member.clone() };
         cairn_runtime::task::spawn(serve_stream(shared.clone(), caller, send, recv, drain.clone()));
     };
     gauge.decrement(1.0);
@@ -258,7 +252,9 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
     match explain(&ended) {
         // The client rejected this server's certificate.
         Refusal::Identity(reason) => tracing::warn!(%from, peer = %peer.name, "connection ended: {reason}"),
-        Refusal::Broken(reason) => tracing::debug!(%from, peer = %peer.name, "connection ended: {reason}"),
+        Refusal::Protocol(reason) | Refusal::Broken(reason) => {
+            tracing::debug!(%from, peer = %peer.name, "connection ended: {reason}")
+        }
     }
 }
 
@@ -284,7 +280,6 @@ struct Caller {
     peer: Arc<PeerIdentity>,
     certificate: Option<Arc<ShownCertificate>>,
     from: SocketAddr,
-    version: WireVersion,
     member: Arc<Member>,
 }
 
@@ -295,7 +290,8 @@ async fn serve_stream(
     recv: RecvStream,
     drain: watch::Receiver<bool>,
 ) {
-    let _active = Active::new(&shared.active);
+    shared.active.send_modify(|count| *count += 1);
+    let _active = DropGuard::new(&shared.active, |active| active.send_modify(|count| *count -= 1));
     let peer = &caller.peer;
     let mut reader = FrameReader::new(recv, REQUEST_IDLE_TIMEOUT);
     let read = tokio::time::timeout(STREAM_TIMEOUT, read_request(&mut reader, &caller)).await;
@@ -367,7 +363,7 @@ async fn read_request(
     let (header, payload) = reader.body(frame.header_bytes, frame.payload_bytes).await?;
     let RequestFrame { service, request, timeout, .. } = frame;
     let (from, certificate) = (Some(caller.from), caller.certificate.clone());
-    let incoming = Incoming { service, request, timeout, from, certificate, version: caller.version, header, payload };
+    let incoming = Incoming { service, request, timeout, from, certificate, header, payload };
     Ok((frame, Ok((incoming, room))))
 }
 

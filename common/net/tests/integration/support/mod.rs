@@ -115,7 +115,6 @@ pub(crate) fn call(service: Service, word: &str, payload: Vec<Bytes>) -> Call {
         timeout: LIMIT,
         header: Bytes::copy_from_slice(word.as_bytes()),
         payload,
-        version: Default::default(),
     }
 }
 

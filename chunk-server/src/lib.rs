@@ -16,7 +16,6 @@ pub mod arguments;
 pub mod block_gc;
 pub mod block_store;
 pub mod collector;
-mod compat;
 pub mod disk_set;
 pub mod identity;
 pub mod opening;

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Instant;
 
 use anyhow::Context;
 use cairn_net::exit_status::{self, Misconfigured};
@@ -34,13 +33,11 @@ const SPARE_THREADS: usize = 512;
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    let begun = Instant::now();
     let Err(error) = start() else { return ExitCode::SUCCESS };
     telemetry::print_error(format!("Error: {error:?}"));
     if is_final(&error) {
         return ExitCode::from(exit_status::CONFIGURATION);
     }
-    service_notify::before_another_try(begun);
     ExitCode::FAILURE
 }
 

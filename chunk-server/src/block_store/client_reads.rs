@@ -43,11 +43,11 @@ enum Progress {
 
 impl ClientReads {
     /// Adds a read of the groups that cover a range, and completes it if its data is in memory. Does not block.
-    pub fn push(&mut self, store: Arc<DiskStore>, block: BlockId, offset: u32, length: u32, accepted: Accepted) {
+    pub fn push(&mut self, store: Arc<DiskStore>, block: BlockId, offset: u32, length: u32) {
         store.served(length.into());
         let load_bytes = MIN_LOAD_BYTES.max(length.into());
         let load = store.shared.client_reads.load_bytes.fetch_add(load_bytes, Ordering::Relaxed) + load_bytes;
-        let mut read = Read { store, block, offset, length, accepted, load_bytes, place: None };
+        let mut read = Read { store, block, offset, length, load_bytes, place: None };
         if load <= LIGHT_LOAD_BYTES && !read.store.shared.disk_wait.goes_on() {
             read.place = read.locate(Wait::No);
         }
@@ -113,7 +113,7 @@ impl ClientReads {
         let finish = |progress| match progress {
             Progress::Done(outcome) => outcome,
             Progress::Polling(read) | Progress::Waiting(read) => read.attempt(Wait::Yes).unwrap_or_else(|_| {
-                reader::read(&read.store.shared, &read.block, (read.offset, read.length), read.accepted)
+                reader::read(&read.store.shared, &read.block, (read.offset, read.length), Accepted::Any)
             }),
         };
         self.0.into_iter().map(finish).collect()
@@ -133,7 +133,6 @@ struct Read {
     block: BlockId,
     offset: u32,
     length: u32,
-    accepted: Accepted,
     load_bytes: u64,
     place: Option<Place>,
 }
@@ -178,7 +177,7 @@ impl Read {
         if self.state().erasures.load(Ordering::SeqCst) != place.erasures {
             return Err(ErrorKind::NotFound.into());
         }
-        Ok(ReadOutcome::of(&place.body, &place.range, data, proof, self.accepted).ok_or(ErrorKind::InvalidData)?)
+        Ok(ReadOutcome::of(&place.body, &place.range, data, proof, Accepted::Any).ok_or(ErrorKind::InvalidData)?)
     }
 
     fn proof(&self, place: &Place, wait: Wait) -> io::Result<Bytes> {

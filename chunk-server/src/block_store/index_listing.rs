@@ -1,10 +1,10 @@
-//! Scans the index in key order to list the blocks of a partition, all blocks of the disk, or the damaged blocks. This
-//! module also stores the position at which the scrub resumes.
+//! Scans the index in key order to list all blocks of the disk, or the damaged blocks. This module also
+//! stores the position at which the scrub resumes.
 
 use std::ops::ControlFlow;
 
-use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::ids::{Generation, PartitionId, PoolId};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::Generation;
 
 use super::disk::SegmentId;
 use super::index::{Index, KEY_SCRUB};
@@ -55,59 +55,6 @@ impl Index {
         Ok((records, is_end))
     }
 
-    /// Returns up to `limit` intact blocks of a partition that follow `after`, in order. Also returns whether the end
-    /// was reached.
-    pub fn list(
-        &self,
-        partition: PartitionId,
-        partitions: u32,
-        after: Option<&BlockId>,
-        limit: usize,
-    ) -> Result<(Vec<BlockId>, bool), IndexError> {
-        let mut blocks = Vec::new();
-        let mut pool = after.map_or(PoolId(0), |after| after.pool);
-        let mut from = after.map_or_else(|| first_of(pool, partition, partitions), |after| *after);
-        loop {
-            let start = key(Table::Blocks, &from);
-            let mut past_partition = false;
-            let mut next_pool = None;
-            let mut full = false;
-            self.db.scan(&start, &mut |name, value| {
-                let Some(block) = block_of_key(Table::Blocks, name) else { return ControlFlow::Break(()) };
-                if block.pool != pool {
-                    next_pool = Some(block.pool);
-                    return ControlFlow::Break(());
-                }
-                match block.hash.part(partitions).cmp(&partition.0) {
-                    std::cmp::Ordering::Less => return ControlFlow::Continue(()),
-                    std::cmp::Ordering::Equal => {}
-                    std::cmp::Ordering::Greater => {
-                        past_partition = true;
-                        return ControlFlow::Break(());
-                    }
-                }
-                if after == Some(&block) || IndexEntry::decode(value).is_none_or(|entry| entry.damaged) {
-                    return ControlFlow::Continue(());
-                }
-                if blocks.len() == limit {
-                    full = true;
-                    return ControlFlow::Break(());
-                }
-                blocks.push(block);
-                ControlFlow::Continue(())
-            })?;
-            if full {
-                return Ok((blocks, false));
-            }
-            pool = match (next_pool, past_partition) {
-                (Some(next), _) => next,
-                (None, true) if pool.0 < u16::MAX => PoolId(pool.0 + 1),
-                _ => return Ok((blocks, true)),
-            };
-            from = first_of(pool, partition, partitions);
-        }
-    }
-
     /// Returns all blocks that are known to be damaged.
     pub fn damaged(&self) -> Result<Vec<BlockId>, IndexError> {
         let start = [Table::Damaged as u8];
@@ -156,13 +103,4 @@ impl Index {
         let value = [segment.0.to_le_bytes(), offset.to_le_bytes()].concat();
         self.db.write(vec![(KEY_SCRUB.to_vec(), Some(value))])
     }
-}
-
-/// Returns the smallest block ID that a partition can contain in a pool.
-fn first_of(pool: PoolId, partition: PartitionId, partitions: u32) -> BlockId {
-    let bits = partitions.trailing_zeros();
-    let lead = if bits == 0 { 0 } else { partition.0 << (32 - bits) };
-    let mut hash = [0; 32];
-    hash[..4].copy_from_slice(&lead.to_be_bytes());
-    BlockId { pool, hash: BlockHash(hash) }
 }

@@ -102,7 +102,7 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         let served = shared.served_bytes.swap(0, Ordering::Relaxed);
         pace.served(served, elapsed, ticked);
         // Reclaim nothing until the disk has a base generation, which it gets when the cluster starts collecting
-        // garbage. Until then, the server may still be downgraded to version 0.1.0, and that version expects every
+        // garbage. Until then, an upgrade from release 0.1.0 may be rolled back, and that release expects every
         // segment to exist.
         if shared.index.base() != Generation(0) {
             reclaim(shared, &mut reclaimer.lock(), writer, &mut pace, elapsed);

@@ -71,13 +71,13 @@ impl PreparedBlock {
     }
 
     /// Hashes data that this server has assembled from verified pieces. The length must be valid for a block.
-    pub(crate) fn composed(pool: PoolId, data: &Bytes, may_compress: bool) -> Self {
-        Self::verified(pool, data, BlockTree::of(data), may_compress)
+    pub(crate) fn composed(pool: PoolId, data: &Bytes) -> Self {
+        Self::verified(pool, data, BlockTree::of(data))
     }
 
     /// Takes data that has been verified against `tree`.
-    pub(crate) fn verified(pool: PoolId, plain: &Bytes, tree: BlockTree, may_compress: bool) -> Self {
-        let (encoding, data) = encode(plain, may_compress);
+    pub(crate) fn verified(pool: PoolId, plain: &Bytes, tree: BlockTree) -> Self {
+        let (encoding, data) = encode(plain, true);
         Self::hashed(BlockId { pool, hash: tree.hash }, encoding, plain.len() as u32, data, tree)
     }
 
@@ -95,14 +95,6 @@ impl PreparedBlock {
             at_least: Generation(0),
             moved_from: None,
         }
-    }
-
-    /// Decompresses a whole block unless the cluster's feature level allows compressed records.
-    pub(crate) fn within(self, allows_compression: bool) -> Option<Self> {
-        if allows_compression || self.encoding == Encoding::Plain {
-            return Some(self);
-        }
-        Some(Self { encoding: Encoding::Plain, data: self.plain()?, ..self })
     }
 
     /// Marks a shard as coming from a chunk server. Only such a shard replaces a different or a damaged one, because a

@@ -59,7 +59,7 @@ pub enum ReadOutcome {
 /// The encodings that a reader accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accepted {
-    /// The server must decompress the data.
+    /// The data is decompressed.
     Plain,
     /// The data is returned as it is stored.
     Any,

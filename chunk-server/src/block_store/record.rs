@@ -193,7 +193,7 @@ pub fn record_bytes(block_bytes: u32, stored_bytes: u32) -> u64 {
     (HEADER_BYTES as u64 + groups_bytes(block_bytes) as u64 + u64::from(stored_bytes)).next_multiple_of(RECORD_ALIGN)
 }
 
-/// Returns the version of a record and of its index entry. Releases before 0.4.0 read only version 1.
+/// Returns the version of a record and of its index entry.
 pub(super) fn version(encoding: Encoding, shard: u8) -> u8 {
     if encoding == Encoding::Plain && shard == 0 { 1 } else { 2 }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use cairn_net::short_circuit::Record;
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{DiskUuid, Generation, PartitionId};
+use cairn_proto::ids::{DiskUuid, Generation};
 use cairn_proto::limits::VERIFY_GROUP_BYTES;
 use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_proto::protocol::metadata_space::SharedFloor;
@@ -392,17 +392,6 @@ impl DiskStore {
     /// Returns the number of bytes that compression saves on this disk.
     pub fn saved_bytes(&self) -> u64 {
         self.shared.index.saved_bytes()
-    }
-
-    /// Returns the intact blocks of a partition. See [`Index::list`].
-    pub fn list(
-        &self,
-        partition: PartitionId,
-        partitions: u32,
-        after: Option<&BlockId>,
-        limit: usize,
-    ) -> Result<(Vec<BlockId>, bool), IndexError> {
-        self.shared.index.list(partition, partitions, after, limit)
     }
 
     /// Returns the queues through which asynchronous code must call the methods that block.

@@ -1,6 +1,7 @@
 //! The writer's thread and its queue. The thread combines the waiting jobs into one group commit. While it syncs, the
 //! jobs for the next group accumulate.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -68,10 +69,16 @@ impl Writer {
         }
         let queue_of_thread = queue.clone();
         let thread = std::thread::Builder::new().name("group-commit".to_owned()).spawn(move || {
-            let guard = FailOnPanic { shared, queue: queue_of_thread.clone() };
+            // After a panic, the disk has failed and the queue is closed, so that no caller waits forever.
+            let on_panic = DropGuard::new((), |()| {
+                shared.health.fail("the writer's thread panicked".to_owned());
+                let mut state = queue_of_thread.state.lock();
+                state.closed = true;
+                state.jobs.clear();
+            });
             while let Some(jobs) = queue_of_thread.take() {
                 let blocks: Vec<&[PreparedBlock]> = jobs.iter().map(|job| job.blocks.as_slice()).collect();
-                let call = guard.shared.queues.commits.begin_with(blocks.iter().copied().map(data_bytes).sum());
+                let call = shared.queues.commits.begin_with(blocks.iter().copied().map(data_bytes).sum());
                 let outcomes = committer.commit(&blocks);
                 drop(call);
                 for (job, outcomes) in jobs.into_iter().zip(outcomes) {
@@ -79,7 +86,7 @@ impl Writer {
                     let _ = job.done.send(outcomes);
                 }
             }
-            drop(guard);
+            DropGuard::dismiss(on_panic);
         })?;
         Ok(Self { handle: WriteHandle { queue, here: None }, thread: Some(thread), large_room, small_room })
     }
@@ -158,22 +165,4 @@ impl Queue {
 /// Returns the total size of the blocks' data.
 pub(super) fn data_bytes(blocks: &[PreparedBlock]) -> usize {
     blocks.iter().map(|block| block.data().len()).sum()
-}
-
-/// Handles a panic of the writer's thread: marks the disk as failed and closes the queue, so that no caller waits
-/// forever.
-struct FailOnPanic {
-    shared: Arc<Shared>,
-    queue: Arc<Queue>,
-}
-
-impl Drop for FailOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.shared.health.fail("the writer's thread panicked".to_owned());
-            let mut state = self.queue.state.lock();
-            state.closed = true;
-            state.jobs.clear();
-        }
-    }
 }

@@ -64,8 +64,7 @@ impl MovedCopies {
     pub async fn run(self) {
         loop {
             let table = self.tables.current();
-            // Delete nothing until the leader has announced the garbage collection generations. The leader does not
-            // announce them if the cluster's feature level is too low for garbage collection.
+            // Delete nothing until the leader has announced the garbage collection generations.
             let is_collecting = self.generations.is_known();
             let mut waited = Duration::ZERO;
             if is_collecting && !table.rows.is_empty() {

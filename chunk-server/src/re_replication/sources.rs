@@ -57,14 +57,13 @@ impl Sources {
         };
         let part = got.first().and_then(|got| got.take(&mut payload));
         let part = part.ok_or_else(|| format!("{} responded with {got:?}", self.server_of(disk)))?;
-        let allows_compression = self.tables.current().allows_compression;
         let prepare = move || {
             let (block_bytes, encoding) = (part.block_bytes, part.encoding);
             match pool.shard() {
                 Some(_) => {
                     PreparedBlock::of_shard(block, Shard { block_bytes, groups: part.proof, encoding, data: part.data })
                 }
-                None => PreparedBlock::check(block, encoding, block_bytes, part.data)?.within(allows_compression),
+                None => PreparedBlock::check(block, encoding, block_bytes, part.data),
             }
         };
         let prepared = blocking::run(prepare).await.map_err(|_| ENDING)?;

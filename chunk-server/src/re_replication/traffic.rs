@@ -1,5 +1,6 @@
 //! Counts the client requests in progress, so that background work can yield to them.
 
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -13,14 +14,11 @@ pub struct Traffic {
     requests: watch::Sender<usize>,
 }
 
-/// A guard that counts one client request until it is dropped.
-pub struct UserRequest<'a>(&'a Traffic);
-
 impl Traffic {
     /// Counts a request until the guard is dropped.
-    pub fn begin(&self) -> UserRequest<'_> {
+    pub fn begin(&self) -> impl Drop + '_ {
         self.requests.send_modify(|requests| *requests += 1);
-        UserRequest(self)
+        DropGuard::new(&self.requests, |requests| requests.send_modify(|requests| *requests -= 1))
     }
 
     /// Waits until no client request is in progress, but at most for [`MAX_YIELD`].
@@ -28,11 +26,5 @@ impl Traffic {
         let mut requests = self.requests.subscribe();
         // After the timeout, the work continues anyway, because repair must not starve.
         let _ = tokio::time::timeout(MAX_YIELD, requests.wait_for(|requests| *requests == 0)).await;
-    }
-}
-
-impl Drop for UserRequest<'_> {
-    fn drop(&mut self) {
-        self.0.requests.send_modify(|requests| *requests -= 1);
     }
 }

@@ -10,12 +10,10 @@ use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::codec;
 use cairn_proto::ids::RequestId;
 use cairn_proto::limits::ATTEMPT_TIMEOUT;
-use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_proto::protocol::{Service, ServiceError, Typed, Versioned};
+use cairn_proto::protocol::chunk_control::ChunkControlRequest;
+use cairn_proto::protocol::{Service, ServiceError, Typed};
 use cairn_proto::spread::Spread;
 use tokio::time::Instant;
-
-use crate::compat;
 
 /// The configuration contains no address of a metadata server.
 #[derive(Debug, thiserror::Error)]
@@ -29,10 +27,10 @@ impl MetadataLeader {
     /// Creates a client for the given metadata servers.
     pub fn new(transport: Arc<dyn Transport>, servers: KnownServers) -> Result<Self, NoServers> {
         let is_final = |error: &TransportError| match error {
-            TransportError::Refused {
-                error: ServiceError::Forbidden { .. } | ServiceError::Invalid { .. }, ..
-            } => true,
-            error => error.is_unsupported(),
+            TransportError::Refused { error, .. } => {
+                matches!(error, ServiceError::Forbidden { .. } | ServiceError::Invalid { .. })
+            }
+            error => matches!(error, TransportError::OtherProtocol { .. }),
         };
         Leader::new(transport, servers, is_final).map(Self).ok_or(NoServers)
     }
@@ -52,25 +50,14 @@ impl MetadataLeader {
         self.0.search.spread().heartbeat_interval()
     }
 
-    /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires. If the leader's
-    /// version does not support the request, an equivalent request of an older protocol version is sent with a new
-    /// timeout.
-    pub async fn call<T>(&self, request: Typed<ChunkControlRequest, T>, bound: Duration) -> Result<T, LeaderError> {
-        let mut message = request.message;
-        let mut reply = self.send(&message, bound).await;
-        while let Some(older) = reply.as_ref().err().and_then(|error| compat::older_request(&message, error)) {
-            message = older;
-            reply = self.send(&message, bound).await;
-        }
-        request.expected.of(compat::current_reply(reply?)).map_err(|error| self.invalid(error))
-    }
-
-    async fn send(&self, message: &ChunkControlRequest, bound: Duration) -> Result<ChunkControlReply, LeaderError> {
-        let header = codec::encode(message).map_err(|error| self.invalid(error))?.into();
-        let (service, request, version) = (Service::ChunkControl, RequestId::random(), message.wire_version());
-        let call = Call { service, request, timeout: ATTEMPT_TIMEOUT, header, payload: Vec::new(), version };
+    /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires.
+    pub async fn call<T>(&self, typed: Typed<ChunkControlRequest, T>, bound: Duration) -> Result<T, LeaderError> {
+        let header = codec::encode(&typed.message).map_err(|error| self.invalid(error))?.into();
+        let (service, request) = (Service::ChunkControl, RequestId::random());
+        let call = Call { service, request, timeout: ATTEMPT_TIMEOUT, header, payload: Vec::new() };
         let log = |error: &str| tracing::debug!(%request, error, "no response from a metadata leader");
-        self.0.call(call, Urgency::Routine, Instant::now() + bound, codec::decode, log).await
+        let reply = self.0.call(call, Urgency::Routine, Instant::now() + bound, codec::decode, log).await?;
+        typed.expected.of(reply).map_err(|error| self.invalid(error))
     }
 
     fn invalid(&self, reason: impl ToString) -> LeaderError {

@@ -136,7 +136,7 @@ impl Reporter {
             }
             let needs_floors = due >= floors_due && heartbeat.disks.iter().any(may_reach_a_floor);
             let (address, sync_micros) = (self.introduction.address, self.sync_micros());
-            let report = typed!(ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat });
+            let report = typed!(ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat });
             match self.leader.call(report, REPORT_BOUND).await.inspect_err(|_| self.set_registered(false)) {
                 Ok((table, tasks, register, servers)) => {
                     self.leader.learn(&servers);
@@ -148,10 +148,6 @@ impl Reporter {
                     self.confirm(&pending);
                     if table > self.tables.current().epoch {
                         self.tables.announced(table).await;
-                    }
-                    if self.tables.current().epoch >= table && self.is_elsewhere() {
-                        tracing::warn!("another server has registered with this server's identity; registering again");
-                        return;
                     }
                     self.replicator.submit(tasks);
                     if needs_floors {
@@ -226,15 +222,6 @@ impl Reporter {
             Some((disk, u32::try_from(took.as_micros()).unwrap_or(u32::MAX)))
         });
         disks.collect()
-    }
-
-    /// Returns whether the partition table lists this server's disks at another address. That happens if a clone of
-    /// this server registered while the leader could not reach the original. The check is needed because a leader that
-    /// runs an older version does not tell the original server about the clone.
-    fn is_elsewhere(&self) -> bool {
-        let table = self.tables.current();
-        let is_away = |disk: &DiskId| table.disks.get(disk).is_some_and(|at| at.address != self.introduction.address);
-        self.disks.numbered().iter().any(|(disk, _)| is_away(disk))
     }
 
     fn confirm(&self, pending: &[(DiskId, HealthReportBatch)]) {

@@ -102,15 +102,15 @@ impl TableKeeper {
 
     /// Asks the leader for the changes since `have`, or for the whole table if they do not fit.
     async fn newer_than(&self, have: &PartitionTable) -> Result<Option<PartitionTable>, LeaderError> {
-        let known = have.epoch;
-        match self.leader.call(typed!(ChunkControlRequest::TableChanges { known }), FETCH_BOUND).await? {
-            TableUpdate::Unchanged => Ok(None),
-            TableUpdate::Whole(table) => Ok(Some(table)),
-            TableUpdate::Changes(changes) => match changes.apply_to(have) {
-                Some(table) => Ok(Some(table)),
-                None => self.leader.call(typed!(ChunkControlRequest::WholeTable { known }), FETCH_BOUND).await,
-            },
+        let ask = |known| self.leader.call(typed!(ChunkControlRequest::Table { known }), FETCH_BOUND);
+        let mut update = ask(have.epoch).await?;
+        if let TableUpdate::Changes(changes) = update {
+            match changes.apply_to(have) {
+                Some(table) => return Ok(Some(table)),
+                None => update = ask(TableEpoch(0)).await?,
+            }
         }
+        Ok(if let TableUpdate::Whole(table) = update { Some(table) } else { None })
     }
 }
 

@@ -33,19 +33,16 @@ impl Need {
             ChunkRequest::Get { .. } | ChunkRequest::GetShard(_) => (Some(Self::Grant), Some(Self::Registration), None),
             // `local_attachment` applies the specific rules for the two local sockets.
             ChunkRequest::AttachLocal(_) => (Some(Self::Grant), None, None),
-            ChunkRequest::Put { .. }
-            | ChunkRequest::PutNewer { .. }
-            | ChunkRequest::Stage { .. }
-            | ChunkRequest::StoreStaged { .. } => (Some(Self::SpaceReservation), None, None),
+            ChunkRequest::Put { .. } | ChunkRequest::Stage { .. } | ChunkRequest::StoreStaged { .. } => {
+                (Some(Self::SpaceReservation), None, None)
+            }
             ChunkRequest::GetStaged { .. } | ChunkRequest::PutShard { .. } => (None, Some(Self::Registration), None),
-            ChunkRequest::Fetch { .. } => (Some(Self::SpaceReservation), None, Some(Self::Nothing)),
-            ChunkRequest::Has { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), None),
             ChunkRequest::Held { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), Some(Self::Nothing)),
             // Knowing a block hash is enough to read the block, so a client must not be able to list hashes.
-            ChunkRequest::List { .. } => (None, Some(Self::Registration), None),
             ChunkRequest::Identify
             | ChunkRequest::Collect { .. }
             | ChunkRequest::Inventory { .. }
+            | ChunkRequest::Fetch { .. }
             | ChunkRequest::Convert { .. }
             | ChunkRequest::Compose { .. }
             | ChunkRequest::Encode { .. }

@@ -57,8 +57,7 @@ impl ChunkService {
                 data[at..at + bytes.len()].copy_from_slice(&bytes);
             }
         }
-        let may_compress = table.allows_compression;
-        let compose = move || PreparedBlock::composed(pool, &data.into(), may_compress);
+        let compose = move || PreparedBlock::composed(pool, &data.into());
         let prepared = blocking::run(compose).await.map_err(ending)?;
         let block = prepared.block();
         refuse_shard(&block)?;

@@ -1,7 +1,6 @@
 //! Handles fetch requests, which store a block by copying it from another disk that owns the block's partition (an
 //! owner). The metadata leader uses them to distribute defragmented blocks and to copy blocks from another pool.
-//! Clients of releases before 0.4.0 use them on low-bandwidth links. A successful fetch gives the same guarantees as a
-//! put.
+//! A successful fetch gives the same guarantees as a put.
 
 use std::sync::Arc;
 
@@ -19,9 +18,6 @@ use crate::re_replication::{Replicator, Sources};
 /// The source of a block's data.
 #[derive(Clone, Copy)]
 pub(super) enum Source {
-    /// A client has stored the data on `disk`. If `reserve` is true, the write has been acknowledged to an application,
-    /// so the block may use the write reserve.
-    Uploaded { disk: DiskId, reserve: bool },
     /// Defragmentation has stored the data on this disk.
     Composed(DiskId),
     /// The given pool has a block with the same hash, and the data is fetched from that block's owners.
@@ -45,7 +41,6 @@ impl ChunkService {
     /// Fetches and stores a block. Returns the outcome and the generation of the replica.
     pub(super) async fn fetch(
         &self,
-        peer: Peer,
         epoch: TableEpoch,
         (block, disk): (BlockId, DiskId),
         at_least: Generation,
@@ -59,16 +54,13 @@ impl ChunkService {
             Err(refusal) => return Ok((refusal, Generation(0))),
         };
         let (prepared, _turn) = match from {
-            Source::Uploaded { disk, reserve } => {
-                (self.fetch_from_disks(block, block.pool, vec![disk]).await?.for_application(reserve), None)
-            }
             Source::Composed(disk) => (self.fetch_from_disks(block, block.pool, vec![disk]).await?, None),
             Source::Pool(pool) => {
                 let turn = self.conversion_turn().await;
                 (self.fetch_from_pool(&table, block, pool).await?, turn)
             }
         };
-        let stored = store.put_for(peer, vec![prepared.stamped(newest, at_least)]).await;
+        let stored = store.put_for(Peer::Servers, vec![prepared.stamped(newest, at_least)]).await;
         Ok(stored.first().copied().unwrap_or((PutOutcome::NoDisk, Generation(0))))
     }
 
@@ -85,9 +77,7 @@ impl ChunkService {
         }
         let (plain, tree) =
             self.sources()?.restore(source).await.map_err(|reason| ServiceError::Unavailable { reason })?;
-        cairn_runtime::blocking::run(move || PreparedBlock::verified(block.pool, &plain, tree, true))
-            .await
-            .map_err(ending)
+        cairn_runtime::blocking::run(move || PreparedBlock::verified(block.pool, &plain, tree)).await.map_err(ending)
     }
 
     async fn fetch_from_disks(

@@ -107,8 +107,7 @@ impl ChunkService {
             }
         };
         let has_length = block.data().len() == put.stored_bytes as usize;
-        let block = has_length.then(|| block.within(table.allows_compression)).flatten();
-        block.ok_or_else(|| "the block has another length than the request says".to_owned())
+        has_length.then_some(block).ok_or_else(|| "the block has another length than the request says".to_owned())
     }
 
     async fn pull(

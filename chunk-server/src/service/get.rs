@@ -18,12 +18,7 @@ use crate::block_store::health_reports::BlockHealth;
 use crate::block_store::{Accepted, ClientReads, DiskStore, Peer, QueueError, ReadOutcome};
 
 impl ChunkService {
-    pub(super) async fn get(
-        &self,
-        peer: Peer,
-        ranges: Vec<GetRange>,
-        accepted: Accepted,
-    ) -> Result<Answer, ServiceError> {
+    pub(super) async fn get(&self, peer: Peer, ranges: Vec<GetRange>) -> Result<Answer, ServiceError> {
         let stores: Vec<_> = ranges.iter().map(|range| self.disks.store(range.disk)).collect();
         let table = self.tables.current();
         // Client reads keep all their data in memory at once, so they are used only if the ranges fit into a response.
@@ -35,8 +30,8 @@ impl ChunkService {
             if let Some(store) = &stores[start] {
                 let of_disk = &ranges[start..start + count];
                 let read = match verifies {
-                    true => read_verified(peer, store.clone(), of_disk.to_vec(), accepted, bytes).await,
-                    false => read_for_client(peer, store, of_disk, accepted).await,
+                    true => read_verified(peer, store.clone(), of_disk.to_vec(), bytes).await,
+                    false => read_for_client(peer, store, of_disk).await,
                 };
                 let read = failed_if_stalled(read, count)?;
                 bytes += read.iter().map(size_in_payload).sum::<usize>();
@@ -66,29 +61,23 @@ impl ChunkService {
 
 type Outcomes = Result<Vec<ReadOutcome>, QueueError>;
 
-async fn read_for_client(peer: Peer, store: &Arc<DiskStore>, ranges: &[GetRange], accepted: Accepted) -> Outcomes {
+async fn read_for_client(peer: Peer, store: &Arc<DiskStore>, ranges: &[GetRange]) -> Outcomes {
     let mut reads = ClientReads::default();
     for range in ranges {
-        reads.push(store.clone(), range.block, range.offset, range.length, accepted);
+        reads.push(store.clone(), range.block, range.offset, range.length);
     }
     reads.poll().await;
     if reads.is_complete() { Ok(reads.finish()) } else { store.queues().reads.run(peer, || reads.finish()).await }
 }
 
 /// Reads for a response that already has `bytes`. Nothing more is read once the response is too large to be sent.
-async fn read_verified(
-    peer: Peer,
-    store: Arc<DiskStore>,
-    ranges: Vec<GetRange>,
-    accepted: Accepted,
-    mut bytes: usize,
-) -> Outcomes {
+async fn read_verified(peer: Peer, store: Arc<DiskStore>, ranges: Vec<GetRange>, mut bytes: usize) -> Outcomes {
     let queues = store.queues();
     let read = move |range: GetRange| {
         if bytes > MAX_PAYLOAD_BYTES {
             return ReadOutcome::Failed;
         }
-        let outcome = store.read_as(&range.block, range.offset, range.length, accepted);
+        let outcome = store.read_as(&range.block, range.offset, range.length, Accepted::Any);
         bytes += size_in_payload(&outcome);
         outcome
     };

@@ -8,7 +8,6 @@ mod compose;
 mod fetch;
 mod forward;
 mod get;
-mod inventory;
 mod put;
 mod shards;
 mod staging;
@@ -23,15 +22,14 @@ use cairn_proto::ids::Incarnation;
 use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::programs::Program;
-use cairn_proto::protocol::{Role, Service, ServiceError, WireVersion};
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinError;
 
 use self::block_gc::Collection;
 use self::staging::Staging;
-use crate::block_store::{Accepted, Peer, QueueError};
+use crate::block_store::{Peer, QueueError};
 use crate::collector::Generations;
-use crate::compat;
 use crate::disk_set::DiskSet;
 use crate::re_replication::{Replicator, Traffic};
 use crate::report::TableKeeper;
@@ -111,17 +109,10 @@ impl ChunkService {
             _ => Peer::Servers,
         };
         match message {
-            ChunkRequest::Put { table, blocks } => {
-                check_count(blocks.len())?;
-                compat::put(blocks, |blocks, at_least| self.put(sender, table, blocks, at_least, incoming.payload))
-                    .await
-            }
-            ChunkRequest::PutNewer { table, blocks, at_least } => {
+            ChunkRequest::Put { table, blocks, at_least } => {
                 check_count(blocks.len())?;
                 self.confirm_generations(peer.role, at_least.clone()).await?;
-                Answer::message(&ChunkReply::PutNewer(
-                    self.put(sender, table, blocks, at_least, incoming.payload).await?,
-                ))
+                Answer::message(&ChunkReply::Put(self.put(sender, table, blocks, at_least, incoming.payload).await?))
             }
             ChunkRequest::Stage { table, block, takers } => {
                 check_count(takers.len())?;
@@ -135,17 +126,14 @@ impl ChunkService {
             ChunkRequest::GetStaged { block, taker } => self.get_staged(block, taker),
             ChunkRequest::Fetch { table, block, at_least, from } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
-                let from = match peer.role {
-                    Role::Mount => fetch::Source::Uploaded { disk: from, reserve: block.reserve },
-                    _ => fetch::Source::Composed(from),
-                };
-                let stored = self.fetch(sender, table, (block.block, block.disk), at_least, from).await?;
-                Answer::message(&ChunkReply::PutNewer(vec![stored]))
+                let stored =
+                    self.fetch(table, (block.block, block.disk), at_least, fetch::Source::Composed(from)).await?;
+                Answer::message(&ChunkReply::Put(vec![stored]))
             }
             ChunkRequest::Convert { table, block, disk, at_least, from } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
-                let stored = self.fetch(sender, table, (block, disk), at_least, fetch::Source::Pool(from)).await?;
-                Answer::message(&ChunkReply::PutNewer(vec![stored]))
+                let stored = self.fetch(table, (block, disk), at_least, fetch::Source::Pool(from)).await?;
+                Answer::message(&ChunkReply::Put(vec![stored]))
             }
             ChunkRequest::Compose { table, pool, pieces, at_least } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
@@ -163,13 +151,12 @@ impl ChunkService {
             ChunkRequest::Inventory { disk, after, limit } => self.inventory(disk, after, limit).await,
             ChunkRequest::Get { ranges } => {
                 check_count(ranges.len())?;
-                let accepted = if incoming.version >= WireVersion::V4 { Accepted::Any } else { Accepted::Plain };
-                self.get(sender, ranges, accepted).await
+                self.get(sender, ranges).await
             }
             ChunkRequest::GetShard(range) => self.get_shard(sender, range).await,
             ChunkRequest::PutShard { table, shard, at_least } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
-                Answer::message(&ChunkReply::PutNewer(self.put_shard(table, shard, at_least, incoming.payload).await?))
+                Answer::message(&ChunkReply::Put(self.put_shard(table, shard, at_least, incoming.payload).await?))
             }
             ChunkRequest::Encode { table, block, at_least, from }
             | ChunkRequest::EncodeIfSmaller { table, block, at_least, from } => {
@@ -192,13 +179,6 @@ impl ChunkService {
                 Answer::message(&ChunkReply::ShardVerified(self.verify_shard(shard, disk).await?))
             }
             ChunkRequest::Compression => Answer::message(&ChunkReply::Compression(self.compression().await?)),
-            ChunkRequest::Has { disk, blocks } => {
-                check_count(blocks.len())?;
-                self.has(sender, disk, blocks).await
-            }
-            ChunkRequest::List { disk, partition, partitions, after, limit } => {
-                self.list(disk, partition, partitions, after, limit).await
-            }
             ChunkRequest::AttachLocal(connection) => {
                 let attachment = incoming.certificate.and_then(|certificate| {
                     access::local_attachment(self.gate.clone(), peer.clone(), certificate, &connection)

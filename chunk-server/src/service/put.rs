@@ -164,8 +164,6 @@ fn prepare(
         .into_iter()
         .map(|(index, put, data)| {
             let block = PreparedBlock::check(put.block, put.encoding, put.logical_bytes, data);
-            let block =
-                block.and_then(|block| block.within(table.allows_compression || put.block.pool.shard().is_some()));
             (index, put.disk, block.map(|block| from_client(block, &put, table)))
         })
         .collect()

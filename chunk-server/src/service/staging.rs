@@ -82,6 +82,8 @@ impl Blocks {
 
 #[cfg(test)]
 mod tests {
+    use cairn_proto::block_tree::BlockTree;
+    use cairn_proto::compression::Encoding;
     use cairn_proto::ids::PoolId;
     use cairn_proto::limits::MAX_BLOCK_BYTES;
 
@@ -90,7 +92,9 @@ mod tests {
     const TAKERS: [DiskId; 2] = [DiskId(1), DiskId(2)];
 
     fn block(bytes: usize, seed: u8) -> PreparedBlock {
-        PreparedBlock::composed(PoolId::DEFAULT, &vec![seed; bytes].into(), false)
+        let data = vec![seed; bytes];
+        let name = BlockId { pool: PoolId::DEFAULT, hash: BlockTree::of(&data).hash };
+        PreparedBlock::check(name, Encoding::Plain, bytes as u32, data.into()).unwrap()
     }
 
     #[tokio::test(start_paused = true)]

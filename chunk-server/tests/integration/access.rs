@@ -13,7 +13,7 @@ use cairn_net::transport::local::LocalTransport;
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{Call, Transport, TransportError, request};
 use cairn_proto::codec;
-use cairn_proto::ids::{Generation, InodeId, PartitionId, PoolId, RequestId, TableEpoch};
+use cairn_proto::ids::{Generation, InodeId, PoolId, RequestId, TableEpoch};
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, LocalConnection};
@@ -22,7 +22,7 @@ use cairn_proto::protocol::{Role, Service, ServiceError};
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use crate::support::cluster::{Cluster, Running, send};
+use crate::support::cluster::{Cluster, Running, put_request, send};
 use crate::support::{LIMIT, bytes, name_of};
 
 const FOLDER: Grant = Grant { folder: InodeId(77), ..Grant::ALL };
@@ -48,12 +48,9 @@ fn requests(server: &Running, data: &Bytes) -> Vec<(&'static str, ChunkRequest)>
     let (table, disk, block, at_least) = (TableEpoch(0), server.disk, name_of(data), Generation(0));
     let put = server.put_block(data);
     let all = vec![
-        ("put", ChunkRequest::Put { table, blocks: vec![put.clone()] }),
+        ("put", put_request(table, vec![put.clone()])),
         ("get", ChunkRequest::Get { ranges: vec![GetRange { block, disk, offset: 0, length: 1 }] }),
-        ("has", ChunkRequest::Has { disk, blocks: vec![block] }),
-        ("list", ChunkRequest::List { disk, partition: PartitionId(0), partitions: 1, after: None, limit: 1 }),
         ("identify", ChunkRequest::Identify),
-        ("put-newer", ChunkRequest::PutNewer { table, blocks: vec![put.clone()], at_least: vec![at_least] }),
         ("held", ChunkRequest::Held { table, disk, blocks: vec![(block, at_least)] }),
         ("collect", ChunkRequest::Collect { run: 0, newest: at_least, floor: at_least, deletes: Vec::new() }),
         ("inventory", ChunkRequest::Inventory { disk, after: None, limit: 1 }),
@@ -89,7 +86,7 @@ fn is_forbidden<T>(answer: &Result<T, TransportError>) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_role_and_grant_may_send_only_its_own_requests() {
-    const WRITER: &str = "get get-shard put put-newer put-in-memory store-staged fetch has held attach";
+    const WRITER: &str = "get get-shard put put-in-memory store-staged held attach";
     let (cluster, server) = Cluster::with_server().await;
     install(&server.gate, [grants(), vec![AccessEntry::ChunkServer("registered".into())]].concat());
     let peers = [
@@ -98,7 +95,7 @@ async fn each_role_and_grant_may_send_only_its_own_requests() {
         (Role::Mount, "users", WRITER),
         (Role::Mount, "read-only", "get get-shard attach"),
         (Role::Mount, "removed", ""),
-        (Role::Chunk, "registered", "get get-shard get-staged put-shard has held list"),
+        (Role::Chunk, "registered", "get get-shard get-staged put-shard held"),
         (Role::Chunk, "unregistered", ""),
         (
             Role::Metadata,
@@ -175,7 +172,7 @@ impl<'a> LocalMount<'a> {
     }
 
     async fn puts_locally(&self) -> bool {
-        let put = ChunkRequest::Put { table: TableEpoch(0), blocks: vec![self.server.put_block(self.data)] };
+        let put = put_request(TableEpoch(0), vec![self.server.put_block(self.data)]);
         let (address, id, payload) = (self.server.server.local_address(), RequestId::random(), vec![self.data.clone()]);
         let before = *self.recorded.other_requests.lock();
         let answer = request::<_, ChunkReply>(&self.requests, address, Service::Chunk, id, LIMIT, &put, payload).await;

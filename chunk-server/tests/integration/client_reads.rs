@@ -9,7 +9,7 @@ use cairn_chunk::block_store::disk::SegmentId;
 use cairn_chunk::block_store::in_memory::{FaultyDisk, ForgetfulIndex, Operation};
 use cairn_chunk::block_store::options::Threads;
 use cairn_chunk::block_store::record::HEADER_BYTES;
-use cairn_chunk::block_store::{Accepted, ClientReads, DiskStore, ReadOutcome, StoreOptions};
+use cairn_chunk::block_store::{ClientReads, DiskStore, ReadOutcome, StoreOptions};
 use cairn_proto::ids::Generation;
 
 const GROUP: u32 = 16 << 10;
@@ -26,7 +26,7 @@ async fn store_with(length: usize) -> (FaultyDisk, Arc<DiskStore>, Bytes) {
 
 fn begin(store: &Arc<DiskStore>, data: &Bytes, offset: u32, length: u32) -> ClientReads {
     let mut reads = ClientReads::default();
-    reads.push(store.clone(), name_of(data), offset, length, Accepted::Plain);
+    reads.push(store.clone(), name_of(data), offset, length);
     reads
 }
 
@@ -40,9 +40,7 @@ async fn outcomes_equal_those_of_verified_reads_whether_or_not_the_data_is_in_me
     for misses in [u64::MAX, 1, 0] {
         disk.miss_cache(misses);
         let mut reads = ClientReads::default();
-        ranges.iter().for_each(|(block, offset, length)| {
-            reads.push(store.clone(), name_of(block), *offset, *length, Accepted::Plain)
-        });
+        ranges.iter().for_each(|(block, offset, length)| reads.push(store.clone(), name_of(block), *offset, *length));
         reads.poll().await;
         assert!(reads.finish() == expected, "{misses} misses");
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, Running};
+use crate::support::cluster::{Cluster, Running, put_request};
 use crate::support::{bytes, name_of, wait_until};
 use cairn_net::transport::TransportError;
 use cairn_proto::ids::{DiskId, Generation, TableEpoch};
@@ -51,9 +51,9 @@ async fn replicas_are_deleted_for_the_leader_that_knows_this_start_of_the_server
 
     collect(&cluster, &server, run, 7, Vec::new()).await;
     let block = server.put_block(&new);
-    let put = ChunkRequest::PutNewer { table: TableEpoch(0), blocks: vec![block], at_least: vec![Generation(0)] };
+    let put = ChunkRequest::Put { table: TableEpoch(0), blocks: vec![block], at_least: vec![Generation(0)] };
     let stored = cluster.ask(&server, put, vec![new.clone()]).await.unwrap().0;
-    assert_eq!(stored, ChunkReply::PutNewer(vec![(PutOutcome::Durable, Generation(7))]));
+    assert_eq!(stored, ChunkReply::Put(vec![(PutOutcome::Durable, Generation(7))]));
     let mut both = deletes(7, &old);
     both.extend(deletes(7, &new));
     assert_eq!(collect(&cluster, &server, run, 7, both).await.1, [true, true]);
@@ -77,7 +77,7 @@ async fn only_the_leader_introduces_generations() {
     collect(&cluster, &server, run, 4, Vec::new()).await;
     let held = |at_least| ChunkRequest::Held { table, disk: server.disk, blocks: vec![(name_of(&old), at_least)] };
     let put = |data, at_least| {
-        let message = ChunkRequest::PutNewer { table, blocks: vec![server.put_block(data)], at_least: vec![at_least] };
+        let message = ChunkRequest::Put { table, blocks: vec![server.put_block(data)], at_least: vec![at_least] };
         cluster.ask(&server, message, vec![data.clone()])
     };
     let is_unconfirmed = |error: Option<TransportError>| {
@@ -85,17 +85,15 @@ async fn only_the_leader_introduces_generations() {
             if reason.contains("has not confirmed generation"))
     };
     let claims = [Generation(5), Generation(u64::MAX)].map(async |at_least| {
-        let fetch = ChunkRequest::Fetch { table, block: server.put_block(&old), at_least, from: server.disk };
-        let (put, fetch, of_mount, of_server) = tokio::join!(
+        let (put, of_mount, of_server) = tokio::join!(
             put(&old, at_least),
-            cluster.ask(&server, fetch, Vec::new()),
             cluster.ask(&server, held(at_least), Vec::new()),
             cluster.ask_as_chunk(&server, held(at_least)),
         );
-        [put.err(), fetch.err(), of_mount.err(), of_server.err()].map(is_unconfirmed)
+        [put.err(), of_mount.err(), of_server.err()].map(is_unconfirmed)
     });
-    assert_eq!(join_all(claims).await, [[true; 4]; 2]);
-    let durable = |generation| ChunkReply::PutNewer(vec![(PutOutcome::Durable, Generation(generation))]);
+    assert_eq!(join_all(claims).await, [[true; 3]; 2]);
+    let durable = |generation| ChunkReply::Put(vec![(PutOutcome::Durable, Generation(generation))]);
     assert_eq!(put(&new, Generation(0)).await.unwrap().0, durable(4), "new blocks are stamped as before");
     assert_eq!(put(&old, Generation(4)).await.unwrap().0, durable(4), "the old replica was not raised");
 
@@ -138,7 +136,7 @@ async fn copies_of_a_moved_partition_go_when_its_owner_has_them() {
     cluster.put(&new, 0, std::slice::from_ref(&moved)).await;
     // An invented table epoch stores nothing, and does not keep the server from deleting moved copies below.
     let (table, invented) = (TableEpoch(u64::MAX), bytes(5000, 3));
-    let put = ChunkRequest::Put { table, blocks: vec![old.put_block(&invented)] };
+    let put = put_request(table, vec![old.put_block(&invented)]);
     let refused = cluster.ask(&old, put, vec![invented.clone()]).await;
     assert!(
         matches!(refused, Err(TransportError::Refused { error: ServiceError::StaleTable { .. }, .. })),

@@ -271,29 +271,19 @@ async fn real_files_hold_blocks_over_restarts_and_rebuilds() {
 }
 
 #[tokio::test]
-async fn list_goes_through_a_partition_in_order() {
-    use cairn_proto::ids::PartitionId;
+async fn the_inventory_lists_all_blocks_in_order() {
     let f = fixture(quiet());
     let blocks: Vec<Bytes> = (0..300).map(|seed| bytes(100, seed)).collect();
     join_all(blocks.iter().map(|block| put(&f.store, block))).await;
     let mut all = Vec::new();
-    for partition in 0..8 {
-        let mut after = None;
-        let mut of_partition = Vec::new();
-        loop {
-            let (page, end) = f.store.list(PartitionId(partition), 8, after.as_ref(), 7).unwrap();
-            assert!(page.iter().all(|block| block.partition(8) == PartitionId(partition)));
-            after = page.last().copied().or(after);
-            of_partition.extend(page);
-            if end {
-                break;
-            }
+    loop {
+        let (page, end) = f.store.inventory(all.last(), 7).unwrap();
+        all.extend(page.iter().map(|record| record.block));
+        if end {
+            break;
         }
-        assert!(of_partition.is_sorted());
-        all.extend(of_partition);
     }
     let mut expected: Vec<_> = blocks.iter().map(|block| name_of(block)).collect();
     expected.sort();
     assert_eq!(all, expected);
-    assert_eq!(f.store.list(PartitionId(0), 1, None, 1000).unwrap(), (expected, true));
 }

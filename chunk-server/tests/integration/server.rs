@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, Running};
+use crate::support::cluster::{Cluster, Running, put_outcomes, put_request};
 use crate::support::{LIMIT, bytes, name_of, quiet};
 use bytes::Bytes;
 use cairn_chunk::block_store::Progress;
@@ -14,7 +14,7 @@ use cairn_chunk::reopening;
 use cairn_net::transport::TransportError;
 use cairn_proto::block::BlockId;
 use cairn_proto::block_tree::verify;
-use cairn_proto::ids::{DiskId, Generation, PartitionId, TableEpoch};
+use cairn_proto::ids::{DiskId, Generation, TableEpoch};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
 use cairn_proto::protocol::chunk_control::RepairTask;
@@ -48,17 +48,20 @@ async fn blocks_are_put_read_looked_up_and_listed() {
     let unknown = name_of(b"unknown");
     assert_eq!(cluster.get(&server, unknown, 0, 1).await.0, GotRange::Missing);
 
-    let has = ChunkRequest::Has { disk: server.disk, blocks: vec![name_of(&blocks[0]), unknown] };
-    assert_eq!(cluster.ask(&server, has, Vec::new()).await.unwrap().0, ChunkReply::Has(vec![true, false]));
+    let asked = [name_of(&blocks[0]), unknown].map(|block| (block, Generation(0))).into();
+    let held = ChunkRequest::Held { table: TableEpoch(1), disk: server.disk, blocks: asked };
+    assert_eq!(
+        cluster.ask(&server, held, Vec::new()).await.unwrap().0,
+        ChunkReply::Held(vec![Some(Generation(1)), None])
+    );
     let mut expected: Vec<BlockId> = blocks.iter().map(|data| name_of(data)).collect();
     expected.sort();
-    let list =
-        ChunkRequest::List { disk: server.disk, partition: PartitionId(0), partitions: 1, after: None, limit: 100 };
-    let listed = ChunkReply::Listed { blocks: expected, end: true };
+    let list = ChunkRequest::Inventory { disk: server.disk, after: None, limit: 100 };
     let told = cluster.ask(&server, list.clone(), Vec::new()).await;
     let is_refused = matches!(&told, Err(TransportError::Refused { error: ServiceError::Forbidden { .. }, .. }));
     assert!(is_refused, "a mount is told no names: {told:?}");
-    assert_eq!(cluster.ask_as_chunk(&server, list).await.unwrap(), listed);
+    let Ok(ChunkReply::Inventory { blocks, end: true }) = cluster.command(&server, list).await else { panic!() };
+    assert_eq!(Vec::from_iter(blocks.iter().map(|held| held.block)), expected);
     server.server.stop().await;
 }
 
@@ -68,20 +71,17 @@ async fn wrong_requests_are_refused() {
     let data = bytes(5000, 1);
     let misnamed = PutBlock { block: name_of(b"something else"), ..server.put_block(&data) };
     let block = |stored_bytes| PutBlock { logical_bytes: stored_bytes, stored_bytes, ..misnamed.clone() };
-    let put = |blocks| ChunkRequest::Put { table: TableEpoch(0), blocks };
+    let put = |blocks| put_request(TableEpoch(0), blocks);
     let (reply, _) = cluster.ask(&server, put(vec![block(5000)]), vec![data.clone()]).await.unwrap();
-    assert_eq!(reply, ChunkReply::Put(vec![PutOutcome::HashMismatch]));
+    assert_eq!(put_outcomes(reply), [PutOutcome::HashMismatch]);
     let elsewhere = PutBlock { disk: DiskId(77), ..block(5000) };
     let (reply, _) = cluster.ask(&server, put(vec![elsewhere]), vec![data.clone()]).await.unwrap();
-    assert_eq!(reply, ChunkReply::Put(vec![PutOutcome::NoDisk]));
+    assert_eq!(put_outcomes(reply), [PutOutcome::NoDisk]);
     for stored in [0, 4999, 5001, u32::MAX] {
         let answer = cluster.ask(&server, put(vec![block(stored)]), vec![data.clone()]).await;
         let refused = matches!(&answer, Err(TransportError::Refused { error: ServiceError::Invalid { .. }, .. }));
         assert!(refused, "{stored}: {answer:?}");
     }
-    let list =
-        ChunkRequest::List { disk: server.disk, partition: PartitionId(3), partitions: 3, after: None, limit: 1 };
-    assert!(cluster.ask_as_chunk(&server, list).await.is_err());
     server.server.stop().await;
 }
 
@@ -142,7 +142,7 @@ async fn damage_is_reported_and_repaired_from_another_server() {
     two.server.stop().await;
 }
 
-/// The leader of every release turns a client's report into a repair task.
+/// The leader turns a client's report into a repair task.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_report_leads_to_a_check_and_only_a_true_report_to_a_repair() {
     let cluster = Cluster::start().await;

@@ -11,7 +11,7 @@ use cairn_proto::pools::Code;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome, ShardState};
 use cairn_proto::protocol::chunk_control::RepairTask;
 
-use crate::support::cluster::{Cluster, Running};
+use crate::support::cluster::{Cluster, Running, put_outcomes, put_request};
 use crate::support::{bytes, name_of};
 
 const TABLE: TableEpoch = TableEpoch(3);
@@ -41,8 +41,8 @@ async fn start() -> (Cluster, [Running; 3]) {
 }
 
 async fn put(cluster: &Cluster, to: &Running, table: TableEpoch, put: PutBlock, payload: Vec<Bytes>) -> bool {
-    let reply = cluster.ask(to, ChunkRequest::Put { table, blocks: vec![put] }, payload).await;
-    matches!(reply, Ok((ChunkReply::Put(outcomes), _)) if outcomes == [PutOutcome::Durable])
+    let reply = cluster.ask(to, put_request(table, vec![put]), payload).await;
+    reply.is_ok_and(|(reply, _)| put_outcomes(reply) == [PutOutcome::Durable])
 }
 
 async fn put_shard(cluster: &Cluster, to: &Running, name: BlockId, shard: &Shard) -> bool {
@@ -58,26 +58,20 @@ async fn stored_shard(cluster: &Cluster, from: &Running, block: BlockId) -> Opti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_is_stored_compressed_only_if_the_table_allows_it_and_is_read_by_the_group() {
+async fn a_block_is_stored_compressed_and_is_read_by_the_group() {
     let (cluster, server) = Cluster::with_server().await;
-    for (seed, allows) in [(1, false), (2, true)] {
-        {
-            let mut leader = cluster.leader.0.lock();
-            (leader.has_classes, leader.epoch) = (allows, seed);
-        }
-        let (plain, table) = (data(seed), TableEpoch(seed));
-        let (encoding, sent) = encode(&plain, true);
-        let description = PutBlock { encoding, stored_bytes: sent.len() as u32, ..server.put_block(&plain) };
-        let longer = PutBlock { logical_bytes: description.logical_bytes + 1, ..description.clone() };
-        assert!(encoding == Encoding::Lz4 && !put(&cluster, &server, table, longer, vec![sent.clone()]).await);
-        assert!(put(&cluster, &server, table, description, vec![sent]).await);
-        for (offset, length) in [(GROUP, GROUP), (0, u32::MAX), (5 * GROUP, 3 * GROUP)] {
-            let (got, mut payload) = cluster.get(&server, name_of(&plain), offset, length).await;
-            assert_eq!(matches!(got, GotRange::Compressed { .. }), allows);
-            let (part, hash) = (got.take(&mut payload).unwrap(), name_of(&plain).hash);
-            assert!(part.offset == offset && part.plain_bytes == length.min(plain.len() as u32));
-            block_tree::verify(&hash, plain.len() as u32, offset, &part.plain().unwrap(), &part.proof).unwrap();
-        }
+    let (plain, table) = (data(1), TableEpoch(1));
+    let (encoding, sent) = encode(&plain, true);
+    let description = PutBlock { encoding, stored_bytes: sent.len() as u32, ..server.put_block(&plain) };
+    let longer = PutBlock { logical_bytes: description.logical_bytes + 1, ..description.clone() };
+    assert!(encoding == Encoding::Lz4 && !put(&cluster, &server, table, longer, vec![sent.clone()]).await);
+    assert!(put(&cluster, &server, table, description, vec![sent]).await);
+    for (offset, length) in [(GROUP, GROUP), (0, u32::MAX), (5 * GROUP, 3 * GROUP)] {
+        let (got, mut payload) = cluster.get(&server, name_of(&plain), offset, length).await;
+        assert!(matches!(got, GotRange::Compressed { .. }));
+        let (part, hash) = (got.take(&mut payload).unwrap(), name_of(&plain).hash);
+        assert!(part.offset == offset && part.plain_bytes == length.min(plain.len() as u32));
+        block_tree::verify(&hash, plain.len() as u32, offset, &part.plain().unwrap(), &part.proof).unwrap();
     }
     server.server.stop().await;
 }

@@ -17,7 +17,7 @@ use cairn_runtime::machine::Defaults;
 use futures::FutureExt;
 use futures::future::join_all;
 
-use crate::support::cluster::{Cluster, Running};
+use crate::support::cluster::{Cluster, Running, put_outcomes, put_request};
 use crate::support::{LIMIT, bytes, name_of, open_in_memory, prepared, put, quiet};
 
 const GOOD: DiskId = DiskId(0);
@@ -98,8 +98,8 @@ async fn writes_to_a_stalled_disk_are_refused_and_the_rest_of_their_request_is_s
     let f = Fixture::start().await;
     let (_stall, data, table) = (f.bad.stall(), bytes(1000, 1), TableEpoch(1));
     let blocks = [BAD, GOOD].map(|disk| PutBlock { disk, ..f.server.put_block(&data) });
-    let reply = f.flood(&ChunkRequest::Put { table, blocks: blocks.to_vec() }, &[data.clone(), data]).await;
-    assert_eq!(reply, ChunkReply::Put(vec![PutOutcome::NoDisk, PutOutcome::Durable]));
+    let reply = f.flood(&put_request(table, blocks.to_vec()), &[data.clone(), data]).await;
+    assert_eq!(put_outcomes(reply), [PutOutcome::NoDisk, PutOutcome::Durable]);
     let staged = ChunkRequest::StoreStaged { table, block: blocks[0].clone(), at_least: Generation(0), from: GOOD };
     let (reply, _) = f.cluster.ask(&f.server, staged, Vec::new()).await.unwrap();
     assert_eq!(reply, ChunkReply::StoredStaged(Some((PutOutcome::NoDisk, Generation(0)))));

@@ -15,12 +15,13 @@ use cairn_net::identity::{ClusterAuthority, Gate, Identity};
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport, Tuning};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler, TransportError, request};
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{ChunkNodeId, ClusterId, DiskId, PoolId, RequestId, TableEpoch};
+use cairn_proto::ids::{ChunkNodeId, ClusterId, DiskId, Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_proto::pools::Code;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutBlock, PutOutcome};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, RepairTask};
 use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_proto::table_changes::TableUpdate;
 use cairn_runtime::boxed;
 use cairn_runtime::config::IdentityFiles;
 use parking_lot::Mutex;
@@ -41,7 +42,7 @@ pub(crate) struct LeaderState {
     pub owner: Option<DiskId>,
     /// Owners besides the first disk of each server.
     pub more_owners: Vec<DiskId>,
-    /// Whether the table allows compression, and has a 2+1 pool whose position n is on server n.
+    /// Whether the table has a 2+1 pool whose position n is on server n.
     pub has_classes: bool,
     pub refuses_reports: bool,
     pub refused_reports: u32,
@@ -71,7 +72,6 @@ impl LeaderState {
             epoch: TableEpoch(self.epoch),
             pool: PoolId::DEFAULT,
             folder_pools: positions.map(of_position).collect(),
-            allows_compression: false,
             replicas: 1,
             rows,
             disks,
@@ -100,7 +100,7 @@ impl RequestHandler for Leader {
                     disks: (0..registration.disks.len()).map(|disk| DiskId((10 * number + disk) as u32)).collect(),
                 }
             }
-            ChunkControlRequest::Heartbeat(heartbeat) | ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => {
+            ChunkControlRequest::Heartbeat { heartbeat, .. } => {
                 if state.refuses_reports {
                     state.refused_reports += 1;
                     return Err(ServiceError::Unavailable { reason: "on purpose".to_owned() });
@@ -114,19 +114,18 @@ impl RequestHandler for Leader {
                 state.repaired.extend(repaired);
                 let mine = |task: &&RepairTask| heartbeat.disks.iter().any(|disk| disk.disk.0 / 10 == task.disk.0 / 10);
                 let tasks = state.tasks.iter().filter(mine).cloned().collect();
-                ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register: false }
+                ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register: false, servers: Vec::new() }
             }
             ChunkControlRequest::MayRemoveDisk(_) | ChunkControlRequest::MayStop => panic!("only cairnctl asks this"),
             ChunkControlRequest::MetadataFloors => ChunkControlReply::MetadataFloors(Vec::new()),
-            ChunkControlRequest::Revocations => ChunkControlReply::Revocations { count: 0, revoked: Vec::new() },
-            ChunkControlRequest::PartitionTable { known }
-            | ChunkControlRequest::WholeTable { known }
-            | ChunkControlRequest::TableChanges { known } => {
+            ChunkControlRequest::Table { known } => {
                 state.table_requests += 1;
-                match (known.0 < state.epoch).then(|| state.table()) {
-                    Some(table) if state.has_classes => ChunkControlReply::TableWithCompression(Box::new(table.into())),
-                    table => ChunkControlReply::Table(table),
-                }
+                let is_behind = known.0 < state.epoch;
+                ChunkControlReply::Table(if is_behind {
+                    TableUpdate::Whole(state.table())
+                } else {
+                    TableUpdate::Unchanged
+                })
             }
         };
         Answer::message(&reply)
@@ -166,6 +165,17 @@ impl Running {
             reserve: false,
         }
     }
+}
+
+/// Returns a put that asks for no particular generation.
+pub(crate) fn put_request(table: TableEpoch, blocks: Vec<PutBlock>) -> ChunkRequest {
+    ChunkRequest::Put { table, at_least: vec![Generation(0); blocks.len()], blocks }
+}
+
+/// Returns the outcomes in the response to a put.
+pub(crate) fn put_outcomes(reply: ChunkReply) -> Vec<PutOutcome> {
+    let ChunkReply::Put(stored) = reply else { panic!("{reply:?}") };
+    stored.into_iter().map(|(outcome, _)| outcome).collect()
 }
 
 /// Network parameters whose timeouts a slow machine does not reach.
@@ -259,11 +269,8 @@ impl Cluster {
     #[boxed]
     pub(crate) async fn put(&self, to: &Running, table: u64, blocks: &[Bytes]) -> Vec<PutOutcome> {
         let put = |data: &Bytes| to.put_block(data);
-        let message = ChunkRequest::Put { table: TableEpoch(table), blocks: blocks.iter().map(put).collect() };
-        match self.ask(to, message, blocks.to_vec()).await.unwrap().0 {
-            ChunkReply::Put(outcomes) => outcomes,
-            other => panic!("{other:?}"),
-        }
+        let message = put_request(TableEpoch(table), blocks.iter().map(put).collect());
+        put_outcomes(self.ask(to, message, blocks.to_vec()).await.unwrap().0)
     }
 
     #[boxed]

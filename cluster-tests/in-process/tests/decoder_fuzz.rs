@@ -282,7 +282,7 @@ fn configurations() {
         if toml::from_str::<toml::Value>(&String::from_utf8_lossy(&bytes)).is_ok_and(|value| names_a_host(&value)) {
             continue;
         }
-        match cairn_runtime::config::read(&bytes, std::path::Path::new("/x.toml")) {
+        match cairn_runtime::config::parse(&String::from_utf8_lossy(&bytes), std::path::Path::new("/x.toml")) {
             Ok(config) => {
                 config.to_toml().expect("what was read can be written");
                 read += 1;

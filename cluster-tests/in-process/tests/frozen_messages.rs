@@ -1,16 +1,15 @@
-//! Released messages and Raft log entries keep their bytes. `cluster-tests/frozen` has the shapes of each released wire
-//! version (`cairn-N.json`) and feature level (`level-N.json`). Nothing in them may change, and an enum may gain variants
-//! only after a newer version or level has been started. `CAIRN_WRITE_SHAPES=1` creates the files of the newest version
-//! and level, and never overwrites one.
+//! Released messages and stored data keep their bytes. `cluster-tests/frozen` has the shapes of the log entries of each
+//! released feature level (`level-N.json`), and the protocol and the messages of the last release (`messages.json`).
+//! For a release, `CAIRN_WRITE_SHAPES=1` adds the file of a new level, and replaces the messages once they have passed.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use cairn_cluster_tests::harness::{repository, write_to_repository};
 use cairn_meta::namespace::command::{Action, CatalogChange, Command, DefragItem};
-use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
+use cairn_meta::namespace::migrate::FORMAT;
 use cairn_meta::raft::records::{
     AppendAnswer, AppliedRecord, Content, EntryRecord, HandoverRefusal, SnapshotRecord, VoteRecord,
 };
@@ -45,9 +44,10 @@ use cairn_proto::protocol::trash::{TrashAdminReply, TrashAdminRequest, TrashPres
 use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::workers::WorkerState;
-use cairn_proto::protocol::{FsError, Role, ServiceError, WireVersion};
+use cairn_proto::protocol::{FsError, PROTOCOL, Protocol, Role, ServiceError};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_reflection::{ContainerFormat, Error, Samples, Tracer, TracerConfig};
+use serde_reflection::{ContainerFormat, Error, Format, FormatHolder, Samples, Tracer, TracerConfig};
 
 /// The shape of every named type.
 type Shapes = BTreeMap<String, ContainerFormat>;
@@ -91,6 +91,7 @@ fn all_shapes() -> Shapes {
 // In each list, an enum comes before the types that contain it.
 fn service_messages() -> Tracer {
     trace_all![
+        IpAddr,
         SocketAddr,
         Role,
         FsError,
@@ -241,82 +242,104 @@ fn additions(released: &Shapes, now: &Shapes) -> Vec<String> {
     found
 }
 
-/// A sequence of formats of which the released ones are frozen.
-struct Series {
-    /// The start of its file names.
-    prefix: &'static str,
-    /// The numbers that have a file.
-    released: &'static [u32],
-    /// The newest number that these programs know.
-    newest: u32,
-    tracers: &'static [fn() -> Tracer],
-    /// A file with no more types than this is incomplete.
-    fewest_types: usize,
+/// The types that are stored outside the Raft log, with all their parts: in join tokens, in backups, in copies of the
+/// access list and in send files. They stay frozen when the protocol changes.
+const STORED: &[&str] = &[
+    "JoinToken",
+    "BackupHead",
+    "AccessEntry",
+    "RecordPolicy",
+    "BlockHash",
+    "InodeId",
+    "Name",
+    "NewNode",
+    "NodeKind",
+    "SnapshotId",
+    "SnapshotUuid",
+];
+
+/// Returns the shapes of these types and of the types that they contain.
+fn with_parts(all: &Shapes, names: &[&str]) -> Shapes {
+    let (mut found, mut waiting) = (Shapes::new(), Vec::from_iter(names.iter().map(ToString::to_string)));
+    while let Some(name) = waiting.pop() {
+        if found.insert(name.clone(), all[&name].clone()).is_none() {
+            let visited = all[&name].visit(&mut |format| {
+                if let Format::TypeName(part) = format {
+                    waiting.push(part.clone());
+                }
+                Ok(())
+            });
+            visited.expect("a complete shape");
+        }
+    }
+    found
 }
 
-impl Series {
-    fn file(&self, number: u32) -> PathBuf {
-        repository(&format!("cluster-tests/frozen/{}-{number}.json", self.prefix))
-    }
+/// Returns what the messages of a release forbid: any change under its protocol, and otherwise that of a stored type.
+fn forbidden_changes((protocol, released): &(Protocol, Shapes), now: &Shapes) -> Vec<String> {
+    if *protocol == PROTOCOL { changes(released, now) } else { changes(&with_parts(released, STORED), now) }
+}
 
-    /// Returns the number that new things belong to.
-    fn next(&self) -> u32 {
-        self.released.last().expect("a release") + 1
-    }
+fn file(name: &str) -> PathBuf {
+    repository(&format!("cluster-tests/frozen/{name}.json"))
+}
 
-    fn violations(&self) -> Vec<String> {
-        if std::env::var_os("CAIRN_WRITE_SHAPES").is_some() && !self.file(self.newest).exists() {
-            let text = serde_json::to_string(&shapes_of(self.tracers)).expect("JSON") + "\n";
-            write_to_repository(&self.file(self.newest), &text);
-        }
-        let now = all_shapes();
-        let mut found = Vec::new();
-        for &number in self.released {
-            let text = fs::read_to_string(self.file(number)).expect("the shapes of a release");
-            let released: Shapes = serde_json::from_str(&text).expect("JSON");
-            assert!(released.len() > self.fewest_types, "only {} types", released.len());
-            found.extend(changes(&released, &now));
-            if number == self.newest {
-                found.extend(additions(&released, &now));
-            }
-        }
-        found
+fn read<T: DeserializeOwned>(name: &str) -> T {
+    serde_json::from_str(&fs::read_to_string(file(name)).expect("the shapes of a release")).expect("JSON")
+}
+
+/// Writes a file if a release is being made.
+fn record(name: &str, contents: &impl Serialize) {
+    if std::env::var_os("CAIRN_WRITE_SHAPES").is_some() {
+        write_to_repository(&file(name), &(serde_json::to_string(contents).expect("JSON") + "\n"));
     }
 }
 
 #[test]
 fn released_messages_keep_their_bytes() {
-    let newest = u32::try_from(WireVersion::ALL.len()).expect("a few versions");
-    let versions = Series {
-        prefix: "cairn",
-        released: &[1, 2, 3, 4, 5, 6],
-        newest,
-        tracers: &[service_messages, raft_messages],
-        fewest_types: 90,
-    };
-    let (found, next) = (versions.violations(), versions.next());
+    let released: (Protocol, Shapes) = read("messages");
+    assert!(released.1.len() > 250, "only {} types", released.1.len());
+    let found = forbidden_changes(&released, &all_shapes());
     assert!(
         found.is_empty(),
-        "released wire versions are frozen. New messages belong in cairn/{next}: add it to `WireVersion`, and append \
+        "stored types are frozen, and so are the messages of a released protocol. Append variants instead of changing \
+         existing ones. To change a message that is not stored, raise `PROTOCOL`. {found:#?}"
+    );
+    record("messages", &(PROTOCOL, shapes_of(&[service_messages, raft_messages])));
+}
+
+#[test]
+fn released_log_entries_keep_their_bytes() {
+    let (now, mut found) = (all_shapes(), Vec::new());
+    for level in 5..=FORMAT {
+        let name = format!("level-{level}");
+        if level == FORMAT && !file(&name).exists() {
+            record(&name, &shapes_of(&[log_entries]));
+            continue;
+        }
+        let released: Shapes = read(&name);
+        assert!(released.len() > 40, "only {} types", released.len());
+        found.extend(changes(&released, &now));
+        if level == FORMAT {
+            found.extend(additions(&released, &now));
+        }
+    }
+    assert!(
+        found.is_empty(),
+        "released feature levels are frozen. New commands and records belong in an unreleased level (`FORMAT`). Append \
          variants instead of changing existing ones. {found:#?}"
     );
 }
 
 #[test]
-fn released_log_entries_keep_their_bytes() {
-    let levels = Series {
-        prefix: "level",
-        released: &[5, 6, 7, 8, 9],
-        newest: NEWEST_FEATURE_LEVEL,
-        tracers: &[log_entries],
-        fewest_types: 40,
-    };
-    let (found, next) = (levels.violations(), levels.next());
-    assert!(
-        found.is_empty(),
-        "released feature levels are frozen. New commands and records belong in level {next}: raise \
-         `NEWEST_FEATURE_LEVEL`, and append variants instead of changing existing ones. {found:#?}"
-    );
+fn only_a_new_protocol_may_change_a_message_and_none_may_change_a_stored_type() {
+    let (released, mut now) = (all_shapes(), all_shapes());
+    for name in ["ChunkRequest", "KeyRecord"] {
+        now.insert(name.to_owned(), ContainerFormat::UnitStruct);
+    }
+    let found = |protocol| forbidden_changes(&(protocol, released.clone()), &now);
+    assert_eq!(found(PROTOCOL), ["ChunkRequest has changed", "KeyRecord has changed"]);
+    assert_eq!(found(Protocol(PROTOCOL.0 - 1)), ["KeyRecord has changed"]);
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(super) async fn observe(clock: &HybridClock, log: &mut impl RaftLogStorage<T
 }
 
 /// Returns the newest timestamp at the end of the log, if there is one.
-pub(super) async fn newest(log: &mut impl RaftLogStorage<TypeConfig>) -> io::Result<Option<Timestamp>> {
+async fn newest(log: &mut impl RaftLogStorage<TypeConfig>) -> io::Result<Option<Timestamp>> {
     let state = log.get_log_state().await?;
     let Some(last) = state.last_log_id else { return Ok(None) };
     let first = state.last_purged_log_id.map_or(0, |purged| purged.index + 1);

@@ -19,10 +19,10 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::vote::RaftLeaderId;
 
 use super::damage::is_damage;
-use super::log::RaftLog;
+use super::log::{ExaminedLog, RaftLog};
 use super::startup::{self, Contents};
 use super::types::{Entry, LeaderId, LogId, Member, Vote};
-use super::{last_stamp, lineage, node_identity};
+use super::{checkpoint, lineage, node_identity, recovered_access};
 
 /// The end of a server's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,24 +36,21 @@ pub struct LogEnd {
     pub newest: Option<Timestamp>,
 }
 
-/// Returns the end of a stopped server's log.
+/// Returns the end of a stopped server's log, and changes nothing.
 pub async fn look(data: &Path) -> io::Result<LogEnd> {
     let own = node_identity::load(data).ok().map(|(identity, _)| identity.node);
-    match open(data, own)? {
-        Remains::Log(mut log) => end_of(&mut log).await.map(|(end, _)| end),
-        Remains::State(end, _) => Ok(end),
-    }
+    examine(data, own).map(|remains| remains.end)
 }
 
 /// Makes a stopped server the only member of a new group, which supersedes the old group. At its next start the server
 /// becomes the leader automatically and commits all entries in its log.
 pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<LogEnd> {
-    let (mut log, end, last) = match open(data, Some(member.node))? {
-        Remains::Log(mut log) => {
-            let (end, last) = end_of(&mut log).await?;
-            (log, end, last)
-        }
-        Remains::State(end, last) => (replace_log(data, last).await?, end, last),
+    let Remains { log, end, last } = examine(data, Some(member.node))?;
+    // The checkpoint belongs to the old group.
+    checkpoint::discard(data)?;
+    let mut log = match log {
+        Some(log) => RaftLog::open_examined(log)?,
+        None => replace_log(data, last).await?,
     };
     let voted = log.get_log_reader().await.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
     let term = lineage::first_term_after(lineage::of(voted.max(end.term)));
@@ -62,6 +59,7 @@ pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<Lo
     // The newest configuration in a log is in force, whether it is committed or not.
     let entry = Entry::new_membership(next, alone(member)?);
     log.blocking_append([entry]).await.map_err(io::Error::other)?;
+    recovered_access::adopt(data, &mut log, next).await?;
     startup::clear_outdated(data)?;
     Ok(end)
 }
@@ -74,29 +72,38 @@ pub(super) fn alone(member: MetadataMember) -> io::Result<Membership<u64, Member
 }
 
 /// What a server can continue from.
-enum Remains {
-    Log(RaftLog),
-    /// The log is damaged. The state ends with this entry.
-    State(LogEnd, LogId),
+struct Remains {
+    /// The log, unless it is damaged.
+    log: Option<ExaminedLog>,
+    end: LogEnd,
+    /// The last entry of the log, or of the state if the log is damaged.
+    last: LogId,
 }
 
-fn open(data: &Path, own: Option<MetadataNodeId>) -> io::Result<Remains> {
+fn examine(data: &Path, own: Option<MetadataNodeId>) -> io::Result<Remains> {
+    checkpoint::check_undecided(data)?;
     let Contents { applied, log, .. } = Contents::examine(data, own).map_err(unusable)?;
-    match (log, applied.last) {
+    let (last, newest, log) = match (log, applied.last) {
         (Ok(_), _) if !data.join("log").exists() => {
-            Err(io::Error::other(format!("{} contains no raft log, so this server has never run", data.display())))
+            return Err(io::Error::other(format!(
+                "{} contains no raft log, so this server has never run",
+                data.display()
+            )));
         }
-        (Ok(log), _) => RaftLog::open_examined(log).map(Remains::Log),
+        (Ok(log), _) => {
+            let last = log.positions.last.ok_or_else(|| io::Error::other("the server's raft log is empty"))?;
+            (last, log.newest, Some(log))
+        }
         (Err(error), Some(last)) => {
             print_error(format!(
                 "Warning: {error}. A recovery moves log/ to log.damaged-* and continues from the state, without the \
                  changes that only the log had. If you have the missing or intact file, put it back instead."
             ));
-            let end = LogEnd { term: last.leader_id.term, index: last.index, newest: Some(applied.time) };
-            Ok(Remains::State(end, last))
+            (last, Some(applied.time), None)
         }
-        (Err(error), None) => Err(unusable(error)),
-    }
+        (Err(error), None) => return Err(unusable(error)),
+    };
+    Ok(Remains { log, end: LogEnd { term: last.leader_id.term, index: last.index, newest }, last })
 }
 
 /// Adds the remedy to damage that leaves nothing to continue from.
@@ -118,11 +125,4 @@ async fn replace_log(data: &Path, last: LogId) -> io::Result<RaftLog> {
     let mut log = RaftLog::open(&directory)?;
     log.purge(last).await?;
     Ok(log)
-}
-
-async fn end_of(log: &mut RaftLog) -> io::Result<(LogEnd, LogId)> {
-    let last =
-        log.get_log_state().await?.last_log_id.ok_or_else(|| io::Error::other("the server's raft log is empty"))?;
-    let newest = last_stamp::newest(log).await?;
-    Ok((LogEnd { term: last.leader_id.term, index: last.index, newest }, last))
 }

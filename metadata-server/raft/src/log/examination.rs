@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use cairn_proto::clock::Timestamp;
 use cairn_runtime::page_cache;
 use cairn_runtime::synced_position::SyncedPosition;
 use rocksdb::{DBRecoveryMode, Options};
@@ -18,6 +19,8 @@ use crate::damage::{self, damage};
 /// A log that is intact in itself, or does not exist yet. No other process can open it meanwhile.
 pub(crate) struct ExaminedLog {
     pub(crate) positions: Positions,
+    /// The time of the last command.
+    pub(crate) newest: Option<Timestamp>,
     directory: PathBuf,
     write_ahead_logs: Vec<PathBuf>,
     torn: Option<TornWrite>,
@@ -37,6 +40,7 @@ impl ExaminedLog {
         let synced = SyncedPosition::of(directory).read();
         let mut log = Self {
             positions: Positions::default(),
+            newest: None,
             directory: directory.to_owned(),
             torn: torn_tail::find(&logs)?,
             write_ahead_logs: logs,
@@ -57,7 +61,7 @@ impl ExaminedLog {
         if db.latest_sequence_number() < synced {
             return Err(log.lacks("writes that were synced"));
         }
-        log.positions = reader::recover(&db).map_err(|error| damage::in_database(directory, &error))?;
+        (log.positions, log.newest) = reader::recover(&db).map_err(|error| damage::in_database(directory, &error))?;
         Ok(log)
     }
 

@@ -5,9 +5,10 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use cairn_proto::clock::Timestamp;
 use futures::{Stream, TryStreamExt, stream};
 use openraft::entry::RaftEntry;
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use rocksdb::{DB, ReadOptions};
 
 use super::record::{self, COMMITTED, ENTRY_END, PURGED, VOTE, entry_key};
@@ -158,8 +159,8 @@ fn hole(before: u64, after: u64) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// Returns the stored positions after a restart. Reads and verifies every entry.
-pub(super) fn recover(db: &DB) -> io::Result<Positions> {
+/// Returns the stored positions after a restart, and the time of the last command. Reads and verifies every entry.
+pub(super) fn recover(db: &DB) -> io::Result<(Positions, Option<Timestamp>)> {
     fn meta<T: Recorded>(db: &DB, key: &[u8]) -> io::Result<Option<T>> {
         db.get(key).map_err(of_database)?.map(|value| record::decode(key, &value)).transpose()
     }
@@ -170,7 +171,7 @@ pub(super) fn recover(db: &DB) -> io::Result<Positions> {
         last: None,
     };
     positions.last = positions.purged;
-    let mut previous = positions.purged.map(|purged| purged.index);
+    let (mut previous, mut last_batch) = (positions.purged.map(|purged| purged.index), None);
     scan(db, 0, u64::MAX, |entry| {
         let expected = previous.map_or(0, |previous| previous + 1);
         if entry.index() != expected {
@@ -178,7 +179,10 @@ pub(super) fn recover(db: &DB) -> io::Result<Positions> {
         }
         previous = Some(entry.index());
         positions.last = Some(entry.log_id());
+        if let EntryPayload::Normal(batch) = entry.payload {
+            last_batch = Some(batch);
+        }
         Ok(true)
     })?;
-    Ok(positions)
+    Ok((positions, last_batch.and_then(|batch| Some(batch.commands().ok()?.last()?.time))))
 }

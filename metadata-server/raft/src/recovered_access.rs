@@ -1,0 +1,146 @@
+//! Keeps revocations and grants through a recovery. A server can receive an access list whose commands its log lacks,
+//! or has lost.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use cairn_meta_namespace::storage::{ReadView, StorageError, Transaction};
+use cairn_meta_namespace::{access, access_list, restored};
+use cairn_net::identity::{ACCESS_FILE, AccessList, read_access_list};
+use cairn_proto::clock::{HybridClock, SystemClock};
+use cairn_proto::protocol::access_list::AccessEntry;
+use cairn_runtime::telemetry::print_error;
+use futures::TryStreamExt;
+use openraft::RaftLogReader;
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use rocksdb::Cache;
+
+use crate::log::RaftLog;
+use crate::node_identity;
+use crate::rocksdb_engine::RocksEngine;
+use crate::state_machine::StateMachine;
+use crate::state_store::StateStore;
+use crate::types::LogId;
+
+/// The size of the block cache, in bytes.
+const CACHE_BYTES: usize = 64 << 20;
+
+/// Adds the server's access list to its state, if the list is newer than the state and the log. The server must be the
+/// only member, and `last` the end of its log.
+pub(super) async fn adopt(data: &Path, log: &mut RaftLog, last: LogId) -> io::Result<()> {
+    let file = data.join(ACCESS_FILE);
+    if !file.try_exists()? {
+        return Ok(());
+    }
+    let list = match read_access_list(node_identity::load(data).map_err(io::Error::other)?.0.cluster, &file) {
+        Ok(list) => list,
+        Err(error) => {
+            print_error(format!("Warning: {error}. Repeat the newest revocations and changes of grants."));
+            return Ok(());
+        }
+    };
+    let store = Arc::new(StateStore::open(data, RocksEngine::opener(Cache::new_lru_cache(CACHE_BYTES)))?);
+    let is_newer = || {
+        let changes = access::revocation_count(&*store.engine().view()).map_err(io::Error::other)?;
+        io::Result::Ok(list.version().changes > changes)
+    };
+    if is_newer()? {
+        apply_log(&store, log).await?;
+    }
+    if !is_newer()? {
+        return Ok(());
+    }
+    // The log and the snapshot lack the list, so a new member must not be able to catch up from them.
+    if let Some(snapshot) = store.current_snapshot() {
+        snapshot.retire();
+    }
+    log.purge(last).await?;
+    let (engine, applied) = (store.engine(), store.applied()?);
+    let view = engine.view();
+    let mut tx = Transaction::new(&*view);
+    let missing = missing_entries(&*view, &list).map_err(io::Error::other)?;
+    restored::update_access(&mut tx, applied.time, &missing).map_err(io::Error::other)?;
+    engine.commit(tx.into_changes(), &applied.mark()?).map_err(io::Error::other)?;
+    engine.flush().map(drop).map_err(io::Error::other)
+}
+
+/// Applies the rest of the log durably.
+async fn apply_log(store: &Arc<StateStore>, log: &RaftLog) -> io::Result<()> {
+    store.install_newer_snapshot()?;
+    let clock = Arc::new(HybridClock::new(Arc::new(SystemClock)));
+    let mut machine = StateMachine::new(store.clone(), Arc::new(cairn_meta_namespace::apply), clock)?;
+    let (next, mut reader) = (store.applied()?.last.map_or(0, |last| last.index + 1), log.reader());
+    machine.apply(Box::pin(reader.entries_stream(next..).await.map_ok(|entry| (entry, None)))).await?;
+    store.engine().flush().map(drop).map_err(io::Error::other)
+}
+
+/// Returns what only the list has. Setting an unchanged grant again would end the sessions of its clients.
+fn missing_entries(view: &dyn ReadView, list: &AccessList) -> Result<AccessList, StorageError> {
+    let (present, mut missing) = (access_list::list(view)?, Vec::new());
+    for entry in list.entries().iter().filter(|entry| !present.entries().contains(entry)) {
+        missing.push(match entry {
+            // The directory was lost with the log, and another one may get its number.
+            AccessEntry::Grant(name, Some(grant)) if !cairn_meta_namespace::exists(view, grant.folder)? => {
+                AccessEntry::Grant(name.clone(), None)
+            }
+            entry => entry.clone(),
+        });
+    }
+    Ok(AccessList::new(list.version().changes, list.policy(), missing))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_meta_namespace::command::Action;
+    use cairn_net::identity::write_access_list;
+    use cairn_proto::ids::InodeId;
+    use cairn_proto::protocol::Role;
+    use cairn_proto::protocol::access::Grant;
+    use cairn_proto::protocol::access_list::RecordPolicy;
+    use cairn_proto::protocol::revocation::Revocation;
+
+    use super::*;
+    use crate::recovery::recover_alone;
+    use crate::test_directory::{CLUSTER, append, member, of_earlier_release, open};
+
+    /// Recovers a server whose log has three grants and whose list has this number of changes. Returns the access list
+    /// of the state at the end of the log, and whether the log was purged.
+    async fn recovered(changes: u64, entries: Vec<AccessEntry>) -> (AccessList, bool) {
+        let data = of_earlier_release(1, 3).await;
+        let grant = |name: &str| Action::Grant { certificate: name.into(), grant: Some(Grant::ALL) };
+        append(data.path(), 1, ["kept", "narrowed", "moved"].map(grant)).await;
+        let list = AccessList::new(changes, RecordPolicy::Required, entries);
+        write_access_list(&list, CLUSTER, &data.path().join(ACCESS_FILE)).unwrap();
+        recover_alone(data.path(), member(1)).await.unwrap();
+        let (store, mut log) = open(data.path(), 1);
+        let store = Arc::new(store);
+        apply_log(&store, &log).await.unwrap();
+        let is_purged = log.get_log_state().await.unwrap().last_purged_log_id.is_some();
+        (access_list::list(&*store.engine().view()).unwrap(), is_purged)
+    }
+
+    #[tokio::test]
+    async fn a_recovery_keeps_the_restrictions_that_only_a_newer_access_list_has() {
+        let narrow = Grant { read_only: true, ..Grant::ALL };
+        let revocation = Revocation { role: Role::Mount, name: "stolen".into(), valid_from_s: 5 };
+        let entries = vec![
+            AccessEntry::Revocation(revocation),
+            AccessEntry::Grant("kept".into(), Some(Grant::ALL)),
+            AccessEntry::Grant("narrowed".into(), Some(narrow)),
+            AccessEntry::Grant("moved".into(), Some(Grant { folder: InodeId(77), ..Grant::ALL })),
+        ];
+        let (logged, is_purged) = recovered(1, entries.clone()).await;
+        assert_eq!((logged.grant_of("narrowed"), is_purged), (Some(Grant::ALL), false), "an older list is ignored");
+        let changes = logged.version().changes;
+        assert_eq!(recovered(changes, entries.clone()).await.0.entries(), logged.entries());
+
+        let (list, is_purged) = recovered(changes + 1, entries.clone()).await;
+        assert!(is_purged && list.entries().contains(&entries[0]));
+        assert_eq!(
+            ["kept", "narrowed", "moved"].map(|name| list.grant_of(name)),
+            [Some(Grant::ALL), Some(narrow), None]
+        );
+        assert_eq!(list.version().changes, changes + 3, "the unchanged grant keeps its sessions");
+    }
+}

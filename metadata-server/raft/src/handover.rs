@@ -1,7 +1,7 @@
 //! Transfers the leadership to another server. A leader that runs much too slowly starts a transfer. Otherwise a leader
 //! on an overloaded or throttled machine would keep sending heartbeats and delay every change in the cluster. A leader
-//! also starts a transfer if its location delays every change. This is the case if the leader is far from the clients,
-//! or if the other servers are close to each other but far from the leader.
+//! also starts a transfer if its location delays every change. This is the case if the other servers are close to
+//! each other but far from the leader.
 //!
 //! An administrator can also request a transfer, and so does a leader whose disk hangs ([`super::progress`]).
 //!
@@ -22,7 +22,6 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::callers::Callers;
 use super::handle::RaftHandle;
 use super::leader_lease::LeaderLease;
 use super::link::{Link, Network};
@@ -45,12 +44,6 @@ const FAR: Duration = Duration::from_millis(3);
 /// A transfer is worthwhile if another server can reach a majority much faster than the leader can. The ratio of the
 /// two round-trip times must exceed this factor.
 const WORSE: u32 = 3;
-/// The minimum latency that a transfer must save. An application waits for two round trips: from its client to the
-/// leader, and from the leader to a majority. A transfer is worthwhile if it shortens the sum of the two round trips by
-/// more than this time. The saving must also exceed `1 / GAIN_PART` of the sum.
-const GAIN: Duration = Duration::from_millis(5);
-/// A transfer that moves the leader closer to the clients must save more than `1 / GAIN_PART` of the total latency.
-const GAIN_PART: u32 = 3;
 /// The interval at which the leader compares latencies. A new leader also waits this long before its first comparison,
 /// because a follower sends few requests and therefore has few measurements.
 const COMPARE: Duration = Duration::from_secs(10);
@@ -91,7 +84,6 @@ pub(super) struct Handover {
     pub(super) network: Arc<Network>,
     pub(super) lease: Arc<LeaderLease>,
     pub(super) leadership: watch::Receiver<Option<u64>>,
-    pub(super) callers: Arc<Callers>,
 }
 
 impl Handover {
@@ -115,20 +107,11 @@ impl Handover {
                 }
                 next = now + COMPARE;
                 if let Some(successor) = self.fitter(late).await {
-                    transfer_leadership(&self.raft, &self.lease, &self.callers, term, &successor).await;
+                    transfer_leadership(&self.raft, &self.lease, term, &successor).await;
                     rests_until = Some(now + MIN_TRANSFER_INTERVAL);
                 }
             }
         });
-    }
-
-    /// Returns whether the clients would wait much less if `other` were the leader. `theirs` and `own` are the
-    /// round-trip times to a majority from `other` and from this leader.
-    fn is_nearer(&self, other: &MetadataMember, theirs: Duration, own: Duration) -> bool {
-        let Some(between) = self.network.transport.shortest_round_trip(other.address) else { return false };
-        let Some((here, there)) = self.callers.distances(other.address, between) else { return false };
-        let (now, then) = (here + own, there + theirs);
-        now.saturating_sub(then) > GAIN.max(now / GAIN_PART)
     }
 
     /// Returns a server that would be a much better leader than this server, or `None` if there is no such server.
@@ -146,41 +129,28 @@ impl Handover {
         }
         let asked = others(&self.raft).map(|other| async move {
             let link = Link::new(self.network.clone(), other.clone());
-            // A server that runs an older version or has stalled recently gives no report, and is skipped.
+            // A server that has stalled recently gives no report, and is skipped.
             let fitness = link.send(typed!(RaftRequest::Fitness), Vec::new(), ANSWER_TIMEOUT).await.ok()?;
             Some((fitness, other))
         });
-        let is_better = |fitness: &Fitness, other: &MetadataMember| match is_slow {
+        let is_better = |fitness: &Fitness| match is_slow {
             // The other server's wake-ups must be much less late than this server's. A transfer gains nothing if all
             // servers are slow, for example because they share one busy machine.
             true => fitness.late_permille * 2 < late,
             false => {
                 let ways = fitness.to_majority(members).zip(distance);
-                ways.is_some_and(|(theirs, own)| theirs * WORSE < own || self.is_nearer(other, theirs, own))
-                    && fitness.late_permille < SLOW_PERMILLE
+                ways.is_some_and(|(theirs, own)| theirs * WORSE < own) && fitness.late_permille < SLOW_PERMILLE
             }
         };
-        let fit = join_all(asked).await.into_iter().flatten().filter(|(fitness, other)| is_better(fitness, other));
-        let way = |(fitness, other): &(Fitness, MetadataMember)| {
-            let between = self.network.transport.shortest_round_trip(other.address).unwrap_or_default();
-            let asked_from = self.callers.distances(other.address, between).map_or(Duration::ZERO, |(_, there)| there);
-            fitness.to_majority(members).map_or(Duration::MAX, |majority| majority + asked_from)
-        };
-        let best = fit.min_by_key(way);
+        let fit = join_all(asked).await.into_iter().flatten().filter(|(fitness, _)| is_better(fitness));
+        let best = fit.min_by_key(|(fitness, _)| fitness.to_majority(members).unwrap_or(Duration::MAX));
         best.map(|(_, other)| other)
     }
 }
 
 /// Releases the lease for `term`, and asks `successor` to stand for election.
-pub(super) async fn transfer_leadership(
-    raft: &RaftHandle,
-    lease: &LeaderLease,
-    callers: &Callers,
-    term: u64,
-    successor: &MetadataMember,
-) {
+pub(super) async fn transfer_leadership(raft: &RaftHandle, lease: &LeaderLease, term: u64, successor: &MetadataMember) {
     lease.retire(term);
-    callers.clear();
     tracing::info!(to = %successor.name, term, "transferring the leadership");
     if let Err(error) = raft.raft().trigger().transfer_leader(successor.node.0).await {
         tracing::warn!(%error, "cannot transfer the leadership");
@@ -192,7 +162,6 @@ pub(super) async fn hand_over(
     raft: &RaftHandle,
     progress: &[MemberProgress],
     lease: &LeaderLease,
-    callers: &Callers,
     to: Option<MetadataNodeId>,
 ) -> Result<(), ServiceError> {
     let group = status::of(raft, 0);
@@ -223,7 +192,7 @@ pub(super) async fn hand_over(
         };
         return Err(invalid(reason));
     };
-    transfer_leadership(raft, lease, callers, group.term, &successor.member).await;
+    transfer_leadership(raft, lease, group.term, &successor.member).await;
     let begun = Instant::now();
     while status::of(raft, 0).leader.is_none_or(|leader| leader.node != successor.member.node) {
         if begun.elapsed() > ELECTION {

@@ -100,7 +100,7 @@ impl Link {
 pub(super) type Failure = RPCError<TypeConfig>;
 
 /// Converts a transport error to openraft's error type. `Unreachable` makes openraft wait before it retries.
-pub(super) fn rpc_error(error: &TransportError) -> Failure {
+fn rpc_error(error: &TransportError) -> Failure {
     match error {
         TransportError::Refused {
             error: ServiceError::Forbidden { .. } | ServiceError::Unavailable { .. }, ..

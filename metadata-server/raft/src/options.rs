@@ -140,7 +140,7 @@ mod tests {
         let text = format!(
             "name = 'a'\nmetadata = ['127.0.0.1:1']\n{keys}\n[identity]\nca = 'a'\ncertificate = 'b'\nkey = 'c'"
         );
-        let config = cairn_runtime::config::read(text.as_bytes(), "a.toml".as_ref()).unwrap();
+        let config = cairn_runtime::config::parse(&text, "a.toml".as_ref()).unwrap();
         let timings = GroupTimings::for_server(&config, memory_mib << 20, processors);
         (timings.cache_bytes >> 20, timings.compaction_threads, timings.retained_bytes >> 20)
     }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use cairn_proto::clock::HybridClock;
 use cairn_proto::codec::{self, CodecError};
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::limits::{MAX_ENTRY_BYTES, MAX_HEADER_BYTES};
+use cairn_proto::limits::MAX_ENTRY_BYTES;
 use cairn_proto::protocol::ServiceError;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -129,13 +129,9 @@ impl Proposer {
     }
 }
 
-/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. An entry has a second limit: its decoded size must be within
-/// [`MAX_HEADER_BYTES`], because members that run version 0.2.0 or older cannot apply a larger entry. The function
-/// therefore scales the command's decoded size by the ratio of the two limits. It then uses the scaled size or the
-/// encoded size, whichever is larger. A command with many small integers reaches the limit on the decoded size first.
+/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses.
 fn entry_cost(action: &Action) -> Result<usize, CodecError> {
-    let decoded = codec::decoded_size(action)?.div_ceil(MAX_HEADER_BYTES / MAX_ENTRY_BYTES);
-    Ok(codec::encode(action)?.len().max(decoded) + COMMAND_OVERHEAD_BYTES)
+    Ok(codec::encode(action)?.len() + COMMAND_OVERHEAD_BYTES)
 }
 
 struct Batcher {
@@ -278,8 +274,8 @@ mod tests {
     use super::*;
     use cairn_meta_namespace::test_kit::builders::STAMP;
 
-    /// Returns an entry filled with commits of one-byte writes, assuming that each commit takes `room` bytes.
-    fn full_entry(room: impl Fn(&Action) -> usize) -> CommandBatch {
+    /// Returns an entry filled with commits of one-byte writes.
+    fn full_entry() -> CommandBatch {
         let extent = |number: usize| NewExtent {
             extent: Extent {
                 offset: 2 * number as u64,
@@ -300,19 +296,13 @@ mod tests {
         };
         let action =
             Action::Mutate { stamp: STAMP, mutation, pinned: Vec::new(), keep_open: None, taken_for: Vec::new() };
-        let count = MAX_ENTRY_BYTES / room(&action);
+        let count = MAX_ENTRY_BYTES / entry_cost(&action).unwrap();
         CommandBatch::new(vec![Command { time: Timestamp::default(), request: RequestId(1), action }; count]).unwrap()
     }
 
     #[test]
-    fn a_full_entry_of_small_integers_decodes_within_the_limit_of_every_release() {
-        let entry = full_entry(|action| entry_cost(action).unwrap());
-        assert_eq!(codec::decode::<Vec<Command>>(entry.encoded()).unwrap(), entry.commands().unwrap());
-    }
-
-    #[test]
-    fn an_entry_that_was_filled_by_its_encoded_length_alone_can_be_applied() {
-        let entry = full_entry(|action| codec::encode(action).unwrap().len() + COMMAND_OVERHEAD_BYTES);
+    fn a_full_entry_of_small_integers_can_be_applied() {
+        let entry = full_entry();
         assert!(codec::decode::<Vec<Command>>(entry.encoded()).is_err(), "it is beyond the limit for messages");
         assert_eq!(CommandBatch::encoded_as(entry.encoded().clone()).commands().unwrap(), entry.commands().unwrap());
     }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_net::compat::if_supported;
 use cairn_proto::typed;
 use openraft::StorageError;
 use openraft::errors::StreamingError;
@@ -19,7 +18,7 @@ use openraft::raft::SnapshotResponse;
 use openraft::type_config::TypeConfigExt;
 use uuid::Uuid;
 
-use super::link::{Link, restored, rpc_error};
+use super::link::{Link, restored};
 use super::metrics;
 use super::records::Recorded;
 use super::snapshot_directory::hash_file;
@@ -88,10 +87,10 @@ pub(super) async fn send(
     Ok(restored(answer)?)
 }
 
-/// Returns the files that the receiver may already have. A receiver of an older release keeps no files.
+/// Returns the files that the receiver may already have.
 async fn candidates(link: &Link, transfer: u128) -> Result<BTreeSet<u32>, Failure> {
-    let files = link.send(typed!(RaftRequest::SnapshotCandidates { transfer }), Vec::new(), PIECE_TIMEOUT).await;
-    Ok(if_supported(files).map_err(|error| rpc_error(&error))?.into_iter().flatten().collect())
+    let files = link.ask(typed!(RaftRequest::SnapshotCandidates { transfer }), Vec::new(), PIECE_TIMEOUT).await?;
+    Ok(files.into_iter().collect())
 }
 
 /// Asks the receiver to use its own copy of a file. Returns false if that copy has other contents.

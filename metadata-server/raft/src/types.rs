@@ -59,8 +59,8 @@ impl Default for Member {
 }
 
 /// The upper bound on the decoded size of an entry. The factor is 16 because an integer takes at least 1 byte when
-/// encoded and at most 16 bytes when decoded. The usual size limit for messages cannot be used here, because leaders
-/// that run version 0.2.0 or older write entries that exceed that limit.
+/// encoded and at most 16 bytes when decoded. The usual size limit for messages cannot be used here, because a full
+/// entry can exceed it.
 const MAX_DECODED_ENTRY_BYTES: usize = 16 * MAX_ENTRY_BYTES;
 
 /// The commands of one entry. The proposer encodes them once, and they are decoded only when they are applied. The log

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_meta::raft::wire::RaftRequest;
 use cairn_meta::raft::{GroupTimings, MetadataGroup};
 use cairn_net::transport::TransportError;
-use cairn_proto::protocol::{ServiceError, WireVersion};
+use cairn_proto::protocol::ServiceError;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -183,8 +183,8 @@ async fn a_member_that_responds_too_slowly_does_not_hold_the_log_beyond_the_limi
 }
 
 /// Lets a server join, and interrupts each transfer at its end until the same files have been offered twice in a row.
-/// Returns the number of pieces in the last transfer.
-async fn pieces_of_repeated_transfer(is_receiver_old: bool) -> usize {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_transfer_sends_no_file_again() {
     let mut cluster = purged_group(short_log()).await;
     let pieces = Arc::new(Mutex::new(0));
     let (counted, mut offered, mut interrupted) = (pieces.clone(), Vec::new(), Vec::new());
@@ -192,9 +192,6 @@ async fn pieces_of_repeated_transfer(is_receiver_old: bool) -> usize {
         match request {
             RaftRequest::SnapshotBegin { files, .. } => (offered, *counted.lock()) = (files.clone(), 0),
             RaftRequest::SnapshotPiece { .. } => *counted.lock() += 1,
-            RaftRequest::SnapshotCandidates { .. } | RaftRequest::SnapshotReuse { .. } if is_receiver_old => {
-                return Some(Err(TransportError::TooOld { address, speaks: WireVersion::V2, needs: WireVersion::V3 }));
-            }
             RaftRequest::SnapshotInstall { .. } if interrupted != offered => {
                 interrupted = std::mem::take(&mut offered);
                 return Some(Err(TransportError::Unreachable { address, reason: "cut by the test".into() }));
@@ -205,11 +202,5 @@ async fn pieces_of_repeated_transfer(is_receiver_old: bool) -> usize {
     }));
     join(&mut cluster).await.await.unwrap();
     cluster.assert_equal(0).await;
-    *pieces.lock()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_transfer_sends_no_file_again_unless_the_receiver_is_older() {
-    assert_eq!(pieces_of_repeated_transfer(false).await, 0);
-    assert!(pieces_of_repeated_transfer(true).await > 0);
+    assert_eq!(*pieces.lock(), 0, "pieces in the last transfer");
 }

@@ -8,12 +8,11 @@ use std::time::{Duration, Instant};
 use crate::raft_support::*;
 use crate::slow_machine::{LIMIT, timings, tuning};
 use cairn_meta::namespace::command::Outcome;
-use cairn_meta::raft::callers::CallerReport;
 use cairn_meta::raft::wire::{Envelope, MemberIncarnation, RaftReply, RaftRequest};
 use cairn_meta::raft::{GroupTimings, MemberRole};
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{TransportError, request};
-use cairn_proto::ids::{Incarnation, MetadataNodeId, RequestId, SessionId};
+use cairn_proto::ids::{Incarnation, MetadataNodeId, RequestId};
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_proto::protocol::{Service, ServiceError};
 
@@ -309,31 +308,6 @@ async fn reads_share_rounds_and_see_what_was_acknowledged() {
     let start = Instant::now();
     propose_many(&group, "alone", 200).await;
     eprintln!("a write alone takes {:?}", start.elapsed() / 200);
-}
-
-/// The servers are in three places, and all clients are in one of them. A new leader measures for 10 s before it acts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_near_to_who_asks() {
-    let cluster = Cluster::start(3, timings()).await;
-    let way = Duration::from_millis(20);
-    cluster.nodes.iter().flatten().for_each(|node| *node.transport.round_trip.lock() = Some(way));
-    let leader = cluster.leader().await;
-    let near = (leader + 1) % 3;
-    let report_to = |index: usize| {
-        let others = [(cluster.members[near].address, Duration::from_micros(200))].into();
-        cluster.group(index).callers().told(SessionId(1), CallerReport { asked: 100, leader: way, others });
-    };
-    let leads = |index: usize| cluster.group(index).leadership().borrow().is_some().then_some(());
-    report_to(leader);
-    within("the near server to lead", || leads(near)).await;
-    propose(cluster.group(near), "after").await.unwrap();
-
-    let (chosen, begun) = ((leader + 2) % 3, Instant::now());
-    report_to(chosen);
-    cluster.group(near).hand_over(Some(cluster.members[chosen].node)).await.unwrap();
-    within("the near server to step down", || leads(near).is_none().then_some(())).await;
-    within("the near server to lead again", || leads(near)).await;
-    assert!(begun.elapsed() >= Duration::from_secs(10), "the chosen server led for only {:?}", begun.elapsed());
 }
 
 /// The configuration of a machine names the servers that were there when it joined.

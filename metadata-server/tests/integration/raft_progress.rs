@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use cairn_meta::raft::memory_log::{Hang, LogDisk, MemoryLog};
 use cairn_meta::raft::state_store::StateStore;
-use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup, RaftService};
+use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
 use cairn_meta::service::in_memory::{Disks, PausedClock, member};
 use cairn_net::transport::fake::{self, FakeTransport};
 use cairn_net::transport::{Answer, Call, PeerIdentity, RequestHandler, TransportError};
 use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use cairn_proto::protocol::{Role, Service, ServiceError, WireVersion};
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::raft_support::{has, logic, propose};
+use crate::raft_support::{RaftOnly, has, logic, propose};
 
 const SECOND: Duration = Duration::from_secs(1);
 const CLUSTER: ClusterId = ClusterId(7);
@@ -28,7 +28,8 @@ const BOTH: Hang = Hang { syncs: true, applies: true };
 struct Server {
     disk: Arc<LogDisk>,
     sync_time: Arc<Mutex<Duration>>,
-    running: OnceLock<(Arc<MetadataGroup>, RaftService)>,
+    transport: OnceLock<Arc<FakeTransport>>,
+    running: OnceLock<(Arc<MetadataGroup>, RaftOnly)>,
 }
 
 struct Group {
@@ -36,18 +37,16 @@ struct Group {
     _data: TempDir,
 }
 
-/// Delivers a call. Servers of an older release do not report their progress.
-async fn deliver(servers: Arc<Vec<Server>>, from: String, to: SocketAddr, call: Call, is_old: bool) -> fake::Outcome {
+/// Delivers a call.
+async fn deliver(servers: Arc<Vec<Server>>, from: String, to: SocketAddr, call: Call) -> fake::Outcome {
     let timeout = call.timeout;
     let handling = tokio::spawn(async move {
         let (group, service) = servers[usize::from(to.port())].running.get().ok_or(fake::unreachable(to))?;
-        let answer = if call.service == Service::Raft {
-            let peer = Arc::new(PeerIdentity { cluster: CLUSTER, role: Role::Metadata, name: from });
-            service.handle(peer, fake::incoming(call, None, WireVersion::ALL[0])).await
-        } else if matches!(fake::message(&call), AdminRequest::Progress) && !is_old {
+        let answer = if call.service == Service::Admin && matches!(fake::message(&call), AdminRequest::Progress) {
             Answer::message(&AdminReply::Progress(group.progress()))
         } else {
-            return Err(fake::unreachable(to));
+            let peer = Arc::new(PeerIdentity { cluster: CLUSTER, role: Role::Metadata, name: from });
+            service.handle(peer, fake::incoming(call, None)).await
         };
         answer.map_err(|error| TransportError::Refused { address: to, error })
     });
@@ -55,11 +54,12 @@ async fn deliver(servers: Arc<Vec<Server>>, from: String, to: SocketAddr, call: 
 }
 
 impl Group {
-    async fn start(count: u16, timings: GroupTimings, is_old: bool) -> Self {
+    async fn start(count: u16, timings: GroupTimings) -> Self {
         let server = |_| {
             let sync_time = Arc::new(Mutex::new(Duration::from_millis(1)));
             let read = sync_time.clone();
-            Server { disk: LogDisk::new(Arc::new(move || *read.lock())), sync_time, running: OnceLock::new() }
+            let disk = LogDisk::new(Arc::new(move || *read.lock()));
+            Server { disk, sync_time, transport: OnceLock::new(), running: OnceLock::new() }
         };
         let (servers, folder) = (Arc::new(Vec::from_iter((0..count).map(server))), tempfile::tempdir().unwrap());
         let members =
@@ -68,29 +68,28 @@ impl Group {
         for (server, own) in servers.iter().zip(&members) {
             let (all, name, data) = (servers.clone(), own.name.clone(), folder.path().join(&own.name));
             let store = Arc::new(StateStore::open(&data, Disks::with_state(Arc::default()).state).unwrap());
+            let transport = FakeTransport::unrecorded(move |to, call| deliver(all.clone(), name.clone(), to, call));
             let options = GroupOptions {
                 data,
                 cluster: CLUSTER,
                 member: own.clone(),
                 initial_members: members.clone(),
                 servers: Vec::new(),
-                transport: FakeTransport::unrecorded(move |to, call| {
-                    deliver(all.clone(), name.clone(), to, call, is_old)
-                }),
+                transport: server.transport.get_or_init(|| transport).clone(),
                 clock: clock.clone(),
                 logic: Arc::new(logic),
                 timings: timings.clone(),
             };
             let log = MemoryLog::open(server.disk.clone(), Arc::new(|| u64::MAX));
             let group = MetadataGroup::start_on(options, store, log).await.unwrap();
-            server.running.get_or_init(|| (group.clone(), RaftService::new(group)));
+            server.running.get_or_init(|| (group.clone(), RaftOnly::new(&group, clock.clone())));
         }
         sleep(10 * SECOND).await;
         Self { servers, _data: folder }
     }
 
     async fn of_three() -> Self {
-        Self::start(3, GroupTimings::default(), false).await
+        Self::start(3, GroupTimings::default()).await
     }
 
     fn member(&self, index: usize) -> &Arc<MetadataGroup> {
@@ -131,8 +130,8 @@ impl Group {
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_leader_is_replaced_names_its_successor_and_rejoins() {
-    for (hang, is_old) in [(LOG, false), (STATE, false), (BOTH, false), (BOTH, true)] {
-        let group = Group::start(3, GroupTimings::default(), is_old).await;
+    for hang in [LOG, STATE, BOTH] {
+        let group = Group::start(3, GroupTimings::default()).await;
         let (old, term) = group.leader();
         group.servers[old].disk.set_hang(hang);
         group.work(3).await;
@@ -154,11 +153,28 @@ async fn a_stalled_leader_is_replaced_names_its_successor_and_rejoins() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_far_from_the_others_hands_over_but_not_at_once() {
+    let group = Group::of_three().await;
+    let (first, far) = (group.leader(), (group.leader().0 + 1) % 3);
+    for (index, server) in group.servers.iter().enumerate() {
+        let round_trip = Duration::from_millis(if index == far { 20 } else { 4 });
+        *server.transport.get().unwrap().round_trip.lock() = Some(round_trip);
+    }
+    sleep(30 * SECOND).await;
+    assert_eq!(group.leader(), first, "no other server is much nearer to a majority");
+    group.member(first.0).hand_over(Some(group.member(far).status().member.node)).await.unwrap();
+    sleep(9 * SECOND).await;
+    assert_eq!(group.leader().0, far, "a new leader first measures");
+    sleep(15 * SECOND).await;
+    assert_ne!(group.leader().0, far);
+}
+
 /// openraft's task waits for the disk when it purges the log, and then still considers itself the leader.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_is_blocked_in_the_library_stops_serving() {
     let timings = GroupTimings { snapshot_entries: 1, keep_entries: 0, ..GroupTimings::default() };
-    let group = Group::start(3, timings, false).await;
+    let group = Group::start(3, timings).await;
     let (old, term) = group.leader();
     group.servers[old].disk.set_hang(LOG);
     group.work(8).await;
@@ -170,7 +186,7 @@ async fn a_leader_that_is_blocked_in_the_library_stops_serving() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_leader_stays_if_the_others_cannot_continue_without_it() {
     for (count, hanging) in [(1, 1), (2, 1), (3, 2), (3, 3)] {
-        let group = Group::start(count, GroupTimings::default(), false).await;
+        let group = Group::start(count, GroupTimings::default()).await;
         let leader = group.leader();
         (0..hanging).for_each(|step| group.servers[(leader.0 + step) % usize::from(count)].disk.set_hang(LOG));
         group.work(60).await;
@@ -210,7 +226,7 @@ async fn a_follower_whose_state_hangs_answers_heartbeats_and_commits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_receives_only_a_limited_size_that_it_has_not_applied() {
-    let group = Group::start(3, GroupTimings { unapplied_bytes: 1 << 20, ..GroupTimings::default() }, false).await;
+    let group = Group::start(3, GroupTimings { unapplied_bytes: 1 << 20, ..GroupTimings::default() }).await;
     let leader = group.leader().0;
     let (follower, large) = ((leader + 1) % 3, "x".repeat(100 << 10));
     group.servers[follower].disk.set_hang(STATE);

@@ -17,7 +17,6 @@ use tokio::sync::watch;
 
 use super::Gate;
 use super::rules::{Answer, Verdict, judge};
-use crate::compat;
 use crate::handle::RaftHandle;
 use crate::lineage;
 use crate::link::Network;
@@ -116,8 +115,6 @@ impl Introduction {
                 }
                 Verdict::Waits(_) => {}
             }
-            // Ask peers that run an older version again, because they may have been upgraded in the meantime.
-            answers.retain(|_, said| said.remembers);
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
@@ -260,7 +257,7 @@ impl Introduction {
             Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. }) => {
                 Err(format!("{address} responded: {reason}"))
             }
-            Err(error) => Ok(compat::acquaintance(&*self.network.transport, &error, ANSWER_TIMEOUT).await),
+            Err(_) => Ok(None),
         }
     }
 
@@ -298,8 +295,7 @@ impl Introduction {
 }
 
 fn answer(said: &Acquaintance) -> Answer {
-    let known = || said.known.iter().map(|peer| peer.node.0).collect();
-    Answer { has_past: said.has_past, knows: said.remembers.then(known) }
+    Answer { has_past: said.has_past, knows: said.known.iter().map(|peer| peer.node.0).collect() }
 }
 
 fn name(answers: &BTreeMap<u64, Acquaintance>, node: u64) -> &str {

@@ -20,9 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Answer {
     /// Whether the member has received entries from a leader.
     pub(super) has_past: bool,
-    /// The IDs of the peers with which the member has exchanged entries or votes. `None` if the member runs an older
-    /// version that does not record its peers.
-    pub(super) knows: Option<BTreeSet<u64>>,
+    /// The IDs of the peers with which the member has exchanged entries or votes.
+    pub(super) knows: BTreeSet<u64>,
 }
 
 /// The decision that follows from the responses.
@@ -38,8 +37,7 @@ pub(super) enum Verdict {
 
 /// Decides whether the voter `own` may participate.
 pub(super) fn judge(own: u64, voters: &BTreeSet<u64>, answers: &BTreeMap<u64, Answer>) -> Verdict {
-    let knows = |answer: &Answer, node: u64| answer.knows.as_ref().is_some_and(|known| known.contains(&node));
-    if let Some((node, _)) = answers.iter().find(|(_, answer)| knows(answer, own)) {
+    if let Some((node, _)) = answers.iter().find(|(_, answer)| answer.knows.contains(&own)) {
         return Verdict::Refused(*node);
     }
     let majority = voters.len() / 2 + 1;
@@ -49,14 +47,11 @@ pub(super) fn judge(own: u64, voters: &BTreeSet<u64>, answers: &BTreeMap<u64, An
     if !has_past && voters.len() - silent.len() >= majority {
         return Verdict::Admitted;
     }
-    let cannot_tell = |(_, answer): &(&u64, &Answer)| answer.has_past && answer.knows.is_none();
-    let mut suspects = silent;
-    suspects.extend(answers.iter().filter(cannot_tell).map(|(node, _)| *node));
-    let is_known = |node: &u64| answers.values().any(|answer| knows(answer, *node));
-    if suspects.is_empty() || (has_past && suspects.len() + 1 < majority && !suspects.iter().any(is_known)) {
+    let is_known = |node: &u64| answers.values().any(|answer| answer.knows.contains(node));
+    if silent.is_empty() || (has_past && silent.len() + 1 < majority && !silent.iter().any(is_known)) {
         Verdict::Admitted
     } else {
-        Verdict::Waits(suspects)
+        Verdict::Waits(silent)
     }
 }
 
@@ -67,7 +62,7 @@ mod tests {
     use super::*;
 
     fn answer(has_past: bool, knows: &[u64]) -> Answer {
-        Answer { has_past, knows: Some(knows.iter().copied().collect()) }
+        Answer { has_past, knows: knows.iter().copied().collect() }
     }
 
     fn judged(own: u64, count: u64, answers: &[(u64, Answer)]) -> Verdict {
@@ -98,13 +93,6 @@ mod tests {
         assert_eq!(judged(4, 5, &five), Verdict::Admitted);
         let five = [1, 2, 3].map(|node| (node, answer(true, &[1, 2, 3, 5])));
         assert_eq!(judged(4, 5, &five), waits(&[5]));
-    }
-
-    #[test]
-    fn an_older_release_cannot_tell() {
-        let old = |has_past| Answer { has_past, knows: None };
-        assert_eq!(judged(3, 3, &[(1, old(false)), (2, answer(false, &[]))]), Verdict::Admitted);
-        assert_eq!(judged(3, 3, &[(1, old(true)), (2, answer(true, &[1]))]), waits(&[1]));
     }
 
     /// One term in the history of a group: its leader and the followers that acknowledged it.
@@ -145,7 +133,7 @@ mod tests {
             let own = *own.get(&ids);
             let answer = |node: &u64| {
                 let known = knows.get(node).cloned();
-                (*node, Answer { has_past: known.is_some(), knows: Some(known.unwrap_or_default()) })
+                (*node, Answer { has_past: known.is_some(), knows: known.unwrap_or_default() })
             };
             let others = || ids.iter().filter(|node| **node != own);
             let all: BTreeMap<u64, Answer> = others().map(answer).collect();

@@ -15,6 +15,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use crc_fast::crc32_iscsi;
+
 use crate::damage::damage;
 
 const BLOCK_BYTES: usize = 32 << 10;
@@ -163,7 +165,7 @@ fn record(log: &[u8], at: usize) -> Option<(u8, usize)> {
     let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
     let fits = at % BLOCK_BYTES + HEADER_BYTES + length <= BLOCK_BYTES;
     let bytes = log.get(at + 6..at + HEADER_BYTES + length).filter(|_| fits)?;
-    (header[6] != 0 && masked(crc32c(bytes)) == checksum).then_some((header[6], HEADER_BYTES + length))
+    (header[6] != 0 && masked(crc32_iscsi(bytes)) == checksum).then_some((header[6], HEADER_BYTES + length))
 }
 
 /// Masks a CRC as RocksDB does, because a plain CRC works poorly on data that contains its own CRC.
@@ -171,37 +173,13 @@ fn masked(crc: u32) -> u32 {
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
-/// Computes CRC-32C (Castagnoli, reflected polynomial 0x82f63b78).
-fn crc32c(bytes: &[u8]) -> u32 {
-    const TABLE: [u32; 256] = {
-        let mut table = [0; 256];
-        let mut index = 0;
-        while index < 256 {
-            let (mut value, mut bit) = (index as u32, 0);
-            while bit < 8 {
-                value = if value & 1 == 1 { value >> 1 ^ 0x82f6_3b78 } else { value >> 1 };
-                bit += 1;
-            }
-            table[index] = value;
-            index += 1;
-        }
-        table
-    };
-    !bytes.iter().fold(!0, |crc, byte| crc >> 8 ^ TABLE[usize::from(crc as u8 ^ byte)])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_checksum_is_the_standard_one() {
-        assert_eq!(crc32c(b"123456789"), 0xe306_9283);
-    }
-
     fn put(log: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
         let checked = [&[kind], bytes].concat();
-        log.extend(masked(crc32c(&checked)).to_le_bytes());
+        log.extend(masked(crc32_iscsi(&checked)).to_le_bytes());
         log.extend((bytes.len() as u16).to_le_bytes());
         log.extend(checked);
     }

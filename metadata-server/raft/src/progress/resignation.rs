@@ -14,7 +14,6 @@ use cairn_proto::ids::MetadataNodeId;
 use cairn_proto::protocol::progress::MemberProgress;
 
 use super::reports;
-use crate::callers::Callers;
 use crate::handle::RaftHandle;
 use crate::handover::transfer_leadership;
 use crate::leader_lease::LeaderLease;
@@ -26,7 +25,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const WORSE: u64 = 3;
 
 /// Starts the task; it ends with the Raft instance.
-pub(crate) fn start(raft: RaftHandle, transport: Arc<dyn Transport>, lease: Arc<LeaderLease>, callers: Arc<Callers>) {
+pub(crate) fn start(raft: RaftHandle, transport: Arc<dyn Transport>, lease: Arc<LeaderLease>) {
     cairn_runtime::task::spawn(async move {
         while !raft.has_ended() {
             tokio::time::sleep(INTERVAL).await;
@@ -44,7 +43,7 @@ pub(crate) fn start(raft: RaftHandle, transport: Arc<dyn Transport>, lease: Arc<
             if raft.led_term() == Some(term) && raft.standing().has_stalled() {
                 raft.standing().resign(term);
                 tracing::warn!(term, "giving up the leadership, because {}", raft.standing().describe_stall());
-                transfer_leadership(&raft, &lease, &callers, term, &successor).await;
+                transfer_leadership(&raft, &lease, term, &successor).await;
             }
         }
     });
@@ -55,8 +54,7 @@ pub(crate) fn start(raft: RaftHandle, transport: Arc<dyn Transport>, lease: Arc<
 fn successor(wait_ms: u64, members: &[MemberProgress], voters: &[BTreeSet<u64>]) -> Option<MetadataNodeId> {
     let working = members.iter().filter_map(|member| {
         let behind_ms = member.acknowledgment_wait_ms?;
-        // A member of an older release is judged by its acknowledgments.
-        let recent_ms = member.own.as_ref().map_or(behind_ms, |own| own.recent_wait_ms);
+        let recent_ms = member.own.as_ref()?.recent_wait_ms;
         (recent_ms.saturating_mul(WORSE) < wait_ms).then_some((behind_ms, recent_ms, member.node))
     });
     let among = |voters: &BTreeSet<u64>| Vec::from_iter(working.clone().filter(|(.., node)| voters.contains(&node.0)));
@@ -99,7 +97,6 @@ mod tests {
     fn a_member_can_work_only_if_it_is_much_faster() {
         assert_eq!(chosen(&[WELL, (Some(1999), Some(0))], THREE), Some(2));
         assert_eq!(chosen(&[WELL, (Some(2000), Some(0))], THREE), None);
-        assert_eq!(chosen(&[WELL, (None, Some(1999))], THREE), Some(2), "an older release");
-        assert_eq!(chosen(&[WELL, (None, Some(2000))], THREE), None);
+        assert_eq!(chosen(&[WELL, (None, Some(0))], THREE), None, "it has not reported its progress");
     }
 }

@@ -40,7 +40,7 @@ mod tests {
     use cairn_proto::codec;
     use cairn_proto::ids::{ClusterId, RequestId};
     use cairn_proto::protocol::metadata::MetadataRequest;
-    use cairn_proto::protocol::{Role, Service, WireVersion};
+    use cairn_proto::protocol::{Role, Service};
 
     use super::super::activity::in_progress;
     use super::*;
@@ -68,7 +68,6 @@ mod tests {
             timeout: Duration::from_secs(1),
             from: None,
             certificate: None,
-            version: WireVersion::V1,
             header: codec::encode(&MetadataRequest::OpenSession { client: "secret".into() }).unwrap().into(),
             payload: bytes::Bytes::new(),
         };

@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_meta::raft::wire::{Envelope, RaftRequest};
 use cairn_meta::raft::{GroupError, GroupOptions, GroupTimings, MetadataGroup, RaftService};
-use cairn_meta::service::in_memory::member;
+use cairn_meta::service::in_memory::{member, tell_time};
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
 use cairn_net::identity::{ClusterAuthority, Identity};
 use cairn_net::transport::fake::{self, FakeTransport};
@@ -83,8 +83,32 @@ impl Faults {
     }
 }
 
+/// Serves a member without a metadata service: its Raft requests, and the comparison of clocks.
+pub(crate) struct RaftOnly {
+    raft: RaftService,
+    group: Weak<MetadataGroup>,
+    clock: Arc<dyn Clock>,
+}
+
+impl RaftOnly {
+    pub(crate) fn new(group: &Arc<MetadataGroup>, clock: Arc<dyn Clock>) -> Self {
+        Self { raft: RaftService::new(group.clone()), group: Arc::downgrade(group), clock }
+    }
+}
+
+#[async_trait]
+impl RequestHandler for RaftOnly {
+    async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
+        let time = self.group.upgrade().and_then(|group| tell_time(&group, &*self.clock, &incoming));
+        match time {
+            Some(answer) => answer,
+            None => self.raft.handle(peer, incoming).await,
+        }
+    }
+}
+
 #[derive(Default)]
-struct Slot(OnceLock<RaftService>);
+struct Slot(OnceLock<RaftOnly>);
 
 #[async_trait]
 impl RequestHandler for Slot {
@@ -114,7 +138,6 @@ pub(crate) struct Node {
     pub member: MetadataMember,
     pub data: PathBuf,
     pub group: Arc<MetadataGroup>,
-    pub transport: Arc<FakeTransport>,
     server: QuicServerHandle,
 }
 
@@ -192,10 +215,10 @@ impl Cluster {
         let inner = Arc::new(QuicTransport::with_tuning(&identity, tuning()).unwrap());
         let (faults, own) = (self.faults.clone(), member.address);
         let transport = FakeTransport::unrecorded(move |to, call| faults.clone().call(inner.clone(), own, to, call));
-        let options = self.options(member.clone(), data.clone(), initial, transport.clone());
+        let options = self.options(member.clone(), data.clone(), initial, transport);
         let group = MetadataGroup::start(options).await.unwrap();
-        let _ = slot.0.set(RaftService::new(group.clone()));
-        Node { member, data, group, transport, server }
+        let _ = slot.0.set(RaftOnly::new(&group, self.clock.clone()));
+        Node { member, data, group, server }
     }
 
     /// Starts an empty server that is not yet a member of the group.

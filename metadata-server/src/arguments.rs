@@ -57,6 +57,25 @@ pub enum Command {
         ),
     ]))]
     Restore(RestoreArguments),
+    /// Return to the metadata from before an upgrade.
+    ///
+    /// Stop all metadata servers, and run this command on each of them at the same time. It refuses if the cluster has
+    /// changed since the upgrade. Afterwards, install and start the earlier release.
+    #[command(after_help = examples(&[
+        ("Roll this server back, together with the others", "cairn-meta roll-back --config /etc/cairn/meta1.toml"),
+    ]))]
+    RollBack(RollBackArguments),
+}
+
+/// `cairn-meta roll-back`
+#[derive(Args)]
+pub struct RollBackArguments {
+    /// Configuration file (TOML) of the server, which must be stopped.
+    #[arg(long, value_name = "FILE")]
+    pub config: PathBuf,
+    /// Time to wait for the other metadata servers.
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
+    pub timeout: u32,
 }
 
 /// `cairn-meta restore`

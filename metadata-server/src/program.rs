@@ -6,14 +6,15 @@
 use std::fs::File;
 use std::io::{BufReader, IsTerminal, Read, Write};
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use cairn_net::exit_status::{self, Misconfigured};
-use cairn_net::identity::{ACCESS_FILE, Identity};
+use cairn_net::identity::{ACCESS_FILE, Identity, read_access_list};
 use cairn_net::membership::{LeaderSearch, RENEWED, follow_access_list, keep_renewed};
 use cairn_net::transport::quic::{QuicServer, QuicTransport, close_before_exit};
 use cairn_proto::clock::SystemClock;
@@ -34,11 +35,12 @@ use cairn_runtime::workers;
 use clap::Parser;
 use tokio::runtime::Handle;
 
-use crate::arguments::{Arguments, Command, FormatArguments, RecoverArguments, RestoreArguments};
+use crate::arguments::{Arguments, Command, FormatArguments, RecoverArguments, RestoreArguments, RollBackArguments};
 use crate::namespace;
 use crate::raft::node_identity::{self, IdentityError};
+use crate::raft::roll_back::Rollback;
 use crate::raft::{GroupError, GroupOptions, GroupTimings, MetadataGroup, NodeIdentity};
-use crate::raft::{recovery, restore};
+use crate::raft::{checkpoint, recovery, restore};
 use crate::service::{
     DataDirectory, JoiningAuthority, MetadataService, ServiceOptions, ServiceTimings, TEST_TIMEOUTS, TestTimeoutsError,
     start_worker_thread,
@@ -52,13 +54,11 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    let begun = Instant::now();
     let Err(error) = start() else { return ExitCode::SUCCESS };
     telemetry::print_error(format!("Error: {error:?}"));
     if is_final(&error) {
         return ExitCode::from(exit_status::CONFIGURATION);
     }
-    service_notify::before_another_try(begun);
     ExitCode::FAILURE
 }
 
@@ -79,6 +79,7 @@ fn start() -> anyhow::Result<()> {
         (Some(Command::Format(arguments)), _) => format(&arguments),
         (Some(Command::Recover(arguments)), _) => recover(&arguments),
         (Some(Command::Restore(arguments)), _) => restore(&arguments),
+        (Some(Command::RollBack(arguments)), _) => roll_back(&arguments).context("cannot roll back"),
         (None, Some(arguments)) => {
             let mut config = config::load(&arguments.config)?;
             config.data = arguments.data.or(config.data);
@@ -188,6 +189,37 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
+fn roll_back(arguments: &RollBackArguments) -> anyhow::Result<()> {
+    let config = config::load(&arguments.config)?;
+    let (data, address) = (config.data()?, config.listen()?);
+    locked_storage::check(data)?;
+    let node = node_identity::load(data)?.0;
+    if data.join("identity.toml").metadata()?.uid() != rustix::process::geteuid().as_raw() {
+        bail!("the server could not use the files of another user; run this command with `runuser -u cairn --`");
+    }
+    let own = MetadataMember { node: node.node, incarnation: node.incarnation, name: config.name.clone(), address };
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let Some(rollback) = Rollback::begin(data, &own).await?.map(Arc::new) else { return Ok(()) };
+        let identity = Identity::load_renewed(&config.identity, &data.join(RENEWED))?;
+        check_identity(&identity, &config, &node, data)?;
+        // A server starts without a missing or damaged list, too.
+        if let Ok(list) = read_access_list(node.cluster, &data.join(ACCESS_FILE)) {
+            identity.gate().install(Arc::new(list));
+        }
+        let transport = QuicTransport::new(&identity)?;
+        let endpoint = QuicServer::serve(address, &identity, rollback.clone())
+            .with_context(|| format!("cannot listen on {address}"))?;
+        let report = |names: &str| telemetry::print_error(format!("Waiting for `cairn-meta roll-back` on {names}"));
+        let result = rollback.run(&transport, Duration::from_secs(arguments.timeout.into()), report).await;
+        endpoint.shutdown(STOP_GRACE).await;
+        close_before_exit().await;
+        anyhow::Ok(result?)
+    })?;
+    let text =
+        format!("{} has the metadata of the earlier release again. Install and start that release.\n", config.name);
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
 /// Runs the server. The leader's workers run on `background`.
 async fn run(config: NodeConfig, background: &Handle) -> anyhow::Result<()> {
     // The handlers are installed first, so that a signal during startup also causes an orderly shutdown.
@@ -247,13 +279,14 @@ impl Server {
         let timings = service_timings(config)?;
         let (data, listen) = (config.data()?, config.listen()?);
         let (node, initial_members) = node_identity::load(data)?;
-        // This call also restricts the permissions of an existing data directory, which older versions made readable by
-        // all users.
-        durable_file::create_private_directory(data)?;
         let renewed = data.join(RENEWED);
         let identity = Identity::load_renewed(&config.identity, &renewed)?;
         identity.watch(Arc::new(SystemClock));
         check_identity(&identity, config, &node, data)?;
+        // Nothing in the data directory may change before this.
+        checkpoint::keep(data).with_context(|| format!("cannot start the metadata group from {}", data.display()))?;
+        // This call also restricts the permissions of an existing data directory that all users can read.
+        durable_file::create_private_directory(data)?;
         let metrics = match config.metrics {
             Some(address) => Some(telemetry::serve_metrics(address).await?),
             None => None,
@@ -294,7 +327,7 @@ impl Server {
         })
         .await
         .with_context(|| format!("cannot start the metadata group from {}", data.display()))?;
-        namespace::feature_level::check_state(&*group.view())?;
+        namespace::migrate::check_state(&*group.view())?;
         let options = ServiceOptions {
             cluster: node.cluster,
             partitions: config.partitions,

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::wire::MemberIncarnation;
 
-const FILE: &str = "acquaintances.toml";
+pub(super) const FILE: &str = "acquaintances.toml";
 /// The interval at which the log positions of the peers are written to the file, if they have changed.
 pub(super) const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 

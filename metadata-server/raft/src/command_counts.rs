@@ -72,6 +72,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::Revoke(_) => "revoke",
         Action::Grant { .. } => "grant",
         Action::ExtendGrant { .. } => "extend_grant",
+        Action::SetWayBack { .. } => "set_way_back",
         Action::IndexNames { .. } => "index_names",
         Action::SetWeight { .. } => "set_weight",
         Action::RemoveChunkServer { .. } => "remove_chunk_server",

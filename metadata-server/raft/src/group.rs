@@ -25,7 +25,7 @@ use tokio::sync::{Notify, watch};
 use super::acquaintances::Acquaintances;
 use super::admission::{Admission, Agreement, Introduction, Past};
 use super::ballot::Ballot;
-use super::callers::Callers;
+use super::checkpoint::Checkpoint;
 use super::clock_watch::{self, Compared};
 use super::handle::RaftHandle;
 use super::handover::Handover;
@@ -48,9 +48,10 @@ use super::{
     disk_space, handover, last_stamp, lineage, maintenance, member_search, membership, new_address, readiness, startup,
     watcher,
 };
-use crate::errors::unavailable;
+use crate::errors::{internal, unavailable};
 use crate::rocksdb_engine::RocksEngine;
 use cairn_meta_namespace::command::{Action, Outcome};
+use cairn_meta_namespace::migrate::way_back;
 use cairn_meta_namespace::storage::ReadView;
 
 /// This server's membership of the metadata group.
@@ -65,7 +66,7 @@ pub struct MetadataGroup {
     proposer: Proposer,
     check: LeadershipCheck,
     watched: Watched,
-    callers: Arc<Callers>,
+    checkpoint: Checkpoint,
     /// Shows whether the threads that write the log and the state are waiting for the disk.
     disks: Vec<DiskWait>,
     timings: GroupTimings,
@@ -95,8 +96,8 @@ impl MetadataGroup {
 
     /// Starts the group on the caller's runtime, with a state and a Raft log that the caller has opened. This function
     /// is for simulations, which control threads, time and storage. The log must keep each entry until the entry's
-    /// effects on the state are on stable storage. The group stops with the runtime, and [`Self::shutdown`] does
-    /// nothing.
+    /// effects on the state are on stable storage. The group stops with the runtime, and [`Self::shutdown`] only
+    /// stops Raft.
     pub async fn start_on(
         options: GroupOptions,
         store: Arc<StateStore>,
@@ -138,6 +139,7 @@ impl MetadataGroup {
         let acquaintances =
             Acquaintances::open(&data).map_err(|e| io_error("cannot read the list of known metadata servers", e))?;
         let acquaintances = Arc::new(acquaintances);
+        let checkpoint = Checkpoint::open(&data).map_err(|e| io_error("cannot read the checkpoint", e))?;
         let (own, retention) = (member.clone(), Arc::new(Retention::new(&timings)));
         let (standing, writes) = (Arc::new(Standing::new(&shown_directory, timings.stall_timeout)), log.writes());
         let network = Arc::new(Network {
@@ -175,15 +177,13 @@ impl MetadataGroup {
         maintenance::start(handle.clone(), store.clone(), acquaintances, retention, timings.clone());
         let leadership = || watched.leadership.clone();
         sampler::start(handle.clone(), writes, failure);
-        let compared =
-            clock_watch::start(handle.clone(), store.clone(), transport, machine_clock.clone(), clock.clone());
+        let compared = clock_watch::start(handle.clone(), transport, machine_clock.clone(), clock.clone());
         let proposer =
             Proposer::start(handle.clone(), clock.clone(), compared.clone(), leadership(), timings.propose_timeout);
         let check = LeadershipCheck::start(handle.clone(), machine_clock, leadership(), &timings);
         let (raft, shared, lease) = (handle.clone(), network.clone(), check.lease());
-        let callers = Arc::<Callers>::default();
-        resignation::start(handle.clone(), network.transport.clone(), check.lease(), callers.clone());
-        Handover { raft, network: shared, lease, leadership: leadership(), callers: callers.clone() }.start();
+        resignation::start(handle.clone(), network.transport.clone(), check.lease());
+        Handover { raft, network: shared, lease, leadership: leadership() }.start();
         let inbox = Arc::new(SnapshotInbox::new(store.clone()));
         let runtime = Mutex::new(None);
         Ok(Self {
@@ -197,7 +197,7 @@ impl MetadataGroup {
             proposer,
             check,
             watched,
-            callers,
+            checkpoint,
             disks,
             timings,
             runtime,
@@ -313,9 +313,18 @@ impl MetadataGroup {
         self.disks.iter().cloned().fold(probe, Probe::unless_waiting)
     }
 
-    /// Returns the round-trip times that the clients have reported.
-    pub fn callers(&self) -> &Callers {
-        &self.callers
+    /// Returns the metadata that this server keeps of an earlier release.
+    pub fn checkpoint(&self) -> &Checkpoint {
+        &self.checkpoint
+    }
+
+    /// Makes a rollback of the upgrade impossible, if it is still possible.
+    #[boxed]
+    pub async fn close_way_back(&self) -> Result<(), ServiceError> {
+        if way_back::until(&*self.view()).map_err(internal)?.is_some() {
+            self.propose(RequestId::NONE, Action::SetWayBack { until_s: 0 }).await?;
+        }
+        Ok(())
     }
 
     /// Returns the cluster clock, which is ahead of the timestamps of all applied commands.
@@ -332,6 +341,7 @@ impl MetadataGroup {
     /// Adds `new` as a learner and waits until it has caught up. Then makes `new` a voter in place of `lost`, and
     /// removes `lost`. The call may be repeated after an error or on another leader.
     pub async fn replace_member(&self, lost: MetadataNodeId, new: MetadataMember) -> Result<(), ServiceError> {
+        self.close_way_back().await?;
         membership::replace(&self.raft, lost, new).await
     }
 
@@ -343,6 +353,7 @@ impl MetadataGroup {
     /// Adds a new server as a learner and makes it a voter once it has caught up. The call may be repeated after an
     /// error or on another leader.
     pub async fn add_member(&self, new: MetadataMember) -> Result<(), ServiceError> {
+        self.close_way_back().await?;
         membership::add(&self.raft, new).await
     }
 
@@ -356,6 +367,7 @@ impl MetadataGroup {
             self.hand_over(None).await?;
             return Err(self.raft.not_leader());
         }
+        self.close_way_back().await?;
         membership::remove(&self.raft, node).await
     }
 
@@ -363,15 +375,15 @@ impl MetadataGroup {
     /// once the chosen server is the leader.
     pub async fn hand_over(&self, to: Option<MetadataNodeId>) -> Result<(), ServiceError> {
         let progress = self.members_progress().await;
-        handover::hand_over(&self.raft, &progress, &self.check.lease(), &self.callers, to).await
+        handover::hand_over(&self.raft, &progress, &self.check.lease(), to).await
     }
 
     /// Shuts down cleanly by flushing the state and stopping every task. All later requests fail.
     pub async fn shutdown(&self) {
-        let Some(runtime) = self.runtime.lock().take() else { return };
         if let Err(error) = self.raft.raft().shutdown().await {
             tracing::warn!(%error, "raft did not stop cleanly");
         }
+        let Some(runtime) = self.runtime.lock().take() else { return };
         let engine = self.store.engine();
         match cairn_runtime::blocking::run(move || engine.flush()).await {
             Ok(Ok(durable)) => tracing::info!(durable, "flushed the metadata state"),

@@ -5,11 +5,10 @@
 mod acquaintances;
 mod admission;
 mod ballot;
-pub mod callers;
+pub mod checkpoint;
 mod clock_watch;
 mod command_counts;
 mod commit_notices;
-mod compat;
 mod damage;
 mod disk_space;
 pub mod errors;
@@ -39,10 +38,12 @@ mod proposer;
 mod quorum;
 mod readiness;
 pub mod records;
+mod recovered_access;
 pub mod recovery;
 pub mod restore;
 mod retention;
 pub mod rocksdb_engine;
+pub mod roll_back;
 mod runtime;
 pub mod service;
 mod slowest_commands;
@@ -57,6 +58,8 @@ pub mod state_store;
 pub mod status;
 #[cfg(test)]
 mod suite_tests;
+#[cfg(test)]
+mod test_directory;
 pub mod types;
 mod watcher;
 mod whereabouts;

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const IDENTITY_FILE: &str = "identity.toml";
 const MEMBERS_FILE: &str = "members.toml";
+/// The version of `identity.toml`. It rises with the format of the metadata, so that a release refuses a directory that
+/// a later one has used. See [`super::checkpoint`].
+const VERSION: u32 = 2;
 
 /// The cluster ID, node ID and incarnation of this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +69,15 @@ pub enum IdentityError {
         file: PathBuf,
         /// A description of the problem.
         reason: String,
+    },
+    /// A later release has used the directory.
+    #[error(
+        "{file} was written by a later release. Install that release, or roll back with it first (see \"Roll back\" \
+         in docs/operations/upgrade.md)"
+    )]
+    Upgraded {
+        /// The identity file.
+        file: PathBuf,
     },
     /// A file operation failed.
     #[error(transparent)]
@@ -172,19 +184,28 @@ pub(super) fn write(data: &Path, identity: &NodeIdentity, members: &[MetadataMem
             })
             .collect(),
     };
+    // The identity file is written last, because a directory without that file counts as not formatted.
+    write_file(&data.join(MEMBERS_FILE), &members)?;
+    write_identity(data, identity)
+}
+
+/// Writes the identity in the present version.
+pub(super) fn write_identity(data: &Path, identity: &NodeIdentity) -> Result<(), IdentityError> {
     let identity = IdentityText {
-        version: 1,
+        version: VERSION,
         cluster: identity.cluster.to_string(),
         node: identity.node.0,
         incarnation: identity.incarnation.to_string(),
     };
-    // The identity file is written last, because a directory without that file counts as not formatted.
-    write_file(&data.join(MEMBERS_FILE), &members)?;
     write_file(&data.join(IDENTITY_FILE), &identity)
 }
 
-/// Reads the identity and the initial members from the data directory.
-pub fn load(data: &Path) -> Result<(NodeIdentity, Vec<MetadataMember>), IdentityError> {
+/// Returns whether only earlier releases have run a server with this data directory.
+pub(super) fn is_of_earlier_release(data: &Path) -> Result<bool, IdentityError> {
+    Ok(read_identity(data)?.version < VERSION)
+}
+
+fn read_identity(data: &Path) -> Result<IdentityText, IdentityError> {
     let file = data.join(IDENTITY_FILE);
     let text = match durable_file::read_settled(&file) {
         Ok(text) => text,
@@ -193,9 +214,17 @@ pub fn load(data: &Path) -> Result<(NodeIdentity, Vec<MetadataMember>), Identity
     };
     let broken = |reason: String| IdentityError::Broken { file: file.clone(), reason };
     let parsed: IdentityText = toml::from_slice(&text).map_err(|e| broken(e.to_string()))?;
-    if parsed.version != 1 {
-        return Err(broken(format!("this program does not support format version {}", parsed.version)));
+    match parsed.version {
+        1..=VERSION => Ok(parsed),
+        0 => Err(broken("there is no format version 0".to_owned())),
+        _ => Err(IdentityError::Upgraded { file }),
     }
+}
+
+/// Reads the identity and the initial members from the data directory.
+pub fn load(data: &Path) -> Result<(NodeIdentity, Vec<MetadataMember>), IdentityError> {
+    let parsed = read_identity(data)?;
+    let broken = |reason: String| IdentityError::Broken { file: data.join(IDENTITY_FILE), reason };
     let identity = NodeIdentity {
         cluster: parsed.cluster.parse().map_err(|e| broken(format!("cluster: {e}")))?,
         node: MetadataNodeId(parsed.node),

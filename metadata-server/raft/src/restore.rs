@@ -23,7 +23,7 @@ use super::state_store::{self, Applied, StateStore};
 use super::types::{LeaderId, LogId, StoredMembership, Vote};
 use super::{NodeIdentity, lineage};
 use crate::rocksdb_engine::RocksEngine;
-use cairn_meta_namespace::feature_level;
+use cairn_meta_namespace::migrate;
 use cairn_meta_namespace::storage::engine::Changes;
 use cairn_meta_namespace::storage::{StorageError, Transaction};
 
@@ -114,7 +114,7 @@ pub async fn restore(
         engine.commit(changes, &applied.mark()?)?;
     }
     let view = engine.view();
-    feature_level::check_state(&*view)?;
+    migrate::check_state(&*view)?;
     let mut tx = Transaction::new(&*view);
     if let Some(list) = access_list {
         let changes = cairn_meta_namespace::access::revocation_count(&*view)?;

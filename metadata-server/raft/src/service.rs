@@ -140,6 +140,7 @@ impl RaftService {
                 Err(unavailable("this server has stalled recently"))
             }
             RaftRequest::Fitness => Ok(RaftReply::Fitness(handover::fitness(&self.raft, &self.network))),
+            RaftRequest::RollBack { .. } => Err(unavailable("the server is still running")),
             RaftRequest::Introduce => Ok(RaftReply::Acquaintance(Box::new(self.acquaintance(from)))),
         }
     }
@@ -151,7 +152,6 @@ impl RaftService {
             member: self.raft.member().clone(),
             // Entry 0 does not show any contact with a leader, because every initial member writes that entry locally.
             has_past: metrics.last_log_index.is_some_and(|last| last > 0),
-            remembers: true,
             known: acquaintances.peers(),
             held: acquaintances.held(from),
             members: metrics.membership_config.record(),

@@ -91,24 +91,29 @@ impl Drop for SnapshotDirectory {
     }
 }
 
-/// Durably copies an engine's directory. Table files never change, so they are hard-linked where possible.
+/// Durably copies a file or a directory of the databases. Table files never change, so they are hard-linked where
+/// possible.
 pub(super) fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::create_dir(to).map_err(|e| within(to, &e))?;
-    for entry in std::fs::read_dir(from).map_err(|e| within(from, &e))? {
-        let source = entry?.path();
-        let Some(name) = source.file_name() else { continue };
-        let target = to.join(name);
-        let immutable = source.extension().is_some_and(|extension| extension == "sst");
-        if !immutable || std::fs::hard_link(&source, &target).is_err() {
-            std::fs::copy(&source, &target).map_err(|e| within(&source, &e))?;
-            File::open(&target).and_then(|file| file.sync_all()).map_err(|e| within(&target, &e))?;
+    copy(from, to)?;
+    to.parent().map_or(Ok(()), durable_file::sync_directory).map_err(io::Error::other)
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        std::fs::create_dir(to).map_err(|e| within(to, &e))?;
+        for entry in std::fs::read_dir(from).map_err(|e| within(from, &e))? {
+            let name = entry?.file_name();
+            // Closing any descriptor of this file would release the lock on the database.
+            if name != "LOCK" {
+                copy(&from.join(&name), &to.join(&name))?;
+            }
         }
+    } else if from.extension().is_some_and(|extension| extension == "sst") && std::fs::hard_link(from, to).is_ok() {
+        return Ok(());
+    } else {
+        std::fs::copy(from, to).map_err(|e| within(from, &e))?;
     }
-    durable_file::sync_directory(to).map_err(io::Error::other)?;
-    if let Some(parent) = to.parent() {
-        durable_file::sync_directory(parent).map_err(io::Error::other)?;
-    }
-    Ok(())
+    File::open(to).and_then(|copied| copied.sync_all()).map_err(|e| within(to, &e))
 }
 
 /// Returns the BLAKE3 hash of a file that was just opened.

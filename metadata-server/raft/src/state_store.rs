@@ -255,6 +255,13 @@ impl StateStore {
         Ok(())
     }
 
+    /// Completes the installation of a snapshot that a crash has interrupted, as openraft does at a start.
+    pub(super) fn install_newer_snapshot(&self) -> io::Result<()> {
+        let applied = self.applied()?.last;
+        let newer = self.current_snapshot().filter(|snapshot| snapshot.meta().last_log_id > applied);
+        newer.map_or(Ok(()), |snapshot| self.install(snapshot.meta(), &snapshot))
+    }
+
     fn replace_snapshot(&self, new: Arc<SnapshotDirectory>) {
         self.bytes_since_snapshot.store(0, Ordering::Relaxed);
         let mut current = self.snapshot.lock();

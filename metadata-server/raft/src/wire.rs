@@ -12,7 +12,6 @@ use bytes::{BufMut, Bytes};
 use cairn_proto::codec;
 use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId};
 use cairn_proto::protocol::admin::MetadataMember;
-use cairn_proto::protocol::{Versioned, WireVersion};
 use serde::{Deserialize, Serialize};
 
 use super::records::{
@@ -54,12 +53,6 @@ pub struct Envelope {
     pub to: MemberIncarnation,
     /// The request.
     pub request: RaftRequest,
-}
-
-impl Versioned for Envelope {
-    fn wire_version(&self) -> WireVersion {
-        self.request.wire_version()
-    }
 }
 
 /// A request from one member to another.
@@ -109,14 +102,12 @@ pub enum RaftRequest {
         /// The leader's vote.
         vote: VoteRecord,
     },
-    // The following variants require cairn/2.
     /// A server that has just started asks what the receiver has recorded about the sender.
     Introduce,
     /// The leader asks how suitable the receiver is as a leader.
     Fitness,
     /// Announces the sender's new address. Only the leader accepts this request.
     Moved(SocketAddr),
-    // The following variants require cairn/3.
     /// Asks which of the transfer's files the receiver may already have, judging by their names and lengths.
     SnapshotCandidates {
         /// The ID of the transfer.
@@ -131,20 +122,26 @@ pub enum RaftRequest {
         /// The BLAKE3 hash of the sender's whole file.
         hash: [u8; 32],
     },
+    /// Asks whether the receiver is stopped and ready for a [rollback](super::roll_back).
+    RollBack {
+        /// Whether the sender has decided.
+        is_decided: bool,
+    },
 }
 
 cairn_proto::requests! {
     RaftRequest => RaftReply;
-    V1 Append -> AppendAnswer: { Append(answer) => answer }
-    V1 Vote | PreVote -> VoteAnswer: { Vote(answer) => answer }
-    V1 TransferLeader -> HandoverAnswer: { TransferLeader(answer) => answer }
-    V1 SnapshotBegin | SnapshotPiece -> (): { Ready => () }
-    V1 SnapshotInstall -> SnapshotAnswer: { SnapshotInstalled(answer) => answer }
-    V2 Introduce -> Acquaintance: { Acquaintance(acquaintance) => *acquaintance }
-    V2 Fitness -> Fitness: { Fitness(fitness) => fitness }
-    V2 Moved -> (): { Ready => () }
-    V3 SnapshotCandidates -> Vec<u32>: { Candidates(files) => files }
-    V3 SnapshotReuse -> bool: { Reused(is_reused) => is_reused }
+    Append -> AppendAnswer: { Append(answer) => answer }
+    Vote | PreVote -> VoteAnswer: { Vote(answer) => answer }
+    TransferLeader -> HandoverAnswer: { TransferLeader(answer) => answer }
+    SnapshotBegin | SnapshotPiece -> (): { Ready => () }
+    SnapshotInstall -> SnapshotAnswer: { SnapshotInstalled(answer) => answer }
+    Introduce -> Acquaintance: { Acquaintance(acquaintance) => *acquaintance }
+    Fitness -> Fitness: { Fitness(fitness) => fitness }
+    Moved -> (): { Ready => () }
+    SnapshotCandidates -> Vec<u32>: { Candidates(files) => files }
+    SnapshotReuse -> bool: { Reused(is_reused) => is_reused }
+    RollBack -> bool: { RollBack(is_decided) => is_decided }
 }
 
 impl RaftRequest {
@@ -160,7 +157,8 @@ impl RaftRequest {
             | Self::SnapshotReuse { .. }
             | Self::Introduce
             | Self::Fitness
-            | Self::Moved(_) => None,
+            | Self::Moved(_)
+            | Self::RollBack { .. } => None,
         }
     }
 }
@@ -178,16 +176,16 @@ pub enum RaftReply {
     Ready,
     /// The snapshot was installed, or was rejected because of a newer vote.
     SnapshotInstalled(SnapshotAnswer),
-    // The following variants require cairn/2.
     /// The response to an introduction.
     Acquaintance(Box<Acquaintance>),
     /// The response to a fitness request.
     Fitness(Fitness),
-    // The following variants require cairn/3.
     /// The indexes of the files that the receiver may already have.
     Candidates(Vec<u32>),
     /// Whether the receiver now has the whole file. If not, the sender must send its pieces.
     Reused(bool),
+    /// The receiver is ready for a rollback. The value says whether it has decided.
+    RollBack(bool),
 }
 
 /// The measurements that show how suitable a server is as a leader.
@@ -206,8 +204,6 @@ pub struct Acquaintance {
     pub member: MetadataMember,
     /// Whether the responding server has received entries from a leader.
     pub has_past: bool,
-    /// Whether `known` is complete. False for a server of an older version, which does not record its peers.
-    pub remembers: bool,
     /// The peers with which the responding server has exchanged entries and votes.
     pub known: Vec<MemberIncarnation>,
     /// The last committed entry that the requesting server is known to have had.

@@ -7,10 +7,9 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::spread::Spread;
 use cairn_runtime::telemetry::metric_names as names;
 
-use super::access::enforcement::{Enforcement, NameIndex};
+use super::access::enforcement::Enforcement;
 use super::access::key_records::KeyRecords;
 use super::cluster::backup_expiry::BackupExpiry;
-use super::cluster::feature_level::InitialFeatureLevel;
 use super::cluster::gauges::{self, Gauges};
 use super::cluster::maintenance::MaintenanceWatch;
 use super::cluster::space_survey::SpaceSurvey;
@@ -20,6 +19,7 @@ use super::gc::collector::{Condemner, Deleter};
 use super::gc::garbage::ExtentCollector;
 use super::gc::inventory::Inventory;
 use super::leadership::{CurrentLeader, Leader, Term};
+use super::migration::{self, AfterWayBack};
 use super::quotas::counting::UsageCount;
 use super::quotas::withdrawal::LeaseWithdrawal;
 use super::replication::block_conversion::BlockConversion;
@@ -100,12 +100,12 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> ! {
         .with(RepairScan)
         .with(ReplicaCount::default())
         .with(ExtentCollector::default())
-        .with(Condemner::default())
-        .with(Deleter::default())
+        .with(AfterWayBack(Condemner::default()))
+        .with(AfterWayBack(Deleter::default()))
         .with(Inventory::default())
-        .with(Conversion)
-        .with(BlockConversion::default())
-        .with(Defragmenter::default())
+        .with(AfterWayBack(Conversion))
+        .with(AfterWayBack(BlockConversion::default()))
+        .with(AfterWayBack(Defragmenter::default()))
         .with(BackupExpiry::default())
         .with(Scheduler::new(&term))
         .with(WatchCleanup::default())
@@ -114,16 +114,14 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> ! {
         .with(UsageCount)
         .with(LeaseWithdrawal)
         .with(Gauges::default())
-        .with(InitialFeatureLevel)
         .with(Enforcement::default())
-        .with(NameIndex)
         .with(KeyRecords)
         .with(SpaceSurvey::default());
     current.set(Some(state));
     runner.run().await
 }
 
-/// Initializes the cluster if necessary, and builds the leader's in-memory state from the replicated state.
+/// Initializes and migrates the cluster if necessary, and builds the leader's in-memory state from the replicated state.
 async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError> {
     // This server has already been elected, so no previous leader can renew a lease after the time `began`. The lease
     // table uses this time to determine when the leases of previous leaders have expired.
@@ -131,19 +129,23 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     let options = &context.options;
     let (cluster, partitions, replicas) = (options.cluster, options.partitions, options.replicas);
     context.propose(Action::Initialize { cluster, partitions, replicas }).await?;
-    let (record, sessions, idle) = {
-        let view = context.group.view();
-        let idle = cluster::idle_sessions(&*view).map_err(broken)?;
-        (cluster::cluster(&*view).map_err(broken)?, cluster::sessions(&*view).map_err(broken)?, idle)
+    let record = || {
+        let record = cluster::cluster(&*context.group.view()).map_err(broken)?;
+        record.ok_or_else(|| internal("the cluster record is missing after Initialize"))
     };
-    let record = record.ok_or_else(|| internal("the cluster record is missing after Initialize"))?;
-    if record.cluster != cluster {
+    let stored = record()?.cluster;
+    if stored != cluster {
         return Err(internal(format!(
-            "the stored state belongs to cluster {}, but this server belongs to {cluster}: the data directory is \
-             from another cluster",
-            record.cluster
+            "the stored state belongs to cluster {stored}, but this server belongs to {cluster}: the data directory is \
+             from another cluster"
         )));
     }
+    migration::run(context).await?;
+    let record = record()?;
+    let (sessions, idle) = {
+        let view = context.group.view();
+        (cluster::sessions(&*view).map_err(broken)?, cluster::idle_sessions(&*view).map_err(broken)?)
+    };
     let known = || sessions.iter().map(|record| record.session);
     let leases = LeaseTable::new(options.timings.leases.clone(), term, began, known());
     let leader = Arc::new(Leader::new(record, leases, Ledger::new(known().filter(|session| !idle.contains(session)))));

@@ -16,11 +16,11 @@ use super::{JoiningAuthority, admin, chunk_control, joining, metadata};
 use crate::errors::invalid;
 use crate::leader::access::access_lists;
 use crate::leader::access::audit_trail::{AuditTrail, SeenRequests};
-use crate::leader::background;
 use crate::leader::cluster::data_directory::DataDirectory;
 use crate::leader::context::Context;
 use crate::leader::leadership::CurrentLeader;
 use crate::leader::options::ServiceOptions;
+use crate::leader::{background, migration};
 use crate::raft::{MetadataGroup, RaftService};
 
 /// Handles all requests to a metadata server, and runs the leader's background tasks while this server is the leader.
@@ -47,6 +47,7 @@ impl MetadataService {
             tokio::select! {
                 () = background::follow_leadership(followed.clone(), led.clone()) => {}
                 () = access_lists::follow_state(&followed, &led) => {}
+                never = migration::follow(&followed, &led) => never,
             }
         });
         Arc::new(Self { context, leader, raft, leading: Mutex::new(Some(leading)) })
@@ -93,7 +94,9 @@ impl MetadataService {
     /// Checks that this server takes part in a working group. If the check fails, the error gives the reason.
     pub async fn readiness(&self) -> Result<(), String> {
         self.leader.check_not_superseded().map_err(|error| error.to_string())?;
-        self.context.group.readiness().await
+        self.context.group.readiness().await?;
+        let migration = self.context.upgrade.lock().migration.clone().filter(|_| !self.is_leading());
+        migration.map_or(Ok(()), |progress| Err(format!("the metadata is being migrated: {progress}")))
     }
 
     /// Stops the leader's background tasks and makes waiting long polls return. Requests that arrive afterwards are

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::chunk_control::DiskReport;
+use super::refused_servers::RefusedPeer;
 use super::write_reserve::ReserveStatus;
+use crate::clock::Timestamp;
 use crate::ids::{ChunkNodeId, ClusterId, Incarnation, MetadataNodeId, SessionId, TableEpoch};
 
 /// A metadata server as it is recorded in the Raft group.
@@ -137,4 +139,26 @@ pub struct LocalStatus {
     pub applied_index: u64,
     /// The server's wall-clock time, in nanoseconds since 1970.
     pub wall_nanos: i64,
+    /// The peers that this server has recently refused because they speak another protocol.
+    pub refused_peers: Vec<RefusedPeer>,
+    /// How far the server is with an upgrade.
+    pub upgrade: Upgrade,
+}
+
+/// How far a metadata server is with an upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upgrade {
+    /// The progress of the migration, while the server's state is not ready to be served.
+    pub migration: Option<String>,
+    /// The metadata of the earlier release, while the server keeps it.
+    pub checkpoint: Option<Checkpoint>,
+}
+
+/// The metadata of an earlier release, which `cairn-meta roll-back` restores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The size of its files. It shares some of them with the present metadata.
+    pub bytes: u64,
+    /// When it is removed, unless a change removes it earlier. `None` until the migration has begun.
+    pub expires: Option<Timestamp>,
 }

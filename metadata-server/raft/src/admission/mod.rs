@@ -33,7 +33,7 @@ impl Admission {
     /// Accepts or rejects a request. If the sender may rely on the response, this server first records on disk that it
     /// has been in contact with the sender.
     pub(super) async fn enter(&self, from: MemberIncarnation, request: &RaftRequest) -> Result<(), ServiceError> {
-        if matches!(request, RaftRequest::Introduce) {
+        if matches!(request, RaftRequest::Introduce | RaftRequest::RollBack { .. }) {
             return Ok(());
         }
         self.gate.enter(from)?;

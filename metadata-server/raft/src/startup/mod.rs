@@ -33,26 +33,37 @@ const REMEDY: &str = "If you have the missing or intact file, put it back. Other
 
 /// Opens or creates the state and the log. Blocks for the duration of the I/O.
 pub(crate) fn open(data: &Path, own: &MetadataMember, engine: OpenEngine) -> Result<(StateStore, RaftLog), GroupError> {
-    let failed = |source: io::Error| match is_damage(&source) {
+    check_markers(data)?;
+    open_intact(data, own, engine).map_err(failed)
+}
+
+/// Refuses a data directory like [`open`], but changes nothing. The result holds the lock of the log.
+pub(crate) fn examine_only(data: &Path, own: MetadataNodeId) -> Result<ExaminedLog, GroupError> {
+    check_markers(data)?;
+    Contents::examine(data, Some(own)).and_then(|contents| contents.log).map_err(failed)
+}
+
+fn failed(source: io::Error) -> GroupError {
+    match is_damage(&source) {
         true => GroupError::Refused(format!("this server has lost data that it acknowledged: {source}. {REMEDY}")),
         false => GroupError::Io { what: "cannot use the data directory".into(), source },
-    };
+    }
+}
+
+fn check_markers(data: &Path) -> Result<(), GroupError> {
     if let Some(reason) = lineage::superseded(data).map_err(failed)? {
         return Err(GroupError::Refused(reason));
     }
     let marker = data.join(OUTDATED_FILE);
     match durable_file::read(&marker) {
-        Ok(reason) => {
-            return Err(GroupError::Refused(format!(
-                "{}. The file {} records this. Delete it only if you have put the newest log/ and state/ back",
-                String::from_utf8_lossy(&reason),
-                marker.display()
-            )));
-        }
-        Err(error) if error.is_not_found() => {}
-        Err(error) => return Err(failed(io::Error::other(error))),
+        Ok(reason) => Err(GroupError::Refused(format!(
+            "{}. The file {} records this. Delete it only if you have put the newest log/ and state/ back",
+            String::from_utf8_lossy(&reason),
+            marker.display()
+        ))),
+        Err(error) if error.is_not_found() => Ok(()),
+        Err(error) => Err(failed(io::Error::other(error))),
     }
-    open_intact(data, own, engine).map_err(failed)
 }
 
 fn open_intact(data: &Path, own: &MetadataMember, engine: OpenEngine) -> io::Result<(StateStore, RaftLog)> {

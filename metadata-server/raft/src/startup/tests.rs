@@ -93,10 +93,7 @@ async fn mature() -> TempDir {
 
 /// Returns whether the log and the state together have the vote and all entries below `end`.
 async fn has_everything((store, mut log): (StateStore, RaftLog), end: u64) -> bool {
-    if let Some(snapshot) = store.current_snapshot().filter(|it| it.meta().last_log_id > store.applied().unwrap().last)
-    {
-        store.install(snapshot.meta(), &snapshot).unwrap();
-    }
+    store.install_newer_snapshot().unwrap();
     let next = store.applied().unwrap().last.map_or(0, |last| last.index + 1);
     let logged = log.get_log_reader().await.try_get_log_entries(next..).await.unwrap();
     let snapshot = store.current_snapshot();

@@ -52,12 +52,11 @@ pub(super) fn check_replayed_log(cluster: &DevCluster) {
     }
 }
 
-/// Ends the sessions of the killed clients, which would last for 5 minutes from feature level 7 on.
-pub(super) fn evict_stored_sessions(cluster: &DevCluster) {
-    let sessions = cluster.json(&["session", "list"]);
-    for session in sessions.as_array().expect("a list").iter().filter(|session| session["checked_in"] == false) {
-        cluster.administer(&["session", "evict", "--session", &session["session"].to_string()]);
-    }
+/// Release 0.2.0 recorded no keys, so the cluster admits its machines at their first use until the administrator ends that.
+pub(super) fn check_key_records(cluster: &DevCluster) {
+    assert_eq!(cluster.json(&["status"])["access"]["admits_first_use"], true);
+    cluster.administer(&["certificate", "require-records"]);
+    assert_eq!(cluster.json(&["status"])["access"]["admits_first_use"], false);
 }
 
 /// `/t/kinds` has two replicas, and all of them are on the disks.
@@ -69,6 +68,7 @@ pub(super) fn check_pool(cluster: &DevCluster) {
     assert_eq!(replicas["folders"].as_array().map(Vec::len), Some(1), "{replicas}");
     let pool = &replicas["folders"][0];
     assert_eq!([&pool["folder"], &pool["replicas"]], [&json!("/t/kinds"), &json!(2)]);
+    assert_eq!(cluster.json(&["status"])["copies"]["folder_replicas"], json!([2]));
     let report = cluster.json(&["fsck"]);
     assert!(report["sound"] == true && report["under_replicated"] == 0, "{report}");
 }
@@ -147,7 +147,7 @@ pub(super) fn check_usage(cluster: &DevCluster) {
         }
     }
     let walked = json!([bytes_of.values().sum::<u64>() + attribute_bytes(&cluster.mount(1)), bytes_of.len()]);
-    // Unlinked files count until the sessions that had them open have ended.
+    // The totals of very deep directories reach the root in the background.
     wait_until(&format!("`du` to show {walked}"), BOUND, || {
         let usage = cluster.json(&["du", "/"]);
         eprintln!("du: {usage}");

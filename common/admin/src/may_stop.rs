@@ -53,7 +53,7 @@ impl Reason {
 
 impl Verdict {
     /// Checks the named servers. `without` is the availability of the data without their [`chunk_servers`], or `None`
-    /// if they include no running chunk server. `progress` is empty if the leader is too old to report it.
+    /// if they include no running chunk server.
     pub fn of(
         status: &ClusterStatus,
         names: &[String],
@@ -355,7 +355,11 @@ mod tests {
             assert_eq!(found[0].id, "metadata-stalled");
             assert!(found[0].text.starts_with(&format!("meta{node} ")) && found[0].text.ends_with("/disk"));
         }
-        assert_eq!(reasons(3, 2, None, Some(long), "meta3")[0].id, "metadata-behind", "an older release");
+        assert_eq!(
+            reasons(3, 2, None, Some(long), "meta3")[0].id,
+            "metadata-behind",
+            "the server gives no report of its own"
+        );
         assert!(reasons(3, 2, Some((long, 0)), None, "meta2").is_empty(), "the stalled server itself may stop");
         assert!(reasons(5, 2, Some((long, 0)), None, "meta3").is_empty(), "three others are left");
     }

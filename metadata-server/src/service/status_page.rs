@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cairn_admin::cluster_report::{Details, MissingDetail, Report, public_json};
+use cairn_admin::cluster_report::{Report, public_json};
 use cairn_admin::machines::Machines;
 use cairn_admin::may_stop::{Verdict, chunk_servers, with_maintenance};
-use cairn_net::compat::if_supported;
-use cairn_net::transport::{TransportError, ask, request};
-use cairn_proto::ids::RequestId;
+use cairn_net::transport::ask;
+use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::admin::AdminRequest;
-use cairn_proto::protocol::{Service, ServiceError, Typed};
+use cairn_proto::protocol::status_report::reply_timeout;
 use cairn_proto::typed;
 use cairn_runtime::telemetry::{Page, Pages};
 use futures::future::join_all;
@@ -58,23 +57,10 @@ impl StatusPage {
         let group = self.context.group.status();
         let problem = match group.leader {
             Some(leader) => {
-                let transport = &*self.context.transport;
-                let detail = |message: AdminRequest| async move {
-                    let id = RequestId::random();
-                    let response =
-                        request(transport, leader.address, Service::Admin, id, REQUEST_TIMEOUT, &message, Vec::new());
-                    response.await.map(|(reply, _)| reply).map_err(|error| match error {
-                        TransportError::Refused {
-                            error: ServiceError::Invalid { .. } | ServiceError::Forbidden { .. },
-                            ..
-                        } => MissingDetail::Unsupported,
-                        _ if error.is_unsupported() => MissingDetail::Unsupported,
-                        _ => MissingDetail::Unanswered,
-                    })
-                };
-                match tokio::join!(self.ask(leader.address, typed!(AdminRequest::Status)), Details::ask(detail)) {
-                    (Ok(status), details) => return Report::of(&status, &details),
-                    (Err(problem), _) => problem,
+                let request = typed!(AdminRequest::Report { part_timeout_ms: REQUEST_TIMEOUT.as_millis() as u32 });
+                match ask(&*self.context.transport, leader.address, reply_timeout(REQUEST_TIMEOUT), &request).await {
+                    Ok((status, details)) => return Report::of(&status, &details),
+                    Err(error) => error.to_string(),
                 }
             }
             None => "no metadata server is the leader".to_owned(),
@@ -109,18 +95,14 @@ impl Pages for StatusPage {
         let status = self.ask(leader.address, typed!(AdminRequest::Status)).await?;
         let unknown = |name: &String| format!("there is no server {name:?}: use a name that `cairnctl status` shows");
         let names = Machines::of(&status).resolve(names).map_err(unknown)?;
-        let planned =
-            ask(&*self.context.transport, leader.address, REQUEST_TIMEOUT, &typed!(AdminRequest::Maintenance)).await;
-        let planned = if_supported(planned).map_err(|error| error.to_string())?.unwrap_or_default();
+        let planned = self.ask(leader.address, typed!(AdminRequest::Maintenance)).await?;
         let planned = Vec::from_iter(planned.into_iter().map(|maintenance| maintenance.server));
         let stopped = with_maintenance(&status, &names, &planned);
         let without = match chunk_servers(&status, &stopped) {
             without if without.is_empty() => None,
             without => Some(self.ask(leader.address, typed!(AdminRequest::Availability { without })).await?),
         };
-        let progress =
-            ask(&*self.context.transport, leader.address, REQUEST_TIMEOUT, &typed!(AdminRequest::GroupProgress)).await;
-        let progress = if_supported(progress).map_err(|error| error.to_string())?.unwrap_or_default();
+        let progress = self.ask(leader.address, typed!(AdminRequest::GroupProgress)).await?;
         let mut verdict = Verdict::of(&status, &stopped, without.as_ref(), &progress).about(&status, &names, &planned);
         if verdict.has_down_server(&status) {
             let now = self.ask(leader.address, typed!(AdminRequest::Availability { without: Vec::new() })).await?;

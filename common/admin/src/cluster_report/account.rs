@@ -8,7 +8,7 @@ use cairn_proto::protocol::account::{Contents, Held, Room, SpaceAccount};
 use cairn_proto::storage_class::StorageClass;
 use serde::Serialize;
 
-use crate::cluster_report::text::{HAS, IS, bytes, counted, counted_with, some_of};
+use crate::cluster_report::text::{HAS, IS, bytes, counted, counted_with, some_of, table};
 
 /// A full disk is worth a note if it comes before this percentage of the available space is written.
 const EARLY_FULL_PERCENT: u64 = 90;
@@ -192,19 +192,15 @@ impl fmt::Display for AccountView {
         if !self.limiting_disks.is_empty() {
             writeln!(f, "limited by {}", some_of(&Vec::from_iter(limiting)))?;
         }
-        writeln!(f, "\n{:10} {:>17} {:>17}", "", "DATA", "WITH REDUNDANCY")?;
+        let mut rows = vec![["", "DATA", "WITH REDUNDANCY"].map(str::to_owned)];
         for (name, held) in self.holders() {
             let sizes = held.map(|held| [held.data_bytes, held.disk_bytes].map(|count| self.size(count)));
             let [data, disk] = sizes.unwrap_or_else(|| ["unknown", "unknown"].map(str::to_owned));
-            writeln!(f, "{name:10} {data:>17} {disk:>17}")?;
+            rows.push([name.to_owned(), data, disk]);
         }
+        rows.push(["metadata".to_owned(), bytes(self.metadata_bytes), String::new()]);
         let room = self.metadata_available_bytes.map_or_else(|| "an unknown amount".to_owned(), bytes);
-        writeln!(
-            f,
-            "{:10} {:>17} on each metadata server, with room for {room} more",
-            "metadata",
-            bytes(self.metadata_bytes)
-        )?;
+        writeln!(f, "\n{} on each metadata server, with room for {room} more", table(rows, &[1, 2]).join("\n"))?;
         if !self.notes.is_empty() {
             writeln!(f)?;
         }
@@ -251,12 +247,12 @@ pub(super) mod tests {
             "available  100.0 MiB, of which 20.0 MiB by an early expiry of the trash",
             "limited by disk 2 of b, disk 3 of c",
             "",
-            "                        DATA   WITH REDUNDANCY",
-            "files              170.0 MiB         510.0 MiB",
-            "snapshots                0 B               0 B",
-            "backups            130.0 MiB         390.0 MiB",
-            "trash               20.0 MiB          60.0 MiB",
-            "metadata             5.0 MiB on each metadata server, with room for 900.0 MiB more",
+            "                DATA  WITH REDUNDANCY",
+            "files      170.0 MiB        510.0 MiB",
+            "snapshots        0 B              0 B",
+            "backups    130.0 MiB        390.0 MiB",
+            "trash       20.0 MiB         60.0 MiB",
+            "metadata     5.0 MiB on each metadata server, with room for 900.0 MiB more",
         ];
         assert_eq!(Vec::from_iter(view.to_string().lines()), expected);
         let line = "capacity  100.0 MiB of 400.0 MiB available; files 170.0 MiB, backups 130.0 MiB, trash 20.0 MiB";

@@ -1,12 +1,11 @@
-//! The cluster status that `cairnctl status` and the status page of the metadata servers show. The leader's responses
-//! ([`details`]) are combined into one structure that can be printed as text or JSON ([`report`]), along with the
+//! The cluster status that `cairnctl status` and the status page of the metadata servers show. The leader's response
+//! is turned into one structure that can be printed as text or JSON ([`report`]), along with the
 //! detected problems and the actions to take ([`health`]).
 
 mod account;
 mod certificates;
 mod copies;
 mod cut_off;
-pub mod details;
 mod drains;
 mod gateways;
 pub mod health;
@@ -27,10 +26,10 @@ mod stops;
 mod stored_data;
 pub mod text;
 mod trash;
+mod upgrade;
 mod waiting_work;
 
 pub use account::AccountView;
-pub use details::{Details, MissingDetail};
 pub use health::{Assessed, Health, assess};
 pub use public::public_json;
 pub use quotas::{QuotasView, UsageView};
@@ -38,5 +37,5 @@ pub use report::{LocalGatewayReport, MountReport, NodeReport, Report};
 pub use snapshot_health::DirectoryHealthView;
 pub use snapshots::SnapshotsView;
 pub use stored_data::{StoredDataView, least_tolerated};
-pub use text::{bytes, counted, json_text, quantity, some_of};
+pub use text::{bytes, counted, json_text, quantity, some_of, table};
 pub use trash::{TrashView, retention};

@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use crate::cluster_report::text::some_of;
 
-/// The text for an unknown version. Servers that are down and clients of version 0.1.0 report no version. After a
-/// leader election, other clients take about a second to report their version.
+/// The text for an unknown version. Servers that are down report no version. After a leader election, clients
+/// take about a second to report their version.
 const UNKNOWN: &str = "not reported";
 
 /// The software version of a server or client.
@@ -19,7 +19,7 @@ const UNKNOWN: &str = "not reported";
 pub struct ProgramView {
     /// The version of Cairn that the program belongs to.
     pub release: String,
-    /// The newest wire protocol version that the program supports.
+    /// The protocol that the program speaks.
     pub wire: String,
     /// The highest feature level that the program supports, or null if the program is not a metadata server.
     pub feature_level: Option<u32>,
@@ -32,7 +32,7 @@ pub struct Programs(BTreeMap<Option<ProgramView>, Vec<String>>);
 impl ProgramView {
     pub fn of(program: &Program) -> Self {
         let text = |text: &str| Printable(text).to_string();
-        Self { release: text(program.release_name()), wire: text(&program.wire), feature_level: program.feature_level }
+        Self { release: text(&program.release), wire: text(&program.wire), feature_level: program.feature_level }
     }
 }
 
@@ -53,8 +53,7 @@ impl Programs {
         self.0.values_mut().flatten()
     }
 
-    /// Groups the members by Cairn version and wire protocol version, and describes each group. Returns an empty list
-    /// if all members run the same versions.
+    /// Groups the members by release, and describes each group. Returns an empty list if all members run the same one.
     pub fn different(&self) -> Vec<String> {
         let mut kinds: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
         for (program, names) in self.0.iter().rev() {
@@ -104,31 +103,16 @@ mod tests {
     }
 
     #[test]
-    fn release_0_2_0_is_recognized_by_its_wire_version() {
-        let speaking_v2 =
-            |release: &str| Program { release: release.into(), wire: "cairn/2".into(), feature_level: None };
-        let members = [
-            member("chunk1", Some(Program::first_release(None))),
-            member("chunk2", Some(speaking_v2("0.1.0"))),
-            member("chunk3", Some(speaking_v2("0.3.0"))),
-        ];
-        assert_eq!(
-            Programs::of(&members).different(),
-            ["0.1.0 with cairn/1 on chunk1", "0.2.0 with cairn/2 on chunk2", "0.3.0 with cairn/2 on chunk3"]
-        );
-    }
-
-    #[test]
     fn who_runs_what_is_said_once() {
-        let old = Some(Program::first_release(None));
-        let new = |level| Some(Program { release: "0.2.0".into(), wire: "cairn/2".into(), feature_level: level });
-        let same = [member("meta1", new(Some(4))), member("chunk1", new(None))];
+        let old = Some(Program { release: "0.7.0".into(), wire: "cairn/7".into(), feature_level: None });
+        let new = |level| Some(Program { release: "0.7.1".into(), wire: "cairn/7".into(), feature_level: level });
+        let same = [member("meta1", new(Some(10))), member("chunk1", new(None))];
         assert!(Programs::of(&same).different().is_empty());
         let members = [&same[..], &[member("chunk2", old), member("chunk3", None)]].concat();
         let programs = Programs::of(&members);
-        assert_eq!(programs.different(), ["0.1.0 with cairn/1 on chunk2", "0.2.0 with cairn/2 on meta1, chunk1"]);
-        let text = "programs  0.2.0, cairn/2, feature levels up to 4: meta1\n          0.2.0, cairn/2: chunk1\n          \
-                    0.1.0, cairn/1: chunk2\n          not reported: chunk3\n";
+        assert_eq!(programs.different(), ["0.7.0 with cairn/7 on chunk2", "0.7.1 with cairn/7 on meta1, chunk1"]);
+        let text = "programs  0.7.1, cairn/7, feature levels up to 10: meta1\n          0.7.1, cairn/7: chunk1\n          \
+                    0.7.0, cairn/7: chunk2\n          not reported: chunk3\n";
         assert_eq!(programs.to_string(), text);
     }
 }

@@ -4,6 +4,7 @@
 //! The patterns in this module name every field, so that a new field does not compile without a decision. The findings
 //! are derived afterwards, and thus cannot repeat what was removed.
 
+use cairn_proto::protocol::status_report::MissingPart;
 use cairn_proto::protocol::workers::FailingWorker;
 
 use super::cut_off::CutOffView;
@@ -38,6 +39,7 @@ fn withhold(report: &mut Report) {
         shared_mappings,
         stopped,
         mounts,
+        unknown,
         // The other fields hold only numbers, and what concerns servers and certificates.
         cluster: _,
         leader: _,
@@ -45,6 +47,8 @@ fn withhold(report: &mut Report) {
         term: _,
         applied_index: _,
         feature_level: _,
+        migration: _,
+        refused_peers: _,
         table_epoch: _,
         moving_partitions: _,
         replicas: _,
@@ -70,10 +74,12 @@ fn withhold(report: &mut Report) {
         nodes: _,
         gateway: _,
         target: _,
-        unanswered: _,
         problem: _,
     } = report;
     *mounts = None;
+    for MissingPart { reason, name: _ } in unknown {
+        *reason = WITHHELD.to_owned();
+    }
     for SessionReport { client, session: _, silent_ms: _, open_files: _, program: _ } in sessions {
         keep_host(client);
     }
@@ -222,6 +228,7 @@ mod tests {
                 error: secret(),
             }]),
             losses: Some(vec![loss]),
+            unknown: vec![MissingPart { name: "trash".to_owned(), reason: secret() }],
             shared_mappings: Some(vec![MappingView { time_s: 1, client: client(), path: secret() }]),
             stopped: Some(vec![StoppedView { session: 1, client: client(), count: 1, stops: vec![stop] }]),
             ..Report::default()

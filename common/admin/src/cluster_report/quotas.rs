@@ -82,15 +82,15 @@ pub struct QuotasView {
     pub full: u64,
     /// The fullest of the quotas that are nearly full or full, in descending order.
     pub fullest: Vec<UsageView>,
-    /// Whether the cluster is still counting its files after an upgrade. All usage is too low until then.
+    /// Always false. Scripts wait for that before they trust the usage.
     pub counting: bool,
 }
 
 impl QuotasView {
     /// Converts the leader's summary.
-    pub fn of(QuotaSummary { quotas, nearly_full, full, fullest, is_counting }: &QuotaSummary) -> Self {
+    pub fn of(QuotaSummary { quotas, nearly_full, full, fullest }: &QuotaSummary) -> Self {
         let fullest = fullest.iter().map(UsageView::of).collect();
-        Self { count: *quotas, nearly_full: *nearly_full, full: *full, fullest, counting: *is_counting }
+        Self { count: *quotas, nearly_full: *nearly_full, full: *full, fullest, counting: false }
     }
 }
 
@@ -106,7 +106,7 @@ impl fmt::Display for QuotasView {
                 write!(f, ", {count} {state}")?;
             }
         }
-        writeln!(f, "{}", if self.counting { ", still counting the usage of directories" } else { "" })?;
+        writeln!(f)?;
         self.fullest.iter().try_for_each(|directory| writeln!(f, "          {directory}"))
     }
 }
@@ -135,10 +135,8 @@ mod tests {
     fn quotas_are_reported_only_if_they_are_used() {
         let text = |summary| QuotasView::of(&summary).to_string();
         assert_eq!(text(QuotaSummary::default()), "");
-        let counting = QuotaSummary { is_counting: true, ..QuotaSummary::default() };
-        assert_eq!(text(counting), "quotas    0, still counting the usage of directories\n");
         let fullest = vec![usage(Some("/a"), None, Some(10))];
-        let used = QuotaSummary { quotas: 5, nearly_full: 3, full: 1, fullest, is_counting: false };
+        let used = QuotaSummary { quotas: 5, nearly_full: 3, full: 1, fullest };
         assert_eq!(
             text(used),
             "quotas    5, 1 full, 2 nearly full\n          /a: 2.0 KiB, 9 of 10 inodes (90% used)\n"

@@ -13,6 +13,7 @@ use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::maintenance::Maintenance;
 use cairn_proto::protocol::metadata_space::MetadataSpace;
 use cairn_proto::protocol::progress::MemberProgress;
+use cairn_proto::protocol::status_report::{Details, MissingPart};
 use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use cairn_proto::protocol::workers::FailingWorker;
@@ -23,7 +24,6 @@ use crate::cluster_report::account::AccountView;
 use crate::cluster_report::certificates::{AccessView, CertificateView};
 use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::cut_off::CutOffView;
-use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::gateways::GatewaysView;
 use crate::cluster_report::losses::{self, LossView, MappingView};
@@ -39,8 +39,9 @@ use crate::cluster_report::snapshots::SnapshotsView;
 use crate::cluster_report::space::SpaceView;
 use crate::cluster_report::stops::{self, StoppedView};
 use crate::cluster_report::stored_data::StoredDataView;
-use crate::cluster_report::text::bytes;
+use crate::cluster_report::text::{bytes, table};
 use crate::cluster_report::trash::{RiskView, TrashView};
+use crate::cluster_report::upgrade::{CheckpointView, RefusedPeerView};
 use crate::cluster_report::waiting_work::WaitingView;
 
 /// The state of a cluster. An unknown value is shown as null in JSON and as "?" in text.
@@ -57,8 +58,12 @@ pub struct Report {
     pub term: Option<u64>,
     /// Last Raft entry applied by the leader.
     pub applied_index: Option<u64>,
-    /// Feature level in force.
+    /// The format of the metadata.
     pub feature_level: Option<u32>,
+    /// How far the migration of the metadata is, if the servers wait for one.
+    pub migration: Option<String>,
+    /// The programs that were recently refused for their protocol.
+    pub refused_peers: Option<Vec<RefusedPeerView>>,
     /// Epoch of the partition table.
     pub table_epoch: Option<u64>,
     /// The number of partitions that are moving to other owners.
@@ -70,58 +75,57 @@ pub struct Report {
     pub fallback_replicas: Option<u8>,
     /// The number of blocks with a missing or damaged replica.
     pub under_replicated: Option<u64>,
-    /// The replica counts of blocks, or null if the leader is too old to report them.
+    /// The replica counts of blocks.
     pub copies: Option<CopiesView>,
-    /// The failures that the stored data tolerates, or null if the leader is too old to report them.
+    /// The failures that the stored data tolerates.
     pub stored_data: Option<StoredDataView>,
-    /// The background work that cannot continue, or null if the leader is too old to report it.
+    /// The background work that cannot continue.
     pub waiting_work: Option<Vec<WaitingView>>,
-    /// The running chunk servers that may not register, or null if the leader is too old to report them.
+    /// The running chunk servers that may not register.
     pub refused: Option<Vec<RefusedView>>,
-    /// The state of repair, or null if the leader is too old to report it.
+    /// The state of repair.
     pub repair: Option<RepairView>,
-    /// Whether files can be written, or null if the leader is too old to report it.
+    /// Whether files can be written.
     pub availability: Option<AvailabilityView>,
-    /// The expiry dates of certificates, or null if the leader is too old to report them.
+    /// The expiry dates of certificates.
     pub certificates: Option<Vec<CertificateView>>,
-    /// The revoked servers, and whether the cluster admits only keys that it has recorded. The value is null if the
-    /// leader is too old to report this information.
+    /// The revoked servers, and whether the cluster admits only keys that it has recorded.
     pub access: Option<AccessView>,
     /// The space that is reserved for buffered writes. Clients have acknowledged these writes to applications, but have
     /// not committed them yet.
     pub write_reserve: Option<ReserveView>,
-    /// How much can be written and what takes the rest, or null if the leader is too old to report it.
+    /// How much can be written and what takes the rest.
     pub account: Option<AccountView>,
-    /// The disk space that blocks use, or null if the leader is too old to report it.
+    /// The disk space that blocks use.
     pub space: Option<SpaceView>,
-    /// The space of the metadata, unless the leader is too old to keep a floor.
+    /// The space of the metadata.
     #[serde(skip)]
     pub metadata_space: Option<MetadataSpace>,
-    /// The snapshots of directories, or null if the leader is too old to report them.
+    /// The snapshots of directories.
     pub snapshots: Option<SnapshotsView>,
-    /// The overdue schedules and the received snapshots, or null if the leader is too old to report them.
+    /// The overdue schedules and the received snapshots.
     pub snapshot_health: Option<SnapshotHealthView>,
-    /// The leader's workers that keep failing, or null if the leader is too old to report them.
+    /// The leader's workers that keep failing.
     pub failing_workers: Option<Vec<FailingWorker>>,
-    /// The trash, or null if the leader is too old to report it.
+    /// The trash.
     pub trash: Option<TrashView>,
-    /// What makes its entries expire early, now or soon, or null if the leader is too old to report it.
+    /// What makes its entries expire early, now or soon.
     pub trash_risk: Option<RiskView>,
-    /// The quotas of directories, or null if the leader is too old to report them.
+    /// The quotas of directories.
     pub quotas: Option<QuotasView>,
-    /// The S3 gateways, or null if the leader is too old to report them.
+    /// The S3 gateways.
     pub s3: Option<GatewaysView>,
-    /// The disks that are much slower than the others, or null if the leader is too old to report them.
+    /// The disks that are much slower than the others.
     pub slow_disks: Option<Vec<SlowDiskView>>,
-    /// The changes that clients could not store, newest first, or null if the leader is too old to report them.
+    /// The changes that clients could not store, newest first.
     pub losses: Option<Vec<LossView>>,
-    /// The files that clients write through mappings in turn, or null if the leader is too old to report them.
+    /// The files that clients write through mappings in turn.
     pub shared_mappings: Option<Vec<MappingView>>,
-    /// The mounts on which a loss stops users right now, or null if that is unknown.
+    /// The mounts on which a loss stops users right now.
     pub stopped: Option<Vec<StoppedView>>,
-    /// The servers in maintenance, or null if that is unknown.
+    /// The servers in maintenance.
     pub maintenance: Option<Vec<Maintenance>>,
-    /// The clients that cannot reach running chunk servers, or null if that is unknown.
+    /// The clients that cannot reach running chunk servers.
     pub cut_off: Option<Vec<CutOffView>>,
     /// All servers.
     pub nodes: Vec<NodeReport>,
@@ -139,9 +143,8 @@ pub struct Report {
     /// The option that selects this cluster in a suggested command, such as `--data DIR`. It may be empty.
     #[serde(skip)]
     pub target: String,
-    /// The number of requests for details that the leader has not answered.
-    #[serde(skip)]
-    pub unanswered: u64,
+    /// The parts of the report that the leader could not find out.
+    pub unknown: Vec<MissingPart>,
     /// The reason why the leader's information is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -203,6 +206,10 @@ pub struct NodeReport {
     pub data_free_bytes: Option<u64>,
     /// The size of the file system that contains the data directory, in bytes.
     pub data_capacity_bytes: Option<u64>,
+    /// A metadata server's checkpoint.
+    pub checkpoint: Option<CheckpointView>,
+    /// Whether a metadata server has reported if it has a checkpoint.
+    pub checkpoint_known: bool,
     /// A chunk server's failure domain.
     pub failure_domain: Option<String>,
     /// Time since a chunk server's last report.
@@ -280,7 +287,7 @@ pub struct SessionReport {
 }
 
 impl Report {
-    /// Builds a report from the leader's responses.
+    /// Builds a report from the leader's response.
     pub fn of(status: &ClusterStatus, details: &Details) -> Self {
         let mut nodes: Vec<_> = status.metadata.iter().map(NodeReport::metadata).collect();
         nodes.extend(status.chunk.iter().map(NodeReport::chunk));
@@ -300,6 +307,9 @@ impl Report {
                 (node.data_free_bytes, node.data_capacity_bytes) =
                     member.room.map(|room| (room.free_bytes, room.capacity_bytes)).unzip();
             }
+        }
+        if details.weights.is_none() {
+            nodes.iter_mut().for_each(|node| node.weight_percent = None);
         }
         for weight in details.weights.iter().flatten() {
             let is_it = |node: &&mut NodeReport| node.role == "chunk" && Some(&node.name) == weight.server.as_ref();
@@ -321,6 +331,8 @@ impl Report {
             term: Some(status.term),
             applied_index: Some(status.applied_index),
             feature_level: Some(status.feature_level),
+            migration: None,
+            refused_peers: None,
             table_epoch: Some(status.table.0),
             moving_partitions: Some(status.moving_partitions),
             replicas: Some(details.redundancy.as_ref().map_or(status.replicas, |count| count.replicas)),
@@ -345,7 +357,7 @@ impl Report {
             snapshot_health: details.snapshot_health.as_ref().map(SnapshotHealthView::of),
             failing_workers: details.failing_workers.clone(),
             trash_risk: details.trash_risk.as_ref().map(RiskView::of),
-            trash: details.trash.as_ref().map(|trash| TrashView::of(trash).browsable(details.is_trash_browsable)),
+            trash: details.trash.as_ref().map(|trash| TrashView::of(trash).browsable(details.trash_browse)),
             quotas: details.quotas.as_ref().map(QuotasView::of),
             s3: details.catalog.as_ref().map(GatewaysView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
@@ -360,11 +372,28 @@ impl Report {
             sessions,
             programs: Programs::of(details.members.as_deref().unwrap_or_default()),
             target: String::new(),
-            unanswered: details.unanswered,
+            unknown: details.missing.clone(),
             problem: None,
         };
         report.add_progress(details.progress.as_deref().unwrap_or_default());
+        if let Some(locals) = &details.locals {
+            report.add_locals(locals);
+        }
         report
+    }
+
+    /// Adds what the metadata servers report about themselves.
+    fn add_locals(&mut self, locals: &[LocalStatus]) {
+        self.refused_peers = Some(RefusedPeerView::all(locals));
+        for node in self.nodes.iter_mut().filter(|node| node.role == "metadata") {
+            let Some(local) = locals.iter().find(|local| node.node == Some(local.member.node.0)) else { continue };
+            (node.checkpoint, node.checkpoint_known) = (local.upgrade.checkpoint.map(CheckpointView::of), true);
+        }
+    }
+
+    /// Returns how far the migration is, if a leader is carrying one out.
+    pub fn running_migration(&self) -> Option<&str> {
+        self.migration.as_deref().filter(|_| self.followed.is_some())
     }
 
     /// Adds the waits of the metadata servers. A stalled server may answer no heartbeats, but it is not down.
@@ -384,13 +413,16 @@ impl Report {
         problem: String,
     ) -> Self {
         let servers = Vec::from_iter(servers);
-        let locals = || servers.iter().filter_map(|(_, local)| local.as_ref());
-        let followers = |leader| locals().filter(|local| local.leader == Some(leader)).count();
-        let followed = locals().filter_map(|local| local.leader).find(|leader| followers(*leader) * 2 > servers.len());
-        let followed = followed.map(|leader| match locals().find(|local| local.member.node == leader) {
-            Some(local) => local.member.name.clone(),
-            None => format!("server {leader}"),
-        });
+        let locals = Vec::from_iter(servers.iter().filter_map(|(_, local)| local.clone()));
+        let followers = |leader| locals.iter().filter(|local| local.leader == Some(leader)).count();
+        let mut leaders = locals.iter().filter_map(|local| local.leader);
+        let leader = leaders.find(|leader| followers(*leader) * 2 > servers.len());
+        let own = locals.iter().find(|local| Some(local.member.node) == leader);
+        let followed =
+            leader.map(|leader| own.map_or_else(|| format!("server {leader}"), |own| own.member.name.clone()));
+        // A follower may lag behind a leader that has finished.
+        let furthest = own.or_else(|| locals.iter().max_by_key(|local| local.applied_index));
+        let migration = furthest.and_then(|local| local.upgrade.migration.clone());
         let nodes = servers.into_iter().map(|(address, local)| match local {
             Some(LocalStatus { member, .. }) => NodeReport {
                 state: NodeState::Up.as_str(),
@@ -398,7 +430,12 @@ impl Report {
             },
             None => NodeReport::unknown(address.to_string(), "metadata", None, address),
         });
-        Self { nodes: nodes.collect(), followed, problem: Some(problem), ..Self::default() }
+        let mut report =
+            Self { nodes: nodes.collect(), followed, migration, problem: Some(problem), ..Self::default() };
+        if !locals.is_empty() {
+            report.add_locals(&locals);
+        }
+        report
     }
 
     /// Returns a `cairnctl` command for this cluster, in backticks.
@@ -439,10 +476,31 @@ impl Report {
         out
     }
 
+    /// Writes what an upgrade has left to do or to keep.
+    fn write_upgrade(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(progress) = &self.migration {
+            let waits = if self.followed.is_some() { "" } else { "; it waits for a leader" };
+            writeln!(f, "migration {}{waits}", Printable(progress))?;
+        }
+        if self.nodes.iter().any(|node| node.checkpoint.is_some()) {
+            writeln!(
+                f,
+                "rollback  the metadata of the earlier release is kept (docs/operations/upgrade.md, \"Roll back\")"
+            )?;
+            for node in self.nodes.iter().filter(|node| node.role == "metadata") {
+                let absent = if node.checkpoint_known { "no checkpoint" } else { "unknown" };
+                let kept = node.checkpoint.map_or_else(|| absent.to_owned(), |checkpoint| checkpoint.to_string());
+                writeln!(f, "          {}: {kept}", Printable(&node.name))?;
+            }
+        }
+        self.refused_peers.iter().flatten().try_for_each(|peer| writeln!(f, "refused   {peer}"))
+    }
+
     fn write_nodes(&self, f: &mut dyn fmt::Write) -> fmt::Result {
-        let width = self.nodes.iter().map(|node| node.name.len()).max().unwrap_or(0);
-        for node in &self.nodes {
-            write!(f, "  {:width$}  {:8}  {:8}  {}", node.name, node.role, node.state, node.address)?;
+        let cells =
+            |node: &NodeReport| [node.name.clone(), node.role.into(), node.state.into(), node.address.to_string()];
+        for (node, line) in self.nodes.iter().zip(table(self.nodes.iter().map(cells), &[])) {
+            write!(f, "  {line}")?;
             let mut refused = self.refused.iter().flatten().filter(|_| node.role == "chunk" && node.is_down());
             if let Some(server) = refused.find(|server| server.name == node.name) {
                 write!(f, "  runs at {}, but is refused", server.address)?;
@@ -482,13 +540,13 @@ impl Report {
             }
             writeln!(f)?;
             for (disk, failure) in node.disks.iter().filter_map(|d| Some((d.disk, d.failure.as_ref()?))) {
-                writeln!(f, "  {:width$}  disk {disk} failed: {}", "", Printable(failure))?;
+                writeln!(f, "    disk {disk} failed: {}", Printable(failure))?;
             }
             for disk in node.full_disks() {
-                writeln!(f, "  {:width$}  disk {} is full", "", disk.disk)?;
+                writeln!(f, "    disk {} is full", disk.disk)?;
             }
             for (disk, drain) in node.disks.iter().filter_map(|d| Some((d.disk, d.drain.as_ref()?))) {
-                writeln!(f, "  {:width$}  disk {disk}: {drain}", "")?;
+                writeln!(f, "    disk {disk}: {drain}")?;
             }
         }
         Ok(())
@@ -549,6 +607,7 @@ impl fmt::Display for Report {
             reserve.write(f)?;
         }
         write!(f, "{}", self.programs)?;
+        self.write_upgrade(f)?;
         writeln!(f, "servers")?;
         self.write_nodes(f)?;
         if let Some(mounts) = &self.mounts {
@@ -573,6 +632,9 @@ impl fmt::Display for Report {
         }
         stops::write(f, self.stopped.as_deref().unwrap_or_default())?;
         losses::write(f, self.losses.as_deref().unwrap_or_default())?;
+        for MissingPart { name, reason } in &self.unknown {
+            writeln!(f, "unknown   {}: {}", Printable(name), Printable(reason))?;
+        }
         match &self.problem {
             Some(problem) => writeln!(f, "problem   {}", Printable(problem)),
             None => Ok(()),
@@ -616,6 +678,8 @@ impl NodeReport {
             program: None,
             data_free_bytes: None,
             data_capacity_bytes: None,
+            checkpoint: None,
+            checkpoint_known: false,
             failure_domain: None,
             silent_ms: None,
             weight_percent: None,

@@ -12,8 +12,8 @@ use crate::cluster_report::text::bytes;
 /// The space that blocks use, summed over all disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct SpaceView {
-    /// Whether the cluster deletes blocks that no file references.
-    pub collecting: bool,
+    /// Always true: the cluster deletes the blocks that no file references.
+    collecting: bool,
     /// The size of the stored blocks.
     live_bytes: u64,
     /// The size of the deleted blocks whose space has not been reclaimed yet.
@@ -30,10 +30,10 @@ pub struct SpaceView {
 
 impl SpaceView {
     pub fn of(report: SpaceReport) -> Self {
-        let SpaceReport { is_collecting, live_bytes, dead_bytes, returned_bytes_per_second } = report;
+        let SpaceReport { live_bytes, dead_bytes, returned_bytes_per_second } = report;
         let seconds_left = dead_bytes.checked_div(returned_bytes_per_second);
         Self {
-            collecting: is_collecting,
+            collecting: true,
             live_bytes,
             dead_bytes,
             returned_bytes_per_second,
@@ -58,9 +58,6 @@ impl SpaceView {
 
 impl fmt::Display for SpaceView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.collecting {
-            return writeln!(f, "space     deleted data is not reclaimed");
-        }
         write!(f, "space     {} in blocks, {} to reclaim", bytes(self.live_bytes), bytes(self.dead_bytes))?;
         if let Some(seconds) = self.seconds_left.filter(|_| self.dead_bytes > 0) {
             write!(f, " ({} per second, {seconds} s left)", bytes(self.returned_bytes_per_second))?;
@@ -78,7 +75,7 @@ mod tests {
 
     #[test]
     fn space_is_told_with_what_comes_back() {
-        let report = SpaceReport { is_collecting: true, live_bytes: 3 << 30, ..SpaceReport::default() };
+        let report = SpaceReport { live_bytes: 3 << 30, ..SpaceReport::default() };
         assert_eq!(SpaceView::of(report).to_string(), "space     3.0 GiB in blocks, 0 B to reclaim\n");
         let with = |saved_bytes| {
             SpaceView::of(report).with(Some(Compression { stored_bytes: 3 << 30, saved_bytes })).to_string()
@@ -92,6 +89,5 @@ mod tests {
         let busy = SpaceReport { dead_bytes: 4 << 20, returned_bytes_per_second: 2 << 20, ..report };
         let text = SpaceView::of(busy).to_string();
         assert!(text.contains("4.0 MiB to reclaim (2.0 MiB per second, 2 s left)"), "{text}");
-        assert_eq!(SpaceView::of(SpaceReport::default()).to_string(), "space     deleted data is not reclaimed\n");
     }
 }

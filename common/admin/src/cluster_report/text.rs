@@ -1,22 +1,30 @@
 //! Formatting functions for the report.
 
+use bytesize::ByteSize;
+use cairn_proto::printable::{Printable, PrintableJson};
+use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
-
-use cairn_proto::printable::PrintableJson;
 
 /// The maximum number of servers, disks or clients that one sentence lists by name.
 const NAMED: usize = 5;
 
 /// Formats a size with a binary unit, such as "1.5 KiB".
 pub fn bytes(count: u64) -> String {
-    let mut value = count as f64;
-    for unit in ["B", "KiB", "MiB", "GiB", "TiB"] {
-        if value < 1024.0 {
-            return format!("{value:.*} {unit}", usize::from(unit != "B"));
-        }
-        value /= 1024.0;
+    ByteSize(count).to_string()
+}
+
+/// Returns one line for each row, with the cells escaped and aligned. `right` lists the columns of figures.
+pub fn table(rows: impl IntoIterator<Item: IntoIterator<Item: ToString>>, right: &[usize]) -> Vec<String> {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    for row in rows {
+        table.add_row(row.into_iter().map(|cell| Printable(&cell.to_string()).to_string()));
     }
-    format!("{value:.1} PiB")
+    for (index, column) in table.column_iter_mut().enumerate() {
+        let alignment = if right.contains(&index) { CellAlignment::Right } else { CellAlignment::Left };
+        column.set_padding((0, 2)).set_cell_alignment(alignment);
+    }
+    table.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
 /// Formats a count with its noun, such as "1 block" or "2 blocks".
@@ -89,5 +97,12 @@ mod tests {
     #[test]
     fn sizes_are_readable() {
         assert_eq!([bytes(0), bytes(1023), bytes(1536), bytes(5 << 40)], ["0 B", "1023 B", "1.5 KiB", "5.0 TiB"]);
+    }
+
+    #[test]
+    fn a_table_has_one_aligned_line_for_each_row_whatever_the_cells_hold() {
+        let rows = [["N", "NAME", "NOTE"], ["100", "日本語", "a\n\u{1b}[2J"], ["7", "x", ""]];
+        assert_eq!(table(rows, &[0]), ["  N  NAME    NOTE", "100  日本語  a\\n\\u{1b}[2J", "  7  x"]);
+        assert!(table([[""; 1]; 0], &[]).is_empty());
     }
 }

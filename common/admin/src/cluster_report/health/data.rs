@@ -44,7 +44,7 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
 pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
     let few = match &report.copies {
         Some(copies) => copies.blocks_by_copies.iter().skip(2).sum(),
-        // A leader of version 0.1.0 reports only the total number of under-replicated blocks.
+        // The basic status still has their total.
         None => report.under_replicated.unwrap_or(0),
     };
     if few > 0 {
@@ -231,15 +231,6 @@ pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
             ),
         };
         findings.push(Finding::new(id, Severity::Notice, vec![name.clone()], text, action));
-    }
-    let newest = report.nodes.iter().filter(|node| node.role == "metadata");
-    let newest = newest.map(|node| node.program.as_ref().and_then(|program| program.feature_level)).min().flatten();
-    if let (Some(level), Some(newest)) = (report.feature_level, newest)
-        && level < newest
-    {
-        let text = format!("the cluster's feature level is {level}, but all metadata servers support level {newest}.");
-        let action = "run `cairnctl feature-level --raise` once you are sure that you will not downgrade";
-        findings.push(Finding::new("feature-level", Severity::Notice, Vec::new(), text, action));
     }
     let different = report.programs.different();
     if !different.is_empty() {

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_named_before_anything_is_deleted_and_when_the_leader_is_too_old_to_know() {
+    fn a_backup_is_named_before_anything_is_deleted_and_when_the_account_is_unknown() {
         assert!(advice([95, 0, 0, 0], 0, 2).ends_with("with `cairnctl meta forget ID`"));
         assert!(remedies(&Report::default()).contains("metadata backups"));
     }

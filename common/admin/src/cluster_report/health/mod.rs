@@ -19,6 +19,7 @@ mod servers;
 mod stopped_work;
 mod stops;
 mod trash;
+mod upgrade;
 
 use std::fmt;
 
@@ -44,6 +45,7 @@ pub struct Assessed<'r> {
 /// severity.
 pub fn assess(report: &Report) -> Health {
     let mut findings = Vec::new();
+    upgrade::add_migration(report, &mut findings);
     servers::add_leader(report, &mut findings);
     progress::add(report, &mut findings);
     data::add_lost(report, &mut findings);
@@ -66,12 +68,13 @@ pub fn assess(report: &Report) -> Health {
     stopped_work::add_schedules(report, &mut findings);
     stopped_work::add_transfers(report, &mut findings);
     stopped_work::add_workers(report, &mut findings);
-    stopped_work::add_unanswered(report, &mut findings);
+    stopped_work::add_unknown(report, &mut findings);
     stops::add(report, &mut findings);
     losses::add(report, &mut findings);
     losses::add_mappings(report, &mut findings);
     quotas::add_full(report, &mut findings);
     refusals::add(report, &mut findings);
+    upgrade::add_refused(report, &mut findings);
     layout::add(report, &mut findings);
     maintenance::add(report, &mut findings);
     data::add_notices(report, &mut findings);

@@ -1,6 +1,7 @@
 //! Health checks of the chunk servers that are running, but whose registration the leader refuses.
 
 use super::finding::{Finding, Severity, they_are};
+use super::upgrade::speaks_other_protocol;
 use crate::cluster_report::refused_servers::RefusedView;
 use crate::cluster_report::report::Report;
 use crate::cluster_report::text::some_of;
@@ -28,13 +29,15 @@ pub(super) fn add(report: &Report, findings: &mut Vec<Finding>) {
         names.dedup();
         names
     };
-    let missed: Vec<_> = moved.iter().chain(&others).copied().filter(|one| is_missed(report, &one.name)).collect();
+    let is_kept_out = |name: &str| is_refused(report, name) || speaks_other_protocol(report, "chunk", name);
+    let missed = report.nodes.iter().filter(|node| node.role == "chunk" && node.is_down() && is_kept_out(&node.name));
+    let missed = Vec::from_iter(missed.map(|node| node.name.clone()));
     if !missed.is_empty() {
         let is_about_data = |id: &str| matches!(id, "lost-blocks" | "one-copy" | "few-copies" | "writes-wait");
         for finding in findings.iter_mut().filter(|finding| is_about_data(finding.id)) {
             finding.action = format!(
                 "first let {} register, as described below: the disks of a refused server do not count",
-                some_of(&names(&missed))
+                some_of(&missed)
             );
         }
     }

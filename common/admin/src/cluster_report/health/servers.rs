@@ -4,6 +4,7 @@ use cairn_proto::protocol::waiting_work::WorkKind;
 
 use super::finding::{Finding, Severity, they_are};
 use super::refusals::is_refused;
+use super::upgrade::speaks_other_protocol;
 use super::{advice, progress};
 use crate::cluster_report::report::{NodeReport, Report};
 use crate::cluster_report::text::some_of;
@@ -15,7 +16,7 @@ const MOST_SKEW_MS: u64 = 1000;
 
 /// Reports that the cluster has no leader.
 pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
-    if report.leader.is_some() {
+    if report.leader.is_some() || report.running_migration().is_some() {
         return;
     }
     let down = names(report, "metadata", |node| node.state == "down");
@@ -27,6 +28,11 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
     let text = format!("{text}: all file system operations block.");
     let has_stalled = report.nodes.iter().any(|node| node.progress.stall().is_some());
     let action = match down.len() * 2 < names(report, "metadata", |_| true).len() {
+        _ if report.followed.is_none()
+            && report.refused_peers.iter().flatten().any(|peer| peer.role == Some("metadata")) =>
+        {
+            "upgrade the other metadata servers, as described below: a majority must speak the same protocol"
+        }
         true if has_stalled => "a metadata server has stalled, and the others cannot continue without it: see below",
         true if report.followed.is_some() && !down.is_empty() => {
             "if that server runs, check its log and its disk, and whether this machine can reach it. If it has stopped, \
@@ -221,6 +227,9 @@ fn start(report: &Report, role: &str, down: &[String]) -> String {
     let startable = names(report, role, |node| down.contains(&node.name) && !is_revoked(report, node));
     if !startable.is_empty() && startable == names(report, role, |node| node.state == "starting") {
         return "it is running but has not joined yet. That takes a few seconds; otherwise its log says why".to_owned();
+    }
+    if !startable.is_empty() && startable.iter().all(|name| speaks_other_protocol(report, role, name)) {
+        return "it speaks another protocol: upgrade it, as described below".to_owned();
     }
     let is_planned = |name: &String| report.maintenance.iter().flatten().any(|it| it.server == *name);
     let (planned, failed): (Vec<String>, Vec<String>) = startable.into_iter().partition(is_planned);

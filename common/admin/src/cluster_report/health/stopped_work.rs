@@ -6,7 +6,7 @@ use cairn_proto::protocol::waiting_work::WorkKind;
 use super::finding::{Finding, Severity};
 use crate::cluster_report::report::Report;
 use crate::cluster_report::snapshot_health::{OverdueScheduleView, ReceivedView};
-use crate::cluster_report::text::{IS, age, counted_with};
+use crate::cluster_report::text::{IS, age, counted_with, some_of};
 
 /// The maximum number of directories that one finding describes in its text.
 const DESCRIBED_DIRECTORIES: usize = 3;
@@ -63,12 +63,10 @@ pub(super) fn add_waiting(report: &Report, findings: &mut Vec<Finding>) {
 }
 
 /// A missing detail may hide any other finding, so an incomplete report is never OK.
-pub(super) fn add_unanswered(report: &Report, findings: &mut Vec<Finding>) {
-    if report.unanswered > 0 {
-        let text = format!(
-            "this report is incomplete, because {} of its requests to the leader failed or were not answered.",
-            report.unanswered
-        );
+pub(super) fn add_unknown(report: &Report, findings: &mut Vec<Finding>) {
+    if !report.unknown.is_empty() {
+        let parts = some_of(&Vec::from_iter(report.unknown.iter().map(|part| part.name.clone())));
+        let text = format!("this report is incomplete, because the leader could not find out some parts: {parts}.");
         let action = "run the command again; if this continues, look for errors and stalls in the leader's log";
         findings.push(Finding::new("status-incomplete", Severity::Degraded, Vec::new(), text, action));
     }

@@ -16,7 +16,7 @@ use super::*;
 use crate::cluster_report::certificates::{AccessView, CertificateView};
 use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::drains::DrainView;
-use crate::cluster_report::programs::{ProgramView, Programs};
+use crate::cluster_report::programs::Programs;
 use crate::cluster_report::report::{AvailabilityView, DiskView, MountReport, NodeReport, ReserveView, SessionReport};
 use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::stored_data::StoredDataView;
@@ -27,6 +27,7 @@ mod layout;
 mod progress;
 mod refusals;
 mod stopped_work;
+mod upgrade;
 mod wording;
 
 const GIB: u64 = 1 << 30;
@@ -212,13 +213,12 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
             r.nodes[4].drain = Some(DrainView { state, moved_percent: 7, waits_for: waits_for.clone() })
         });
     }
-    case("ok", "feature-level", &|r| {
-        r.feature_level = Some(3);
-        r.nodes.iter_mut().for_each(|node| node.program = Some(ProgramView::of(&Program::own(Some(4)))));
-    });
+    case("affected", "migrating", &|r| (r.followed, r.migration) = (r.leader.take(), Some("step 1".into())));
+    case("degraded", "protocol-refused", &|r| upgrade::refuse(r, Some((Role::Mount, "laptop"))));
+    case("ok", "protocol-refused", &|r| upgrade::refuse(r, Some((Role::Admin, "admin"))));
     case("ok", "versions-differ", &|r| {
         let member = |program| Member { role: Role::Chunk, name: "a".into(), session: None, program, room: None };
-        let programs = [Program::own(None), Program::first_release(None)];
+        let programs = [Program::own(None), Program { release: "99.0.0".into(), ..Program::own(None) }];
         r.programs = Programs::of(&programs.map(|program| member(Some(program))));
     });
     for (percent, expected) in [(9, "degraded"), (2, "affected")] {

@@ -59,8 +59,15 @@ fn the_network_is_blamed_only_if_nothing_else_explains_a_missing_leader() {
             let address = SocketAddr::from(([127, 0, 0, 1], number as u16));
             let (node, name) = (MetadataNodeId(number), format!("meta{number}"));
             let member = MetadataMember { node, incarnation: Incarnation(1), name, address };
-            let local =
-                LocalStatus { member, leader: leader.map(MetadataNodeId), term: 1, applied_index: 1, wall_nanos: 0 };
+            let local = LocalStatus {
+                member,
+                leader: leader.map(MetadataNodeId),
+                term: 1,
+                applied_index: 1,
+                wall_nanos: 0,
+                upgrade: Default::default(),
+                refused_peers: Vec::new(),
+            };
             (address, responding.contains(&number).then_some(local))
         });
         let mut report = Report::without_leader(servers, String::new());

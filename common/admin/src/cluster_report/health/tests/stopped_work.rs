@@ -2,6 +2,7 @@
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::snapshot_health::{OverdueSchedule, ReceivingDirectory, SnapshotHealth};
+use cairn_proto::protocol::status_report::MissingPart;
 use cairn_proto::protocol::workers::FailingWorker;
 use serde_json::json;
 
@@ -78,8 +79,10 @@ fn a_failing_worker_is_named_with_its_error() {
 }
 
 #[test]
-fn a_report_with_unanswered_requests_is_not_ok() {
-    let health = assess(&Report { unanswered: 1, ..well() });
+fn a_report_with_unknown_parts_is_not_ok() {
+    let report = Report { unknown: vec![MissingPart { name: "losses".into(), reason: "busy".into() }], ..well() };
+    let health = assess(&report);
     assert!(health.state == "degraded" && health.has("status-incomplete"), "{health}");
+    assert!(report.to_string().contains("unknown   losses: busy\n") && health.to_string().contains("parts: losses."));
     assert_eq!(assess(&well()).state, "ok");
 }

@@ -85,7 +85,7 @@ mod tests {
     fn choose(flags: &str, keys: &str) -> Result<String, String> {
         let identity = "identity = { ca = 'a', certificate = 'b', key = 'c' }";
         let text = format!("name = 'a'\nmetadata = ['127.0.0.1:1']\n{identity}\n{keys}");
-        let config = config::read(text.as_bytes(), Path::new("/etc/a.toml")).map_err(|error| error.to_string())?;
+        let config = config::parse(&text, Path::new("/etc/a.toml")).map_err(|error| error.to_string())?;
         let given = Program::try_parse_from(format!("a {flags}").split_whitespace());
         let given = given.map_err(|error| error.to_string())?.cache;
         let passed_on = Program::parse_from([vec!["a".into()], given.flags()].concat()).cache;

@@ -91,7 +91,7 @@ stored_as_text!(CacheSize, CacheFree);
 
 /// Parses the number of files whose metadata a client caches.
 pub fn cached_files(text: &str) -> Result<usize, String> {
-    let files = text.parse().ok().or_else(|| usize::try_from(quantity::parse(text, 1000)?).ok());
+    let files = text.parse().ok().or_else(|| usize::try_from(quantity::count(text)?).ok());
     let files = files.filter(|files| (MIN_CACHED_FILES..=MAX_LEASES_PER_SESSION).contains(files));
     files.ok_or_else(|| {
         format!("expected a number from {MIN_CACHED_FILES} to {MAX_LEASES_PER_SESSION}, the most leases of one client")

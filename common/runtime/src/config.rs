@@ -14,8 +14,7 @@ use cairn_proto::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS, MAX_REPLICAS};
 use cairn_proto::partition_table::most_partitions;
 use cairn_proto::protocol::trash::MAX_KEEP_S;
 
-/// The environment variable that replaces the default of `recovery_dir`. Programs that start a client use it, because
-/// clients of older releases reject the key and the flag.
+/// The environment variable that replaces the default of `recovery_dir`.
 pub const RECOVERY_DIR_VARIABLE: &str = "CAIRN_RECOVERY_DIR";
 
 /// How long a new cluster keeps removed files, in seconds, unless `trash_keep_s` is set.
@@ -197,43 +196,19 @@ fn read_remedy(error: &std::io::Error) -> &'static str {
 
 /// Reads and validates a configuration file. Relative paths in it are resolved against the file's directory.
 pub fn load(file: &Path) -> Result<NodeConfig, ConfigError> {
-    let bytes = std::fs::read(file).map_err(|source| ConfigError::Read { file: file.to_path_buf(), source })?;
-    read(&bytes, file)
-}
-
-/// Like [`load`], but takes the content of the file as `bytes`.
-pub fn read(bytes: &[u8], file: &Path) -> Result<NodeConfig, ConfigError> {
-    let text = text_of(bytes).map_err(|reason| ConfigError::Form { file: file.to_path_buf(), reason })?;
-    parse(text, file)
-}
-
-/// Decodes a file as UTF-8 and removes a byte order mark, which some editors add. The error says how to correct the
-/// file.
-fn text_of(bytes: &[u8]) -> Result<&str, String> {
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) || bytes.contains(&0) {
-        return Err("it is encoded as UTF-16 or is not a text file: save it as UTF-8".to_owned());
-    }
-    let text = std::str::from_utf8(bytes).map_err(|error| {
-        let line = 1 + bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
-        format!("line {line} is not UTF-8: save it as UTF-8")
+    let text = std::fs::read_to_string(file).map_err(|source| match source.kind() {
+        std::io::ErrorKind::InvalidData => {
+            ConfigError::Form { file: file.to_path_buf(), reason: format!("{source}; save it as UTF-8") }
+        }
+        _ => ConfigError::Read { file: file.to_path_buf(), source },
     })?;
-    match text.trim().is_empty() {
-        true => Err("it is empty; deploy/systemd has examples".to_owned()),
-        false => Ok(text),
-    }
+    parse(&text, file)
 }
 
-/// Returns the parser's error message, with a hint if a number was written in quotes.
-fn explained(error: &toml::de::Error) -> String {
-    let said = error.to_string().trim_end().to_owned();
-    let quoted = error.message().starts_with("invalid type: string") && error.message().contains("expected u");
-    if quoted { format!("{said}: write the number without quotes") } else { said }
-}
-
-fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
+/// Like [`load`], but takes the content of the file as `text`.
+pub fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
     let mut config: NodeConfig = toml::from_str(text)
-        .map_err(|error| ConfigError::Form { file: file.to_path_buf(), reason: explained(&error) })?;
+        .map_err(|error| ConfigError::Form { file: file.to_path_buf(), reason: error.to_string().trim_end().into() })?;
     let directory = file.parent().unwrap_or(Path::new(""));
     let identity = &mut config.identity;
     let own = [("ca", &mut identity.ca), ("certificate", &mut identity.certificate), ("key", &mut identity.key)];
@@ -415,13 +390,13 @@ key = "/pki/mount1.key"
         let utf16: Vec<u8> = SMALLEST.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let latin1 = [SMALLEST.as_bytes(), b"# Gr\xfc\xdfe\n"].concat();
         for (bytes, part) in [
-            (&[b"\xff\xfe", &utf16[..]].concat()[..], "UTF-16"),
-            (&utf16, "UTF-16"),
-            (b" \n", "empty"),
-            (&latin1, "line 8 is not UTF-8"),
+            (&[b"\xff\xfe", &utf16[..]].concat()[..], "save it as UTF-8"),
+            (&utf16, "is not a valid configuration"),
+            (b" \n", "missing field `name`"),
+            (&latin1, "save it as UTF-8"),
         ] {
             let error = saved(bytes).unwrap_err();
-            assert!(error.contains(part) && error.contains("mount1.toml"), "{error}");
+            assert!(error.contains(part) && error.contains("mount1.toml is not a valid"), "{error}");
         }
     }
 
@@ -449,7 +424,7 @@ key = "/pki/mount1.key"
             assert!(error.contains("/etc/cairn/x.toml") && error.contains(key), "{error}");
         }
         for (text, key) in [
-            (format!("replicas = \"3\"{SMALLEST}"), "without quotes"),
+            (format!("replicas = \"3\"{SMALLEST}"), "invalid type: string"),
             (SMALLEST.replace("/pki/mount1.key", "~/mount1.key"), "`key` is ~/mount1.key: only a shell"),
         ] {
             let error = parse_at(&text).unwrap_err().to_string();

@@ -5,6 +5,7 @@
 //! begins after its handler has run, and the signal then replaces the exit status.
 
 use std::ffi::{c_int, c_void};
+use std::mem::DropGuard;
 
 unsafe extern "C" {
     fn on_exit(handler: extern "C" fn(c_int, *mut c_void), argument: *mut c_void) -> c_int;
@@ -25,12 +26,6 @@ pub fn skip_handlers() {
 
 /// Runs the body of `main`, and calls [`skip_handlers`] when it returns or panics.
 pub fn without_handlers<T>(main: impl FnOnce() -> T) -> T {
-    struct Guard;
-    impl Drop for Guard {
-        fn drop(&mut self) {
-            skip_handlers();
-        }
-    }
-    let _guard = Guard;
+    let _guard = DropGuard::new((), |()| skip_handlers());
     main()
 }

@@ -21,7 +21,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 pub fn operations(text: &str) -> Result<u64, String> {
     let number = text.strip_suffix("/s").unwrap_or(text).trim();
     // In Kubernetes, `500m` means one half.
-    let rate = quantity::parse(number, 1000).filter(|rate| (*rate > 0 || is_zero(text)) && !number.ends_with('m'));
+    let rate = quantity::count(number).filter(|rate| (*rate > 0 || is_zero(text)) && !number.ends_with('m'));
     rate.ok_or_else(|| "expected a whole number per second, such as 500 or 2k, or 0 for no limit".to_owned())
 }
 

@@ -3,10 +3,10 @@
 //! watchdog notifications. The service manager restarts a process that sends no watchdog notification within the unit's
 //! `WatchdogSec=`. Without a service manager, this module does nothing.
 
-use std::future::Future;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use sd_notify::NotifyState;
@@ -14,12 +14,6 @@ use tokio::task::JoinHandle;
 
 use cairn_proto::printable::Printable;
 
-use crate::stop_signal::StopSignal;
-
-/// The minimum time between the start of a process and its exit after a failure. The systemd units allow ten starts per
-/// minute. With this minimum and `RestartSec=1`, a failing process starts at most once every seven seconds, which stays
-/// below that limit.
-const SHORTEST_LIFE: Duration = Duration::from_secs(6);
 /// The number of probe rounds per watchdog timeout.
 const ROUNDS: u32 = 4;
 
@@ -40,24 +34,6 @@ pub fn starting(status: &str, within: Duration) {
     notify(&[NotifyState::Status(&Printable(status).to_string()), NotifyState::ExtendTimeoutUsec(micros)]);
 }
 
-/// Delays the exit of a process after a failure that a restart may cure, such as a full disk or a port in use. Without
-/// the delay, the unit could reach its start limit and leave the service down permanently. A signal to stop ends the
-/// delay. Must be called outside of a tokio runtime.
-pub fn before_another_try(begun: Instant) {
-    if std::env::var_os("NOTIFY_SOCKET").is_none() {
-        return;
-    }
-    let left = SHORTEST_LIFE.saturating_sub(begun.elapsed());
-    let delay = async {
-        StopSignal::install()?.unless_received(tokio::time::sleep(left)).await;
-        std::io::Result::Ok(())
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    if runtime.and_then(|runtime| runtime.block_on(delay)).is_err() {
-        std::thread::sleep(left);
-    }
-}
-
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::debug!(%error, "cannot notify the service manager");
@@ -69,26 +45,18 @@ fn notify(states: &[NotifyState<'_>]) {
 #[derive(Clone, Debug, Default)]
 pub struct DiskWait(Arc<AtomicUsize>);
 
-/// A guard that counts one thread as waiting until the guard is dropped.
-#[derive(Debug)]
-pub struct Waiting<'a>(&'a DiskWait);
-
 impl DiskWait {
-    /// Records that the calling thread is about to write, sync or read.
-    pub fn begin(&self) -> Waiting<'_> {
+    /// Counts the calling thread as waiting for a write, sync or read, until the result is dropped.
+    pub fn begin(&self) -> DropGuard<(), impl FnOnce(())> {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Waiting(self)
+        DropGuard::new((), move |()| {
+            self.0.fetch_sub(1, Ordering::Relaxed);
+        })
     }
 
     /// Returns whether any thread is waiting.
     pub fn goes_on(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

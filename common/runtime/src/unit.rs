@@ -115,7 +115,7 @@ mod tests {
         let read = |keys: &str| {
             let identity = "identity = { ca = 'a', certificate = 'b', key = 'c' }";
             let text = format!("name = 'a'\nmetadata = ['127.0.0.1:1']\n{identity}\n{keys}");
-            config::read(text.as_bytes(), Path::new("/etc/a.toml")).map_err(|error| error.to_string())
+            config::parse(&text, Path::new("/etc/a.toml")).map_err(|error| error.to_string())
         };
         let plain = read("cache_mib = 1024\nsession_timeout_s = 600\ncapacity_bytes = 10000000000").unwrap();
         assert_eq!(read("cache_mib = '1G'\nsession_timeout_s = '10 min'\ncapacity_bytes = '10GB'"), Ok(plain));

@@ -2,18 +2,21 @@
 //! separate files of bounded size, and writing it never delays the recorded operations. If a user or certificate
 //! exceeds its daily quota, further lines go to `FILE.overflow`, which is rotated separately.
 
+use std::ffi::OsStr;
 use std::fmt::{self, Display, Formatter};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use jiff::Timestamp;
+use jiff::tz::Offset;
 use parking_lot::Mutex;
-use time::OffsetDateTime;
 
 use super::audit_quota::Quotas;
 use super::metric_names::AUDIT_LOST;
@@ -47,22 +50,12 @@ pub struct AuditedOperation {
     pub is_confirmed: bool,
 }
 
-/// Quotes text as Rust does, so that it stays on one line and within its quotes. Bytes that are not UTF-8 become `\xNN`.
-fn quoted(text: &[u8]) -> String {
-    let mut quoted = String::from('"');
-    for chunk in text.utf8_chunks() {
-        let valid = format!("{:?}", chunk.valid());
-        quoted += &valid[1..valid.len() - 1];
-        quoted += &chunk.invalid().escape_ascii().to_string();
-    }
-    quoted + "\""
-}
-
 impl Display for AuditedOperation {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.did, quoted(&self.what))?;
+        // Rust's quoting keeps a path on one line and within its quotes. Bytes that are not UTF-8 become `\xNN`.
+        write!(f, "{} {:?}", self.did, OsStr::from_bytes(&self.what))?;
         if let Some(to) = &self.to {
-            write!(f, " to {}", quoted(to))?;
+            write!(f, " to {:?}", OsStr::from_bytes(to))?;
         }
         write!(f, " certificate={}", self.certificate)?;
         if let Some(user) = self.user {
@@ -112,12 +105,11 @@ impl AuditLog {
 
     /// Queues a line for an operation, without waiting for the disk.
     pub fn note(&self, audited: &AuditedOperation) {
-        self.note_at(OffsetDateTime::now_utc(), audited);
+        self.note_at(Timestamp::now(), audited);
     }
 
-    fn note_at(&self, now: OffsetDateTime, audited: &AuditedOperation) {
-        let (date, time) = (now.date(), now.time());
-        let text = format!("{date}T{:02}:{:02}:{:02}Z {audited}\n", time.hour(), time.minute(), time.second());
+    fn note_at(&self, now: Timestamp, audited: &AuditedOperation) {
+        let (date, text) = (Offset::UTC.to_datetime(now).date(), format!("{now:.0} {audited}\n"));
         let is_overflow = !self.quotas.lock().charge(date, &audited.certificate, audited.user, text.len());
         let limit = if is_overflow { OVERFLOW_QUEUE_BYTES } else { QUEUE_BYTES };
         let reserve = |queued: usize| Some(queued + text.len()).filter(|sum| *sum <= limit);
@@ -202,13 +194,13 @@ mod tests {
         let audited = AuditedOperation {
             did: "renamed",
             what: b"/a \"b\"\nremoved \"/c\"".to_vec(),
-            to: Some(b"/\xe4\\xe4\xc3\xa4".to_vec()),
+            to: Some(b"/\xe4\\xe4\xc3\xa4'".to_vec()),
             certificate: "laptop".into(),
             from: None,
             user: Some(1000),
             is_confirmed: true,
         };
-        let text = r#"renamed "/a \"b\"\nremoved \"/c\"" to "/\xe4\\xe4ä" certificate=laptop user=1000"#;
+        let text = r#"renamed "/a \"b\"\nremoved \"/c\"" to "/\xE4\\xe4ä'" certificate=laptop user=1000"#;
         assert_eq!(audited.to_string(), text);
     }
 
@@ -228,7 +220,7 @@ mod tests {
                 user: None,
                 is_confirmed: true,
             };
-            (0..count).for_each(|_| log.note_at(OffsetDateTime::UNIX_EPOCH, &audited));
+            (0..count).for_each(|_| log.note_at(Timestamp::UNIX_EPOCH, &audited));
             lines.try_iter().collect::<Vec<Line>>()
         };
         let quota = super::super::audit_quota::USER_BYTES / LINE_BYTES;

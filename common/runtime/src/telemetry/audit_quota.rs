@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use time::Date;
+use jiff::civil::Date;
 
 /// The number of bytes that one user may add to the audit log per day. The same user ID is counted separately for each
 /// certificate.
@@ -60,6 +60,6 @@ mod tests {
         }
         assert!(!quotas.charge(today, "a", None, 1));
         assert!(quotas.charge(today, "b", Some(0), 1));
-        assert!(quotas.charge(today.next_day().unwrap(), "a", Some(0), USER_BYTES));
+        assert!(quotas.charge(today.tomorrow().unwrap(), "a", Some(0), USER_BYTES));
     }
 }

@@ -33,7 +33,7 @@ const DEFAULT_FILTER: &str = "info,openraft::core::heartbeat=error,openraft::rep
 /// labels on every metric. A second call in the same process has no effect.
 pub fn init(program: &'static str, name: &str) {
     let requested = std::env::var("CAIRN_LOG").unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
-    let (filter, invalid) = match EnvFilter::try_new(with_split_crates(&requested)) {
+    let (filter, invalid) = match EnvFilter::try_new(&requested) {
         Ok(filter) => (filter, None),
         Err(error) => (EnvFilter::new(DEFAULT_FILTER), Some(error)),
     };
@@ -56,54 +56,6 @@ pub fn init(program: &'static str, name: &str) {
             tracing::warn!(%error, "CAIRN_LOG={requested:?} is not a valid filter; logging at level info");
         }
     }
-}
-
-/// Crates of older versions whose names may still appear in a log filter. Each of these crates has since been split,
-/// and is listed with the crates that now contain its code.
-const SPLIT_CRATES: [(&str, &[&str]); 2] = [
-    ("cairn_common", &["cairn_proto", "cairn_runtime", "cairn_net", "cairn_admin", "cairn_client::cluster"]),
-    ("cairn_mount", &["cairn_client"]),
-];
-
-/// Modules of older versions whose paths may still appear in a log filter, and their current paths.
-const MOVED_MODULES: [(&str, &str); 4] = [
-    ("cairn_meta::raft", "cairn_meta_raft"),
-    ("cairn_meta::stalls", "cairn_meta_raft::stalls"),
-    ("cairn_meta::storage::rocksdb_engine", "cairn_meta_raft::rocksdb_engine"),
-    ("cairn_meta::storage", "cairn_meta_raft::rocksdb_engine"),
-];
-
-/// Modules that log and have moved one level down: their former parent, their directory in it, and their names.
-const GROUPED_MODULES: &[(&str, &str, &[&str])] = &[
-    ("cairn_client", "calls", &["detached_call", "release_task"]),
-    ("cairn_client", "kernel", &["kernel_timeouts"]),
-    ("cairn_client", "lifecycle", &["cache_choice", "startup"]),
-    ("cairn_mount::fuse_adapter", "caches", &["kernel", "lock_waiters", "notifier"]),
-    ("cairn_mount::fuse_adapter", "callers", &["procfs"]),
-    ("cairn_mount::fuse_adapter", "handlers", &["listing_reply", "renames", "requests"]),
-    ("cairn_mount::fuse_adapter", "handover", &["pause"]),
-    ("cairn_mount::fuse_adapter", "locking", &["lock_queue"]),
-    ("cairn_mount::fuse_adapter", "mounting", &["abilities", "mount", "remounts", "unmounting"]),
-    ("cairn_mount::fuse_adapter", "overlayfs", &["overlays"]),
-    ("cairn_mount::fuse_adapter", "snapshots", &["snapshot_entries"]),
-];
-
-/// Extends a log filter. If a directive names a crate in [`SPLIT_CRATES`], the function repeats the directive for each
-/// crate that was split off from the named crate. The added directives come first, so the original directives override
-/// them.
-fn with_split_crates(filter: &str) -> String {
-    let mut extended = String::new();
-    for directive in filter.split(',') {
-        let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        for (_, successors) in SPLIT_CRATES.iter().filter(|(former, _)| *former == target) {
-            extended.extend(successors.iter().map(|successor| format!("{successor}{level},")));
-        }
-        let (parent, module) = target.rsplit_once("::").unwrap_or_default();
-        let moves =
-            GROUPED_MODULES.iter().filter(|(former, _, modules)| *former == parent && modules.contains(&module));
-        extended.extend(moves.map(|(_, group, _)| format!("{parent}::{group}::{module}{level},")));
-    }
-    MOVED_MODULES.iter().fold(extended + filter, |filter, (former, current)| filter.replace(former, current))
 }
 
 /// Writes an event to stderr as one line without control characters, whatever its fields contain. The subscriber passes
@@ -138,36 +90,5 @@ impl Write for EscapedEvent {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns whether a filter enables the debug events of the client library, and whether it enables those of the
-    /// transport.
-    fn debugs(filter: &str) -> (bool, bool) {
-        let subscriber = tracing_subscriber::registry().with(EnvFilter::new(with_split_crates(filter)));
-        tracing::subscriber::with_default(subscriber, || {
-            let client = tracing::enabled!(target: "cairn_client::filesystem", Level::DEBUG);
-            (client, tracing::enabled!(target: "cairn_net::transport", Level::DEBUG))
-        })
-    }
-
-    #[test]
-    fn filters_for_the_crates_of_earlier_releases_still_work() {
-        assert_eq!(debugs("cairn_meta=debug,info"), (false, false));
-        assert_eq!(debugs("cairn_mount=debug,info"), (true, false));
-        assert_eq!(debugs("info,cairn_common"), (false, true));
-        assert_eq!(debugs("cairn_client=info,cairn_mount=debug"), (false, false));
-        let grouped = with_split_crates("cairn_client::startup=off");
-        assert_eq!(grouped, "cairn_client::lifecycle::startup=off,cairn_client::startup=off");
-        for (filter, expected) in [("cairn_meta", true), ("cairn_meta::raft::log", true), ("cairn_meta::stalls", false)]
-        {
-            let subscriber = tracing_subscriber::registry().with(EnvFilter::new(with_split_crates(filter)));
-            let is_enabled = || tracing::enabled!(target: "cairn_meta_raft::log::writer", Level::DEBUG);
-            assert_eq!(tracing::subscriber::with_default(subscriber, is_enabled), expected, "{filter}");
-        }
     }
 }

@@ -95,6 +95,24 @@ class PrivateFiles(BucketTest):
                 replace(f"d/{key}")
                 self.assertEqual(permissions(path), before)
 
+    def test_a_replacement_of_a_link_is_private(self):
+        self.file("target", 0o600)
+        self.folder("d", 0o755, 50, "d:u:1002:rw")
+        for number, data in enumerate(DATA):
+            (self.directory / f"d/{number}").symlink_to("../target")
+            self.put(f"d/{number}", data, ANN)
+            self.assertEqual((self.readers(f"d/{number}"), self.get(f"d/{number}", ANN)), ("", data))
+
+    def test_data_is_private_until_it_is_published(self):
+        """A large part keeps the mode of its unnamed file, which a mount cannot see."""
+        upload = self.directory / ".cairn-uploads" / self.start("parts", *DATA)["UploadId"]
+        self.assertEqual([part.stat().st_mode & 0o777 for part in upload.iterdir()], [0o600, 0o600])
+        self.folder("shared", 0o755, 50, "d:u:1004:-")
+        for data in DATA:
+            for key, readers in ((unique(), EVERYBODY), (f"shared/{unique()}", "bob cyd")):
+                self.put(key, data, ANN)
+                self.assertEqual(self.readers(key), readers)
+
     def test_a_copy_has_no_reader_that_its_source_lacks(self):
         self.folder("team", 0o2755, 60)
         self.folder("shared", 0o755, 50, "d:u:1004:r")

@@ -23,6 +23,8 @@ type Result<T> = std::result::Result<T, ClientError>;
 /// The permission bits that new files and directories lack, unless a default ACL applies.
 pub(super) const UMASK: u32 = 0o022;
 const FILE_MODE: u32 = 0o666;
+/// The mode of data that is not an object yet. A modified client can read a file by its number, without a path.
+pub(super) const PRIVATE_MODE: u32 = 0o600;
 pub(super) const DIRECTORY_MODE: u32 = 0o777;
 
 /// A client that acts as the user of an access key. Its own reads return `None` for what does not exist.
@@ -170,9 +172,9 @@ impl Files {
         self.remove_if(parent, name.clone(), unchanged(found))
     }
 
-    /// Creates the file for an upload into a directory. It has no name yet.
+    /// Creates the file for an upload into a directory. It gets its name and its permissions when it is published.
     pub(crate) fn create_file(&self, directory: InodeId) -> Call<OpenFile> {
-        self.create_unnamed(directory, FILE_MODE, UMASK)
+        self.create_unnamed(directory, PRIVATE_MODE, UMASK)
     }
 }
 

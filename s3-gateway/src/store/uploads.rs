@@ -17,7 +17,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use s3s::{S3Error, s3_error};
 
 use super::bucket::OpenBucket;
-use super::files::Files;
+use super::files::{Files, PRIVATE_MODE};
 use super::key::{Key, name};
 use super::metadata::Metadata;
 use super::object::Object;
@@ -25,7 +25,7 @@ use super::permissions::owns;
 use super::publish::DIRECTORIES_HAVE_NO_DATA;
 use super::sources::Sources;
 use super::staging::Staged;
-use super::upload_places::{Place, depth_for_quotas, is_refusal, may_lie_deeper};
+use super::upload_places::{Place, depth_for_quotas, is_refusal};
 use crate::checksum::{Algorithm, Scheme};
 use crate::failure::{Result, contended, if_present, refuse};
 use crate::limits::{ATTEMPTS, CALLS_AT_ONCE, PAGE_ENTRIES, PARTS};
@@ -126,7 +126,7 @@ impl Upload {
                 match Self::create_in(&bucket.files, (&trail.directories[depth], depth), &id, key, metadata).await {
                     Ok(true) => return Ok(id),
                     Ok(false) => break,
-                    Err(failure) if is_refusal(&failure) && !is_last && may_lie_deeper(&bucket).await? => {}
+                    Err(failure) if is_refusal(&failure) && !is_last => {}
                     Err(failure) => return Err(failure),
                 }
             }
@@ -222,7 +222,8 @@ impl Upload {
     ) -> Result<Object> {
         self.require_file_key()?;
         let publication = files.publication(self.directory.inode, name, data.content(), Condition::Any);
-        let publication = Publication { label: label.clone(), xattrs: sources.xattrs(), ..publication };
+        let publication =
+            Publication { mode: PRIVATE_MODE, label: label.clone(), xattrs: sources.xattrs(), ..publication };
         let published = if_present(files.publish(publication).await)?;
         Ok(Object::new(published.ok_or_else(no_such_upload)?, &label))
     }

@@ -4,7 +4,9 @@ use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{InodeId, SessionId, TableEpoch};
 use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
 use cairn_proto::name::Name;
+use cairn_proto::name_rules;
 use cairn_proto::permissions::Permissions;
+use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, NewNode, NodeKind, XattrMode};
 use cairn_proto::protocol::publication::{Condition, Content, LABEL_MAX_BYTES, LABEL_XATTR, Publication, stored_label};
@@ -13,7 +15,7 @@ use super::commit::{self, Commit};
 use super::create::{self, Create};
 use super::{acl, directory, implicit, link, opens, privileges, unlink, xattr};
 use crate::fault::{Fault, corrupt};
-use crate::feature_level::Feature;
+use crate::migrate::rules::Rule;
 use crate::read;
 use crate::records::Entry;
 use crate::state::State;
@@ -67,17 +69,16 @@ pub(super) fn publish_file(
     (groups, source): (&[u32], Option<&Permissions>),
     openers: &[SessionId],
 ) -> Result<MutationResult, Fault> {
-    if !state.features()?.has(Feature::KeptPermissions) {
-        return Err(FsError::NotSupported.into());
-    }
     if new.content == Content::Directory {
         return Err(FsError::Invalid.into());
     }
+    let entry = checked_entry(state, new.parent, &new.name, &new.condition)?;
     // The mode of a symlink or of a special file says nothing about data.
-    let old = checked_entry(state, new.parent, &new.name, &new.condition)?.filter(|old| old.kind == NodeKind::File);
+    let old = entry.filter(|old| old.kind == NodeKind::File);
     let old = old.map(|old| acl::permissions(state, old.inode)).transpose()?;
     let published = publish(state, session, new, openers)?;
-    if old.is_none() && source.is_none() {
+    let is_unnamed = matches!(new.content, Content::Unnamed(_));
+    if entry.is_none() && source.is_none() && !is_unnamed {
         return Ok(published);
     }
     let MutationResult::Node { attributes, created, exclusive } = published else {
@@ -85,6 +86,17 @@ pub(super) fn publish_file(
     };
     let (id, mut inode) = (attributes.inode, read::named_inode(state.view(), attributes.inode)?);
     let mut permissions = match old {
+        // The link may have led to a private file.
+        None if entry.is_some_and(|old| old.kind == NodeKind::Symlink) => {
+            Permissions { uid: inode.uid, gid: inode.gid, mode: new.mode & 0o700, acl: None }
+        }
+        // An unnamed file can be read by its number, so its creator keeps it private until now.
+        None if is_unnamed => {
+            let parent = read::directory(state.view(), new.parent)?;
+            let default = acl::stored(state, new.parent, &parent, AclKind::Default)?;
+            let (mode, acls) = name_rules::permissions(default, NodeKind::File, new.mode & 0o777, new.umask);
+            Permissions { uid: inode.uid, gid: inode.gid, mode, acl: acls.first().map(|(_, acl)| acl.to_xattr()) }
+        }
         None => acl::permissions(state, id)?,
         Some(old) => {
             privileges::clear(state, id, &mut inode, true)?;
@@ -136,7 +148,7 @@ fn checked_entry(
     name: &Name,
     condition: &Condition,
 ) -> Result<Option<Entry>, Fault> {
-    if !state.features()?.has(Feature::Objects) {
+    if !state.follows(Rule::Objects)? {
         return Err(FsError::NotSupported.into());
     }
     name.check()?;

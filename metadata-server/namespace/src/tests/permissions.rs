@@ -12,10 +12,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::tree::Files;
-use crate::feature_level::Feature;
+use crate::migrate::FORMAT;
 use crate::test_kit::builders::{ROOT, chmod, named};
 
-const LEVEL: u32 = Feature::KeptPermissions.level();
 const READ: u32 = 4;
 const WRITE: u32 = 2;
 
@@ -96,7 +95,7 @@ fn a_replacement_keeps_the_permissions_and_a_copy_gains_no_reader() {
         })
         .collect();
     for seed in 0..cairn_testing::size(40, 80, 4000) as u64 {
-        let (mut files, rng) = (Files::at_level(LEVEL), &mut StdRng::seed_from_u64(seed));
+        let (mut files, rng) = (Files::at_level(FORMAT), &mut StdRng::seed_from_u64(seed));
         let parent = files.directory(ROOT, "bucket");
         for round in 0..30 {
             let name = round.to_string();
@@ -125,7 +124,7 @@ fn a_replacement_keeps_the_permissions_and_a_copy_gains_no_reader() {
             let content = if rng.random() {
                 data()
             } else {
-                let (mode, umask, gid, open) = (0o666, 0o022, 19, OpenMode::Write);
+                let (mode, umask, gid, open) = (0o600, 0o022, 19, OpenMode::Write);
                 let (exclusive_lease, may_be_named) = (false, true);
                 let create =
                     Mutation::CreateUnnamed { parent, mode, umask, uid, gid, open, exclusive_lease, may_be_named };
@@ -162,27 +161,23 @@ fn a_replacement_keeps_the_permissions_and_a_copy_gains_no_reader() {
 }
 
 #[test]
-fn only_a_regular_file_passes_its_mode_on_and_only_to_the_new_command() {
-    let mut files = Files::at_level(LEVEL - 1);
+fn only_publish_file_keeps_the_name_of_a_link_or_of_a_private_file_private() {
+    let mut files = Files::at_level(FORMAT);
     let inode = files.make(ROOT, "file", NewNode::File);
     files.make(ROOT, "link", NewNode::Symlink("file".into()));
     files.mutate(chmod(inode, 0o600));
-    for early in [put("file", data()), Mutation::ChangeMode { inode, set: 1, clear: 0 }] {
-        assert_eq!(files.attempt(early), Err(FsError::NotSupported));
-    }
-    files.machine.raise_to(LEVEL);
     assert_eq!(files.attempt(put("directory", Content::Directory)), Err(FsError::Invalid));
     let source = Some(Box::new(Permissions { acl: Some("no list".into()), ..files.permissions(inode) }));
     let invalid = Mutation::PublishFile { publication: publication(ROOT, "file", data(), 0), groups: vec![], source };
     assert_eq!(files.attempt(invalid), Err(FsError::Invalid));
     let steps = [put("link", data()), put("file", data()), Mutation::Publish(publication(ROOT, "file", data(), 0))];
-    assert_eq!(steps.map(|step| files.published(step).mode), [0o644, 0o600, 0o644]);
+    assert_eq!(steps.map(|step| files.published(step).mode), [0o600, 0o600, 0o644]);
     files.check();
 }
 
 #[test]
 fn a_change_of_bits_is_a_chmod_of_the_present_mode() {
-    let (mut files, rng) = (Files::at_level(LEVEL), &mut StdRng::seed_from_u64(0));
+    let (mut files, rng) = (Files::at_level(FORMAT), &mut StdRng::seed_from_u64(0));
     let [inode, twin] = ["a", "b"].map(|name| files.make(ROOT, name, NewNode::File));
     for _ in 0..200 {
         let acl = random_permissions(rng).acl;
@@ -202,7 +197,7 @@ fn only_an_append_only_file_can_lose_its_setgid_bit_despite_a_flag() {
     for (node, flag, is_allowed) in
         [(NewNode::File, "a", true), (NewNode::File, "i", false), (NewNode::Directory, "a", false)]
     {
-        let mut files = Files::at_level(LEVEL);
+        let mut files = Files::at_level(FORMAT);
         let inode = files.make(ROOT, "a", node);
         files.mutate(Mutation::SetXattr { inode, name: FLAGS_XATTR.into(), value: flag.into(), mode: XattrMode::Any });
         assert_eq!(files.attempt(Mutation::ChangeMode { inode, set: 0, clear: 0o6000 }).is_ok(), is_allowed);

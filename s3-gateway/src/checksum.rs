@@ -2,6 +2,7 @@
 
 use crc_fast::{CrcAlgorithm, checksum_combine};
 use data_encoding::BASE64;
+use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{self, Checksum as _, Md5};
 use s3s::dto::{self, ChecksumAlgorithm, ChecksumType};
 use serde::{Deserialize, Serialize};
@@ -212,47 +213,37 @@ pub(crate) fn is_checksum_of_no_data(name: &str, value: &str) -> bool {
     Algorithm::ALL.into_iter().any(|one| one.header() == name && Hasher::new(one).finish().value == value)
 }
 
-/// The hashers of `s3s`, behind one type.
-trait State: Send + Sync {
-    fn add(&mut self, data: &[u8]);
-    fn end(self: Box<Self>, algorithm: Algorithm) -> Checksum;
-}
-
-impl<T: crypto::Checksum + Send + Sync> State for T {
-    fn add(&mut self, data: &[u8]) {
-        self.update(data);
-    }
-
-    fn end(self: Box<Self>, algorithm: Algorithm) -> Checksum {
-        Checksum::new(algorithm, (*self).finalize().as_ref())
-    }
-}
-
-struct Hasher(Algorithm, Box<dyn State>);
+/// Computes the checksum of one algorithm.
+struct Hasher(Algorithm, Box<ChecksumHasher>);
 
 impl Hasher {
     fn new(algorithm: Algorithm) -> Self {
-        let state: Box<dyn State> = match algorithm {
-            Algorithm::Crc32 => Box::new(crypto::Crc32::new()),
-            Algorithm::Crc32c => Box::new(crypto::Crc32c::new()),
-            Algorithm::Crc64Nvme => Box::new(crypto::Crc64Nvme::new()),
-            Algorithm::Sha1 => Box::new(crypto::Sha1::new()),
-            Algorithm::Sha256 => Box::new(crypto::Sha256::new()),
-            Algorithm::Sha512 => Box::new(crypto::Sha512::new()),
-            Algorithm::Md5 => Box::new(Md5::new()),
-            Algorithm::XxHash64 => Box::new(crypto::XxHash64::new()),
-            Algorithm::XxHash3 => Box::new(crypto::XxHash3::new()),
-            Algorithm::XxHash128 => Box::new(crypto::XxHash128::new()),
-        };
-        Self(algorithm, state)
+        let mut all = Box::<ChecksumHasher>::default();
+        match algorithm {
+            Algorithm::Crc32 => all.crc32 = Some(crypto::Crc32::new()),
+            Algorithm::Crc32c => all.crc32c = Some(crypto::Crc32c::new()),
+            Algorithm::Crc64Nvme => all.crc64nvme = Some(crypto::Crc64Nvme::new()),
+            Algorithm::Sha1 => all.sha1 = Some(crypto::Sha1::new()),
+            Algorithm::Sha256 => all.sha256 = Some(crypto::Sha256::new()),
+            Algorithm::Sha512 => all.sha512 = Some(crypto::Sha512::new()),
+            Algorithm::Md5 => all.md5 = Some(Md5::new()),
+            Algorithm::XxHash64 => all.xxhash64 = Some(crypto::XxHash64::new()),
+            Algorithm::XxHash3 => all.xxhash3 = Some(crypto::XxHash3::new()),
+            Algorithm::XxHash128 => all.xxhash128 = Some(crypto::XxHash128::new()),
+        }
+        Self(algorithm, all)
     }
 
     fn update(&mut self, data: &[u8]) {
-        self.1.add(data);
+        self.1.update(data);
     }
 
     fn finish(self) -> Checksum {
-        self.1.end(self.0)
+        let all = self.1.finalize();
+        let crc = all.checksum_crc32.or(all.checksum_crc32c).or(all.checksum_crc64nvme);
+        let digest = all.checksum_sha1.or(all.checksum_sha256).or(all.checksum_sha512).or(all.checksum_md5);
+        let xxhash = all.checksum_xxhash64.or(all.checksum_xxhash3).or(all.checksum_xxhash128);
+        Checksum { algorithm: self.0, value: crc.or(digest).or(xxhash).expect("one algorithm is enabled") }
     }
 }
 

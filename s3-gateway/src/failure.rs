@@ -81,8 +81,8 @@ fn of_client(error: ClientError) -> S3Error {
             tracing::warn!(%error, "the cluster did not serve an S3 request");
             s3_error!(ServiceUnavailable, "The cluster did not respond ({error}). Try again.")
         }
-        _ if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => {
-            s3_error!(NotImplemented, "The cluster does not support this ({error}). Complete its upgrade.")
+        ClientError::Fs(FsError::NotSupported) => {
+            s3_error!(NotImplemented, "The file system does not support this. See Cairn's docs/s3-compatibility.md.")
         }
         _ => {
             tracing::error!(%error, "an S3 request failed");

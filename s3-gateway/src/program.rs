@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use cairn_client::api::Client;
@@ -52,7 +52,6 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let begun = Instant::now();
     runtime.spawn(managing_memory);
     runtime.spawn(cairn_runtime::pauses::watch());
     let result = runtime.block_on(run(arguments));
@@ -66,7 +65,6 @@ pub fn main() -> ExitCode {
     {
         return ExitCode::from(exit_status::CONFIGURATION);
     }
-    service_notify::before_another_try(begun);
     ExitCode::FAILURE
 }
 

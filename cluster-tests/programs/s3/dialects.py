@@ -205,6 +205,35 @@ class Dialects(BucketTest):
         wrong = client(key={**ROOT_KEY, "secret": "wrong"}, signature_version="s3")
         self.refused("SignatureDoesNotMatch", self.get, "k", wrong)
 
+    def test_a_signature_is_bound_to_its_scope_and_its_parameters(self):
+        self.put("k")
+        signed, url = dict(sign("GET", self.url("k")).headers), self.presign("GET", "k", {})
+        day = signed["X-Amz-Date"][:8]
+        for old, new, status, code in (
+            (f"/{day}/", "/20200101/", 403, "SignatureDoesNotMatch"),
+            ("/us-east-1/", "/us-east-2/", 403, "SignatureDoesNotMatch"),
+            ("/s3/", "/sts/", 501, "NotImplemented"),
+            ("=host;", "=", 403, "AccessDenied"),
+            ("=host;", "=host;missing;", 403, "SignatureDoesNotMatch"),
+            ("/aws4_request", "", 400, "AuthorizationHeaderMalformed"),
+        ):
+            changed = {"Authorization": signed["Authorization"].replace(old, new)}
+            self.has_error(send("GET", self.url("k"), headers=signed | changed), status, code)
+        self.has_error(send("GET", self.url("k"), headers=signed | {"x-amz-date": day}), 400, "InvalidArgument")
+        self.has_error(send("GET", url, headers=signed), 400, "InvalidArgument")
+        self.has_error(send("GET", url + "&X-Amz-Expires=9"), 400, "InvalidArgument")
+        self.has_error(send("GET", url.replace("X-Amz-Date=2", "X-Amz-Date=3")), 403, "RequestTimeTooSkewed")
+        self.has_error(send("GET", url.replace("Expires=3600", "Expires=3601")), 403, "SignatureDoesNotMatch")
+        url = client(signature_version="s3").generate_presigned_url("get_object", self.at("k"))
+        self.has_error(send("GET", url + "&response-content-type=a"), 403, "SignatureDoesNotMatch")
+        self.has_error(send("GET", url + "&response-other=a"), 403, "AccessDenied")
+
+    def test_a_header_is_signed_as_utf_8_even_if_node_sends_it_as_latin_1(self):
+        name = 'attachment; filename="résumé.pdf"'
+        signed = dict(sign("PUT", self.url("k"), {"Content-Disposition": name}).headers)
+        for sent, status in ((name.encode(), 200), (name.encode("latin-1"), 200), (name.replace("é", "è"), 403)):
+            self.assertEqual(send("PUT", self.url("k"), b"", signed | {"Content-Disposition": sent}).status, status)
+
     def test_keys_survive_xml(self):
         keys = ["Icon\n", "Icon\r", "a", "a<&", "ab", "😀"]
         for key in keys:

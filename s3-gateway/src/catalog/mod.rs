@@ -2,7 +2,6 @@
 //! nothing. The leader confirms the copy every second, and sends only a part that has changed. The settings of
 //! all buckets would not fit into one message, so those of each bucket are fetched at the first use of a revision.
 
-mod compat;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -142,7 +141,7 @@ impl ClusterCatalog {
             typed!(GatewayRequest::FetchAll { keys, buckets })
         };
         metrics::counter!(S3_CATALOG_FETCHES).increment(1);
-        let (keys, buckets) = request.expected.of(compat::ask(&*self.source, request.message).await?)?;
+        let (keys, buckets) = request.expected.of(self.source.ask(request.message).await?)?;
         let keys = keys.map(|(version, keys)| (Some(version), keys.into_iter().map(key_entry).collect()));
         let contents = &mut *self.contents.write();
         if let Some(keys) = keys {
@@ -229,7 +228,7 @@ impl Catalog for ClusterCatalog {
 
     async fn add_bucket(&self, name: &str, directory: InodeId, key: &str) -> Result<(), ClientError> {
         let request = GatewayRequest::CreateBucket { name: name.to_owned(), directory, key: key.to_owned() };
-        compat::ask(&*self.source, request).await.map(drop)
+        self.source.ask(request).await.map(drop)
     }
 
     async fn set_lifecycle(&self, directory: InodeId, lifecycle: Option<LifecycleRules>) -> Result<(), ClientError> {

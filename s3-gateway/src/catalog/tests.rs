@@ -9,7 +9,7 @@ use super::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 
-/// A leader of an earlier release that has at most one key, with the ID `a`.
+/// A leader that has at most one key, with the ID `a`.
 #[derive(Default)]
 struct Leader(Mutex<State>);
 
@@ -24,10 +24,7 @@ struct State {
 #[async_trait]
 impl Source for Leader {
     async fn ask(&self, request: GatewayRequest) -> Result<GatewayReply, ClientError> {
-        let known = match request {
-            GatewayRequest::Fetch { keys, .. } => keys,
-            _ => return Err(ClientError::TooOld { reason: String::new() }),
-        };
+        let GatewayRequest::FetchAll { keys: known, .. } = request else { panic!("{request:?}") };
         let reply = {
             let mut state = self.0.lock();
             state.fetches += 1;
@@ -38,8 +35,9 @@ impl Source for Leader {
                 folder: InodeId::ROOT,
             };
             let version = u64::from(state.has_key);
-            let keys = (known != Some(version)).then(|| (version, Vec::from_iter(state.has_key.then_some(key))));
-            if state.is_down { Err(FsError::Io.into()) } else { Ok(GatewayReply::Catalog { keys, buckets: None }) }
+            let keys = (known != Some(version))
+                .then(|| (version, Vec::from_iter(state.has_key.then_some((key, BucketCreation::Allowed)))));
+            if state.is_down { Err(FsError::Io.into()) } else { Ok(GatewayReply::WholeCatalog { keys, buckets: None }) }
         };
         sleep(ROUND_TRIP).await;
         reply

@@ -22,16 +22,9 @@ pub(super) fn latest_start(trail: &Trail, file: &Attributes) -> Timestamp {
 }
 
 /// Returns the time from which the age counts. Fails with `NotFound` if the key no longer exists.
-pub(super) async fn start(
-    bucket: &OpenBucket,
-    key: &Key,
-    trail: &Trail,
-    file: &Attributes,
-) -> Result<Timestamp, ClientError> {
+pub(super) async fn start(bucket: &OpenBucket, key: &Key, file: &Attributes) -> Result<Timestamp, ClientError> {
     let (directory, path) = (bucket.root.inode, key.names().cloned().collect());
     let request = typed!(GatewayRequest::LastMove { directory, path });
-    match bucket.files.use_catalog("find out the age of an object", request.message).await {
-        Err(error) if error.is_unsupported() => Ok(latest_start(trail, file)),
-        reply => Ok(request.expected.of(reply?)?.into_iter().fold(last_change(file), Timestamp::max)),
-    }
+    let reply = bucket.files.use_catalog("find out the age of an object", request.message).await?;
+    Ok(request.expected.of(reply)?.into_iter().fold(last_change(file), Timestamp::max))
 }

@@ -79,7 +79,7 @@ impl Subject {
         let from = |start: Timestamp| first_expiry(rules, &self.key, (file.size, start), &tags, DAY_SECONDS);
         let mut expiry = from(age::last_change(file));
         if expiry != from(age::latest_start(&trail, file)) {
-            let start = tokio::time::timeout(ATTEMPT_TIMEOUT, age::start(&open, &key, &trail, file)).await;
+            let start = tokio::time::timeout(ATTEMPT_TIMEOUT, age::start(&open, &key, file)).await;
             expiry = from(start.map_err(S3Error::internal_error)??);
         }
         let Some((seconds, rule)) = expiry else { return Ok(None) };

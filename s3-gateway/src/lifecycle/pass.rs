@@ -184,7 +184,7 @@ impl Pass<'_> {
         if due(last_change(&file)).is_none() {
             return Ok(false);
         }
-        let Some((_, rule)) = due(age::start(&open, &path, &trail, &file).await?) else { return Ok(false) };
+        let Some((_, rule)) = due(age::start(&open, &path, &file).await?) else { return Ok(false) };
         require_removal(files, directory, &file).await?;
         // The leader's response was about the key, which may have passed to another file in the meantime.
         let parent = open.follow(&path.parents).await?.end_of(&path.parents).map(|parent| parent.inode);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,15 +30,6 @@ static RUNNING: Mutex<BTreeMap<Identity, Running>> = Mutex::new(BTreeMap::new())
 #[derive(Clone)]
 pub(super) struct Running(watch::Receiver<Option<Result<Label, Arc<S3Error>>>>);
 
-/// Removes a completion from [`RUNNING`], even after a panic.
-struct Registration(Identity);
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        RUNNING.lock().remove(&self.0);
-    }
-}
-
 impl Running {
     /// Starts the work, unless an identical completion is running. The work returns the label of the object, and the
     /// removal of the parts.
@@ -48,7 +40,7 @@ impl Running {
         let (sender, receiver) = watch::channel(None);
         let running = RUNNING.lock().entry(identity).or_insert_with(|| Self(receiver.clone())).clone();
         if running.0.same_channel(&receiver) {
-            let registration = Registration(identity);
+            let registration = DropGuard::new(identity, |identity| drop(RUNNING.lock().remove(&identity)));
             cairn_runtime::task::spawn(async move {
                 match work.await {
                     Ok((label, removal)) => {

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
+use s3s_sigv4::{create_chunk_string_to_sign, create_trailer_string_to_sign};
 
-use super::body::Decoder;
-use super::signing::{Version4, sha256};
+use super::signing::{SERVICE, Version4};
 use crate::failure::{Result, refuse, wrong_hash};
 use crate::limits::SIGNED_CHUNK_BYTES;
 
@@ -36,8 +36,8 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    fn verify(&mut self, kind: &str, hashes: &str, signature: &str) -> Result<()> {
-        if !self.key.signs_lines(kind, &[&self.previous, hashes], signature) {
+    fn verify(&mut self, text: &str, signature: &str) -> Result<()> {
+        if !self.key.signs(text, signature) {
             return Err(wrong_hash().into());
         }
         signature.clone_into(&mut self.previous);
@@ -62,14 +62,15 @@ impl Chunks {
 
     fn end_chunk(&mut self, output: &mut VecDeque<Bytes>) -> Result<()> {
         let Some(chain) = &mut self.chain else { return Ok(()) };
-        chain.verify("-PAYLOAD", &format!("{}\n{}", sha256(b""), sha256(&self.held)), &self.signature)?;
+        let Version4 { time, region, .. } = &chain.key;
+        let text = create_chunk_string_to_sign(time, region, SERVICE, &chain.previous, &[&self.held]);
+        chain.verify(&text, &self.signature)?;
         output.extend((!self.held.is_empty()).then(|| Bytes::from(std::mem::take(&mut self.held))));
         Ok(())
     }
-}
 
-impl Decoder for Chunks {
-    fn feed(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
+    /// Takes the next bytes of the body, and appends the data that they complete.
+    pub(super) fn feed(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
         let is_signed = self.chain.is_some();
         while !input.is_empty() {
             match &mut self.state {
@@ -121,7 +122,8 @@ impl Decoder for Chunks {
         Ok(())
     }
 
-    fn finish(&mut self) -> Result<HeaderMap> {
+    /// Checks that the body may end here, and returns its trailers.
+    pub(super) fn finish(&mut self) -> Result<HeaderMap> {
         let State::Trailers(bytes) = &self.state else {
             refuse!(IncompleteBody, "The body ends before its last chunk. Send the request again.");
         };
@@ -135,7 +137,9 @@ impl Decoder for Chunks {
         let signature = lines.remove("x-amz-trailer-signature").unwrap_or_default();
         if let Some(chain) = self.chain.as_mut().filter(|_| self.has_trailer) {
             let signed = String::from_iter(lines.iter().flat_map(|(name, value)| [name.as_str(), ":", *value, "\n"]));
-            chain.verify("-TRAILER", &sha256(signed.as_bytes()), signature)?;
+            let Version4 { time, region, .. } = &chain.key;
+            let text = create_trailer_string_to_sign(time, region, SERVICE, &chain.previous, signed.as_bytes());
+            chain.verify(&text, signature)?;
         }
         let header = |(name, value): (String, &str)| match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
             (Ok(name), Ok(value)) => Ok((name, value)),
@@ -163,18 +167,19 @@ fn chunk_size(line: &[u8], is_signed: bool) -> Result<u64> {
 
 #[cfg(test)]
 mod tests {
-    use aws_lc_rs::hmac;
+    use aws_lc_rs::{digest, hmac};
     use data_encoding::HEXLOWER;
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
+    use s3s_sigv4::AmzDate;
 
     use super::*;
-    use crate::request::signing::Credential;
 
     const SCOPE: &str = "20270101/US/s3/aws4_request";
+    const TIME: &str = "20270101T010203Z";
 
     fn decode(is_signed: bool, body: &[u8], piece: usize) -> Result<(Vec<u8>, HeaderMap)> {
-        let key = Version4::new("secret", &Credential::parse(&format!("ID/{SCOPE}"))?, "time");
+        let key = Version4::new("secret", AmzDate::parse(TIME).unwrap(), "US");
         let chain = is_signed.then(|| Chain { key, previous: "seed".into() });
         let (mut chunks, mut output) = (Chunks::new(chain, !is_signed), VecDeque::new());
         for piece in body.chunks(piece) {
@@ -188,10 +193,11 @@ mod tests {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
         };
         let (key, mut signature) = (SCOPE.split('/').fold(b"AWS4secret".to_vec(), mac), "seed".to_owned());
+        let sha256 = |data: &[u8]| HEXLOWER.encode(digest::digest(&digest::SHA256, data).as_ref());
         let mut body = Vec::new();
         for chunk in chunks {
             let (empty, hash) = (sha256(b""), sha256(chunk.as_bytes()));
-            let text = format!("AWS4-HMAC-SHA256-PAYLOAD\ntime\n{SCOPE}\n{signature}\n{empty}\n{hash}");
+            let text = format!("AWS4-HMAC-SHA256-PAYLOAD\n{TIME}\n{SCOPE}\n{signature}\n{empty}\n{hash}");
             signature = HEXLOWER.encode(&mac(key.clone(), &text));
             body.extend(format!("{:x};chunk-signature={signature}\r\n{chunk}\r\n", chunk.len()).bytes());
         }

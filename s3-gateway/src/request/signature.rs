@@ -1,27 +1,31 @@
 //! Finds out who has signed a request. Refuses a signature that does not cover all that the request asks for, or that
 //! is valid for too long.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use data_encoding::{BASE64, HEXLOWER};
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;
 use s3s::s3_error;
+use s3s_sigv2::{AuthorizationV2, Mode};
+use s3s_sigv4::{
+    AmzContentSha256, AmzDate, AuthorizationV4, CredentialV4, ParseAuthorizationError, Payload, PresignedUrlV4,
+};
 use time::OffsetDateTime;
-use time::format_description::well_known::{Iso8601, Rfc2822};
+use time::format_description::well_known::Rfc2822;
 
 use super::body::WatchedBody;
 use super::chunks::{Chain, Chunks};
 use super::host::Target;
-use super::signing::{self, ALGORITHM, Credential, Version4, mismatch};
+use super::signing::{self, ALGORITHM, SERVICE, Version4, mismatch};
 use crate::accounts::{AccessKey, Catalog};
 use crate::checksum::is_checksum_of_no_data;
 use crate::failure::{Result, refuse};
 use crate::limits::{CLOCK_SKEW, PRESIGNED_VALIDITY};
+use crate::store::metadata::{CONTENT_HEADERS, header_text};
 
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 const PAYLOAD_HASH: &str = "x-amz-content-sha256";
@@ -49,8 +53,8 @@ impl Parameters {
         self.0.contains_key(name)
     }
 
-    fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
+    fn pairs(&self) -> Vec<(String, String)> {
+        self.0.clone().into_iter().collect()
     }
 }
 
@@ -84,11 +88,10 @@ pub(crate) struct Unverified<'a> {
 
 /// The values that make up a signature of version 4.
 struct Claim<'a> {
-    credential: &'a str,
-    signed_headers: &'a str,
+    credential: CredentialV4<'a>,
+    signed_headers: &'a [&'a str],
     signature: &'a str,
-    /// The time of the signature, in seconds since 1970.
-    time: i64,
+    time: AmzDate,
     payload: &'a str,
 }
 
@@ -98,15 +101,15 @@ impl Unverified<'_> {
         check_signable(&self.head.headers)?;
         let authorization = self.head.headers.remove(AUTHORIZATION);
         let authorization = String::from_utf8_lossy(authorization.as_ref().map_or(&[][..], HeaderValue::as_bytes));
-        let (scheme, rest) = authorization.split_once(' ').unwrap_or((&*authorization, ""));
+        let scheme = authorization.split_once(' ').map_or(&*authorization, |(scheme, _)| scheme);
         let (mut signer, mut chain) = (None, None);
         match (self.query.has("X-Amz-Signature"), self.query.has("Signature"), scheme) {
             (false, false, "") => {}
             (true, false, "") => signer = Some(self.version_4_in_query().await?),
             (false, true, "") => signer = Some(self.version_2_in_query().await?),
-            (false, false, "AWS") => signer = Some(self.version_2_in_header(rest).await?),
+            (false, false, "AWS") => signer = Some(self.version_2_in_header(&authorization).await?),
             (false, false, ALGORITHM) => {
-                let verified = self.version_4_in_header(rest).await?;
+                let verified = self.version_4_in_header(&authorization).await?;
                 (signer, chain) = (Some(verified.0), Some(verified.1));
             }
             (false, false, _) => refuse!(NotImplemented, "This kind of signature is not supported. Use {ALGORITHM}."),
@@ -116,46 +119,49 @@ impl Unverified<'_> {
         Ok(signer)
     }
 
-    async fn version_4_in_header(&self, fields: &str) -> Result<(Signer, Chain)> {
-        let fields: Vec<_> = fields.split(',').map(|field| field.trim().split_once('=').unwrap_or_default()).collect();
-        let [("Credential", credential), ("SignedHeaders", signed_headers), ("Signature", signature)] = fields[..]
-        else {
-            refuse!(
+    async fn version_4_in_header(&self, value: &str) -> Result<(Signer, Chain)> {
+        let AuthorizationV4 { credential, signed_headers, signature, .. } = match AuthorizationV4::parse(value) {
+            Ok(authorization) => authorization,
+            Err(ParseAuthorizationError::InvalidSignature) => return Err(mismatch().into()),
+            Err(_) => refuse!(
                 AuthorizationHeaderMalformed,
                 "The Authorization header is malformed. Send Credential, SignedHeaders and Signature, in this order."
-            );
+            ),
         };
         let headers = &self.head.headers;
-        check_signed_headers(headers, signed_headers)?;
+        check_signed_headers(headers, &signed_headers)?;
         let (time, payload) = (signing_time(headers)?, text(headers, PAYLOAD_HASH));
         if payload.is_empty() {
             refuse!(InvalidRequest, "The request has no header {PAYLOAD_HASH}. Send the body's hash, or {UNSIGNED}.");
         }
-        let claim = Claim { credential, signed_headers, signature, time, payload };
-        let (signer, key) = self.version_4(&claim, self.query).await?;
+        let claim = Claim { credential, signed_headers: &signed_headers, signature, time, payload };
+        let (signer, key) = self.version_4(claim, &self.query.pairs()).await?;
         Ok((signer, Chain { key, previous: signature.to_owned() }))
     }
 
     async fn version_4_in_query(&mut self) -> Result<Signer> {
-        let sent = self.query.clone();
-        let [algorithm, credential, time, validity, signature, signed_headers] = VERSION_4.map(|name| sent.get(name));
-        check_signed_headers(&self.head.headers, signed_headers)?;
-        let (Some(time), Ok(validity)) = (compact_time(time), validity.parse::<i64>()) else {
-            refuse!(InvalidRequest, "The URL has no valid X-Amz-Date or X-Amz-Expires. Sign a new one.");
+        let sent = self.query.pairs();
+        let url = PresignedUrlV4::parse(&sent, u32::MAX).ok();
+        let Some((time, url)) = url.and_then(|url| Some((url.amz_date.to_time()?.as_second(), url))) else {
+            refuse!(AccessDenied, "One of the URL's parameters X-Amz-* is missing or not valid. Sign a new URL.");
         };
+        let PresignedUrlV4 { algorithm, credential, amz_date, expires, signed_headers, signature } = url;
+        check_signed_headers(&self.head.headers, &signed_headers)?;
         if algorithm != ALGORITHM {
             refuse!(NotImplemented, "This kind of signature is not supported. Use {ALGORITHM}.");
         }
-        check_validity(validity, 0)?;
-        if time + validity < now() {
+        check_validity(expires.as_secs(), 0)?;
+        if time + expires.as_secs() < now() {
             refuse!(AccessDenied, "The URL has expired. Sign a new one.");
         }
         check_skew(time.max(now()))?;
+        self.query.0.remove("X-Amz-Signature");
+        let signed = self.query.pairs();
         self.query.0.retain(|name, _| !VERSION_4.contains(&name.as_str()));
         self.forget_checksum_of_no_data();
         move_into_headers(&mut self.query.0, &mut self.head.headers, &[])?;
-        let claim = Claim { credential, signed_headers, signature, time, payload: UNSIGNED };
-        Ok(self.version_4(&claim, &sent).await?.0)
+        let claim = Claim { credential, signed_headers: &signed_headers, signature, time: amz_date, payload: UNSIGNED };
+        Ok(self.version_4(claim, &signed).await?.0)
     }
 
     /// The JavaScript SDK computes a checksum when it signs a URL, although it does not have the data then.
@@ -166,35 +172,37 @@ impl Unverified<'_> {
         }
     }
 
-    async fn version_4(&self, claim: &Claim<'_>, query: &Parameters) -> Result<(Signer, Version4)> {
-        let (credential, time) = (Credential::parse(claim.credential)?, compact_text(claim.time));
-        let signer = Signer::claimed(self.catalog, credential.id).await?;
-        let key = Version4::new(&signer.key.secret, &credential, &time);
-        let middle = signing::query_and_headers(&query.0, &self.head.headers, claim.signed_headers);
+    async fn version_4(&self, claim: Claim<'_>, query: &[(String, String)]) -> Result<(Signer, Version4)> {
+        signing::check_service(&claim.credential)?;
+        let signer = Signer::claimed(self.catalog, claim.credential.access_key_id).await?;
+        let key = Version4::new(&signer.key.secret, claim.time, claim.credential.aws_region);
+        let values = signed_values(&self.head.headers, claim.signed_headers.iter().copied());
+        let headers = Vec::from_iter(values.iter().map(|(name, value)| (*name, value.as_str())));
         let signs = |path: &str| {
-            let hash = signing::request_hash(&self.head.method, path, &middle, claim.payload);
-            key.signs_lines("", &[&hash], claim.signature)
+            // The library copies this variant into the text, whichever kind of payload it names.
+            let (method, payload) = (self.head.method.as_str(), Payload::SingleChunk(claim.payload));
+            let request = s3s_sigv4::create_canonical_request_with_raw_uri_path(method, path, query, &headers, payload);
+            key.signs(&s3s_sigv4::create_string_to_sign(&request, &key.time, &key.region, SERVICE), claim.signature)
         };
         // Some clients sign the path as they send it, without encoding characters such as `=`.
         let sent = self.head.uri.path();
         let matches = signs(&signing::encode_path(&percent_decode_str(sent).decode_utf8_lossy())) || signs(sent);
-        if !matches || time.get(..8) != Some(credential.date) {
+        if !matches || key.time.fmt_date().as_str() != claim.credential.date {
             return Err(mismatch().into());
         }
         Ok((signer, key))
     }
 
     async fn version_2_in_header(&self, value: &str) -> Result<Signer> {
-        let Some((id, signature)) = value.split_once(':') else {
+        let Ok(AuthorizationV2 { access_key, signature }) = AuthorizationV2::parse(value) else {
             refuse!(InvalidArgument, "The Authorization header is malformed. Use the form `AWS ID:SIGNATURE`.");
         };
-        let headers = &self.head.headers;
-        signing_time(headers)?;
-        self.version_2(id, if headers.contains_key("x-amz-date") { "" } else { text(headers, "date") }, signature).await
+        signing_time(&self.head.headers)?;
+        self.version_2(Mode::HeaderAuth, access_key, signature).await
     }
 
     async fn version_2_in_query(&mut self) -> Result<Signer> {
-        let [id, end, signature] = VERSION_2.map(|name| self.query.0.remove(name).unwrap_or_default());
+        let [id, end, signature] = VERSION_2.map(|name| self.query.0.get(name).cloned().unwrap_or_default());
         let Ok(time) = end.parse::<i64>() else {
             refuse!(InvalidRequest, "The URL has no valid parameter Expires. Sign a new one.");
         };
@@ -202,16 +210,25 @@ impl Unverified<'_> {
         move_into_headers(&mut self.query.0, &mut self.head.headers, &["content-type", "content-md5"])?;
         // Some clients encode the signature twice.
         let signature = percent_decode_str(&signature).decode_utf8_lossy();
-        self.version_2(&id, &end, &signature).await
+        let signer = self.version_2(Mode::PresignedUrl, &id, &signature).await?;
+        self.query.0.retain(|name, _| !VERSION_2.contains(&name.as_str()));
+        Ok(signer)
     }
 
-    async fn version_2(&self, id: &str, time: &str, signature: &str) -> Result<Signer> {
+    async fn version_2(&self, mode: Mode, id: &str, signature: &str) -> Result<Signer> {
         if !["", UNSIGNED].contains(&text(&self.head.headers, PAYLOAD_HASH)) {
             refuse!(NotImplemented, "{PAYLOAD_HASH} needs a signature of version 4. Use that version, or Content-MD5.");
         }
         let signer = Signer::claimed(self.catalog, id).await?;
+        let mut overridden = self.query.0.keys().filter_map(|name| name.strip_prefix("response-"));
+        if let Some(name) = overridden.find(|name| !CONTENT_HEADERS.contains(name)) {
+            refuse!(AccessDenied, "Version 2 does not sign the parameter response-{name}. Leave it out.");
+        }
+        let values = signed_values(&self.head.headers, self.head.headers.keys().map(HeaderName::as_str));
+        let headers = Vec::from_iter(values.iter().map(|(name, value)| (*name, value.trim())));
+        let (method, query) = (self.head.method.as_str(), self.query.pairs());
         let signs = |path: &str| {
-            let text = signing::version_2_text(self.head, path, &self.query.0, time);
+            let text = s3s_sigv2::create_string_to_sign(mode, method, path, Some(&query), &headers, None);
             signing::version_2_signs(&signer.key.secret, &text, signature)
         };
         // Some clients send `/bucket` and sign `/bucket/`.
@@ -221,6 +238,16 @@ impl Unverified<'_> {
         }
         Ok(signer)
     }
+}
+
+/// Returns the values of the named headers, sorted by name. A missing header has one empty value.
+fn signed_values<'a>(headers: &HeaderMap, names: impl Iterator<Item = &'a str>) -> Vec<(&'a str, String)> {
+    let mut values = Vec::new();
+    for name in names.collect::<BTreeSet<_>>() {
+        values.extend(headers.get_all(name).iter().map(|value| (name, header_text(value))));
+        values.extend((!headers.contains_key(name)).then(|| (name, String::new())));
+    }
+    values
 }
 
 /// Refuses headers that could mean one thing to the signature and another to the operation.
@@ -243,15 +270,10 @@ fn now() -> i64 {
 }
 
 /// Without this check, the holder of a presigned PUT could add `x-amz-copy-source` and obtain any other object.
-fn check_signed_headers(headers: &HeaderMap, signed: &str) -> Result<()> {
+fn check_signed_headers(headers: &HeaderMap, signed: &[&str]) -> Result<()> {
     // The hash of the payload is either part of the signature anyway, or can only make the request fail.
     let needs_signature = |name: &&str| *name == "host" || (name.starts_with("x-amz-") && *name != PAYLOAD_HASH);
-    match headers
-        .keys()
-        .map(HeaderName::as_str)
-        .filter(needs_signature)
-        .find(|name| !signed.split(';').any(|one| one == *name))
-    {
+    match headers.keys().map(HeaderName::as_str).filter(needs_signature).find(|name| !signed.contains(name)) {
         Some(name) => refuse!(AccessDenied, "The header {name} is not signed. Sign it, or leave it out."),
         None => Ok(()),
     }
@@ -281,26 +303,18 @@ fn move_into_headers(query: &mut BTreeMap<String, String>, headers: &mut HeaderM
     Ok(())
 }
 
-/// Parses a time such as `20270131T120000Z`.
-fn compact_time(text: &str) -> Option<i64> {
-    let time = OffsetDateTime::parse(text, &Iso8601::DEFAULT).ok()?.unix_timestamp();
-    (compact_text(time) == text).then_some(time)
-}
-
-fn compact_text(time: i64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
-    format!("{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month))
-}
-
 /// Returns the time of a signature in a header, which must be close to the gateway's time.
-fn signing_time(headers: &HeaderMap) -> Result<i64> {
+fn signing_time(headers: &HeaderMap) -> Result<AmzDate> {
     let date = text(headers, if headers.contains_key("x-amz-date") { "x-amz-date" } else { "date" });
-    let time = compact_time(date).or_else(|| Some(OffsetDateTime::parse(date, &Rfc2822).ok()?.unix_timestamp()));
-    let Some(time) = time else {
+    let time = AmzDate::parse(date).ok().or_else(|| {
+        let time = OffsetDateTime::parse(date, &Rfc2822).ok()?.checked_to_utc()?;
+        let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.as_hms());
+        AmzDate::parse(&format!("{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month))).ok()
+    });
+    let Some((seconds, time)) = time.and_then(|time| Some((time.to_time()?.as_second(), time))) else {
         refuse!(AccessDenied, "The request has no valid Date or x-amz-date header. Add one.")
     };
-    check_skew(time).map(|()| time)
+    check_skew(seconds).map(|()| time)
 }
 
 fn check_skew(time: i64) -> Result<()> {
@@ -317,10 +331,9 @@ fn watch_payload(headers: &mut HeaderMap, body: &WatchedBody, chain: Option<Chai
     let (length, has_trailer) = (headers.get("x-amz-decoded-content-length"), headers.contains_key("x-amz-trailer"));
     let chain = match (hash.strip_prefix("STREAMING-"), chain) {
         (None, _) if length.is_none() && !has_trailer => {
-            // Some clients of Amazon S3 send the hash in Base64.
-            match HEXLOWER.decode(hash.as_bytes()).or_else(|_| BASE64.decode(hash.as_bytes())) {
+            match AmzContentSha256::parse(hash) {
                 _ if hash.is_empty() || hash == UNSIGNED => {}
-                Ok(hash) if hash.len() == 32 => body.require_sha256(hash),
+                Ok(AmzContentSha256::SingleChunk(hash)) => body.require_sha256(hash),
                 _ => refuse!(SignatureDoesNotMatch, "{PAYLOAD_HASH} is not a SHA-256. Send 64 digits, or {UNSIGNED}."),
             }
             return Ok(());
@@ -340,5 +353,6 @@ fn watch_payload(headers: &mut HeaderMap, body: &WatchedBody, chain: Option<Chai
         refuse!(MissingContentLength, "A body in chunks needs its length. Send x-amz-decoded-content-length.");
     };
     headers.insert(CONTENT_LENGTH, length);
-    body.decode_with(Chunks::new(chain, has_trailer))
+    body.decode_with(Chunks::new(chain, has_trailer));
+    Ok(())
 }

@@ -3,6 +3,8 @@
 
 use bytes::Bytes;
 use hyper::{HeaderMap, Method, Response};
+use quick_xml::events::{BytesText, Event};
+use quick_xml::{Reader, Writer};
 use s3s::xml::{Serialize, Serializer};
 use s3s::{Body, S3Error, S3Response};
 
@@ -41,30 +43,19 @@ impl Document {
 }
 
 /// Replaces CDATA sections and references to characters with plain text.
-fn simplify(mut rest: &str) -> Option<String> {
-    let mut simple = String::with_capacity(rest.len());
-    while let Some(start) = rest.find(['<', '&']) {
-        simple += &rest[..start];
-        rest = &rest[start..];
-        rest = if let Some(section) = rest.strip_prefix("<![CDATA[") {
-            let (content, after) = section.split_once("]]>")?;
-            simple += &escape(content);
-            after
-        } else if let Some(comment) = rest.strip_prefix("<!--") {
-            comment.split_once("-->")?.1
-        } else if let Some(instruction) = rest.strip_prefix("<?") {
-            instruction.split_once("?>")?.1
-        } else if let Some(reference) = rest.strip_prefix("&#") {
-            let (number, after) = reference.split_once(';')?;
-            let code = number.strip_prefix('x').map_or_else(|| number.parse(), |hex| u32::from_str_radix(hex, 16));
-            simple += &escape(char::from_u32(code.ok()?)?.encode_utf8(&mut [0; 4]));
-            after
-        } else {
-            simple += &rest[..1];
-            &rest[1..]
+fn simplify(document: &str) -> Option<Vec<u8>> {
+    let (mut reader, mut writer) = (Reader::from_str(document), Writer::new(Vec::new()));
+    let plain = |text: &str| Event::Text(BytesText::from_escaped(escape(text)));
+    loop {
+        let event = match reader.read_event().ok()? {
+            Event::Eof => return Some(writer.into_inner()),
+            Event::Comment(_) | Event::Decl(_) | Event::PI(_) => continue,
+            Event::CData(section) => plain(&section),
+            Event::GeneralRef(name) if name.is_char_ref() => plain(&name.resolve_char_ref().ok()??.to_string()),
+            other => other,
         };
+        writer.write_event(event).ok()?;
     }
-    Some(simple + rest)
 }
 
 pub(super) fn escape(text: &str) -> String {
@@ -173,7 +164,7 @@ mod tests {
             }
             let document = format!("<Tagging><TagSet><Tag><Key>{written}</Key></Tag></TagSet></Tagging>");
             let simple = simplify(&document).unwrap();
-            let parsed = Tagging::deserialize(&mut Deserializer::new(simple.as_bytes())).unwrap();
+            let parsed = Tagging::deserialize(&mut Deserializer::new(&simple)).unwrap();
             assert_eq!(parsed.tag_set[0].key, Some(meant), "round {round}: {written:?}");
         }
         for broken in ["<![CDATA[a", "<!--", "&#65", "&#xD800;", "&#;"] {

@@ -64,14 +64,19 @@ impl Metadata {
     }
 }
 
-/// Encodes user metadata as RFC 2047 does, unless it is ASCII. Bytes that are not UTF-8 count as Latin-1.
-fn in_ascii(value: HeaderValue) -> Option<HeaderValue> {
+/// Returns the text of a header. Most clients send it as UTF-8, but Node.js sends it as Latin-1. Both sign it as UTF-8,
+/// so a signature cannot be verified over the bytes that have arrived.
+pub(crate) fn header_text(value: &HeaderValue) -> String {
     let bytes = value.as_bytes();
-    if bytes.is_ascii() {
+    String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect())
+}
+
+/// Encodes user metadata as RFC 2047 does, unless it is ASCII.
+fn in_ascii(value: HeaderValue) -> Option<HeaderValue> {
+    if value.as_bytes().is_ascii() {
         return Some(value);
     }
-    let text = String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect());
-    HeaderValue::from_str(&s3s_rfc2047::encode(&text).ok()?).ok()
+    HeaderValue::from_str(&s3s_rfc2047::encode(&header_text(&value)).ok()?).ok()
 }
 
 /// Returns the size of user metadata without the encoding of [`in_ascii`], so that a client can send back what it got.

@@ -1,12 +1,9 @@
 //! Finds the settings of a directory that would be lost if S3 removed the directory and an upload made it again.
 
 use bytes::Bytes;
-use cairn_client::cluster::ClientError;
 use cairn_proto::mode::SETGID;
 use cairn_proto::posix_acl::{AclKind, PosixAcl};
-use cairn_proto::protocol::catalog::GatewayRequest;
-use cairn_proto::protocol::metadata::{Attributes, Query};
-use cairn_proto::typed;
+use cairn_proto::protocol::metadata::Attributes;
 
 use super::files::{DIRECTORY_MODE, Files, UMASK};
 use super::label::IMPLICIT;
@@ -28,7 +25,7 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Names a setting of the directory, if it has one.
+    /// Names a setting of the directory, if it has one. The cluster looks for the other settings at the removal.
     pub(super) async fn setting(&self, files: &Files) -> Result<Option<&'static str>> {
         let [access, default] = AclKind::ALL.map(AclKind::xattr_name);
         // The parent may have got its default ACL later.
@@ -45,10 +42,7 @@ impl Candidate {
         if !self.has_usual_mode(acl.map(|acl| acl.permission_bits())) {
             return Ok(Some("a mode of its own"));
         }
-        if !self.has_usual_group(files.user.gid) {
-            return Ok(Some("a group of its own"));
-        }
-        self.attachment(files).await
+        Ok((!self.has_usual_group(files.user.gid)).then_some("a group of its own"))
     }
 
     /// Returns whether `mkdir` would usually give the directory its mode, or the parent imposes the same restrictions.
@@ -88,25 +82,5 @@ impl Candidate {
         }
         let names = files.xattr_names(self.directory.inode).await?;
         Ok(names.split(|byte| *byte == 0).all(|name| name.is_empty() || AclKind::of_xattr(name).is_some()))
-    }
-
-    /// Looks for what an administrator has attached to the directory, unless the cluster does so at the removal.
-    async fn attachment(&self, files: &Files) -> Result<Option<&'static str>> {
-        // The cluster serves this query from the same feature level on.
-        let probe = typed!(Query::UploadHolders { directory: self.directory.inode, from: u64::MAX });
-        if files.query(None, probe).await.is_ok() {
-            return Ok(None);
-        }
-        let (inode, fetch) = (self.directory.inode, typed!(GatewayRequest::Fetch { keys: None, buckets: None }));
-        let catalog = files.use_catalog("read the access keys and buckets", fetch.message);
-        let (usage, snapshots, catalog) = futures::try_join!(files.usage(inode), files.own_snapshots(inode), catalog)?;
-        let (keys, buckets) = fetch.expected.of(catalog).map_err(ClientError::from)?;
-        let found = [
-            (usage.quota.is_set(), "a quota"),
-            (!snapshots.is_empty(), "snapshots"),
-            (buckets.is_some_and(|(_, all)| all.iter().any(|bucket| bucket.directory == inode)), "a bucket"),
-            (keys.is_some_and(|(_, all)| all.iter().any(|key| key.folder == inode)), "an access key"),
-        ];
-        Ok(found.into_iter().find_map(|(is_found, what)| is_found.then_some(what)))
     }
 }

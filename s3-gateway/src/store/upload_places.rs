@@ -30,25 +30,12 @@ pub(super) fn is_refusal(failure: &Failure) -> bool {
     matches!(failure, Failure::Client(ClientError::Refused { .. } | ClientError::Fs(NotPermitted | AccessDenied)))
 }
 
-/// Returns a page of the cluster's index of places, or `None` if the cluster has no such index.
-async fn holders(bucket: &OpenBucket, from: u64) -> Result<Option<(Vec<(InodeId, u32)>, Option<u64>)>> {
-    match bucket.files.query(None, typed!(Query::UploadHolders { directory: bucket.root.inode, from })).await {
-        Err(error) if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => Ok(None),
-        page => Ok(if_present(page)?),
-    }
-}
-
-/// Returns whether uploads can be found again if they lie outside the bucket's own directory.
-pub(super) async fn may_lie_deeper(bucket: &OpenBucket) -> Result<bool> {
-    Ok(holders(bucket, u64::MAX).await?.is_some())
-}
-
 /// Returns the depth of the outermost directory on a trail to which all quotas of the trail's end apply.
 pub(super) async fn depth_for_quotas(bucket: &OpenBucket, trail: &Trail) -> Result<usize> {
     for (depth, directory) in trail.directories.iter().enumerate().skip(1).rev() {
         let Some(usage) = if_present(bucket.files.usage_of(directory.inode).await)? else { continue };
         if usage.quota.is_set() {
-            return Ok(if may_lie_deeper(bucket).await? { depth } else { 0 });
+            return Ok(depth);
         }
         if usage.tightest == TightestLimits::default() {
             break;
@@ -71,9 +58,9 @@ impl Place {
     pub(super) async fn all(bucket: &OpenBucket) -> Result<Vec<Self>> {
         let mut places = Vec::from_iter(Self::find(&bucket.files, bucket.root.inode, 0).await?);
         let mut position = Some(0);
-        while let Some(from) = position
-            && let Some((found, next)) = holders(bucket, from).await?
-        {
+        while let Some(from) = position {
+            let holders = typed!(Query::UploadHolders { directory: bucket.root.inode, from });
+            let Some((found, next)) = if_present(bucket.files.query(None, holders).await)? else { break };
             for (holder, depth) in found {
                 match Self::find(&bucket.files, holder, depth as usize).await {
                     Err(failure) if is_refusal(&failure) => {}

@@ -7,7 +7,6 @@ mod success;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
 use std::time::SystemTime;
 
 use cairn_runtime::boxed;
@@ -16,15 +15,16 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method};
 use s3s::dto::Tagging;
 use s3s::xml::{Deserialize, Deserializer};
+use s3s_sigv4::{AmzDate, CredentialV4};
 
 use self::policy::Policy;
-use self::reader::{Fields, FormReader};
+use self::reader::Fields;
 use self::success::Success;
-use super::body::{Decoder, WatchedBody};
+use super::body::WatchedBody;
 use super::host::Target;
 use super::location::Location;
 use super::signature::{Parameters, Signer, text};
-use super::signing::{self, ALGORITHM, Credential, Version4, encode_path};
+use super::signing::{self, ALGORITHM, Version4, encode_path};
 use super::supported::POST_OBJECT;
 use super::xml::Document;
 use crate::accounts::Catalog;
@@ -34,11 +34,12 @@ use crate::store::metadata::{CONTENT_HEADERS, encode_tags};
 
 const FILENAME: &str = "${filename}";
 
-/// The PutObject for which a form stands. The body of the request then yields only the file.
+/// The PutObject for which a form stands.
 pub(crate) struct Form {
     pub(crate) signer: Signer,
     pub(crate) target: Target,
     pub(crate) headers: HeaderMap,
+    pub(crate) file: WatchedBody,
     pub(crate) success: Success,
 }
 
@@ -62,28 +63,19 @@ impl Form {
         is_tls: bool,
     ) -> Result<Self> {
         POST_OBJECT.check(&head.headers, query)?;
-        let mut reader = FormReader::new(text(&head.headers, "content-type"))?;
-        while reader.filename.is_none() {
-            let Some(piece) = body.next_piece().await? else {
-                reader.finish()?;
-                refuse!(IncorrectNumberOfFilesInPostRequest, "The form has no file. Send it in the field `file`.");
-            };
-            reader.feed(piece, &mut VecDeque::new())?;
-        }
-        let mut fields = std::mem::take(&mut reader.fields);
+        let (mut fields, filename, file) = reader::read(text(&head.headers, "content-type"), body.clone()).await?;
         let (signer, policy) = verify(&fields, catalog).await?;
         let bucket = target.bucket.clone().unwrap_or_default();
-        complete(&mut fields, &bucket, reader.filename.as_deref().unwrap_or_default())?;
+        complete(&mut fields, &bucket, &filename)?;
         policy.check(&fields, SystemTime::now().into())?;
-        reader.sizes = policy.sizes;
         let length: u64 = text(&head.headers, "content-length").parse().unwrap_or(0);
-        reader.check_size(length.saturating_sub(FORM_BYTES as u64))?;
-        body.decode_with(reader)?;
+        reader::check_size(length.saturating_sub(FORM_BYTES as u64), *policy.sizes.end())?;
+        let file = file.into_body(policy.sizes);
 
         let key = encode_path(&fields["key"]);
         let Location(url) = Location::of(head, is_tls);
         let success = Success::new(&fields, format!("{}/{key}", url.trim_end_matches('/')));
-        Ok(Self { signer, target: Target::at(format!("/{bucket}/{key}")), headers: headers(fields)?, success })
+        Ok(Self { signer, target: Target::at(format!("/{bucket}/{key}")), headers: headers(fields)?, file, success })
     }
 }
 
@@ -104,9 +96,15 @@ async fn verify(fields: &Fields, catalog: &dyn Catalog) -> Result<(Signer, Polic
             (signer, matches)
         }
         (_, signature, "") if field("x-amz-algorithm") == ALGORITHM => {
-            let credential = Credential::parse(field("x-amz-credential"))?;
-            let signer = Signer::claimed(catalog, credential.id).await?;
-            let matches = Version4::new(&signer.key.secret, &credential, "").signs(policy, signature);
+            let credential = CredentialV4::parse(field("x-amz-credential")).ok();
+            // The key of a form depends only on the day in its credential.
+            let day = credential.as_ref().and_then(|one| AmzDate::parse(&format!("{}T000000Z", one.date)).ok());
+            let Some((credential, day)) = credential.zip(day) else {
+                refuse!(InvalidRequest, "The credential is malformed. Use the form ID/DATE/REGION/s3/aws4_request.");
+            };
+            signing::check_service(&credential)?;
+            let signer = Signer::claimed(catalog, credential.access_key_id).await?;
+            let matches = Version4::new(&signer.key.secret, day, credential.aws_region).signs(policy, signature);
             (signer, matches)
         }
         _ => refuse!(

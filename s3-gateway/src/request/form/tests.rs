@@ -1,9 +1,9 @@
 //! Seeded tests of the parsers of forms and policies.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use data_encoding::BASE64;
+use futures::executor::block_on;
+use futures::stream;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -11,13 +11,13 @@ use s3s::S3ErrorCode;
 use time::OffsetDateTime;
 
 use super::policy::Policy;
-use super::reader::{Fields, FormReader};
+use super::reader::{self, Fields, check_size};
 use crate::failure::Result;
 use crate::limits::{BODY_BYTES, FORM_BYTES};
-use crate::request::body::Decoder;
+use crate::request::body::WatchedBody;
 
 /// The fields, the name of the file, and its data.
-type Upload = (Fields, Option<String>, Vec<u8>);
+type Upload = (Fields, String, Vec<u8>);
 
 fn form(parts: &[(&str, &str)]) -> Vec<u8> {
     let part =
@@ -26,14 +26,16 @@ fn form(parts: &[(&str, &str)]) -> Vec<u8> {
 }
 
 fn read(body: &[u8], piece: usize) -> Result<Upload> {
-    let (mut reader, mut output) = (FormReader::new("multipart/form-data; a=b; boundary=\"ab\"")?, VecDeque::new());
-    for piece in body.chunks(piece).chain([&[][..]; 2]) {
-        let had_file = reader.filename.is_some();
-        reader.feed(Bytes::copy_from_slice(piece), &mut output)?;
-        assert!(had_file || output.is_empty(), "data is passed on before the policy can be checked");
-    }
-    reader.finish()?;
-    Ok((reader.fields, reader.filename, Vec::from(output).concat()))
+    let pieces: Vec<Result<Bytes>> = body.chunks(piece).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
+    block_on(async {
+        let body = WatchedBody::of_stream(stream::iter(pieces));
+        let (fields, name, file) = reader::read("multipart/form-data; a=b; boundary=\"ab\"", body).await?;
+        let (file, mut data) = (file.into_body(0..=BODY_BYTES), Vec::new());
+        while let Some(piece) = file.next_piece().await? {
+            data.extend_from_slice(&piece);
+        }
+        Ok((fields, name, data))
+    })
 }
 
 fn near_boundaries(random: &mut StdRng) -> String {
@@ -58,8 +60,9 @@ fn a_form_is_read_whole_or_refused_however_it_arrives() {
         let (value, data) = (near_boundaries(&mut random), near_boundaries(&mut random));
         let mut body = form(&[("name=\"KEY\"", &value), ("name=file; filename=\"f\"", &data), ("name=late", &value)]);
         let piece = random.random_range(1..40);
-        let expected = (Fields::from([("key".into(), value)]), Some("f".into()), data.into_bytes());
+        let expected = (Fields::from([("key".into(), value)]), "f".to_owned(), data.into_bytes());
         assert_eq!(read(&body, piece).unwrap(), expected, "round {round}");
+        assert_eq!(read(body.trim_ascii_end(), piece).unwrap(), expected, "round {round}");
         assert!(read(&body[..random.random_range(0..body.len() - 2)], piece).is_err(), "round {round}");
         damage(&mut random, &mut body);
         assert_eq!(read(&body, piece).ok(), read(&body, usize::MAX).ok(), "round {round}");
@@ -86,7 +89,7 @@ fn the_names_of_files_are_read_as_clients_write_them() {
         ("size=1", ""),
     ] {
         let body = form(&[(&format!("name=\"file\"; {written}"), "")]);
-        assert_eq!(read(&body, 7).unwrap().1.unwrap(), name);
+        assert_eq!(read(&body, 7).unwrap().1, name);
     }
 }
 
@@ -101,13 +104,17 @@ fn only_the_file_may_be_large() {
             form(&parts)
         };
         let room = FORM_BYTES + data.len() - with_padding(0).len();
-        assert_eq!(read(&with_padding(room), 1000).unwrap().2.len(), data.len());
-        let failure = read(&with_padding(room + 1), 1000).unwrap_err();
-        assert!(failure.has_code(&S3ErrorCode::MaxPostPreDataLengthExceededError));
+        for piece in [1000, usize::MAX] {
+            assert_eq!(read(&with_padding(room), piece).unwrap().2.len(), data.len());
+            let failure = read(&with_padding(room + 1), piece).unwrap_err();
+            assert!(failure.has_code(&S3ErrorCode::MaxPostPreDataLengthExceededError));
+        }
     }
-    let mut reader = FormReader::new("multipart/form-data; boundary=ab").unwrap();
-    assert!(reader.check_size(BODY_BYTES).is_ok() && reader.check_size(BODY_BYTES + 1).is_err());
-    assert!(reader.feed(format!("--ab\r\n{data}").into(), &mut VecDeque::new()).is_err(), "headers without an end");
+    assert!(check_size(BODY_BYTES, BODY_BYTES).is_ok() && check_size(BODY_BYTES + 1, BODY_BYTES).is_err());
+    for endless in [format!("--ab\r\n{data}"), format!("--ab{}", " ".repeat(data.len())), data] {
+        let failure = read(endless.as_bytes(), 1000).unwrap_err();
+        assert!(failure.has_code(&S3ErrorCode::MaxPostPreDataLengthExceededError), "{failure}");
+    }
 }
 
 fn document(conditions: &str) -> Vec<u8> {

@@ -153,6 +153,25 @@ fn a_bucket_is_a_name_for_a_directory() {
     get(&s3.key, "/lake/a").assert_error(404, "NoSuchBucket");
     assert!(mount.join("moved/a").exists() && !mount.join("teams/made").exists());
     cluster.assert_refused(&["s3", "bucket", "remove", "lake"], "there is no bucket");
+
+    a_change_of_anonymous_reads_keeps_what_it_does_not_name(&cluster);
+}
+
+fn a_change_of_anonymous_reads_keeps_what_it_does_not_name(cluster: &DevCluster) {
+    cluster.administer(&["s3", "bucket", "add", "site", "/"]);
+    for (options, (uid, groups, prefix, list)) in [
+        ("--user 7 --groups 8 --prefix img/", (7, vec![8], "img/", false)),
+        ("--user 9 --list", (9, vec![8], "img/", true)),
+        ("--prefix css/ --no-groups", (9, vec![], "css/", true)),
+        ("--all-keys --no-list", (9, vec![], "", false)),
+    ] {
+        cluster.administer(&Vec::from_iter(format!("s3 bucket allow-anonymous site {options}").split(' ')));
+        let expected =
+            serde_json::json!({ "uid": uid, "gid": uid, "groups": groups, "prefixes": [prefix], "list": list });
+        assert_eq!(cluster.json(&["s3", "bucket", "list"])[0]["anonymous"], expected, "{options}");
+    }
+    cluster.administer(&["s3", "bucket", "deny-anonymous", "site"]);
+    cluster.assert_refused(&["s3", "bucket", "allow-anonymous", "site", "--list"], "give --user");
 }
 
 #[test]
@@ -217,25 +236,6 @@ fn anonymous_reads_and_expiry_obey_the_grant_and_expiry_is_counted() {
     cluster.administer(&["grant", "add", "gateway1", "--no-squash-root"]);
     wait_until("the expiry", BOUND, || cluster.counter("gateway1", S3_EXPIRED, r#"kind="object""#) == 1.0);
     assert!(!file.exists());
-}
-
-#[test]
-fn a_change_of_anonymous_reads_keeps_what_it_does_not_name() {
-    let cluster = DevCluster::with_shape(Shape::of(1));
-    cluster.administer(&["s3", "bucket", "add", "site", "/"]);
-    for (options, (uid, groups, prefix, list)) in [
-        ("--user 7 --groups 8 --prefix img/", (7, vec![8], "img/", false)),
-        ("--user 9 --list", (9, vec![8], "img/", true)),
-        ("--prefix css/ --no-groups", (9, vec![], "css/", true)),
-        ("--all-keys --no-list", (9, vec![], "", false)),
-    ] {
-        cluster.administer(&Vec::from_iter(format!("s3 bucket allow-anonymous site {options}").split(' ')));
-        let expected =
-            serde_json::json!({ "uid": uid, "gid": uid, "groups": groups, "prefixes": [prefix], "list": list });
-        assert_eq!(cluster.json(&["s3", "bucket", "list"])[0]["anonymous"], expected, "{options}");
-    }
-    cluster.administer(&["s3", "bucket", "deny-anonymous", "site"]);
-    cluster.assert_refused(&["s3", "bucket", "allow-anonymous", "site", "--list"], "give --user");
 }
 
 #[test]

@@ -11,15 +11,11 @@ fn objects_and_buckets_behave_as_documented() {
 }
 
 #[test]
-fn multipart_uploads_and_copies_move_no_bytes() {
+fn multipart_uploads_and_copies_move_no_bytes_and_work_with_a_restricted_gateway() {
     let gateways = Gateways::start();
     gateways.cluster.switch_defragmentation_off();
-    pass(gateways.python("multipart.Transfers").arg("multipart.Uploads"));
-}
-
-#[test]
-fn a_restricted_gateway_accepts_multipart_uploads_wherever_it_accepts_objects() {
-    pass(&mut Gateways::start().python("multipart.Restricted"));
+    // The last class takes root away from the gateways.
+    pass(gateways.python("multipart.Transfers").args(["multipart.Uploads", "multipart.Restricted"]));
 }
 
 #[test]
@@ -33,13 +29,8 @@ fn idle_uploads_expire() {
 }
 
 #[test]
-fn modes_acls_and_quotas_apply() {
-    pass(Gateways::start().python("permissions").arg("private_files"));
-}
-
-#[test]
-fn known_failures_of_other_gateways_do_not_happen() {
-    pass(&mut Gateways::start().python("must_not_happen"));
+fn permissions_apply_and_known_failures_of_other_gateways_do_not_happen() {
+    pass(Gateways::start().python("must_not_happen").args(["permissions", "private_files"]));
 }
 
 #[test]
@@ -62,14 +53,10 @@ fn many_parts_are_completed_and_large_directories_are_listed_in_time() {
 }
 
 #[test]
-fn requests_are_understood_as_clients_mean_them() {
+fn requests_and_forms_are_understood_as_clients_mean_them() {
     let flags = ["--ignore-header", "x-amz-server-side-encryption", "--ignore-header", "x-amz-storage-class"];
-    pass(Gateways::with(Shape::of(1), &flags).python("dialects").args(["hosts", "model"]));
-}
-
-#[test]
-fn forms_upload_what_their_policies_allow() {
-    pass(&mut Gateways::start().python("forms"));
+    // The forms come first, because one of them measures a gateway's peak of memory.
+    pass(Gateways::with(Shape::of(1), &flags).python("forms").args(["dialects", "hosts", "model"]));
 }
 
 #[test]

@@ -28,14 +28,9 @@ fn aws_cli_2_works() {
 }
 
 #[test]
-fn the_rclone_of_debian_works() {
+fn s3cmd_and_the_rclone_of_debian_work() {
     require_program("rclone", "rclone");
-    pass(&mut Gateways::start().python("clients.Rclone"));
-}
-
-#[test]
-fn s3cmd_works() {
-    pass(&mut Gateways::start().python("clients.S3cmd"));
+    pass(Gateways::start().python("clients.Rclone").arg("clients.S3cmd"));
 }
 
 #[test]

@@ -40,8 +40,13 @@ fn assert_timed_out(since: Instant) {
 }
 
 #[test]
-fn headers_and_connections_are_limited() {
+fn headers_connections_and_the_time_to_stop_are_limited() {
     let (cluster, key) = start();
+    headers_and_connections_are_limited(&cluster, &key);
+    a_stopping_gateway_lets_requests_finish_for_a_limited_time(&cluster, &key);
+}
+
+fn headers_and_connections_are_limited(cluster: &DevCluster, key: &S3Key) {
     let gateway = cluster.another_gateway(&["--max-connections", "3"]);
     let wait_until_unused = || wait_until("no connection", SLACK, || gateway.metric(S3_CONNECTIONS, "") == 0.0);
     let status_of = |text: String| {
@@ -65,10 +70,10 @@ fn headers_and_connections_are_limited() {
 
     wait_until_unused();
     let mut open = [(); 3].map(|()| S3Connection::open(gateway.address));
-    open.iter_mut().for_each(|connection| drop(connection.request(&key, "GET", "/", "").success()));
+    open.iter_mut().for_each(|connection| drop(connection.request(key, "GET", "/", "").success()));
     S3Connection::open(gateway.address).response().assert_error(503, "SlowDown");
     assert_eq!(gateway.metric(S3_LIMITS, "\"connections\""), 1.0);
-    open[0].request(&key, "GET", "/", "").success();
+    open[0].request(key, "GET", "/", "").success();
     drop(open);
     wait_until_unused();
 
@@ -177,12 +182,10 @@ fn a_steady_reader_may_take_longer_than_the_timeout_to_drain_the_buffers() {
     assert_eq!(gateway.metric(S3_LIMITS, "idle_time"), 0.0);
 }
 
-#[test]
-fn a_stopping_gateway_lets_requests_finish_for_a_limited_time() {
-    let (cluster, key) = start();
+fn a_stopping_gateway_lets_requests_finish_for_a_limited_time(cluster: &DevCluster, key: &S3Key) {
     let mut gateway = cluster.another_gateway(&[]);
     let [mut unused, mut finishing, mut stalled] = [(); 3].map(|()| S3Connection::open(gateway.address));
-    unused.request(&key, "GET", "/", "").success();
+    unused.request(key, "GET", "/", "").success();
     for (connection, path) in [(&mut finishing, "/bucket/finished"), (&mut stalled, "/bucket/cut")] {
         connection.send(&(key.head("PUT", path, 2) + "Expect: 100-continue\r\n\r\n"));
         assert_eq!(connection.response().status, 100);

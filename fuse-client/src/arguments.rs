@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_client::settings::{MountSettings, Relatime};
+use cairn_client::settings::{MIN_DIRTY_LIMIT_MIB, MountSettings, Relatime};
 use cairn_proto::limits;
 use cairn_proto::protocol::metadata::AccessRule;
 use cairn_runtime::cache_arguments::CacheArguments;
@@ -50,7 +50,8 @@ pub struct Arguments {
     #[arg(long, conflicts_with_all = ["config", "protect", "reload"], help_heading = "Lost changes")]
     pub clear_losses: bool,
     /// Instead of mounting, make the client of the mount hand it over to a new process with the same command line.
-    /// Applications keep their open files and locks. If the new process fails, the old one continues
+    /// Applications keep their open files and locks. If the new process fails, the old one continues. The exit status
+    /// is 3 if the client speaks another protocol, so that you must unmount and mount again
     #[arg(long, conflicts_with_all = ["config", "protect"], help_heading = "Handover")]
     pub reload: bool,
     /// Run the client as a child process. If the client dies, keep the mount alive and start a new client
@@ -71,7 +72,7 @@ pub struct Arguments {
     pub metrics: Option<SocketAddr>,
     /// Buffer at most this many MiB of data that has been written but not yet stored in the cluster. The minimum is 8
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Buffering")]
-    #[arg(value_parser = Unit::Mib.parser::<u64>(8..=u32::MAX.into()))]
+    #[arg(value_parser = Unit::Mib.parser::<u64>(MIN_DIRTY_LIMIT_MIB..=u32::MAX.into()))]
     pub dirty_limit_mib: u64,
     /// Use at most this many MiB for reading ahead and for caching data that has been read
     #[arg(long, default_value_t = 96, value_name = "MIB", help_heading = "Buffering")]

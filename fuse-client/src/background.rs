@@ -76,8 +76,9 @@ impl Waiting {
         output.write_all(SERVES.as_bytes())
     }
 
-    /// Reports that the mount has failed. Returns whether the reason was sent to a waiting parent.
-    pub fn failed(&mut self, reason: &str) -> bool {
-        self.output.take().is_some_and(|mut output| output.write_all(reason.as_bytes()).is_ok())
+    /// Reports that the mount has failed.
+    pub fn failed(&mut self, reason: &str) {
+        // If the parent has stopped waiting, the log still has the reason.
+        let _ = self.output.take().map(|mut output| output.write_all(reason.as_bytes()));
     }
 }

@@ -40,7 +40,7 @@ use crate::arguments::Arguments;
 use crate::background::Waiting;
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::cpu_affinity::Placement;
-use crate::fuse_adapter::handover::{self, Control, TakeOverError, Transferable};
+use crate::fuse_adapter::handover::{self, Control, OtherProtocol, TakeOverError, Transferable};
 use crate::fuse_adapter::mounting::mount::{Mounted, mount};
 use crate::fuse_adapter::mounting::mount_point::check_mount_point;
 use crate::fuse_adapter::mounting::remounts;
@@ -56,6 +56,10 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between checks of whether the mount has ended, or whether that address is free.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The exit status of `--reload` if the running client speaks another protocol.
+const OTHER_PROTOCOL: u8 = 3;
+/// The reason why a path lacks one of the client's own extended attributes.
+const NO_MOUNT: &str = "this is not a mount of Cairn";
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
@@ -108,7 +112,6 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let begun = Instant::now();
     runtime.spawn(managing_memory);
     runtime.spawn(cairn_runtime::pauses::watch());
     let mut observers = Observers::default();
@@ -127,13 +130,9 @@ pub fn main() -> ExitCode {
     // Do not wait for tasks that are still waiting for servers.
     runtime.shutdown_background();
     let Some(reason) = reason else { return ExitCode::SUCCESS };
-    let is_reported = waiting.failed(&reason);
+    waiting.failed(&reason);
     if result.is_err_and(|error| is_final(&error)) {
         return ExitCode::from(exit_status::CONFIGURATION);
-    }
-    // The calls of applications may be waiting for the next successor.
-    if !is_reported && !arguments.take_over {
-        service_notify::before_another_try(begun);
     }
     ExitCode::FAILURE
 }
@@ -169,7 +168,7 @@ fn list_stops(path: &Path) -> ExitCode {
         Err(Errno::ACCESS) => {
             "you may not read it; specify any file or directory on the mount that you may read".to_owned()
         }
-        Err(Errno::NODATA | Errno::OPNOTSUPP) => "this is not a mount of Cairn 0.6.0 or later".to_owned(),
+        Err(Errno::NODATA | Errno::OPNOTSUPP) => NO_MOUNT.to_owned(),
         Err(error) => error.to_string(),
     };
     fail(&format!("cannot list the stops of {}: {reason}", path.display()))
@@ -183,7 +182,7 @@ fn clear_losses(mount_point: &Path) -> ExitCode {
             "only root can do that; --list-stops shows how a user ends each stop".to_owned()
         }
         Err(Errno::INVAL) => "this affects the whole mount, so specify its mount point".to_owned(),
-        Err(Errno::NODATA | Errno::OPNOTSUPP) => "this is not a mount of Cairn 0.5.0 or later".to_owned(),
+        Err(Errno::NODATA | Errno::OPNOTSUPP) => NO_MOUNT.to_owned(),
         Err(error) => error.to_string(),
     };
     fail(&format!("cannot clear the losses of {}: {reason}", mount_point.display()))
@@ -193,16 +192,19 @@ fn clear_losses(mount_point: &Path) -> ExitCode {
 fn reload(arguments: &Arguments) -> ExitCode {
     let reloading = async {
         let socket = handover_socket::find(arguments.handover_socket.as_deref(), &arguments.mount_point)?;
-        mount_control::reload(&socket).await.map_err(|error| match error.kind() {
+        let (held, _) = mount_control::watch(&socket).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => io::Error::other(format!(
                 "no client listens at {}; specify the client's --handover-socket, or unmount and mount again",
                 socket.display()
             )),
             _ => error,
-        })
+        })?;
+        handover::check_protocol(held)?;
+        mount_control::reload(&socket).await
     };
     let Err(error) = on_this_thread(reloading) else { return ExitCode::SUCCESS };
-    fail(&format!("cannot replace the client of {}: {error}", arguments.mount_point.display()))
+    let failure = fail(&format!("cannot replace the client of {}: {error}", arguments.mount_point.display()));
+    if error.downcast::<OtherProtocol>().is_ok() { OTHER_PROTOCOL.into() } else { failure }
 }
 
 /// Implements `--supervise`.

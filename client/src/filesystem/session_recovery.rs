@@ -121,7 +121,7 @@ impl Filesystem {
         let losses = &self.shared.files.losses;
         for entry in journal.known_entries() {
             match entry {
-                Entry::Lost(inode) if !Barrier::is_remnant(inode) => losses.restore([inode]),
+                Entry::Lost(inode) => losses.restore([inode]),
                 Entry::Barrier(barrier) => losses.barriers.raise([barrier]),
                 Entry::Changes(inode, changes) => {
                     self.shared.files.get(inode).iter().for_each(|file| file.lock().failures.clear_to(changes.cleared));
@@ -130,7 +130,7 @@ impl Filesystem {
                 _ => {}
             }
         }
-        if let Ok(Some(buffered)) = journal.buffered() {
+        if let Ok(buffered) = journal.buffered() {
             cairn_runtime::task::spawn(self.save_refused(buffered.refused));
         }
     }
@@ -273,8 +273,7 @@ impl Filesystem {
         for inode in &missing {
             tracing::error!(%inode, "the previous client died before it had stored the last changes to a file");
         }
-        // A client that has not kept its buffers in the journal may also have lost namespace operations.
-        if remains.lacks_buffers || !missing.is_empty() {
+        if !missing.is_empty() {
             self.shared.files.losses.barriers.raise([Barrier { subject: Subject::Mount, user: None }]);
             self.shared.files.record_loss(missing, &error);
         }

@@ -5,8 +5,7 @@ use cairn_proto::block::BlockHash;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
 
-/// The bit that tells the entry of a barrier from that of a lost inode. Release 0.4.0 takes a barrier for the loss of
-/// an inode that does not exist.
+/// The bit that tells the entry of a barrier from that of a lost inode.
 pub(super) const BARRIER_BIT: u64 = 1 << 63;
 const LOCK_KINDS: [LockKind; 4] = [LockKind::Posix, LockKind::Ofd, LockKind::Flock, LockKind::Unseen];
 
@@ -55,11 +54,6 @@ pub(super) fn user_of_word(word: u64) -> Option<u32> {
 }
 
 impl Barrier {
-    /// Returns whether a lost inode is what release 0.4.0 has left of a barrier.
-    pub(crate) fn is_remnant(lost: InodeId) -> bool {
-        lost.0 & BARRIER_BIT != 0
-    }
-
     /// Returns the ID and the values of the entry. The ID is a hash of the values.
     pub(super) fn encode(self) -> (u64, [u64; 4]) {
         let (kind, [first, second, third]) = match self.subject {

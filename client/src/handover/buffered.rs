@@ -21,10 +21,9 @@ const ATTRIBUTES: u64 = 2;
 const OPERATION: u64 = 3;
 const LOCKS: u64 = 4;
 const LOST_NAME: u64 = 5;
-/// The bit in the inode number of a write that must be saved instead of stored. Release 0.4.0 takes it for a write to a
-/// file that does not exist, and so saves it too.
+/// The bit in the inode number of a write that must be saved instead of stored.
 const REFUSED: u64 = 1 << 63;
-/// The further bit for returned pages, whose loss is not recorded yet. Release 0.5.0 saves them too.
+/// The further bit for returned pages, whose loss is not recorded yet.
 const RETURNED: u64 = 1 << 62;
 
 /// A name that a lost operation would have assigned, after its directory.
@@ -92,7 +91,7 @@ impl Change {
     pub(super) fn encode(&self) -> Option<(Head, Vec<u8>)> {
         let (head, bytes) = match self {
             Self::Attributes(inode, attributes) => ([ATTRIBUTES, inode.0, 0], codec::encode(attributes)),
-            // Release 0.4.0 ignores the head, and replays contents as an ordinary flush, which may be in any batch.
+            // The contents of a new file have their inode in the head.
             Self::Operation(contents) if contents.operation.is_contents() => {
                 let mut flush = contents.clone();
                 ([OPERATION, flush.operation.inode.take()?.0, 0], codec::encode(&flush))

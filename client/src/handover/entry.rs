@@ -94,7 +94,6 @@ impl Entry {
                 is_lone,
             }) => {
                 let bits = [write, append, no_atime, synchronous, is_lone].into_iter().enumerate();
-                // Release 0.4.0 ignores the last bit and the user.
                 let flags = bits.map(|(bit, is_set)| u64::from(is_set) << bit).sum::<u64>() | (user_word(user) << 8);
                 let pages = match pages {
                     KernelPages::Keep => 0,
@@ -105,8 +104,6 @@ impl Entry {
             }
             Self::Directory(number, inode) => (Key::directory(number), [inode.0, 0, 0, 0]),
             Self::Changes(inode, changes) => {
-                // Release 0.4.0 writes a zero in place of the version, and ignores it. Release 0.5.0 does the same with
-                // the last word.
                 let pages = changes.pages.map_or(0, |version| version.0 + 1);
                 (Key::changes(inode), [changes.failures, changes.is_unstored.into(), pages, changes.cleared])
             }

@@ -21,8 +21,8 @@ pub enum HandoverError {
     },
     /// The predecessor uses a format that this program does not know.
     #[error(
-        "the previous client's {what} has version {found}, but this program reads version {known}; use a release \
-         that is at least as new as the previous client, or mount the file system again"
+        "the previous client's {what} has version {found}, but this program reads version {known}; unmount the \
+         file system, and mount it again"
     )]
     UnknownVersion {
         /// The name of the format.

@@ -24,16 +24,12 @@ use super::write_outcomes::{OUTCOME_WORDS, Outcome, SentWrite, WriteOutcomes};
 /// The number of entries that a journal can hold. Only the entries in use take memory.
 const CAPACITY: usize = 1 << 22;
 const MAGIC: u64 = u64::from_le_bytes(*b"cairnjnl");
-/// The version of the format. A release must read the version that the previous release writes.
+/// The version of the format. After a crash, a program of another protocol may have to save the buffered changes.
 const VERSION: u64 = 2;
-/// The version that has only the table, and no buffered changes.
-const TABLE_ONLY: u64 = 1;
 /// The offset of the buffered changes in the file, which lies beyond the largest table.
 const CHANGES_OFFSET: u64 = 256 << 20;
 /// The offset of the outcomes of writes, which lie between the largest table and the buffered changes.
 const OUTCOMES_OFFSET: u64 = CHANGES_OFFSET - (OUTCOME_WORDS * size_of::<u64>()) as u64;
-/// The entry by which a client says that it records the outcomes of writes. Release 0.4.0 removes it when it takes over.
-pub(super) const WATCHES_WRITES: Entry = Entry::Locked(InodeId(0));
 /// The number of low bits of the word `SentStamp` that hold the sequence number. The others hold the slot.
 const SEQUENCE_BITS: u32 = 48;
 const WHAT: &str = "journal of open files";
@@ -56,7 +52,7 @@ enum Word {
     Used,
     /// Set if an entry or a change did not fit.
     Overflowed,
-    /// The number of places in the table, or 0 if the table ends with the file.
+    /// The number of places in the table.
     Capacity,
     /// The number of the last logged operation that the cluster has stored.
     Stored,
@@ -95,29 +91,22 @@ impl Journal {
     }
 
     fn with_capacity(file: &File, capacity: usize) -> Result<Arc<Self>, HandoverError> {
-        let is_new = file.metadata()?.len() == 0;
-        if is_new {
-            file.set_len(((HEADER_WORDS + capacity * WORDS) * size_of::<u64>()) as u64)?;
-        }
-        let count = file.metadata()?.len() as usize / size_of::<u64>();
-        let places = count.checked_sub(HEADER_WORDS).ok_or_else(|| unusable("its header is missing"))? / WORDS;
+        let length = file.metadata()?.len();
+        let is_new = length == 0;
+        file.set_len(length.max(CHANGES_OFFSET + (STORE_WORDS * size_of::<u64>()) as u64))?;
         let header = MappedWords::of(file, 0, HEADER_WORDS)?;
         let word = |word: Word| &header[word as usize];
         if is_new {
+            word(Word::Capacity).store(capacity as u64, Release);
             word(Word::Version).store(VERSION, Release);
             word(Word::Magic).store(MAGIC, Release);
         }
         match (word(Word::Magic).load(Acquire), word(Word::Version).load(Acquire)) {
-            (MAGIC, TABLE_ONLY | VERSION) => {}
+            (MAGIC, VERSION) => {}
             (MAGIC, found) => return Err(HandoverError::UnknownVersion { what: WHAT, found, known: VERSION }),
             _ => return Err(unusable("its header is missing")),
         }
-        // A running client of the previous version notices neither this word nor the longer file.
-        if word(Word::Capacity).load(Acquire) == 0 {
-            word(Word::Capacity).store(places as u64, Release);
-        }
         let capacity = word(Word::Capacity).load(Acquire).min(CAPACITY as u64) as usize;
-        file.set_len(CHANGES_OFFSET + (STORE_WORDS * size_of::<u64>()) as u64)?;
         let words = MappedWords::of(file, 0, HEADER_WORDS + capacity * WORDS)?;
         let changes = ChangeStore::new(MappedWords::of(file, CHANGES_OFFSET, STORE_WORDS)?);
         let writes = WriteOutcomes::new(MappedWords::of(file, OUTCOMES_OFFSET, OUTCOME_WORDS)?);
@@ -185,13 +174,9 @@ impl Journal {
         [Word::NextHandle, Word::NextDirectory, Word::OpenedInSnapshots].map(|word| self.get(word))
     }
 
-    /// Returns the buffered changes, or `None` if the client was too old to keep them in the journal.
-    pub(crate) fn buffered(&self) -> Result<Option<Buffered>, HandoverError> {
-        if self.get(Word::Version) == TABLE_ONLY {
-            return Ok(None);
-        }
-        let buffered = self.changes.records().and_then(Buffered::decode);
-        buffered.map(Some).ok_or_else(|| unusable("it has an unreadable change"))
+    /// Returns the buffered changes.
+    pub(crate) fn buffered(&self) -> Result<Buffered, HandoverError> {
+        self.changes.records().and_then(Buffered::decode).ok_or_else(|| unusable("it has an unreadable change"))
     }
 
     /// Returns the entries that this release can read.
@@ -209,7 +194,7 @@ impl Journal {
 
     /// Decides the outcomes of the writes that a client was buffering when it died. Must precede the recovery.
     pub fn settle_writes(&self) {
-        self.writes.settle_buffered(&self.changes, self.known_entries().any(|entry| entry == WATCHES_WRITES));
+        self.writes.settle_buffered(&self.changes);
     }
 
     /// Prepares for [`WatchedWrite`](super::WatchedWrite)s. No other process may serve the mount any more.
@@ -343,11 +328,9 @@ impl JournalLink {
     ) {
         journal.changes.start_over(|| {
             self.attach(journal, false, entries);
-            self.put(WATCHES_WRITES);
             keep_records();
         });
         journal.set_position(Position::default());
-        journal.set(Word::Version, VERSION);
         journal.set(Word::Root, key.root.0);
         journal.set(Word::Epoch, key.epoch.0.into());
         journal.set(Word::Session, key.id.0);
@@ -460,12 +443,11 @@ mod tests {
     const KEY: SessionKey = SessionKey { id: SessionId(3), epoch: SessionEpoch(1), root: InodeId(9) };
     const FILE: InodeId = InodeId(7);
 
-    /// Returns a journal with room for `capacity` entries, as a session of release 0.4.0 keeps it.
+    /// Returns a journal with room for `capacity` entries.
     fn kept(capacity: usize) -> (File, JournalLink) {
         let file = File::from(memfd_create("journal", MemfdFlags::CLOEXEC).unwrap());
         let link = JournalLink::default();
         link.attach_session(&Journal::with_capacity(&file, capacity).unwrap(), KEY, Vec::new, || {});
-        link.remove(Key::locked(InodeId(0)));
         (file, link)
     }
 
@@ -515,25 +497,7 @@ mod tests {
         [7, (1 << 63) + 1, 11, 0, 0, 0],
     ];
 
-    /// The predecessor may belong to the previous release, which writes these words.
-    #[test]
-    fn version_1_is_frozen() {
-        let file = File::from(memfd_create("journal", MemfdFlags::CLOEXEC).unwrap());
-        let header = [MAGIC, 1, 1, 2, 9, 3, 1, 6, 9, 2, 7, 0, 0, 0, 0, 0];
-        let words = header.into_iter().chain(ENTRIES.concat());
-        file.write_all_at(&words.flat_map(u64::to_ne_bytes).collect::<Vec<_>>(), 0).unwrap();
-        let journal = reopen(&file).unwrap();
-        let remains = journal.remains().unwrap();
-        assert_eq!((remains.session, remains.locked, remains.tables.next_handle), (KEY, vec![FILE], 6));
-        assert!(remains.lacks_buffers && journal.capacity == 7);
-        assert_eq!(ENTRIES.map(Entry::decode), one_of_each().map(Some));
-        assert!(journal.check_cluster(ClusterId((1 << 64) | 2)).is_ok());
-        assert!(matches!(journal.check_cluster(ClusterId(2)), Err(HandoverError::OtherCluster { .. })));
-        JournalLink::default().attach_session(&journal, KEY, Vec::new, || {});
-        assert!(!reopen(&file).unwrap().remains().unwrap().lacks_buffers);
-    }
-
-    /// A successor may belong to the next release, so that release must read these words.
+    /// Releases from 0.4.0 on write these words, and a later one must be able to save the changes in them.
     #[test]
     fn version_2_is_frozen() {
         let (file, link) = kept(8);
@@ -547,6 +511,9 @@ mod tests {
         link.keep(|| Change::LostName(name.clone()));
         let journal = reopen(&file).unwrap();
         journal.set_cluster(ClusterId((1 << 64) | 2));
+        assert!(journal.check_cluster(ClusterId((1 << 64) | 2)).is_ok());
+        assert!(matches!(journal.check_cluster(ClusterId(2)), Err(HandoverError::OtherCluster { .. })));
+        assert_eq!(ENTRIES.map(Entry::decode), one_of_each().map(Some));
         let words: Vec<u64> = journal.words.iter().map(|word| word.load(Acquire)).collect();
         assert_eq!(words[..HEADER_WORDS], [MAGIC, 2, 1, 2, 9, 3, 1, 6, 9, 2, 8, 0, 8, 4, 6, (2 << 48) | 5]);
         assert_eq!(words[HEADER_WORDS..], [&ENTRIES.concat()[..], &[8, 7, 0, 0, 0, 0]].concat());

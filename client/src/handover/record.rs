@@ -19,7 +19,7 @@ use super::saved::{COUNTER_LIMIT, OpenTables, SavedSnapshots, SessionKey, requir
 pub const MAX_RECORD_BYTES: usize = 256 << 20;
 
 const MAGIC: [u8; 8] = *b"cairnrec";
-/// The version of the format. A release must read the version that the previous release writes.
+/// The version of the format. It changes only together with the protocol.
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = MAGIC.len() + size_of::<u32>();
 const WHAT: &str = "handover record";
@@ -244,7 +244,7 @@ mod tests {
         }
     }
 
-    /// A client is upgraded by a handover, so the next release must read these bytes.
+    /// A client is upgraded by a handover, so every release of this protocol must read these bytes.
     #[test]
     fn version_1_is_frozen() {
         let bytes = sample().encode().unwrap();
@@ -262,7 +262,7 @@ mod tests {
         bytes[MAGIC.len()] += 1;
         let error = Record::decode(&bytes).unwrap_err();
         assert!(matches!(error, HandoverError::UnknownVersion { found: 2, known: 1, .. }) && error.is_final());
-        assert!(error.to_string().contains("at least as new"));
+        assert!(error.to_string().contains("mount it again"));
     }
 
     #[test]

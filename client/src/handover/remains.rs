@@ -9,7 +9,7 @@ use super::barrier::Barrier;
 use super::buffered::Buffered;
 use super::entry::Entry;
 use super::error::HandoverError;
-use super::journal::{Journal, JournalLink, WATCHES_WRITES, unusable};
+use super::journal::{Journal, JournalLink, unusable};
 use super::log_progress::LogProgress;
 use super::saved::{Changes, OpenTables, SavedDirectory, SavedSnapshots, SavedTag, SessionKey};
 use super::write_outcomes::SentWrite;
@@ -34,8 +34,6 @@ pub struct Remains {
     pub(crate) barriers: Vec<Barrier>,
     /// The unbuffered writes whose responses the client has not seen.
     pub(crate) sent_writes: Vec<SentWrite>,
-    /// Whether `buffered` is empty only because the client was too old to keep its changes in the journal.
-    pub(crate) lacks_buffers: bool,
     /// The time until which the kernel may use what it has cached under the session's leases.
     pub(crate) cached_until: Option<Instant>,
 }
@@ -49,9 +47,7 @@ impl Remains {
                 tables.directories.push(SavedDirectory { number, inode, up_to: 0, parent: None });
             }
             Entry::Changes(inode, of_file) => changes.push((inode, of_file)),
-            WATCHES_WRITES => {}
             Entry::Locked(inode) => locked.push(inode),
-            Entry::Lost(inode) if Barrier::is_remnant(inode) => {}
             Entry::Lost(inode) => losses.push(inode),
             Entry::Barrier(barrier) => barriers.push(barrier),
             Entry::Tag(value, snapshot, top) => {
@@ -71,9 +67,7 @@ impl Journal {
         entries.into_iter().for_each(|entry| remains.add(entry));
         [remains.tables.next_handle, remains.tables.next_directory, remains.snapshots.opened] = self.handle_counters();
         remains.sent_writes = self.writes().sent(remains.session);
-        let buffered = self.buffered()?;
-        remains.lacks_buffers = buffered.is_none();
-        remains.buffered = buffered.unwrap_or_default();
+        remains.buffered = self.buffered()?;
         remains.progress = Arc::new(LogProgress::at(self.position(), JournalLink::to(self)));
         remains.snapshots.tags.sort_unstable_by_key(|tag| tag.value);
         remains.tables.check().and_then(|()| remains.snapshots.check()).map_err(unusable)?;

@@ -1,8 +1,8 @@
 //! Records the outcome of each WRITE until the kernel has its reply. The kernel sends the request again after a crash,
 //! and the successor then knows whether to perform it or to report its success.
 //!
-//! The records have their own part of the journal's file, which release 0.4.0 neither reads nor changes. A record has four
-//! words: the kernel's number of the request, the state, and two values of that state. The state is written last.
+//! The records have their own part of the journal's file. A record has four words: the kernel's number of the request,
+//! the state, and two values of that state. The state is written last.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
@@ -25,8 +25,6 @@ const WORDS: usize = 4;
 pub(super) const OUTCOME_WORDS: usize = RECORDS * WORDS;
 /// The word with the number of records that have ever been used.
 const USED: usize = 0;
-/// The word with the first request that has certainly reached a client that keeps these records.
-const WATCHED_FROM: usize = 1;
 
 const FREE: u64 = 0;
 const NOT_DONE: u64 = 1;
@@ -123,10 +121,7 @@ impl WriteOutcomes {
     }
 
     /// Decides the writes that a client was buffering when it died. Their records in `changes` must still exist.
-    pub(super) fn settle_buffered(&self, changes: &ChangeStore, was_watched: bool) {
-        if !was_watched {
-            self.words[WATCHED_FROM].store(u64::MAX, Release);
-        }
+    pub(super) fn settle_buffered(&self, changes: &ChangeStore) {
         for (record, outcome) in self.all() {
             let Some(Outcome::Buffering(inode, after)) = outcome else { continue };
             let settled = match changes.records_after(after) {
@@ -157,12 +152,6 @@ impl WriteOutcomes {
 
     /// Returns the record of a request, or `None` if a dead client may or may not have performed it.
     pub(super) fn begin(&self, request: u64, is_resent: bool) -> Option<usize> {
-        if self.words[WATCHED_FROM].load(Acquire) > request {
-            if is_resent {
-                return None;
-            }
-            self.words[WATCHED_FROM].fetch_min(request, Release);
-        }
         let mut index = self.index.lock();
         if is_resent && let Some(record) = index.inherited.remove(&request) {
             return matches!(self.get(record), Some(Outcome::NotDone | Outcome::Done)).then_some(record);

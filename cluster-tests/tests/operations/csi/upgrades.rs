@@ -2,10 +2,10 @@
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{program, released_programs, run, wait_until};
+use cairn_cluster_tests::harness::{program, run, wait_until};
 use rustix::process::Signal;
 
 use super::driver::{BOUND, Driver, end_with, todays_programs};
@@ -35,10 +35,11 @@ fn wait_for_parents(driver: &Driver, mut expected: Vec<i32>) {
     });
 }
 
-/// Tries a bad release, rolls it back, and then upgrades to today's programs.
-fn upgrade_from(programs: &Path) {
+/// Tries a bad release, rolls it back, and then upgrades to a good one.
+#[test]
+fn a_bad_release_stalls_the_rollout_and_ends_no_mount() {
     let driver = Driver::start();
-    let [node, old] = ["node", "mounts"].map(|role| driver.launch(driver.prepare_with(&[], programs, role, &[])));
+    let [node, old] = ["node", "mounts"].map(|role| driver.launch(driver.prepare(role, &[])));
     ["node", "mounts"].into_iter().for_each(|role| driver.wait_until_ready(role));
     let [volume, later] = ["data", "later"].map(|name| NodeVolume::create(&driver, name).with_options(&[], "2000"));
     let writer = Writer::start(File::create(volume.start_pod("pod").join("file")).expect("create"));
@@ -53,10 +54,6 @@ fn upgrade_from(programs: &Path) {
     let is_second = |process: &(i32, i32)| process.1 == old && !first.contains(process);
     end_with(driver.mount_processes().into_iter().find(is_second).expect("a second process").0, Signal::KILL);
     fs::write(target.join("file"), "x").expect("write");
-    if programs != todays_programs() {
-        // Release 0.4.0 leaves a process behind if a volume is unstaged before it has noticed the successor.
-        wait_for_log(&driver, "has taken over", 1);
-    }
     later.stop_pod("later");
     assert_eq!([old, bad].map(|pid| driver.passes_probe(pid)), [true, false]);
     end_with(bad, Signal::TERM);
@@ -78,21 +75,6 @@ fn upgrade_from(programs: &Path) {
     volume.unpublish("second").expect("unpublished");
     volume.stop_pod("pod");
     assert!(driver.mount_points().is_empty() && !volume.target("pod").exists());
-}
-
-#[test]
-fn a_bad_release_stalls_the_rollout_and_ends_no_mount() {
-    upgrade_from(&todays_programs());
-}
-
-#[test]
-fn a_bad_release_does_not_displace_a_pod_of_0_5_0() {
-    upgrade_from(&released_programs("0.5.0"));
-}
-
-#[test]
-fn a_bad_release_does_not_displace_a_pod_of_0_4_0() {
-    upgrade_from(&released_programs("0.4.0"));
 }
 
 #[test]

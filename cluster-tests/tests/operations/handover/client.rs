@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread::{Scope, ScopedJoinHandle};
@@ -103,21 +103,11 @@ impl Client {
 
     /// Starts a client that uses only the features of a Linux release.
     pub(super) fn as_linux(cluster: &DevCluster, release: Option<&str>, flags: &[&str]) -> Self {
-        Self::of_program(cluster, &program("cairn-mount"), release, flags)
-    }
-
-    /// Does the same with another build of `cairn-mount`.
-    pub(super) fn of_program(cluster: &DevCluster, build: &Path, release: Option<&str>, flags: &[&str]) -> Self {
-        Self::with_variable(cluster, build, release.map(|release| ("CAIRN_MOUNT_AS_LINUX", release)), flags)
+        Self::with_variable(cluster, release.map(|release| ("CAIRN_MOUNT_AS_LINUX", release)), flags)
     }
 
     /// Starts a client with an environment variable, which only the successors that it causes itself inherit.
-    pub(super) fn with_variable(
-        cluster: &DevCluster,
-        build: &Path,
-        variable: Option<(&str, &str)>,
-        flags: &[&str],
-    ) -> Self {
+    pub(super) fn with_variable(cluster: &DevCluster, variable: Option<(&str, &str)>, flags: &[&str]) -> Self {
         let (outside, sockets) = (cluster.outside(), tempfile::tempdir_in("/dev/shm").expect("a directory"));
         let mut this = Self {
             point: outside.join("kept"),
@@ -134,7 +124,7 @@ impl Client {
             this.flags.extend(["--metrics", "127.0.0.1:0"].map(str::to_owned));
         }
         fs::copy(cluster.config("mount1"), &this.config).expect("copy");
-        symlink(build, &this.program).expect("symlink");
+        symlink(program("cairn-mount"), &this.program).expect("symlink");
         fs::create_dir(&this.point).expect("mkdir");
         let mut command = this.command(&[]);
         command.envs(variable);
@@ -144,18 +134,6 @@ impl Client {
             this.wait_until_supervised();
         }
         this
-    }
-
-    /// Replaces the program, as the installation of a package does. Running processes are not affected.
-    pub(super) fn install(&self, build: &Path) {
-        fs::remove_file(&self.program).and_then(|()| symlink(build, &self.program)).expect("symlink");
-    }
-
-    /// Returns whether the current client runs this build.
-    pub(super) fn runs(&self, build: &Path) -> bool {
-        let running = fs::read_link(format!("/proc/{}/exe", self.pid())).expect("the client's program");
-        // A build may have replaced the file since the client started.
-        running.parent() == build.canonicalize().expect("the program").parent()
     }
 
     /// Returns the command line of the first client, with more flags.

@@ -11,7 +11,7 @@ use std::thread::scope;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    Locker, Raise, SharedMapping, Stopped, any_file_contains, errno, open, read_log, said, size, wait_until,
+    Locker, Raise, SharedMapping, Stopped, any_file_contains, errno, names, open, read_log, said, size, wait_until,
     write_synced,
 };
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
@@ -21,7 +21,7 @@ use rustix::process::Signal;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use super::client::{BOUND, Client, first_byte, in_progress, signal, small_cluster, start};
-use super::planned::sees_changes;
+use super::planned::{read, sees_changes};
 
 fn is_dead(path: &Path) -> bool {
     matches!(errno(fs::read_dir(path)), Some(libc::ENOTCONN | libc::ECONNABORTED))
@@ -71,6 +71,54 @@ fn buffered_data_locks_and_deleted_files_survive_a_crash() {
     // The successor can hand the mount over in turn.
     client.reload();
     assert_eq!(first_byte(&synced).expect("read"), b't');
+}
+
+#[test]
+fn logged_names_appends_and_local_locks_survive_crashes() {
+    let (cluster, mut client) = start(&["--supervise"]);
+    let (here, there) = (client.point.clone(), cluster.mount(1));
+    let mut holder = Locker::with("f", "w", &here.join("locked"));
+    holder.expect("posix f wr 0 10 try", "ok");
+    holder.expect("flock f ex try", "ok");
+    let [written, unlinked] = ["written", "unlinked"].map(|name| open(&here.join(name)));
+    let mut log = File::options().append(true).create(true).open(here.join("log")).expect("open");
+    fs::remove_file(here.join("unlinked")).expect("unlink");
+
+    // A client may store its changes before it is killed, so one round might not test the journal.
+    for round in 0..3_usize {
+        let (text, large) = (round.to_string(), round.to_string().repeat(300_000));
+        let directory = here.join(&text);
+        client.wait_until_supervised();
+        client.replace_by(|_, pid| {
+            // The client changes a directory that it has created without asking the leader.
+            fs::create_dir(&directory).expect("mkdir");
+            for (name, contents) in [("draft", &text), ("obsolete", &text), ("large", &large)] {
+                fs::write(directory.join(name), contents).expect("write");
+            }
+            fs::rename(directory.join("draft"), directory.join("small")).expect("rename");
+            fs::remove_file(directory.join("obsolete")).expect("unlink");
+            for file in [&written, &unlinked] {
+                file.write_all_at(text.as_bytes(), round as u64).expect("write");
+            }
+            log.write_all(text.as_bytes()).expect("append");
+            signal(pid, Signal::KILL);
+        });
+        for file in [&written, &unlinked, &log, &File::open(&directory).expect("open")] {
+            file.sync_all().expect("nothing is lost");
+        }
+        let stored = |name: &str| fs::read_to_string(there.join(&text).join(name)).expect("read");
+        assert_eq!(names(&there.join(&text)), ["large", "small"]);
+        assert!(stored("small") == text && stored("large") == large, "round {round} has stored other bytes");
+    }
+
+    let stored = |name: &str| fs::read_to_string(there.join(name)).expect("read");
+    assert_eq!([stored("written"), stored("log"), read(&unlinked)], ["012"; 3]);
+    let mut remote = Locker::with("f", "w", &there.join("locked"));
+    remote.refused("posix f wr 0 10 try", libc::EAGAIN);
+    remote.refused("flock f sh try", libc::EAGAIN);
+    holder.expect("close f", "ok");
+    remote.expect("posix f wr 0 10 wait", "ok");
+    remote.expect("flock f ex wait", "ok");
 }
 
 #[test]

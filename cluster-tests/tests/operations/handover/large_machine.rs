@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{Raise, open, program, wait_until};
+use cairn_cluster_tests::harness::{Raise, open, wait_until};
 use cairn_runtime::machine::TEST_MACHINE;
 
 use super::client::{BOUND, Client, small_cluster};
@@ -39,7 +39,7 @@ fn write_records(file: &File, stop: &AtomicBool) -> Vec<u8> {
 #[test]
 fn sixteen_fuse_threads_lose_no_write_in_a_handover_or_a_crash() {
     let (cluster, machine) = (small_cluster(), Some((TEST_MACHINE, "64,256")));
-    let mut client = Client::with_variable(&cluster, &program("cairn-mount"), machine, &["--supervise"]);
+    let mut client = Client::with_variable(&cluster, machine, &["--supervise"]);
     let files: [File; THREADS] = std::array::from_fn(|number| open(&client.point.join(number.to_string())));
     let stop = &AtomicBool::new(false);
     let written = scope(|scope| {
@@ -65,7 +65,7 @@ fn sixteen_fuse_threads_lose_no_write_in_a_handover_or_a_crash() {
 fn request_buffers_become_resident_when_a_file_is_opened_for_writing() {
     let (cluster, machine) = (small_cluster(), Some((TEST_MACHINE, "64,256")));
     fs::write(cluster.mount(1).join("file"), "").expect("write");
-    let client = Client::with_variable(&cluster, &program("cairn-mount"), machine, &[]);
+    let client = Client::with_variable(&cluster, machine, &[]);
     let (path, status) = (client.point.join("file"), format!("/proc/{}/status", client.pid()));
     let resident_kib = || -> usize {
         let status = fs::read_to_string(&status).expect("the client's status");

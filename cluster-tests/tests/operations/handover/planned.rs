@@ -1,15 +1,14 @@
 //! A planned handover keeps everything that applications have open, and the mount stays consistent with other mounts.
 
 use std::fs::{self, File};
-use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Locker, SharedMapping, errno, free_address, http, names, open, own_loopback, program,
-    released_programs, run, said, shell, wait_for, wait_until,
+    DevCluster, Locker, SharedMapping, errno, free_address, http, open, own_loopback, run, said, shell, wait_for,
+    wait_until,
 };
 use cairn_runtime::mount_control::Ending;
 use rustix::mount::{UnmountFlags, unmount};
@@ -20,7 +19,7 @@ use super::client::{BOUND, Client, signal, small_cluster, start};
 /// The number of entries in a directory whose listing takes several requests.
 const ENTRIES: usize = 1500;
 
-fn read(file: &File) -> String {
+pub(super) fn read(file: &File) -> String {
     let mut bytes = [0; 100];
     let length = file.read_at(&mut bytes, 0).expect("read");
     String::from_utf8_lossy(&bytes[..length]).into_owned()
@@ -230,185 +229,29 @@ fn a_mount_of_an_inode_keeps_its_root_when_the_directory_is_renamed() {
 }
 
 #[test]
-fn a_client_of_0_5_0_hands_its_mount_over_and_takes_it_back() {
-    hand_over_and_back("0.5.0");
-}
-
-#[test]
-fn a_client_of_0_4_0_hands_its_mount_over_and_takes_it_back() {
-    hand_over_and_back("0.4.0");
-}
-
-#[test]
-fn a_file_of_the_trash_stays_open_except_under_a_client_of_0_5_0() {
-    let (cluster, old) = (small_cluster(), released_programs("0.5.0").join("cairn-mount"));
+fn a_file_of_the_trash_stays_open() {
+    let (cluster, mut client) = start(&["--supervise"]);
     cluster.administer(&["trash", "set", "--keep", "24h", "--browse", "on"]);
-    // That release can take back only a mount that it has made.
-    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
-    client.wait_until_supervised();
-    client.install(&program("cairn-mount"));
-    client.reload();
     let (path, removed) = (client.point.join("file"), client.point.join(".cairn-trash/file"));
     fs::write(&path, "removed").expect("write");
     crate::trash::support::settle(&cluster, &client.point);
     fs::remove_file(&path).expect("unlink");
     let file = File::open(&removed).expect("open");
-    for replace in [Client::reload, |client: &mut Client| client.replace_by(|_, pid| signal(pid, Signal::KILL))] {
+    for replace in [Client::reload, Client::kill] {
         client.wait_until_supervised();
         replace(&mut client);
         assert_eq!(read(&file), "removed");
     }
-    client.wait_until_supervised();
-    client.install(&old);
-    client.reload();
-    assert_eq!(errno(file.read_at(&mut [0], 0)), Some(libc::ESTALE));
-    assert_eq!(errno(File::open(&removed)), Some(libc::ENOENT));
 }
 
 /// The layout of SETXATTR depends on a capability that is fixed when the mount is made.
 #[test]
-fn setxattr_works_after_a_handover_and_a_client_of_0_5_0_refuses_a_mount_with_the_new_layout() {
-    let (old, new) = (released_programs("0.5.0").join("cairn-mount"), program("cairn-mount"));
-    for maker in [&old, &new] {
-        let cluster = small_cluster();
-        let mut client = Client::of_program(&cluster, maker, None, &["--supervise"]);
-        client.wait_until_supervised();
-        client.install(&new);
-        client.reload();
-        assert!(client.runs(&new));
-        if maker == &new {
-            client.wait_until_supervised();
-            client.install(&old);
-            let (status, text) = client.try_reload();
-            assert!(status != 0 && text.contains("FUSE capabilities"), "{text}");
-            client.install(&new);
-        }
-        let script = "install -m 2755 -o 1000 -g 7 /dev/null file
-            setpriv --reuid 1000 --regid 1000 --clear-groups setfacl -m u:9:r file";
-        run(&mut shell(&client.point, script));
-        let stored = fs::metadata(cluster.mount(1).join("file")).expect("stat");
-        assert_eq!(stored.mode() & 0o7777, 0o755, "the owner is not in the group");
-    }
-}
-
-fn hand_over_and_back(release: &str) {
-    let (cluster, old, new) = (small_cluster(), released_programs(release).join("cairn-mount"), program("cairn-mount"));
-    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
-    keeps_everything(&cluster, &mut client, |client| {
-        for build in [&new, &old, &new] {
-            client.wait_until_supervised();
-            client.install(build);
-            client.reload();
-            assert!(client.runs(build));
-        }
-    });
-}
-
-/// The two programs take turns, so each of them reads the journal of the other.
-#[test]
-fn a_client_of_0_5_0_and_todays_keep_each_others_changes_locks_and_deleted_files_after_crashes() {
-    let (cluster, old, new) = (small_cluster(), released_programs("0.5.0").join("cairn-mount"), program("cairn-mount"));
-    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
-    let (here, there) = (client.point.clone(), cluster.mount(1));
-    let mut holder = Locker::with("f", "w", &here.join("locked"));
-    holder.expect("posix f wr 0 10 try", "ok");
-    holder.expect("flock f ex try", "ok");
-    let [written, unlinked] = ["written", "unlinked"].map(|name| open(&here.join(name)));
-    let mut log = File::options().append(true).create(true).open(here.join("log")).expect("open");
-    fs::remove_file(here.join("unlinked")).expect("unlink");
-
-    // A client may store its changes before it is killed, so one round in each direction might not test the journal.
-    for (round, successor) in [&new, &old, &new, &old, &new].into_iter().enumerate() {
-        let (text, large) = (round.to_string(), round.to_string().repeat(300_000));
-        let directory = here.join(&text);
-        client.wait_until_supervised();
-        client.install(successor);
-        client.replace_by(|_, pid| {
-            // The client changes a directory that it has created without asking the leader.
-            fs::create_dir(&directory).expect("mkdir");
-            for (name, contents) in [("draft", &text), ("obsolete", &text), ("large", &large)] {
-                fs::write(directory.join(name), contents).expect("write");
-            }
-            fs::rename(directory.join("draft"), directory.join("small")).expect("rename");
-            fs::remove_file(directory.join("obsolete")).expect("unlink");
-            for file in [&written, &unlinked] {
-                file.write_all_at(text.as_bytes(), round as u64).expect("write");
-            }
-            log.write_all(text.as_bytes()).expect("append");
-            signal(pid, Signal::KILL);
-        });
-        assert!(client.runs(successor));
-        for file in [&written, &unlinked, &log, &File::open(&directory).expect("open")] {
-            file.sync_all().expect("nothing is lost");
-        }
-        let stored = |name: &str| fs::read_to_string(there.join(&text).join(name)).expect("read");
-        assert_eq!(names(&there.join(&text)), ["large", "small"]);
-        assert!(stored("small") == text && stored("large") == large, "round {round} has stored other bytes");
-    }
-
-    let stored = |name: &str| fs::read_to_string(there.join(name)).expect("read");
-    assert_eq!([stored("written"), stored("log"), read(&unlinked)], ["01234"; 3]);
-    let mut remote = Locker::with("f", "w", &there.join("locked"));
-    remote.refused("posix f wr 0 10 try", libc::EAGAIN);
-    remote.refused("flock f sh try", libc::EAGAIN);
-    holder.expect("close f", "ok");
-    remote.expect("posix f wr 0 10 wait", "ok");
-    remote.expect("flock f ex wait", "ok");
-}
-
-#[test]
-fn a_client_of_0_4_0_that_crashes_after_an_upgrade_keeps_its_buffered_changes() {
-    let (cluster, old, new) = (small_cluster(), released_programs("0.4.0").join("cairn-mount"), program("cairn-mount"));
-    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
-    let file = open(&client.point.join("open"));
-    client.install(&new);
-    // In the second round, the supervisor of the release replaces today's client.
-    for (offset, text) in [(0, "one"), (3, " two")] {
-        client.wait_until_supervised();
-        file.write_all_at(text.as_bytes(), offset).expect("write");
-        client.kill();
-        assert!(client.runs(&new));
-        file.sync_all().expect("fsync");
-    }
-    assert_eq!(fs::read_to_string(cluster.mount(1).join("open")).expect("read"), "one two");
-}
-
-/// Only this release has version 1 of the journal.
-#[test]
-fn a_client_of_0_3_0_hands_its_mount_over_but_cannot_take_it_back() {
-    let (cluster, old, new) = (small_cluster(), released_programs("0.3.0").join("cairn-mount"), program("cairn-mount"));
-    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
-    keeps_everything(&cluster, &mut client, |client| {
-        client.install(&new);
-        client.reload();
-    });
-    assert!(client.runs(&new));
-
-    let (file, pid) = (open(&client.point.join("open")), client.pid());
-    file.write_all_at(b"one", 0).expect("write");
-    client.install(&old);
-    let (status, text) = client.try_reload();
-    assert!(status != 0 && text.contains("but this program reads version 1"), "{text}");
-    assert_eq!(client.pid(), pid);
-
-    // The supervisor of the release also replaces today's client after a crash.
-    client.install(&new);
-    client.wait_until_supervised();
-    file.sync_all().expect("fsync");
-    client.kill();
-    file.write_all_at(b" two", 3).and_then(|()| file.sync_all()).expect("write");
-    assert_eq!(fs::read_to_string(cluster.mount(1).join("open")).expect("read"), "one two");
-}
-
-#[test]
-fn a_client_of_0_3_0_that_crashes_after_an_upgrade_is_replaced() {
-    let (cluster, old, new) = (small_cluster(), released_programs("0.3.0").join("cairn-mount"), program("cairn-mount"));
-    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
-    let file = open(&client.point.join("open"));
-    file.write_all_at(b"one", 0).and_then(|()| file.sync_all()).expect("write");
-    client.install(&new);
-    client.kill();
-    assert!(client.runs(&new));
-    file.write_all_at(b" two", 3).and_then(|()| file.sync_all()).expect("write");
-    assert_eq!(fs::read_to_string(cluster.mount(1).join("open")).expect("read"), "one two");
+fn setxattr_works_after_a_handover() {
+    let (cluster, mut client) = start(&[]);
+    client.reload();
+    let script = "install -m 2755 -o 1000 -g 7 /dev/null file
+        setpriv --reuid 1000 --regid 1000 --clear-groups setfacl -m u:9:r file";
+    run(&mut shell(&client.point, script));
+    let stored = fs::metadata(cluster.mount(1).join("file")).expect("stat");
+    assert_eq!(stored.mode() & 0o7777, 0o755, "the owner is not in the group");
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 use std::thread::scope;
 
-use cairn_cluster_tests::harness::{Locker, open, said, wait_until};
+use cairn_cluster_tests::harness::{Locker, any_file_contains, errno, open, said, wait_until};
 use cairn_runtime::mount_control::{self, Channel, Outcome, Request};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::Signal;
@@ -117,6 +117,34 @@ fn a_client_continues_after_every_kind_of_refusal() {
     remote.expect("posix f un 20 10 try", "ok");
     waiter.wakes("ok");
     assert_eq!(client.sessions(), 1);
+}
+
+#[test]
+fn a_client_of_another_protocol_keeps_its_mount_and_its_buffered_data_is_saved_if_it_dies() {
+    let cluster = small_cluster();
+    let recovery = cluster.outside().join("recovery");
+    let mut client = Client::start(&cluster, &["--supervise", "--recovery-dir", &recovery.to_string_lossy()]);
+    let (file, pid) = (open(&client.point.join("file")), client.pid());
+    // The description of the mount now begins like that of release 0.6.0, whose journal has today's format.
+    let description = File::from(client.hold_mount().0.into_descriptors().swap_remove(1));
+    description.write_all_at(b"cairn-mount/1\n", 0).expect("write");
+
+    let remedy = "only within one protocol; unmount the file system, and mount it again";
+    let (status, text) = client.try_reload();
+    assert!(status == 3 && text.contains(remedy), "{text}");
+    let refusal = client.runtime.block_on(mount_control::reload(&client.socket)).expect_err("the successor refuses");
+    assert!(refusal.to_string().contains(remedy), "{refusal}");
+    file.write_all_at(b"stored", 0).and_then(|()| file.sync_all()).expect("the client continues");
+    assert_eq!(client.pid(), pid);
+
+    let _stopped = cluster.freeze("chunk1");
+    file.write_all_at("buffered".repeat(20_000).as_bytes(), 6).expect("a buffered write");
+    signal(pid, Signal::KILL);
+    assert_eq!(client.exit_status(), Some(78));
+    assert!(matches!(errno(file.sync_all()), Some(libc::ENOTCONN | libc::ECONNABORTED)));
+    assert!(any_file_contains(&recovery, "bufferedbuffered"));
+    let log = client.log();
+    assert!(log.contains("written data could not be committed and is lost"), "{log}");
 }
 
 #[test]

@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use cairn_client::kernel::kernel_timeouts::KernelWait;
-use cairn_proto::protocol::locks::LockKind;
 use cairn_runtime::backoff::Backoff;
 use cairn_runtime::blocking;
 use serde::{Deserialize, Serialize};
@@ -26,9 +25,8 @@ const SLEEP_TIMEOUT: Duration = Duration::from_secs(5);
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 const LATER_SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_CHECKS: u32 = 100;
-/// The system call numbers of flock, fcntl and fcntl64 for 32-bit applications on x86 and ARM. Native system calls with
+/// The system call numbers of fcntl and fcntl64 for 32-bit applications on x86 and ARM. Native system calls with
 /// the same numbers do not acquire locks, so a lock request cannot be attributed to the wrong call.
-const FLOCK_32: i64 = 143;
 const FCNTL_32: [i64; 2] = [55, 221];
 /// The numbers of rename, renameat and renameat2 on x86-64, ARM64, x86 and ARM. A wrong match costs only a repeated call.
 const RENAMES: [i64; 9] = [82, 264, 316, 38, 276, 302, 353, 329, 382];
@@ -47,9 +45,9 @@ impl CallerTask {
         Self(number)
     }
 
-    /// Returns the kind of lock that the thread is requesting, if the client can see its system call.
-    pub(crate) async fn lock_kind(self) -> Option<LockKind> {
-        lock_kind_of(&self.system_call().await?)
+    /// Returns whether the thread is known to request an open file description lock.
+    pub(crate) async fn requests_ofd_lock(self) -> bool {
+        self.system_call().await.is_some_and(|line| is_ofd_lock(&line))
     }
 
     /// Returns whether the thread may be renaming, if the client can see its system call.
@@ -172,21 +170,13 @@ fn is_page_fault(line: &str) -> bool {
 }
 
 /// Parses a line of /proc/TID/syscall, which contains the system call number followed by the arguments.
-fn lock_kind_of(line: &str) -> Option<LockKind> {
+fn is_ofd_lock(line: &str) -> bool {
     let mut words = line.split_ascii_whitespace();
-    let number = words.next()?.parse::<i64>().ok()?;
+    let number = words.next().and_then(|word| word.parse::<i64>().ok());
     let command = words.nth(1).and_then(|word| u64::from_str_radix(word.trim_start_matches("0x"), 16).ok());
-    if number == libc::SYS_flock || number == FLOCK_32 {
-        return Some(LockKind::Flock);
-    }
-    match command {
-        Some(command) if number == libc::SYS_fcntl || FCNTL_32.contains(&number) => {
-            // Only the lower 32 bits of the command are significant.
-            let is_ofd = OFD_COMMANDS.contains(&(command & u64::from(u32::MAX)));
-            Some(if is_ofd { LockKind::Ofd } else { LockKind::Posix })
-        }
-        _ => None,
-    }
+    // Only the lower 32 bits of the command are significant.
+    number.is_some_and(|number| number == libc::SYS_fcntl || FCNTL_32.contains(&number))
+        && command.is_some_and(|command| OFD_COMMANDS.contains(&(command & u64::from(u32::MAX))))
 }
 
 /// The signal masks of a thread, with one bit per signal.
@@ -215,18 +205,16 @@ impl Signals {
 
 #[cfg(test)]
 mod tests {
-    use super::{lock_kind_of as call, *};
+    use super::*;
 
     #[test]
     fn calls_are_told_apart() {
         let (flock, fcntl) = (libc::SYS_flock, libc::SYS_fcntl);
-        assert_eq!(call(&format!("{flock} 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockKind::Flock));
-        assert_eq!(call(&format!("{fcntl} 0x3 0x6 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockKind::Posix));
-        assert_eq!(call(&format!("{fcntl} 0x3 0x7 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockKind::Posix));
-        assert_eq!(call(&format!("{fcntl} 0x3 0x26 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n")), Some(LockKind::Ofd));
-        assert_eq!(call("143 0x3 0x2 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockKind::Flock));
-        assert_eq!(call("221 0x3 0x25 0x0 0x0 0x0 0x0 0xffd 0xf7\n"), Some(LockKind::Ofd));
-        assert_eq!(["running\n", "-1 0x7ffd 0x7f0e\n", ""].map(call), [None; 3]);
+        let call =
+            |(number, command)| is_ofd_lock(&format!("{number} 0x3 {command:#x} 0x7ffd 0x0 0x0 0x0 0x7ffd 0x7f0e\n"));
+        assert_eq!([(fcntl, 0x26), (221, 0x25)].map(call), [true; 2]);
+        assert_eq!([(fcntl, 0x6), (fcntl, 0x7), (flock, 0x2), (flock, 0x26), (143, 0x2)].map(call), [false; 5]);
+        assert_eq!(["running\n", "-1 0x7ffd 0x7f0e\n", ""].map(is_ofd_lock), [false; 3]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! gets a signal, and does not say which signal it is. The FUSE library repeats it until the request has its response.
 
 use std::collections::HashMap;
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -14,14 +15,6 @@ use super::caller_task::CallerTask;
 #[derive(Default)]
 pub(crate) struct Interrupts(Mutex<HashMap<u64, oneshot::Sender<()>>>);
 
-struct Waiting<'i>(&'i Interrupts, u64);
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.0.lock().remove(&self.1);
-    }
-}
-
 impl Interrupts {
     pub(crate) fn deliver(&self, unique: u64) {
         self.0.lock().remove(&unique);
@@ -31,7 +24,7 @@ impl Interrupts {
     pub(crate) fn signaled(&self, unique: u64) -> impl Future<Output = ()> {
         let (sender, delivered) = oneshot::channel();
         self.0.lock().insert(unique, sender);
-        let waiting = Waiting(self, unique);
+        let waiting = DropGuard::new(unique, move |unique| self.deliver(unique));
         delivered.map(move |_| drop(waiting))
     }
 

@@ -4,10 +4,8 @@
 
 use std::ffi::OsStr;
 
-use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::RenameMode;
 use fuser::{Errno, INodeNo, Owner, RenameFlags, ReplyEmpty};
 use tokio::time::{sleep_until, timeout_at};
@@ -68,16 +66,7 @@ impl FuseAdapter {
                 let back = is_exchange.then(|| kernel.begin_move((new.0, &new.1), old.0));
                 [kernel.begin_move((old.0, &old.1), new.0), back.flatten()]
             };
-            match (Box::pin(filesystem.names.rename_after(caller, from, to, mode, begin)).await, mode) {
-                // Only EINVAL tells the caller that a flag is not supported.
-                (Err(error), RenameMode::Whiteout { .. })
-                    if error.is_unsupported() || matches!(error, ClientError::Protocol { .. }) =>
-                {
-                    tracing::warn!(%error, "RENAME_WHITEOUT, and thus the upper layer of overlayfs, needs feature level 7");
-                    Err(FsError::Invalid.into())
-                }
-                (result, _) => result,
-            }
+            Box::pin(filesystem.names.rename_after(caller, from, to, mode, begin)).await
         };
         let (in_flight, calls) = (self.in_flight.clone(), self.kernel.moved.calls.clone());
         // The kernel moves the entries only after a successful response.

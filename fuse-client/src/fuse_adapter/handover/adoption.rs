@@ -11,7 +11,6 @@ use cairn_client::handover::{Journal, WatchedWrite};
 use fuser::{Config, InitFlags, Request, Session};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
-use crate::fuse_adapter::caches::notifier::message;
 use crate::fuse_adapter::mounting::abilities::Agreement;
 
 /// The opcode of FUSE_INIT, and the size of that request with its header.
@@ -19,8 +18,6 @@ const INIT: u32 = 26;
 const INIT_BYTES: usize = 104;
 /// The major version of the FUSE protocol.
 const MAJOR: u32 = 7;
-/// FUSE_NOTIFY_RESEND (Linux 6.9).
-const NOTIFY_RESEND: i32 = 7;
 /// FUSE_UNIQUE_RESEND, which the kernel sets in the number of a request that it sends again.
 const UNIQUE_RESEND: u64 = 1 << 63;
 
@@ -54,12 +51,6 @@ fn init_request(agreement: Agreement) -> Vec<u8> {
     let mut request: Vec<u8> = header.into_iter().chain(body).flat_map(u32::to_ne_bytes).collect();
     request.resize(INIT_BYTES, 0);
     request
-}
-
-/// Makes the kernel queue all requests again that a dead client has read and not answered.
-pub(crate) fn resend_requests(device: BorrowedFd<'_>) -> io::Result<()> {
-    rustix::io::write(device, &message(NOTIFY_RESEND, 0, &[]))?;
-    Ok(())
 }
 
 /// Starts to record the outcome of a WRITE, or takes over what a dead client has recorded. Returns `None` if that client

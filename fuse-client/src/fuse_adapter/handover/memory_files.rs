@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
-use cairn_client::filesystem::locks::owners::LockCall;
 use cairn_proto::codec;
+use cairn_proto::protocol::PROTOCOL;
 use cairn_runtime::held_mount::HeldMount;
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use serde::{Deserialize, Serialize};
@@ -17,9 +17,19 @@ use crate::fuse_adapter::mounting::abilities::Agreement;
 use crate::fuse_adapter::overlayfs::overlays::UpperLayers;
 use crate::fuse_adapter::xattrs::no_replace::NoReplaceThreads;
 
-/// The first bytes of the description. The number is the version of the formats of all files except the journal and the
-/// session's record, which have their own versions.
-const FORMAT: &[u8] = b"cairn-mount/1\n";
+/// The running client and this program cannot serve the same mount.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the file system was mounted by a client of another protocol than this program (release {}, {PROTOCOL}), and a \
+     mount is handed over only within one protocol; unmount the file system, and mount it again",
+    env!("CARGO_PKG_VERSION")
+)]
+pub struct OtherProtocol;
+
+/// Fails with [`OtherProtocol`] unless this program could take the mount over.
+pub fn check_protocol(held: HeldMount) -> io::Result<()> {
+    MemoryFiles::of(held)?.1.description().map(drop)
+}
 
 /// The facts about a mount that never change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +76,7 @@ impl MemoryFiles {
     /// Splits the descriptors of a mount into the FUSE connection and the files.
     pub(super) fn of(held: HeldMount) -> io::Result<(OwnedFd, Self)> {
         let [device, description, suspension, threads, journal] =
-            <[OwnedFd; 5]>::try_from(held.into_descriptors()).map_err(|_| unknown_format())?;
+            <[OwnedFd; 5]>::try_from(held.into_descriptors()).map_err(|_| other_protocol())?;
         let [description, suspension, threads, journal] = [description, suspension, threads, journal].map(File::from);
         Ok((device, Self { description, suspension, threads, journal }))
     }
@@ -96,27 +106,25 @@ impl MemoryFiles {
         }
     }
 
-    /// Writes the description. This happens once, before any other process gets the files.
+    /// Writes the description after a line with the protocol, which determines the formats of all files. This happens
+    /// once, before any other process gets the files.
     pub(super) fn describe(&self, description: &Description) -> io::Result<()> {
         let encoded = codec::encode(description).map_err(io::Error::other)?;
-        self.description.write_all_at(&[FORMAT, &encoded].concat(), 0)
+        self.description.write_all_at(&[format!("{PROTOCOL}\n").into_bytes(), encoded].concat(), 0)
     }
 
     /// Reads the description.
     pub(super) fn description(&self) -> io::Result<Description> {
         let bytes = read_all(&self.description)?;
-        bytes.strip_prefix(FORMAT).and_then(|rest| codec::decode(rest).ok()).ok_or_else(unknown_format)
+        let encoded = bytes.strip_prefix(format!("{PROTOCOL}\n").as_bytes()).ok_or_else(other_protocol)?;
+        codec::decode(encoded).map_err(io::Error::other)
     }
 
-    /// Writes the parts of a suspension, each after its length. The third part names the system call of each waiting
-    /// lock, if there are any. Release 0.4.0 neither writes nor reads it.
+    /// Writes the parts of a suspension, each after its length.
     pub(super) fn suspend(&self, Suspension { waiting_locks, session }: &Suspension) -> io::Result<()> {
-        let calls = Vec::from_iter(waiting_locks.iter().map(|waiting| waiting.asked.call));
         let locks = codec::encode(waiting_locks).map_err(io::Error::other)?;
-        let encoded_calls = codec::encode(&calls).map_err(io::Error::other)?;
-        let parts = [&locks[..], session].into_iter().chain((!calls.is_empty()).then_some(&encoded_calls[..]));
-        let parts = parts.map(|part| [&(part.len() as u64).to_le_bytes(), part].concat());
-        self.suspension.write_all_at(&Vec::from_iter(parts).concat(), 0)
+        let parts = [&locks[..], session].map(|part| [&(part.len() as u64).to_le_bytes(), part].concat());
+        self.suspension.write_all_at(&parts.concat(), 0)
     }
 
     /// Reads the suspension. Returns `None` if there is none, or if the client died while it was writing it.
@@ -124,12 +132,8 @@ impl MemoryFiles {
         let bytes = read_all(&self.suspension)?;
         let parse = || {
             let (locks, rest) = split_part(&bytes)?;
-            let (session, rest) = split_part(rest)?;
-            let mut waiting_locks: Vec<WaitingLock> = codec::decode(locks).ok()?;
-            let calls: Vec<LockCall> =
-                if rest.is_empty() { Vec::new() } else { codec::decode(split_part(rest)?.0).ok()? };
-            waiting_locks.iter_mut().zip(calls).for_each(|(waiting, call)| waiting.asked.call = call);
-            Some(Suspension { waiting_locks, session: session.to_vec() })
+            let (session, _) = split_part(rest)?;
+            Some(Suspension { waiting_locks: codec::decode(locks).ok()?, session: session.to_vec() })
         };
         Ok(parse())
     }
@@ -152,9 +156,8 @@ fn read_all(file: &File) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn unknown_format() -> io::Error {
-    let reason = "this version cannot read the state of the mount; use a newer version, or unmount and mount again";
-    io::Error::new(ErrorKind::InvalidData, reason)
+fn other_protocol() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, OtherProtocol)
 }
 
 #[cfg(test)]
@@ -175,28 +178,16 @@ mod tests {
     }
 
     #[test]
-    fn the_calls_of_waiting_locks_follow_the_format_of_0_4_0() {
-        let files = MemoryFiles::create().unwrap();
-        // One request, whose numbers are all 0 except for its own.
-        let former = codec::encode(&vec![(7_u64, (0_u32, [0_u64; 5], 0_u32), true)]).unwrap();
-        let mut waiting_locks: Vec<WaitingLock> = codec::decode(&former).unwrap();
-        waiting_locks[0].asked.call = LockCall::Flock;
-        files.suspend(&Suspension { waiting_locks, session: Vec::new() }).unwrap();
-        assert_eq!(split_part(&read_all(&files.suspension).unwrap()).unwrap().0, former);
-        let call = || files.suspension().unwrap().unwrap().waiting_locks[0].asked.call;
-        assert_eq!(call(), LockCall::Flock);
-        files.suspension.set_len(16 + former.len() as u64).unwrap();
-        assert_eq!(call(), LockCall::Unknown);
-    }
-
-    #[test]
-    fn another_format_is_refused() {
+    fn another_protocol_is_refused() {
         let files = MemoryFiles::create().unwrap();
         let description = Description { agreement: Agreement::default(), device: None, root: "--folder /".to_owned() };
         files.describe(&description).unwrap();
         assert_eq!(files.description().unwrap(), description);
-        files.description.write_all_at(b"cairn-mount/2", 0).unwrap();
-        assert!(files.description().unwrap_err().to_string().contains("use a newer version"));
+        // Releases up to 0.6.0 write the first of these lines.
+        for line in ["cairn-mount/1\n".to_owned(), format!("{PROTOCOL}0\n")] {
+            files.description.write_all_at(line.as_bytes(), 0).unwrap();
+            assert!(files.description().unwrap_err().downcast::<OtherProtocol>().is_ok(), "{line}");
+        }
     }
 
     #[test]

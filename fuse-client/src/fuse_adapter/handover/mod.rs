@@ -13,6 +13,7 @@ mod successor;
 mod transferable;
 
 pub use self::control::{Control, Order};
+pub use self::memory_files::{OtherProtocol, check_protocol};
 pub use self::socket::check_is_free;
 pub use self::successor::{TakeOverError, has_changes, save_changes, take_over};
 pub use self::transferable::{Transferable, mount_transferable};

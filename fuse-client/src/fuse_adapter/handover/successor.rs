@@ -111,6 +111,7 @@ pub async fn take_over(
 }
 
 /// Saves the buffered changes of a mount that its holder has given up. The parent process has passed the descriptors.
+/// Only the journal is read, so the client may have spoken another protocol.
 pub async fn save_changes(settings: &MountSettings) -> io::Result<()> {
     let files = passed_files()?;
     let _lock = wait_for_lock(&files).await?;

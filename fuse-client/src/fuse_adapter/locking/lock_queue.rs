@@ -17,7 +17,6 @@ use cairn_client::lifecycle::request::{Admission, Request, Wait};
 use cairn_client::lifecycle::serving::Serving;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::locks::LockKind;
 use fuser::{Errno, ReplyEmpty};
 use futures::FutureExt;
 use futures::future::join;
@@ -136,14 +135,14 @@ impl LockQueue {
                 core = admission.core() => core?,
                 () = &mut ended => return Ok(Locked::Interrupted),
             };
-            let lock = asked.lock(&filesystem, write).await?;
+            let lock = asked.lock(&filesystem, write)?;
             let result = filesystem.lock_waiting(request, asked.handle, lock, &mut ended).await;
             // The recovery releases a lock that the cluster may have granted, so the wait can begin again.
             if matches!(result, Err(ClientError::SessionEnded { .. })) && filesystem.has_lost_its_session() {
                 continue;
             }
             // Linux reports no deadlock to an OFD lock, because another thread may still release the open file's locks.
-            if result != Err(FsError::Deadlock.into()) || asked.task.lock_kind().await != Some(LockKind::Ofd) {
+            if result != Err(FsError::Deadlock.into()) || !asked.task.requests_ofd_lock().await {
                 return result;
             }
             if tokio::time::timeout(DEADLOCK_PAUSE, &mut ended).await.is_ok() {

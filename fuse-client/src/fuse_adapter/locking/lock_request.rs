@@ -1,10 +1,11 @@
-//! Translates the kernel's lock requests into the cluster's terms.
+//! Translates the kernel's lock requests into the cluster's terms. A `flock` lock belongs to its handle, and an `fcntl`
+//! lock to the owner that the kernel names, which is a process or an open file. The client need not know which of the
+//! two it is.
 
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
-use cairn_client::filesystem::locks::owners::{LockCall, LockOrigin};
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::locks::{LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use fuser::{FileHandle, INodeNo};
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +15,7 @@ use crate::fuse_adapter::dispatch::Call;
 /// A request to acquire, release or test a lock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct KernelLockRequest {
-    /// A handover passes this field on separately, because release 0.4.0 does not know it.
-    #[serde(skip)]
-    pub(crate) call: LockCall,
+    pub(crate) owner: LockOwner,
     pub(crate) task: CallerTask,
     pub(crate) inode: InodeId,
     pub(crate) handle: u64,
@@ -37,29 +36,23 @@ impl KernelLockRequest {
         pid: u32,
     ) -> Self {
         let (task, range) = (call.task(), LockRange { start, end });
-        Self { call: LockCall::Fcntl, task, inode: InodeId(ino.0), handle: fh.0, kernel_owner: owner.0, range, pid }
+        let (kernel_owner, owner) = (owner.0, LockOwner { kind: LockKind::Posix, id: owner.0 });
+        Self { owner, task, inode: InodeId(ino.0), handle: fh.0, kernel_owner, range, pid }
     }
 
     pub(crate) fn flock(call: &Call, file: (INodeNo, FileHandle), owner: fuser::LockOwner, pid: u32) -> Self {
-        Self { call: LockCall::Flock, ..Self::fcntl(call, file, owner, (0, LockRange::LAST), pid) }
+        let asked = Self::fcntl(call, file, owner, (0, LockRange::LAST), pid);
+        Self { owner: LockOwner { kind: LockKind::Flock, id: asked.handle }, ..asked }
     }
 
-    /// Returns the owner. Fails with ESTALE if the open file was lost with an earlier session. The application would
-    /// otherwise believe that it has held its lock throughout, and closing the file would not release a new lock.
-    pub(crate) async fn owner(&self, filesystem: &Filesystem, unlocks: bool) -> Result<LockOwner, ClientError> {
-        filesystem.handles.handle(self.handle)?;
-        Ok(filesystem.lock_owner(self.origin(unlocks), self.task.lock_kind()).await)
+    /// Fails with ESTALE if the open file was lost with an earlier session. The application would otherwise believe
+    /// that it has held its lock throughout, and closing the file would not release a new lock.
+    pub(crate) fn check(&self, filesystem: &Filesystem) -> Result<(), ClientError> {
+        filesystem.handles.handle(self.handle).map(drop)
     }
 
-    pub(crate) fn origin(&self, unlocks: bool) -> LockOrigin {
-        let Self { inode, handle, kernel_owner, pid, .. } = *self;
-        // A `flock` always covers the whole file.
-        let call = if self.range == LockRange::WHOLE { self.call } else { LockCall::Fcntl };
-        LockOrigin { call, inode, handle, kernel_owner, pid: (!unlocks).then_some(pid) }
-    }
-
-    pub(crate) async fn lock(&self, filesystem: &Filesystem, write: bool) -> Result<LockRequest, ClientError> {
-        let owner = self.owner(filesystem, false).await?;
-        Ok(LockRequest { inode: self.inode, owner, range: self.range, write, pid: self.pid })
+    pub(crate) fn lock(&self, filesystem: &Filesystem, write: bool) -> Result<LockRequest, ClientError> {
+        let Self { inode, owner, range, pid, .. } = *self;
+        self.check(filesystem).map(|()| LockRequest { inode, owner, range, write, pid })
     }
 }

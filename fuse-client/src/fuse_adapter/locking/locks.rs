@@ -27,7 +27,7 @@ impl FuseAdapter {
             return self.run(call, move |admission| queue.wait(admission, request, waiting), respond, drop);
         }
         // The `Filesystem` releases a lock that is granted after this work has been canceled.
-        let work = async move |core: Core| core.lock(request, asked.handle, asked.lock(&core, write).await?).await;
+        let work = async move |core: Core| core.lock(request, asked.handle, asked.lock(&core, write)?).await;
         self.perform(call, work, |result| reply_empty(reply, result));
     }
 
@@ -37,8 +37,9 @@ impl FuseAdapter {
             return reply.ok();
         }
         let work = async move |core: Core| {
-            core.locks.unlock_lost(asked.origin(true), asked.range);
-            core.locks.unlock(request, asked.inode, asked.owner(&core, true).await?, asked.range).await
+            core.locks.unlock_lost(asked.inode, asked.owner, asked.range);
+            asked.check(&core)?;
+            core.locks.unlock(request, asked.inode, asked.owner, asked.range).await
         };
         self.perform(call, work, |result| reply_empty(reply, result));
     }
@@ -52,7 +53,7 @@ impl FuseAdapter {
         }
         let request = call.caller.request;
         let work = async move |core: Core| {
-            core.locks.lock_in_the_way(request, asked.lock(&core, kind == LockType::Write).await?).await
+            core.locks.lock_in_the_way(request, asked.lock(&core, kind == LockType::Write)?).await
         };
         self.perform(call.on_runtime(), work, move |result| match result {
             Ok(None) => reply.locked(asked.range.start, asked.range.end, LockType::Unlock, 0),

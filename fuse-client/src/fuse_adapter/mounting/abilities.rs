@@ -159,7 +159,6 @@ impl Abilities {
                 "idmap needs Linux 6.12 or later, and a mount by root or with allow_other; otherwise omit the option",
             ));
         }
-        // Only the agreement keeps a successor of release 0.5.0 from letting such a kernel cache entries.
         if may_ignore_invalid_names(&rustix::system::uname().release().to_string_lossy(), config.kernel_abi().1) {
             tracing::info!("the kernel will not cache directory entries, because it may ignore their invalidation");
             used.remove(InitFlags::FUSE_HAS_EXPIRE_ONLY);

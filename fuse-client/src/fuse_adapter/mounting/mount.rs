@@ -119,7 +119,7 @@ fn serve(
     // This must precede the first read, and should be close to it. Before Linux 6.12.96, 6.18.39 and 7.1.4, the kernel
     // uses freed memory if the caller of an interrupted request is killed in between.
     if has_crashed {
-        adoption::resend_requests(connection.as_fd())?;
+        session.notifier().resend()?;
     }
     let (session, path) = (Some(session.spawn()?), path.to_owned());
     Ok(Mounted {

@@ -124,10 +124,6 @@ pub trait Backend: Send + Sync + 'static {
     fn transport(&self) -> Option<Arc<dyn Transport>> {
         self.chunks().map(ChunkClient::transport)
     }
-    /// Notifies the leader that this client is still uploading file data that another client is waiting for.
-    async fn still_sending(&self) -> Result<(), ClientError> {
-        self.metadata().still_sending().await
-    }
     /// Returns the client of the metadata group.
     fn metadata(&self) -> &MetadataClient;
 

@@ -15,6 +15,9 @@ use crate::disk_cache::DiskCache;
 use crate::lease::CacheLimits;
 use crate::xattrs::origin::Origin;
 
+/// The smallest write buffer that a user may choose, in MiB.
+pub const MIN_DIRTY_LIMIT_MIB: u64 = 8;
+
 /// Whether reads update access times. A remount may change the setting, and all clones share it.
 #[derive(Clone, Debug)]
 pub struct Relatime(Option<Arc<AtomicBool>>);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_client::settings::MIN_DIRTY_LIMIT_MIB;
 use cairn_runtime::unit::Unit;
 use cairn_runtime::{cache_options, rate_options};
 use tonic::Status;
@@ -19,7 +20,7 @@ const IDMAP_FLAG: &str = "--idmap";
 /// The mount options, parameters and volume attributes that limit a rate.
 pub(crate) const LIMITS: [&str; 3] = ["read_limit", "write_limit", "op_limit"];
 /// The mount options that set a client's memory, in MiB, each with its minimum.
-const MEMORY_OPTIONS: [(&str, u64); 2] = [("dirty_limit_mib", 8), ("read_memory_mib", 1)];
+const MEMORY_OPTIONS: [(&str, u64); 2] = [("dirty_limit_mib", MIN_DIRTY_LIMIT_MIB), ("read_memory_mib", 1)];
 /// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
 const OPTIONS: [(&str, Option<&str>); 15] = [
     ("ro", Some(READ_ONLY)),

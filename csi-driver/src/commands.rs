@@ -37,11 +37,11 @@ use crate::{controller, mounts, node};
 pub(crate) async fn run(command: Command) -> Result<(), Error> {
     match command {
         Command::Controller(arguments) => {
-            let (signal, session) = (begin(&arguments.common)?, Arc::new(Session::default()));
+            let (begun, session) = (begin(&arguments.common)?, Arc::new(Session::default()));
             // The sidecars exit unless they can connect within 30 s, and joining can take minutes.
             let (endpoint, listener) = SocketFile::listen(&arguments.service.endpoint)?;
             controller::start(identity(&arguments.service), session.clone()).serve(listener);
-            let Some(role) = Role::join(&arguments.common, signal).await? else { return Ok(()) };
+            let Some(role) = Role::join(&arguments.common, begun).await? else { return Ok(()) };
             session.start(&role.config, "csi-controller")?;
             let watched = session.clone();
             ready_if(&role.health, move || watched.is_open(), "the controller has no session with the cluster");
@@ -75,14 +75,20 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
     }
 }
 
+/// The signal that stops a role, and its configuration unless it joins with a token.
+type Begun = (StopSignal, Option<(PathBuf, NodeConfig)>);
+
 /// Starts the log and the handling of signals. A broken configuration fails here, before any socket is replaced.
-fn begin(common: &Common) -> Result<StopSignal, Error> {
+fn begin(common: &Common) -> Result<Begun, Error> {
     let signal = StopSignal::install().map_err(Error::io("handle the signals of", Path::new("cairn-csi")))?;
     telemetry::init("cairn-csi", &common.node_name());
-    if let (Some(file), None) = (&common.config, &common.token_file) {
-        config::load(file)?;
-    }
-    Ok(signal)
+    let file = common.config.clone().filter(|_| common.token_file.is_none());
+    Ok((signal, file.map(load).transpose()?))
+}
+
+fn load(file: PathBuf) -> Result<(PathBuf, NodeConfig), Error> {
+    let config = config::load(&file)?;
+    Ok((file, config))
 }
 
 /// What every role has once it has a certificate.
@@ -97,7 +103,7 @@ struct Role {
 
 impl Role {
     /// Returns `None` if the process is told to stop before it has joined the cluster.
-    async fn join(common: &Common, mut signal: StopSignal) -> Result<Option<Self>, Error> {
+    async fn join(common: &Common, (mut signal, given): Begun) -> Result<Option<Self>, Error> {
         let node = common.node_name();
         let metrics = match common.metrics {
             Some(address) => Some(telemetry::serve_metrics(address).await?),
@@ -105,13 +111,14 @@ impl Role {
         };
         let health = metrics.as_ref().map(MetricsServer::health).unwrap_or_default();
         health.not_ready("the driver has not joined the cluster yet");
-        let config_file = match (&common.config, &common.token_file) {
-            (_, Some(token_file)) => {
+        let (config_file, config) = match given {
+            Some(given) => given,
+            None => {
+                let token_file = common.token_file.as_ref().expect("the command line has a configuration or a token");
                 let joining = joining::join(&common.state_dir, token_file, &node);
                 let Some(file) = signal.unless_received(joining).await else { return Ok(None) };
-                file?
+                load(file?)?
             }
-            (file, None) => file.clone().expect("the command line has a configuration or a token"),
         };
         let stopping = health.clone();
         let stop = async move {
@@ -119,13 +126,7 @@ impl Role {
             tracing::info!("stopping");
             stopping.stopping();
         };
-        Ok(Some(Self {
-            config: config::load(&config_file)?,
-            config_file,
-            health,
-            stop: stop.boxed(),
-            _metrics: metrics,
-        }))
+        Ok(Some(Self { config_file, config, health, stop: stop.boxed(), _metrics: metrics }))
     }
 
     fn holder(&self, common: &Common, holding: &Holding) -> Result<Arc<Holder>, Error> {

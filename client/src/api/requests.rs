@@ -96,15 +96,13 @@ impl Client {
     }
 
     /// Returns the path of an inode as the leader has stored it, and recalls no lease. Returns `None` if the inode has
-    /// no name, if the path is so long that the leader may have shortened it, or if the leader is too old.
+    /// no name, or if the path is so long that the leader may have shortened it.
     pub fn stored_path(&self, inode: InodeId) -> Call<Option<Vec<u8>>> {
         self.run_unmeasured("find a path", move |core, caller| async move {
             let (session, top) = (core.backend().session(), InodeId::ROOT);
             let request = typed!(MetadataRequest::FileFates { session, top, inodes: vec![inode] });
-            match core.backend().metadata().request(caller.request, "find a path", request).await {
-                Err(error) if error.is_unsupported() => Ok(None),
-                fates => Ok(fates?.pop().and_then(|fate| fate.path).filter(|path| path.len() < MAX_LOSS_TEXT_BYTES)),
-            }
+            let mut fates = core.backend().metadata().request(caller.request, "find a path", request).await?;
+            Ok(fates.pop().and_then(|fate| fate.path).filter(|path| path.len() < MAX_LOSS_TEXT_BYTES))
         })
     }
 

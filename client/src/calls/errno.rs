@@ -15,7 +15,6 @@ pub fn errno(error: &ClientError) -> i32 {
         ClientError::NoSpace { .. } => libc::ENOSPC,
         ClientError::ReadOnly => libc::EROFS,
         ClientError::MappingProtected => libc::EPERM,
-        ClientError::TooOld { .. } => libc::EOPNOTSUPP,
         ClientError::OutOfSequence { .. } => libc::EIO,
         ClientError::Protocol { .. } => libc::EIO,
     }

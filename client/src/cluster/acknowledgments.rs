@@ -40,23 +40,10 @@ impl Acknowledgments {
             tokio::time::sleep(GATHER).await;
         }
         let recalls = std::mem::take(&mut *self.waiting.lock());
-        let messages = recalls.chunks(tunables().leases_per_message).map(|recalls| send_together(session, recalls));
+        let messages = recalls.chunks(tunables().leases_per_message).map(|recalls| {
+            let message = typed!(MetadataRequest::RecallsDone { session: session.id, recalls: recalls.to_vec() });
+            session.ask("respond to a recall", message)
+        });
         try_join_all(messages).await.map(drop)
     }
-}
-
-/// Sends acknowledgments in one message, or individually if the leader speaks only `cairn/2`.
-async fn send_together(session: &Session, recalls: &[(u64, bool)]) -> Result<(), ClientError> {
-    let (what, id) = ("respond to a recall", session.id);
-    if recalls.len() > 1 {
-        match session.ask(what, typed!(MetadataRequest::RecallsDone { session: id, recalls: recalls.to_vec() })).await {
-            Err(error) if error.is_unsupported() => {}
-            result => return result,
-        }
-    }
-    let mut calls = Vec::new();
-    for &(ticket, open) in recalls {
-        calls.push(session.ask(what, typed!(MetadataRequest::RecallDone { session: id, ticket, open })));
-    }
-    try_join_all(calls).await.map(drop)
 }

@@ -16,7 +16,7 @@ use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::codec::{self, CodecError};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
-use cairn_proto::protocol::{Service, ServiceError, Typed, Versioned};
+use cairn_proto::protocol::{Service, ServiceError, Typed};
 use cairn_proto::rooted_ids::with_chosen_root;
 use cairn_runtime::telemetry::metric_names::MOUNT_FAILOVERS;
 
@@ -43,8 +43,7 @@ impl Channel {
                 error,
                 ServiceError::NotLeader { .. } | ServiceError::Unavailable { .. } | ServiceError::Internal { .. }
             ),
-            // An unsupported request fails, so that the caller can fall back to an older one.
-            error => error.is_unsupported() || matches!(error, TransportError::Identity { .. }),
+            error => matches!(error, TransportError::Identity { .. } | TransportError::OtherProtocol { .. }),
         };
         let leader = Leader::new(transport.clone(), settings.servers.clone(), is_final)
             .ok_or_else(|| ClientError::Refused { reason: "no metadata server address is configured".into() })?;
@@ -112,9 +111,8 @@ impl Channel {
     }
 
     fn encode(&self, request: RequestId, message: &MetadataRequest, timeout: Duration) -> Result<Call, CodecError> {
-        let (header, version) =
-            (with_chosen_root(self.root(), || codec::encode(message))?.into(), message.wire_version());
-        Ok(Call { service: Service::Metadata, request, timeout, header, payload: Vec::new(), version })
+        let header = with_chosen_root(self.root(), || codec::encode(message))?.into();
+        Ok(Call { service: Service::Metadata, request, timeout, header, payload: Vec::new() })
     }
 
     /// Asks the other servers for the leader's address while the current server is unresponsive, and redirects all
@@ -125,7 +123,7 @@ impl Channel {
         tokio::time::sleep(SLOW_LEADER_THRESHOLD).await;
         loop {
             for address in self.route().others() {
-                if let Some(leader) = self.query_leader(address, message, SEARCH_INTERVAL).await {
+                if let Some(leader) = self.query_leader(address, message).await {
                     self.route().found(leader);
                 }
             }
@@ -133,15 +131,10 @@ impl Channel {
         }
     }
 
-    /// Asks one server for the address of the leader, and waits for at most `timeout`.
-    pub(super) async fn query_leader(
-        &self,
-        address: SocketAddr,
-        message: &MetadataRequest,
-        timeout: Duration,
-    ) -> Option<SocketAddr> {
-        let call = self.encode(RequestId::random(), message, timeout).ok()?;
-        let leader = match tokio::time::timeout(timeout, self.transport.call(address, call)).await.ok()? {
+    /// Asks one server for the address of the leader.
+    async fn query_leader(&self, address: SocketAddr, message: &MetadataRequest) -> Option<SocketAddr> {
+        let call = self.encode(RequestId::random(), message, SEARCH_INTERVAL).ok()?;
+        let leader = match tokio::time::timeout(SEARCH_INTERVAL, self.transport.call(address, call)).await.ok()? {
             Ok(_) => Some(address),
             Err(TransportError::Refused { error: ServiceError::NotLeader { leader }, .. }) => leader,
             Err(_) => return None,
@@ -149,16 +142,11 @@ impl Channel {
         self.route().is_alive(address);
         leader
     }
-
-    /// Returns the shortest round-trip time to a server, if it is known.
-    pub(super) fn distance(&self, server: SocketAddr) -> Option<Duration> {
-        self.transport.shortest_round_trip(server)
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_net::transport::fake::{FakeTransport, Fault};
+    use cairn_net::transport::fake::{FakeTransport, Fault, other_protocol};
 
     use super::*;
 
@@ -175,8 +163,17 @@ mod tests {
     }
 
     async fn call(channel: &Channel, within: Duration) -> Result<MetadataReply, ClientError> {
-        let message = MetadataRequest::PartitionTable { known: cairn_proto::ids::TableEpoch(0) };
+        let message = MetadataRequest::Table { known: cairn_proto::ids::TableEpoch(0) };
         channel.call("test", RequestId::random(), &message, Instant::now() + within).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cluster_of_another_protocol_is_reported_at_once() {
+        let transport = FakeTransport::answering(|_, _: MetadataRequest| Ok(MetadataReply::Done));
+        transport.set_fault(address(1), Fault::OtherProtocol);
+        let settings = MetadataClientSettings::new(vec![address(1)], "test".into());
+        let result = call(&Channel::to_known_servers(transport, settings).unwrap(), Duration::from_secs(10)).await;
+        assert_eq!(result, Err(ClientError::Refused { reason: other_protocol(address(1)).to_string() }));
     }
 
     /// During a failover, calls try one server after another. A server that a call has abandoned may be the next

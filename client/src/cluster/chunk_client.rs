@@ -59,7 +59,7 @@ pub struct ChunkClientSettings {
     pub hedge_after: Duration,
     /// Whether blocks on chunk servers of this machine are read directly from the servers' files.
     pub reads_local_files: bool,
-    /// Whether blocks are compressed, once the cluster's feature level allows that.
+    /// Whether blocks are compressed.
     pub compresses: bool,
     /// The maximum number of large blocks that the caller uploads concurrently.
     pub most_uploads: usize,
@@ -141,8 +141,7 @@ impl Shared {
 
     /// Returns a block in the form in which it is sent.
     pub(super) async fn content_of(&self, block: Bytes) -> PutContent {
-        let may_compress = self.settings.compresses && self.tables.table().allows_compression;
-        PutContent::of_block(block, may_compress).await
+        PutContent::of_block(block, self.settings.compresses).await
     }
 
     /// Reports a bad replica in the background, unless it was reported recently.

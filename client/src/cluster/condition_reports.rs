@@ -69,10 +69,7 @@ async fn report(metadata: MetadataClient, chunks: ChunkClient, limits: Rates, ha
             match metadata.request(RequestId::random(), "report the client's condition", message).await {
                 // A server that is down needs no probes. If it stays unreachable, the next request raises a new doubt.
                 Ok(down) => down.iter().filter_map(|node| unreachable.get(node)).for_each(|at| health.dismiss(*at)),
-                Err(error) => {
-                    tracing::debug!(%error, "cannot report the client's condition");
-                    unreachable.values().filter(|_| error.is_unsupported()).for_each(|at| health.dismiss(*at));
-                }
+                Err(error) => tracing::debug!(%error, "cannot report the client's condition"),
             }
             (told, told_at, told_in) = (Some(condition.clone()), Instant::now(), generation);
         }

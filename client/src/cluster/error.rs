@@ -31,8 +31,8 @@ pub enum ClientError {
         /// The session.
         session: SessionId,
     },
-    /// No server accepts the certificate of this process, or the certificate's role is not authorized for the
-    /// operation.
+    /// No server accepts the certificate or the protocol of this process, or the certificate's role is not authorized
+    /// for the operation.
     #[error("refused by the cluster: {reason}")]
     Refused {
         /// The server that refused, and its reason.
@@ -66,12 +66,6 @@ pub enum ClientError {
     /// A flag of the file forbids the changes that were made through a mapping.
     #[error("the file is immutable or append-only, so the changes to its memory mapping were discarded")]
     MappingProtected,
-    /// The metadata servers run an older version than this process and do not support the request.
-    #[error("{reason}")]
-    TooOld {
-        /// The server and the protocol version that it supports.
-        reason: String,
-    },
     /// A server's response does not match the request, which indicates a bug.
     #[error("unexpected response: {reason}")]
     Protocol {
@@ -107,7 +101,6 @@ impl ClientError {
             LeaderError::Refused(error) => (error.to_string(), error),
         };
         match error {
-            TransportError::TooOld { .. } => Self::TooOld { reason },
             TransportError::Refused { error, .. } => match error {
                 ServiceError::SessionEnded { session } => Self::SessionEnded { session },
                 ServiceError::Forbidden { .. } => Self::Refused { reason },
@@ -124,7 +117,7 @@ impl ClientError {
         match self {
             Self::TimedOut { .. } | Self::NoReplica { .. } | Self::OutOfSequence { .. } => true,
             Self::Fs(_) | Self::SessionEnded { .. } | Self::Refused { .. } | Self::NoSpace { .. } => false,
-            Self::ReadOnly | Self::MappingProtected | Self::Protocol { .. } | Self::TooOld { .. } => false,
+            Self::ReadOnly | Self::MappingProtected | Self::Protocol { .. } => false,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! client's own connection, so the first owner is trusted with nothing. An owner that cannot get the block from the
 //! first owner gets it from the client.
 
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -48,22 +49,6 @@ pub(super) struct Forwarding {
     most_uploads: usize,
 }
 
-/// A block of this size that widens the window until this value is dropped.
-struct InProgress<'f>(&'f Forwarding, usize);
-
-impl<'f> InProgress<'f> {
-    fn begin(forwarding: &'f Forwarding, bytes: usize) -> Self {
-        forwarding.count(|total| total + bytes);
-        Self(forwarding, bytes)
-    }
-}
-
-impl Drop for InProgress<'_> {
-    fn drop(&mut self) {
-        self.0.count(|total| total - self.1);
-    }
-}
-
 impl Forwarding {
     pub(super) fn new(
         transport: Arc<dyn Transport>,
@@ -99,7 +84,10 @@ impl Forwarding {
     }
 
     async fn forward(self: Arc<Self>, mut deliveries: Vec<Delivery>) {
-        let in_progress = InProgress::begin(&self, deliveries.first().map_or(0, |(_, job)| job.content.sent_bytes()));
+        // The block widens the window while it is in progress.
+        let bytes = deliveries.first().map_or(0, |(_, job)| job.content.sent_bytes());
+        self.count(|total| total + bytes);
+        let in_progress = DropGuard::new((), |()| self.count(|total| total - bytes));
         let Some(first) = self.stage_somewhere(&mut deliveries).await else { return self.send_directly(deliveries) };
         let store = |delivery: Delivery| {
             let disk = delivery.1.disk;
@@ -135,10 +123,6 @@ impl Forwarding {
             let refusal = match self.unless_stalled(address, self.stage(address, job, takers)).await {
                 Some(Ok(Ok(()))) => return Some((address, job.disk)),
                 Some(Ok(Err(outcome))) => Ok((outcome, Generation(0))),
-                Some(Err(error)) if error.is_unsupported() => {
-                    self.first_owners.failed(address);
-                    continue;
-                }
                 Some(Err(error)) => Err(error),
                 None => {
                     self.first_owner_failed(address, "it does not respond");
@@ -206,8 +190,8 @@ impl Forwarding {
         };
         match answer {
             Ok(Some(stored)) => self.puts.finish(address, job, Ok(stored)),
-            Err(error) if !error.is_unsupported() => self.puts.finish(address, job, Err(error)),
-            Ok(None) | Err(_) => self.puts.push(address, job),
+            Err(error) => self.puts.finish(address, job, Err(error)),
+            Ok(None) => self.puts.push(address, job),
         }
     }
 

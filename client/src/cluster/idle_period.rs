@@ -1,9 +1,9 @@
 //! The part of the keep-alive task that begins, maintains and ends an [idle period](super::idleness).
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_net::membership::LeaderSearch;
 use cairn_proto::ids::{LeaseGeneration, RequestId};
 use cairn_proto::limits;
 use cairn_proto::protocol::metadata::MetadataRequest;
@@ -63,16 +63,17 @@ impl Disuse {
         }
         session.leases.lose_exclusive();
         set_stage(session, Stage::Idle);
-        let search = SlowSearch(&session.channel.settings.servers.search);
+        // The search for the leader regains its full speed when the idle period ends.
+        let search = &session.channel.settings.servers.search;
+        let _slowed = DropGuard::new((), |()| search.set_spread(Spread::default()));
         loop {
             let begun = Instant::now();
-            match declare(session, search.0.spread()).await {
+            match declare(session, search.spread()).await {
                 Ok(Some(spread)) => {
-                    search.0.set_spread(spread);
+                    search.set_spread(spread);
                     sleep_until(begun + spread.idle_interval()).await;
                 }
-                Ok(None) => return,
-                Err(error) if is_final(&error) => return,
+                Ok(None) | Err(ClientError::SessionEnded { .. }) => return,
                 Err(error) => {
                     tracing::warn!(%error, "the session could not be renewed");
                     metrics::gauge!(MOUNT_SESSION).set(0.0);
@@ -81,20 +82,6 @@ impl Disuse {
             }
         }
     }
-}
-
-/// The search for the leader during an idle period. It regains its full speed when this value is dropped.
-struct SlowSearch<'a>(&'a LeaderSearch);
-
-impl Drop for SlowSearch<'_> {
-    fn drop(&mut self) {
-        self.0.set_spread(Spread::default());
-    }
-}
-
-/// Returns whether the session has ended, or the leader is too old to regard any session as idle.
-fn is_final(error: &ClientError) -> bool {
-    error.is_unsupported() || matches!(error, ClientError::SessionEnded { .. })
 }
 
 fn set_stage(session: &Session, stage: Stage) {
@@ -128,7 +115,7 @@ pub(super) async fn wake(session: &Arc<Session>) -> Option<LeaseGeneration> {
     let adopted = loop {
         match try_wake(session).await {
             Ok(epoch) => break Some(epoch),
-            Err(error) if is_final(&error) => break None,
+            Err(ClientError::SessionEnded { .. }) => break None,
             Err(error) => {
                 tracing::warn!(%error, "the session could not be renewed");
                 metrics::gauge!(MOUNT_SESSION).set(0.0);

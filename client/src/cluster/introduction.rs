@@ -32,7 +32,6 @@ pub(super) async fn report_periodically(session: Arc<Session>) {
         match session.ask("report the version", message).await {
             Ok(()) => {}
             Err(ClientError::TimedOut { .. }) => continue,
-            // A leader that runs an older version rejects this request.
             Err(error) => tracing::debug!(%error, "cannot report this client's version to the leader"),
         }
         told = generation;

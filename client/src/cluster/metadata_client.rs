@@ -78,7 +78,7 @@ pub struct MetadataClient {
 }
 
 impl MetadataClient {
-    /// Stands for what `.cairn-trash` shows. No snapshot has this ID, so an older successor finds its inodes stale.
+    /// Stands for what `.cairn-trash` shows. No snapshot has this ID.
     pub const TRASH: SnapshotId = SnapshotId(u64::MAX);
 
     /// Opens a session. Requests from the cluster to the client are delivered to `events`.
@@ -257,7 +257,7 @@ impl MetadataClient {
     /// Fetches the grant (access rule) that applies to the client's certificate.
     pub async fn grant(&self) -> Result<KnownGrant, ClientError> {
         let message = typed!(MetadataRequest::Grant { session: self.session.id });
-        self.session.ask_or_fall_back("fetch the grant", RequestId::random(), message).await
+        self.session.ask("fetch the grant", message).await
     }
 
     /// Returns the pool for new blocks of a file (see [`MetadataRequest::PoolOf`]). Returns the fallback pool if
@@ -285,12 +285,11 @@ impl MetadataClient {
 
     /// Performs a linearizable read. If `lease` is true, also requests shared leases on the inodes in the result.
     pub async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
-        self.session.asked.fetch_add(1, Ordering::Relaxed);
         self.session.read(request, query, lease).await
     }
 
     /// Lists the snapshots of a directory, or only the one with the given name. The client's root also has the
-    /// snapshots of its ancestors. The list is empty if the leader is too old to have snapshots.
+    /// snapshots of its ancestors.
     #[boxed]
     pub async fn snapshots(
         &self,
@@ -300,7 +299,7 @@ impl MetadataClient {
     ) -> Result<Vec<VisibleSnapshot>, ClientError> {
         let of_ancestors = directory == InodeId::ROOT;
         let message = typed!(MetadataRequest::Snapshots { session: self.session.id, directory, of_ancestors, name });
-        self.session.ask_or_fall_back("list snapshots", request, message).await
+        self.request(request, "list snapshots", message).await
     }
 
     /// Performs a read in a snapshot, or in the trash for [`Self::TRASH`].
@@ -310,7 +309,6 @@ impl MetadataClient {
         snapshot: SnapshotId,
         query: Query,
     ) -> Result<QueryResult, ClientError> {
-        self.session.asked.fetch_add(1, Ordering::Relaxed);
         if snapshot == Self::TRASH {
             return Ok(self.browse(request, typed!(TrashRequest::Query(query))).await?.ok_or(FsError::Stale)?);
         }
@@ -318,7 +316,7 @@ impl MetadataClient {
         Ok(self.request(request, "read a snapshot", message).await??)
     }
 
-    /// Reads what `.cairn-trash` shows. Returns `None` if browsing is off, or if the leader is too old for it.
+    /// Reads what `.cairn-trash` shows. Returns `None` if browsing is off.
     pub(crate) async fn browse<T>(
         &self,
         request: RequestId,
@@ -327,7 +325,6 @@ impl MetadataClient {
         let message = typed!(MetadataRequest::Trash { session: self.session.id, request: read.message });
         match Box::pin(self.request(request, "read the trash", message)).await {
             Ok(Err(FsError::NotSupported)) => Ok(None),
-            Err(error) if error.is_unsupported() => Ok(None),
             reply => Ok(Some(read.expected.of(reply??)?)),
         }
     }
@@ -394,19 +391,10 @@ impl MetadataClient {
         })
     }
 
-    /// Reports blocks that this client has put and will never commit. Older metadata servers do not support this
-    /// request.
+    /// Reports blocks that this client has put and will never commit.
     pub async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {
         let message = typed!(MetadataRequest::Discard { session: self.session.id, blocks });
         self.session.ask("discard blocks", message).await
-    }
-
-    /// Notifies the leader that the client is still uploading the data that a recall is waiting for. Older metadata
-    /// servers do not support this request.
-    pub async fn still_sending(&self) -> Result<(), ClientError> {
-        let message = typed!(MetadataRequest::StillSending { session: self.session.id });
-        let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
-        self.session.ask_until("report that data is still being sent", RequestId::random(), &message, deadline).await
     }
 
     /// Acknowledges a recall. `open` is true if an application has the file open and the open is not registered with

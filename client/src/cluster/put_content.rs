@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use cairn_proto::compression::{Encoding, decode, encode};
+use cairn_proto::compression::{Encoding, encode};
 use cairn_proto::erasure::Shard;
 
 /// Larger blocks are compressed on the blocking pool. Compressing this much takes about 0.1 ms.
@@ -32,13 +32,6 @@ impl PutContent {
             encode(&plain, may_compress)
         };
         Self { block_bytes, groups: Bytes::new(), encoding, data }
-    }
-
-    /// Decompresses a whole block for a server that does not support compression. Leaves a shard unchanged.
-    pub(super) fn decompress(&mut self) {
-        if let Some(plain) = decode(self.encoding, &self.data, self.block_bytes).filter(|_| self.groups.is_empty()) {
-            (self.encoding, self.data) = (Encoding::Plain, plain);
-        }
     }
 
     /// Returns the number of bytes that are sent.

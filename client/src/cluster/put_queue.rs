@@ -5,14 +5,12 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::compat;
 use super::error::one_per_block;
 use super::put_content::PutContent;
 use super::server_health::ServerHealth;
@@ -21,8 +19,8 @@ use cairn_net::transport::{Transport, TransportError, request};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
 use cairn_proto::limits::{MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
+use cairn_proto::protocol::Service;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcome};
-use cairn_proto::protocol::{Service, Versioned, WireVersion};
 use cairn_proto::typed;
 use cairn_runtime::persistent;
 use cairn_runtime::telemetry::metric_names::MOUNT_PUT_BYTES;
@@ -34,9 +32,6 @@ pub(crate) const SMALL_BLOCK_BYTES: usize = 128 << 10;
 const REQUESTS_PER_QUEUE: usize = 6;
 /// The maximum total plain size of the blocks in one request, in bytes. A larger block is sent in a request of its own.
 const BATCH_BYTES: usize = 4 << 20;
-
-/// The lowest garbage collection generation that a replica can have.
-const FIRST_GENERATION: Generation = Generation(1);
 
 /// A block for one disk.
 #[derive(Debug)]
@@ -80,8 +75,6 @@ pub struct PutQueues {
     attempt_timeout: Duration,
     most_uploads: usize,
     queues: Mutex<HashMap<QueueKey, Queue>>,
-    /// The newest garbage collection generation that any response has reported.
-    newest: AtomicU64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -104,14 +97,7 @@ impl PutQueues {
         attempt_timeout: Duration,
         most_uploads: usize,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            transport,
-            health,
-            attempt_timeout,
-            most_uploads,
-            queues: Mutex::new(HashMap::new()),
-            newest: AtomicU64::new(FIRST_GENERATION.0),
-        })
+        Arc::new(Self { transport, health, attempt_timeout, most_uploads, queues: Mutex::new(HashMap::new()) })
     }
 
     /// Queues a block for a server. The block is sent immediately unless its queue already has the maximum number of
@@ -150,13 +136,8 @@ impl PutQueues {
         }
     }
 
-    async fn send(&self, address: SocketAddr, mut batch: Vec<PutJob>) {
-        let mut outcomes = self.put(address, &batch).await;
-        if outcomes.as_ref().is_err_and(TransportError::is_unsupported) {
-            batch.iter_mut().for_each(|job| job.content.decompress());
-            outcomes = self.put(address, &batch).await;
-        }
-        match outcomes {
+    async fn send(&self, address: SocketAddr, batch: Vec<PutJob>) {
+        match self.put(address, &batch).await {
             Ok(outcomes) => {
                 batch.into_iter().zip(outcomes).for_each(|(job, stored)| self.finish(address, job, Ok(stored)));
             }
@@ -177,17 +158,9 @@ impl PutQueues {
         let blocks: Vec<PutBlock> = batch.iter().map(PutJob::description).collect();
         let payload: Vec<Bytes> = batch.iter().flat_map(|job| job.content.payload()).collect();
         let at_least: Vec<Generation> = batch.iter().map(|job| job.at_least).collect();
-        let is_plain = blocks.wire_version() == WireVersion::V1;
-        let put = typed!(ChunkRequest::PutNewer { table, blocks, at_least });
-        let reply = match (self.ask(address, id, &put.message, payload.clone()).await, put.message) {
-            (Err(error), ChunkRequest::PutNewer { table, blocks, at_least }) if is_plain && error.is_unsupported() => {
-                let newest = Generation(self.newest.load(Ordering::Relaxed));
-                let send = |message, payload| async move { self.ask(address, id, &message, payload).await };
-                compat::put(address, compat::Put { table, blocks, at_least, payload }, newest, send).await
-            }
-            (reply, _) => reply,
-        };
-        one_per_block(address, put.expected.of(reply?), batch.len())
+        let put = typed!(ChunkRequest::Put { table, blocks, at_least });
+        let reply = self.ask(address, id, &put.message, payload).await?;
+        one_per_block(address, put.expected.of(reply), batch.len())
     }
 
     /// Passes a server's response to the job's caller, and records what it says about the server.
@@ -198,23 +171,20 @@ impl PutQueues {
         result: Result<(PutOutcome, Generation), TransportError>,
     ) {
         match &result {
-            Ok((_, generation)) => {
-                self.health.answered(address);
-                self.newest.fetch_max(generation.0, Ordering::Relaxed);
-            }
+            Ok(_) => self.health.answered(address),
             Err(error) => self.note_failure(address, error),
         }
         let _ = job.outcome.send(result);
     }
 
-    /// Records that a server has failed, unless it has responded with a refusal or is merely too old for the request.
+    /// Records that a server has failed, unless it has responded with a refusal.
     pub(super) fn note_failure(&self, address: SocketAddr, error: &TransportError) {
-        if !matches!(error, TransportError::Refused { .. }) && !error.is_unsupported() {
+        if !matches!(error, TransportError::Refused { .. }) {
             self.health.failed(address);
         }
     }
 
-    /// Sends one request with the timeout of a put, and counts its payload unless the server is too old for it.
+    /// Sends one request with the timeout of a put, and counts its payload.
     pub(super) async fn ask(
         &self,
         address: SocketAddr,
@@ -226,9 +196,7 @@ impl PutQueues {
         let timeout = self.attempt_timeout;
         let sent = request(&*self.transport, address, Service::Chunk, id, timeout, message, payload);
         let answer = TransferTimeout::new(&*self.transport, Some(address), timeout).wait(sent).await;
-        if !matches!(&answer, Some(Err(error)) if error.is_unsupported()) {
-            metrics::counter!(MOUNT_PUT_BYTES).increment(bytes as u64);
-        }
+        metrics::counter!(MOUNT_PUT_BYTES).increment(bytes as u64);
         match answer {
             Some(answer) => answer.map(|(reply, _)| reply),
             None => Err(TransportError::NoAnswer {
@@ -287,7 +255,7 @@ mod tests {
                 disk: DiskId(1),
                 content: PutContent::of_block(vec![0; length].into(), false).await,
                 reserve: false,
-                at_least: FIRST_GENERATION,
+                at_least: Generation(1),
                 outcome,
             };
             queues.push(([127, 0, 0, 1], 1).into(), job);

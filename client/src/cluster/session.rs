@@ -20,7 +20,6 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::channel::Channel;
-use super::compat;
 use super::error::ClientError;
 use super::idleness::Idleness;
 use super::lease_clock::LeaseClock;
@@ -83,8 +82,6 @@ pub(super) struct Session {
     pub(super) slots: SlotPool,
     /// The calls that the leader may tell to wait.
     pub(super) wakes: Wakes,
-    /// The number of queries and mutations since this count was last reported to the leader.
-    pub(super) asked: AtomicU64,
     pub(super) load: Arc<LoadMeter>,
     pub(super) idleness: Idleness,
     pub(super) ended: watch::Sender<bool>,
@@ -115,7 +112,6 @@ impl Session {
             table_fetch: tokio::sync::Mutex::new(()),
             slots,
             wakes: Wakes::default(),
-            asked: AtomicU64::new(0),
             load: Arc::default(),
             idleness: Idleness::default(),
             ended: watch::Sender::new(false),
@@ -174,18 +170,6 @@ impl Session {
         self.ask_until(what, RequestId::random(), &typed, self.channel.deadline()).await
     }
 
-    /// Sends a request, and falls back to an older form of the request if the leader runs an older version. Each
-    /// attempt has its own timeout.
-    pub(super) async fn ask_or_fall_back<T>(
-        &self,
-        what: &'static str,
-        request: RequestId,
-        typed: Typed<MetadataRequest, T>,
-    ) -> Result<T, ClientError> {
-        let send = |message| async move { self.call(what, request, &message, self.channel.deadline()).await };
-        Ok(typed.expected.of(compat::call(&typed.message, send).await?)?)
-    }
-
     /// Sends a request that renews the leases, and searches for another leader while there is no response. The request
     /// times out after one lease period, because a slower response would contain a lease that has already expired.
     pub(super) async fn renew<T>(&self, typed: &Typed<MetadataRequest, T>) -> Result<T, ClientError> {
@@ -209,12 +193,11 @@ impl Session {
         let typed = typed!(MetadataRequest::Query { session: self.id, query, lease });
         let (begun, first_deadline) = (cairn_runtime::pauses::Stopwatch::start(), self.channel.deadline());
         let (deadline, mut wake) = (move || first_deadline + begun.paused(), self.wakes.subscribe(request));
-        let send = |message| async move { self.call("read", request, &message, deadline()).await };
         loop {
             if lease {
                 self.idleness.mark_used();
             }
-            match typed.expected.of(compat::call(&typed.message, send).await?)? {
+            match self.ask_until("read", request, &typed, deadline()).await? {
                 Some((result, sequence, grant)) => return Ok(Answer { result, sequence, grant }),
                 None => wake.wait(deadline().min(self.next_attempt())).await,
             }
@@ -315,17 +298,12 @@ impl Session {
         mutation: &Mutation,
         memory: &dyn SenderMemory,
     ) -> Result<Option<Changed>, ClientError> {
-        let mut mutation = mutation.clone();
-        let mut user = memory.user().filter(|_| mutation.is_audited());
-        self.asked.fetch_add(1, Ordering::Relaxed);
+        let user = memory.user().filter(|_| mutation.is_audited());
         loop {
             self.idleness.mark_used();
             let (covered, taken_for) = (memory.suspended(), memory.expected_dentries());
-            let change = mutation.clone();
-            let message = match user {
-                Some(user) => typed!(MetadataRequest::MutateFor { user, stamp, mutation: change, covered, taken_for }),
-                None => typed!(MetadataRequest::Mutate { stamp, mutation: change, covered, taken_for }),
-            };
+            let message =
+                typed!(MetadataRequest::Mutate { user, stamp, mutation: mutation.clone(), covered, taken_for });
             match self.ask_until("change", request, &message, self.channel.deadline()).await {
                 Ok(MutationAttempt::Settled(result, effects)) => return Ok(Some(Changed { result, effects })),
                 Ok(MutationAttempt::Busy) => return Ok(None),
@@ -338,8 +316,6 @@ impl Session {
                         "no response to a mutation yet; sending it again"
                     );
                 }
-                // This retry also keeps the identifying stamp, because the request still describes the same mutation.
-                Err(error) if compat::downgrade(&error, &mut mutation, &mut user) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -352,17 +328,19 @@ impl Session {
         if have.epoch > known {
             return Ok(have);
         }
-        let what = "fetch the partition table";
-        let message = typed!(MetadataRequest::TableChanges { known: have.epoch });
-        let newer = match self.ask_or_fall_back(what, RequestId::random(), message).await? {
-            TableUpdate::Unchanged => None,
-            TableUpdate::Whole(table) => Some(table),
-            TableUpdate::Changes(changes) => match changes.apply_to(&have) {
-                Some(table) => Some(table),
-                None => self.ask(what, typed!(MetadataRequest::WholeTable { known: have.epoch })).await?,
-            },
-        };
-        Ok(newer.map_or(have, |table| self.tables.install(table)))
+        let mut known = have.epoch;
+        loop {
+            let table = match self.ask("fetch the partition table", typed!(MetadataRequest::Table { known })).await? {
+                TableUpdate::Unchanged => return Ok(have),
+                TableUpdate::Whole(table) => Some(table),
+                TableUpdate::Changes(changes) => changes.apply_to(&have),
+            };
+            match table {
+                Some(table) => return Ok(self.tables.install(table)),
+                None if known != TableEpoch(0) => known = TableEpoch(0),
+                None => return Err(ClientError::Protocol { reason: "the leader has sent no whole table".into() }),
+            }
+        }
     }
 
     /// Fetches the partition table if `epoch` is new. This uses a separate task, so that renewals are not delayed.

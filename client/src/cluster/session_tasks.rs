@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::distances;
 use super::error::ClientError;
 use super::idle_period::{self, Disuse};
 use super::idleness::Stage;
@@ -30,7 +29,7 @@ const POLL_WAIT: Duration = Duration::from_millis(1000);
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The handles of the background tasks. Dropping this value aborts the tasks.
-pub(super) struct SessionTasks([JoinHandle<()>; 5]);
+pub(super) struct SessionTasks([JoinHandle<()>; 4]);
 
 impl SessionTasks {
     pub(super) fn start(session: &Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) -> Self {
@@ -38,10 +37,9 @@ impl SessionTasks {
         let renewal_events = events.clone();
         let renewal = persistent::run("session renewal", move || keep_alive(renewed.clone(), renewal_events.clone()));
         let polls = persistent::run("event polling", move || poll_events(polling.clone(), events.clone()));
-        let distances = spawn(distances::report_periodically(session.clone()));
         let introduction = spawn(introduction::report_periodically(session.clone()));
         let load = spawn(load_reports::report_on_request(session.clone()));
-        Self([spawn(renewal), spawn(polls), distances, introduction, load])
+        Self([spawn(renewal), spawn(polls), introduction, load])
     }
 
     pub(super) fn stop(&self) {
@@ -129,7 +127,7 @@ async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<Client
                         SessionEvent::ReleaseCheck(inode, id) => {
                             sent = events.send(ClientEvent::ReleaseCheck(inode, id))
                         }
-                        SessionEvent::Wake(ticket) => session.wakes.wake(ticket),
+                        SessionEvent::Wake(request) => session.wakes.wake(request),
                         SessionEvent::MeasureLoad => session.load.requested.notify_one(),
                     }
                     if sent.is_err() {

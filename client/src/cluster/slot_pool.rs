@@ -2,10 +2,9 @@
 //! sequence number. The server uses that number to recognize a retry, and does not apply the mutation twice. A slot is
 //! released only when its mutation has a definite response.
 //!
-//! A mutation that waits for another client gives up its slot when the leader responds with `Busy`. A leader of release
-//! 0.3.0 or older never sends that response, so the mutation keeps its slot. Returning a lease also requires mutations.
-//! If all slots of two clients were occupied by waiting mutations, neither client could return a lease. A quarter of
-//! the slots is therefore reserved for mutations that never wait for another client.
+//! A mutation that waits for another client keeps its slot until the leader responds with `Busy`. Returning a lease
+//! also requires mutations, and two clients whose slots were all occupied would delay each other until then. A quarter
+//! of the slots is therefore reserved for mutations that never wait for another client.
 
 use std::sync::atomic::{AtomicU16, Ordering};
 

@@ -31,9 +31,6 @@ pub(crate) async fn check_session(
 
 /// Continues a predecessor's session in the next epoch. Returns `None` if the cluster does not allow that.
 pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Result<Option<Resumed>, ClientError> {
-    if former.lacks_buffers {
-        return Ok(None);
-    }
     if let Some(until) = former.cached_until {
         tokio::time::sleep_until(until).await;
     }
@@ -47,7 +44,7 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
             former.progress.resume(&resumed);
             Ok(Some(resumed))
         }
-        Err(error) if error.is_unsupported() || matches!(error, ClientError::SessionEnded { .. }) => {
+        Err(error @ ClientError::SessionEnded { .. }) => {
             tracing::warn!(%session, %error, "cannot resume the previous session; opening a new one");
             Ok(None)
         }
@@ -67,7 +64,8 @@ async fn outcome_of(channel: &Channel, resumed: &Resumed, stamp: Stamp) -> Resul
         Some(Ordering::Greater) | None => return Ok(Outcome::Unknown),
     }
     let (stamp, mutation) = (Stamp { epoch: resumed.epoch, ..stamp }, Mutation::Batch { operations: Vec::new() });
-    let message = typed!(MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() });
+    let message =
+        typed!(MetadataRequest::Mutate { user: None, stamp, mutation, covered: Vec::new(), taken_for: Vec::new() });
     Ok(match channel.ask("get the outcome of a write", message).await? {
         MutationAttempt::Settled(Ok(MutationResult::Committed { .. }), _) => Outcome::Done,
         MutationAttempt::Settled(..) => Outcome::NotDone,

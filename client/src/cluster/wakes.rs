@@ -4,14 +4,13 @@
 use std::collections::BTreeMap;
 
 use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::metadata::wake_ticket;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The calls in progress, by the ticket that wakes them. Calls with the same request ID share a ticket.
+/// The calls in progress, by their request ID, which several calls can share.
 #[derive(Default)]
-pub(super) struct Wakes(Mutex<BTreeMap<u64, Calls>>);
+pub(super) struct Wakes(Mutex<BTreeMap<RequestId, Calls>>);
 
 #[derive(Default)]
 struct Calls {
@@ -22,22 +21,22 @@ struct Calls {
 /// The subscription of one call.
 pub(super) struct Wake<'w> {
     wakes: &'w Wakes,
-    ticket: u64,
+    request: RequestId,
     woken: watch::Receiver<()>,
 }
 
 impl Wakes {
     /// Subscribes a call. This must precede the request, because the wake can overtake the response.
     pub(super) fn subscribe(&self, request: RequestId) -> Wake<'_> {
-        let (ticket, mut all) = (wake_ticket(request), self.0.lock());
-        let calls = all.entry(ticket).or_default();
+        let mut all = self.0.lock();
+        let calls = all.entry(request).or_default();
         calls.count += 1;
-        Wake { wakes: self, ticket, woken: calls.woken.subscribe() }
+        Wake { wakes: self, request, woken: calls.woken.subscribe() }
     }
 
-    /// Wakes the calls that have this ticket.
-    pub(super) fn wake(&self, ticket: u64) {
-        if let Some(calls) = self.0.lock().get(&ticket) {
+    /// Wakes the calls that have this request ID.
+    pub(super) fn wake(&self, request: RequestId) {
+        if let Some(calls) = self.0.lock().get(&request) {
             calls.woken.send_replace(());
         }
     }
@@ -59,10 +58,10 @@ impl Wake<'_> {
 impl Drop for Wake<'_> {
     fn drop(&mut self) {
         let mut all = self.wakes.0.lock();
-        let Some(calls) = all.get_mut(&self.ticket) else { return };
+        let Some(calls) = all.get_mut(&self.request) else { return };
         calls.count -= 1;
         if calls.count == 0 {
-            all.remove(&self.ticket);
+            all.remove(&self.request);
         }
     }
 }
@@ -78,7 +77,7 @@ mod tests {
         let (wakes, second) = (Wakes::default(), Duration::from_secs(1));
         let (mut woken, mut other) = (wakes.subscribe(RequestId(1)), wakes.subscribe(RequestId(2)));
         let start = Instant::now();
-        wakes.wake(wake_ticket(RequestId(1)));
+        wakes.wake(RequestId(1));
         woken.wait(start + second).await;
         assert_eq!(start.elapsed(), Duration::ZERO);
         other.wait(start + second).await;

@@ -5,7 +5,6 @@
 //! application has set, the kernel drops its pages instead.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -49,8 +48,6 @@ component! {
         sending: tokio::sync::Mutex<()> = tokio::sync::Mutex::default(),
         /// The last inodes whose access time an application has set, oldest first.
         recently_set: Mutex<VecDeque<InodeId>> = Mutex::default(),
-        /// Whether the client has already logged a warning that the cluster does not support `strictatime`.
-        has_warned: AtomicBool = AtomicBool::new(false),
     }
 }
 
@@ -137,25 +134,12 @@ impl AccessTimes {
         }
     }
 
-    /// Sends one batch. A cluster that does not support `strictatime` stores access times as with `relatime` until the
-    /// cluster is upgraded.
+    /// Sends one batch.
     async fn send(&self, accesses: &[(InodeId, Timestamp)]) -> Result<(), ClientError> {
-        if self.shared.settings.access_rule == AccessRule::Strict {
-            let mutation = Mutation::AccessedStrictly { accesses: accesses.to_vec() };
-            match self.router.submit(RequestId::random(), mutation).await {
-                // The leader has an older release, or it rejects the request because the feature level is too low.
-                Err(error) if error.is_unsupported() || matches!(error, ClientError::Protocol { .. }) => {
-                    if !self.has_warned.swap(true, Ordering::Relaxed) {
-                        tracing::warn!(
-                            %error,
-                            "the cluster does not support strictatime yet; it stores access times as with relatime"
-                        );
-                    }
-                }
-                result => return result.map(drop),
-            }
-        }
-        self.router.submit(RequestId::random(), Mutation::Accessed { accesses: accesses.to_vec() }).await.map(drop)
+        let (accesses, is_strict) = (accesses.to_vec(), self.shared.settings.access_rule == AccessRule::Strict);
+        let mutation =
+            if is_strict { Mutation::AccessedStrictly { accesses } } else { Mutation::Accessed { accesses } };
+        self.router.submit(RequestId::random(), mutation).await.map(drop)
     }
 
     /// Discards the access times from earlier reads, because an application is setting the access time explicitly. Must

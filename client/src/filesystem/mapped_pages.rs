@@ -185,7 +185,6 @@ impl MappedPages {
             match self.writer.write_parts(write, &parts).await {
                 Ok(()) => return Ok(changes),
                 Err(ClientError::Fs(FsError::Exists)) => refusals += 1,
-                Err(ClientError::Fs(FsError::NotSupported)) if refusals < MOST_REFUSALS => refusals = MOST_REFUSALS,
                 Err(error) => return Err(error),
             }
         }

@@ -50,7 +50,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRequest};
+use cairn_proto::protocol::locks::LockRequest;
 use cairn_runtime::boxed;
 pub use caller::{Caller, CallerGroups};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -68,7 +68,6 @@ use self::handover::suspension::{self, Suspension};
 use self::idle_caches::Resting;
 use self::kernel_writes::KernelWrites;
 use self::locations::Locations;
-use self::locks::owners::LockOrigin;
 use self::locks::{Locked, LockingHandle, Locks};
 use self::lookups::Lookups;
 use self::mapped_pages::MappedPages;
@@ -364,11 +363,6 @@ impl Filesystem {
         interrupted: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
         self.locks.lock_waiting(request, &self.locking_handle(handle)?, lock, interrupted).await
-    }
-
-    /// Returns the owner of a lock request. `observed` is awaited only for a lock that an older client has handed over.
-    pub async fn lock_owner(&self, origin: LockOrigin, observed: impl Future<Output = Option<LockKind>>) -> LockOwner {
-        locks::owners::owner_of(&self.shared.locks, origin, observed).await
     }
 
     fn locking_handle(&self, number: u64) -> Result<LockingHandle, ClientError> {

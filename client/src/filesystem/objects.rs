@@ -60,22 +60,9 @@ impl Objects {
         source: Option<Permissions>,
     ) -> Result<Attributes, ClientError> {
         self.store_content(caller, &new.content).await?;
-        let may_be_new = source.is_none() && matches!(new.condition, Condition::Any | Condition::Absent);
-        let (publication, source) = (Box::new(new.clone()), source.map(Box::new));
-        let publish = typed!(Mutation::PublishFile { publication, groups, source });
-        let error = match self.router.apply(caller.request, publish).await {
-            Ok(attributes) => return Ok(self.cache.observe(attributes)),
-            Err(error) => error.requiring_level("replacing or copying an object", 10),
-        };
-        if !error.is_unsupported() || !may_be_new {
-            return Err(error);
-        }
-        // A file with a new name has no permissions to keep.
-        let may_replace = new.condition == Condition::Any;
-        match self.publish(caller, Publication { condition: Condition::Absent, ..new }).await {
-            Err(ClientError::Fs(FsError::Exists)) if may_replace => Err(error),
-            result => result,
-        }
+        let publish =
+            typed!(Mutation::PublishFile { publication: Box::new(new), groups, source: source.map(Box::new) });
+        Ok(self.cache.observe(self.router.apply(caller.request, publish).await?))
     }
 
     async fn store_content(&self, caller: Caller, content: &Content) -> Result<(), ClientError> {

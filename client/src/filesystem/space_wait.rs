@@ -15,7 +15,7 @@ use crate::cluster::ClientError;
 const WAIT_MAX: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Asks the leader whether space is about to return. An older leader does not know.
+/// Asks the leader whether space is about to return.
 pub(super) async fn is_returning(backend: &dyn Backend, request: RequestId) -> bool {
     let message = typed!(MetadataRequest::SpaceReturns { session: backend.session() });
     backend.metadata().request(request, "ask whether space returns", message).await.unwrap_or(false)

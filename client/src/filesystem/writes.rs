@@ -213,8 +213,7 @@ impl Writer {
     /// Writes parts in ascending order, without requesting the exclusive lease. Unbuffered parts share their commits.
     ///
     /// # Errors
-    /// After `Exists`, the file has changed since it was read. After `NotSupported`, the cluster cannot check that for
-    /// parts that fill gaps. In both cases, some parts may have been written.
+    /// After `Exists`, the file has changed since it was read. Some parts may have been written.
     #[boxed]
     pub(super) async fn write_parts<'w>(&'w self, whole: Write<'w>, parts: &[Part<'w>]) -> Result<()> {
         let file = whole.file;
@@ -235,13 +234,7 @@ impl Writer {
             }
             let pieces = split(file, parts.iter().map(|part| (Place::At(part.offset), part.data.clone())))?;
             let commit = Commit::Merged(fills_gaps.then(|| replaced_by(parts, &pieces)));
-            match self.write_direct(whole, (&pieces, commit), failures).await {
-                Err(error) if error.needs_newer_cluster() && fills_gaps => return Err(FsError::NotSupported.into()),
-                Err(error) if error.needs_newer_cluster() => {
-                    self.write_direct(whole, (&pieces, Commit::Plain), failures).await?;
-                }
-                result => result?,
-            }
+            self.write_direct(whole, (&pieces, commit), failures).await?;
         }
         Ok(())
     }

@@ -90,8 +90,7 @@ impl MutationScope {
             scope.names.push((parent, name.clone()));
         }
         scope.flushes = match mutation {
-            Mutation::Commit { .. }
-            | Mutation::CommitStored { .. }
+            Mutation::CommitStored { .. }
             | Mutation::CommitMerged { .. }
             | Mutation::Open { .. }
             | Mutation::AcquireExclusive { .. } => true,
@@ -166,7 +165,6 @@ impl NameEffect {
             }
             (
                 Mutation::SetAttributes { inode, .. }
-                | Mutation::Commit { inode, .. }
                 | Mutation::CommitStored { inode, .. }
                 | Mutation::CommitMerged { inode, .. }
                 | Mutation::Allocate { inode, .. }

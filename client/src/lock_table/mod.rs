@@ -212,12 +212,6 @@ impl LockTable {
         self.owners_where(inode, |held| held.handles.remove(&handle) && held.handles.is_empty())
     }
 
-    /// Returns the process that has acquired an owner's first lock, if the owner holds any.
-    pub(crate) fn process_of(&self, inode: InodeId, owner: LockOwner) -> Option<u32> {
-        let files = self.files.lock();
-        files.get(&inode)?.owners.get(&owner)?.held.lock().spans.first().map(|span| span.pid)
-    }
-
     /// Returns the handles through which the locks that match `matters` were acquired, except for `own`. Returns `None`
     /// if all these locks depend on `own` alone.
     pub(crate) fn locking_handles(

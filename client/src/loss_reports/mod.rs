@@ -71,7 +71,7 @@ pub(crate) async fn report_without_session(
 /// Tells the log and the leader that this client writes a file through a mapping, in turn with another client.
 pub(crate) async fn warn_of_shared_mapping(backend: &dyn Backend, inode: InodeId) {
     let report = typed!(MetadataRequest::ReportSharedMapping { session: backend.session(), inode, top: InodeId::ROOT });
-    // An older leader does not know the request. The log then has only the inode number.
+    // Without a response, the log has only the inode number.
     let receipt = backend.metadata().request(RequestId::random(), "report a shared mapping", report).await;
     let known = KnownPaths::from_iter(receipt.ok().and_then(|mut receipt| Some((inode, receipt.paths.pop()??))));
     tracing::warn!(

@@ -182,14 +182,14 @@ async fn data_is_saved_before_the_leader_is_asked_and_even_if_it_refuses() {
     let settings = MountSettings { recovery_directory: Some(root.path().to_owned()), ..MountSettings::default() };
     let ask = |_| {
         assert_eq!(fs::read(report_of(root.path(), USER).join("2.data")).unwrap(), b"abc");
-        std::future::ready(Err(ClientError::TooOld { reason: "the leader is too old".to_owned() }))
+        std::future::ready(Err(ClientError::Refused { reason: "the certificate is revoked".to_owned() }))
     };
     let log = Log::default();
     report_through(ask, SessionId(7), &settings, "evicted", files(1), super::SAVE_TIMEOUT)
         .with_subscriber(log.subscriber())
         .await;
     assert!(manifest_of(root.path(), USER).contains("path: <inode 2>\n"));
-    assert!(log.text().contains("the leader is too old") && log.text().contains(PHRASE), "{}", log.text());
+    assert!(log.text().contains("the certificate is revoked") && log.text().contains(PHRASE), "{}", log.text());
 }
 
 #[tokio::test(start_paused = true)]

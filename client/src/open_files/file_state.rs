@@ -1,6 +1,7 @@
 //! The client's state for one file, which all handles of the inode share, and the locks that order its changes. A
 //! function that needs one of these locks takes the guard in place of the file.
 
+use std::mem::DropGuard;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,23 +78,16 @@ impl Ordered<'_> {
     /// Prevents the file from buffering changes until the result is dropped.
     pub(crate) fn write_directly(&self) -> impl Send {
         self.lock().buffer.writes_directly(true);
-        AtEnd::new(&**self.file, |inner| inner.buffer.writes_directly(false))
+        at_end(&**self.file, |inner| inner.buffer.writes_directly(false))
     }
 }
 
-/// Records the end of an operation in a file's state when it is dropped, even by a panic or a cancellation.
-pub(crate) struct AtEnd<F: Deref<Target = FileState>, E: FnMut(&mut FileInner)>(F, E);
-
-impl<F: Deref<Target = FileState>, E: FnMut(&mut FileInner)> AtEnd<F, E> {
-    pub(crate) fn new(file: F, end: E) -> Self {
-        Self(file, end)
-    }
-}
-
-impl<F: Deref<Target = FileState>, E: FnMut(&mut FileInner)> Drop for AtEnd<F, E> {
-    fn drop(&mut self) {
-        (self.1)(&mut self.0.lock());
-    }
+/// Records the end of an operation in a file's state when the result is dropped, even by a panic or a cancellation.
+pub(crate) fn at_end<F: Deref<Target = FileState>>(
+    file: F,
+    end: impl FnOnce(&mut FileInner),
+) -> DropGuard<F, impl FnOnce(F)> {
+    DropGuard::new(file, |file| end(&mut file.lock()))
 }
 
 impl FileState {
@@ -142,7 +136,7 @@ impl FileState {
     pub(crate) async fn begin_growth(&self) -> impl Send {
         let shared = self.growing.read().await;
         self.lock().pages.grows(true);
-        (AtEnd::new(self, |inner| inner.pages.grows(false)), shared)
+        (at_end(self, |inner| inner.pages.grows(false)), shared)
     }
 
     /// Waits for the writes that have [begun to extend the file](Self::begin_growth).

@@ -30,7 +30,7 @@ mod unreported_losses;
 
 pub use file_inner::{AccessIsSent, FileInner};
 pub use file_state::FileState;
-pub(crate) use file_state::{AtEnd, Changing, FileLock, Locked, Ordered};
+pub(crate) use file_state::{Changing, FileLock, Locked, Ordered, at_end};
 pub use handles::{FileHandle, HandleTable};
 pub use open_options::OpenOptions;
 pub use pending_changes::PendingChanges;

@@ -81,7 +81,7 @@ impl SnapshotReader {
         self.query_attributes(request, Some(snapshot), typed!(Query::Parent { inode })).await
     }
 
-    /// Fails with `Stale` if an inode lies outside a directory. A leader that speaks only `cairn/3` cannot tell.
+    /// Fails with `Stale` if an inode lies outside a directory.
     pub(super) async fn check_within(
         &self,
         request: RequestId,
@@ -89,11 +89,8 @@ impl SnapshotReader {
         inode: InodeId,
         top: InodeId,
     ) -> Result<()> {
-        match self.ask(request, Some(snapshot), typed!(Query::LiesWithin { inode, top })).await {
-            Ok(false) => Err(FsError::Stale.into()),
-            Err(error) if !error.is_unsupported() => Err(error),
-            _ => Ok(()),
-        }
+        let is_within = self.ask(request, Some(snapshot), typed!(Query::LiesWithin { inode, top })).await?;
+        if is_within { Ok(()) } else { Err(FsError::Stale.into()) }
     }
 
     async fn ask<T>(&self, request: RequestId, snapshot: Option<SnapshotId>, query: Typed<Query, T>) -> Result<T> {

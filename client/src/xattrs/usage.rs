@@ -7,7 +7,7 @@ use cairn_proto::protocol::quotas::{Quota, Usage};
 pub const BYTES: &str = "cairn.rbytes";
 /// The attribute with the inodes.
 pub const INODES: &str = "cairn.rinodes";
-/// The attribute with the bytes, the inodes, and the directory's own limits on both. Release 0.5.0 lacks it.
+/// The attribute with the bytes, the inodes, and the directory's own limits on both.
 pub const ALL: &str = "cairn.usage";
 
 const NO_LIMIT: &str = "none";

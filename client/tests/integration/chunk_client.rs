@@ -19,8 +19,8 @@ use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::{BlockTree, covering_groups, proof};
 use cairn_proto::ids::{ChunkNodeId, DiskId, Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
-use cairn_proto::protocol::{ServiceError, WireVersion};
 use cairn_runtime::boxed;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -35,8 +35,6 @@ enum Mood {
     Liar,
     Empty,
     NotOwner,
-    /// It speaks `cairn/1` only.
-    Old,
     /// Its access list refuses the client.
     Forbidding,
     /// It never responds to a request to stage a block.
@@ -80,7 +78,6 @@ fn table(epoch: u64, owners: [u32; 3]) -> PartitionTable {
         epoch: TableEpoch(epoch),
         pool: PoolId::DEFAULT,
         folder_pools: Default::default(),
-        allows_compression: false,
         replicas: 3,
         rows: vec![PartitionRow { current: owners.map(DiskId).to_vec(), next: Vec::new() }],
         disks: (1..=4).map(|disk| (DiskId(disk), location(disk))).collect::<BTreeMap<_, _>>(),
@@ -128,7 +125,7 @@ impl Servers {
             straggler_grace: Duration::from_millis(100),
             hedge_after: Duration::from_millis(40),
             reads_local_files: false,
-            compresses: true,
+            compresses: false,
             most_uploads: 8,
         };
         ChunkClient::new(self.transport.clone(), self.clone(), settings)
@@ -194,13 +191,8 @@ impl Servers {
 
     fn answer(&self, port: u16, mood: Mood, message: ChunkRequest, payload: Bytes) -> (ChunkReply, Bytes) {
         match message {
-            ChunkRequest::Put { blocks, .. } => {
-                let at_least = vec![Generation(0); blocks.len()];
-                let outcomes = self.put(port, mood, &blocks, &at_least, &payload);
-                (ChunkReply::Put(outcomes.into_iter().map(|(outcome, _)| outcome).collect()), Bytes::new())
-            }
-            ChunkRequest::PutNewer { blocks, at_least, .. } => {
-                (ChunkReply::PutNewer(self.put(port, mood, &blocks, &at_least, &payload)), Bytes::new())
+            ChunkRequest::Put { blocks, at_least, .. } => {
+                (ChunkReply::Put(self.put(port, mood, &blocks, &at_least, &payload)), Bytes::new())
             }
             ChunkRequest::Stage { block, .. } => {
                 if mood != Mood::Forgetful {
@@ -267,10 +259,6 @@ impl Servers {
             Mood::Forbidding => {
                 let error = ServiceError::Forbidden { reason: "no grant".into() };
                 return Err(TransportError::Refused { address: to, error });
-            }
-            Mood::Old if call.version > WireVersion::V1 => {
-                let (speaks, needs) = (WireVersion::V1, call.version);
-                return Err(TransportError::TooOld { address: to, speaks, needs });
             }
             _ => {}
         }
@@ -454,34 +442,6 @@ async fn after_a_refused_commit_replicas_are_newer() {
     let again = client.put(RequestId::random(), id, bytes, terms, SpaceAllowance::Free).await.unwrap();
     assert_eq!((again.missed, again.generation), (vec![], Generation(9)));
     assert_eq!(*servers.received.lock(), 20_000, "bytes go only where they are gone");
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_old_server_counts_as_new_as_was_known_before_the_put() {
-    let (servers, client) = Servers::with_client();
-    let put = |seed| {
-        let (client, (id, bytes)) = (client.clone(), block(5000, seed));
-        async move { store(&client, id, bytes).await.unwrap() }
-    };
-    servers.moods(&[1, 2, 3], Mood::Old);
-    let first = put(1).await;
-    assert_eq!((first.missed, first.generation), (vec![], Generation(1)));
-    servers.moods(&[1, 3], Mood::Well);
-    put(2).await;
-    assert_eq!(put(3).await.generation, NEWEST, "the other servers have told it");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_server_that_does_not_support_compression_gets_the_plain_block() {
-    let (servers, client) = Servers::with_client();
-    *servers.table.lock() = Arc::new(PartitionTable { allows_compression: true, ..table(1, [1, 2, 3]) });
-    servers.moods(&[1, 2, 3], Mood::Old);
-    for length in [5000, 1 << 20] {
-        let bytes = Bytes::from(vec![7; length]);
-        let id = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) };
-        assert_eq!(missed(&client, id, bytes.clone()).await, Ok(Vec::new()));
-        assert_eq!(servers.blocks.lock()[&(2, id)], bytes);
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,9 +15,10 @@ use cairn_proto::ids::{
 };
 use cairn_proto::protocol::metadata::{
     ChangeEffects, MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, QueryResult,
-    SessionEvent, Statfs, wake_ticket,
+    SessionEvent, Statfs,
 };
 use cairn_proto::protocol::{FsError, ServiceError};
+use cairn_proto::table_changes::TableUpdate;
 use cairn_runtime::boxed;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -110,9 +111,7 @@ impl State {
                 exclusive_lease_ms: 10_000,
                 reserve: None,
             },
-            MetadataRequest::PartitionTable { .. }
-            | MetadataRequest::WholeTable { .. }
-            | MetadataRequest::TableChanges { .. } => MetadataReply::Table(None),
+            MetadataRequest::Table { .. } => MetadataReply::Table(TableUpdate::Unchanged),
             MetadataRequest::PollEvents { .. } => MetadataReply::Events(std::mem::take(&mut self.events)),
             _ => MetadataReply::Done,
         })
@@ -323,9 +322,9 @@ async fn a_query_that_waits_for_another_client_is_woken_or_times_out() {
     let begun = Instant::now();
     let (read, ()) = tokio::join!(client.query(RequestId(2), Query::Statfs, false), async {
         tokio::time::sleep(Duration::from_millis(10)).await;
-        let (mut state, ticket) = (group.state.lock(), wake_ticket(RequestId(2)));
+        let mut state = group.state.lock();
         state.is_busy = false;
-        state.events.push(SessionEvent::Wake(ticket));
+        state.events.push(SessionEvent::Wake(RequestId(2)));
     });
     assert!(read.is_ok() && begun.elapsed() < Duration::from_millis(100), "{read:?} after {:?}", begun.elapsed());
 }

@@ -126,9 +126,8 @@ impl Server {
         this.lives().then_some(this)
     }
 
-    /// Finds the status file that a client has open, and returns it with the device number of the client's mount. That
-    /// number is `None` if the file was removed, because another mount may then have the number.
-    pub fn of_process(pid: u32) -> io::Result<Option<(Self, Option<String>)>> {
+    /// Finds the status file that a client has open, even if the file was removed.
+    pub fn of_process(pid: u32) -> io::Result<Option<Self>> {
         for descriptor in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
             let link = descriptor?.path();
             let target = match std::fs::read_link(&link) {
@@ -140,14 +139,14 @@ impl Server {
             };
             let device = name.trim_end_matches(" (deleted)");
             if device.strip_prefix("0:").is_some_and(|minor| minor.parse::<u32>().is_ok()) {
-                return Ok(Some((Self(File::open(link)?), (device == name).then(|| device.to_owned()))));
+                return Ok(Some(Self(File::open(link)?)));
             }
         }
         Ok(None)
     }
 
-    /// Returns the command line of the client process. The command line is empty while the process exits. Clients of
-    /// version 0.2.0 and clients in another PID namespace cannot be identified.
+    /// Returns the command line of the client process. The command line is empty while the process exits. Clients in
+    /// another PID namespace cannot be identified.
     pub fn command_line(&self) -> Option<Vec<String>> {
         let pid = fcntl_getlk(&self.0, &Flock::from(FlockType::ReadLock)).ok()??.pid?;
         let line = std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;

@@ -16,10 +16,6 @@ pub(crate) fn status_of(error: ClientError) -> Status {
             let remedy = "if the volume has immutable or append-only files, clear their flags with `chattr -R -ia`";
             return Status::permission_denied(format!("{error}; {remedy}"));
         }
-        _ if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => {
-            let remedy = "the driver needs a higher feature level; run `cairnctl feature-level --raise`";
-            return Status::failed_precondition(format!("{error}; {remedy}"));
-        }
         ClientError::TimedOut { .. } | ClientError::SessionEnded { .. } => Code::Unavailable,
         _ => Code::Internal,
     };

@@ -117,7 +117,8 @@ impl Role {
         duties
     }
 
-    /// Returns whether a newer process of the role runs. One of release 0.3.0 takes only the role's socket.
+    /// Returns whether a newer process of the role runs. After the death of a third one, this process may have the
+    /// socket of the newest although it has lost the role.
     fn is_superseded(&self) -> bool {
         !self.newest_socket.is_own() || (self.supervisor.holder.is_ready.load(SeqCst) && !self.role_socket.is_own())
     }

@@ -20,7 +20,7 @@ use crate::filesystem::returned_pages::ReturnedPages;
 use crate::filesystem::shared::Shared;
 use crate::kernel::kernel_timeouts::KernelWait;
 use crate::open_files::page_origins::{Former, PageMark, WHOLE_FILE};
-use crate::open_files::{AtEnd, FileInner, FileState};
+use crate::open_files::{FileInner, FileState, at_end};
 
 /// The maximum time that the recall of an exclusive lease, or a write, waits for the kernel to drop pages.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -119,7 +119,7 @@ impl Drop for InProgress {
 /// contents are uncertain.
 pub(crate) fn begin_hole(file: &FileState, range: Range<u64>) -> impl Send {
     file.lock().pages.begin_overwrite(range.clone(), None);
-    AtEnd::new(file, move |inner| inner.pages.end_overwrite(&range))
+    at_end(file, move |inner| inner.pages.end_overwrite(&range))
 }
 
 /// Marks a range as being written past the kernel's pages until the result is dropped.
@@ -135,7 +135,7 @@ pub(crate) fn begin_overwrite(file: &FileState, range: Range<u64>) -> impl Send 
         contents.extend(buffered.map(|(at, bytes)| (at..at + bytes.len() as u64, Former::Bytes(bytes))));
     }
     inner.pages.begin_overwrite(range.clone(), Some(contents));
-    AtEnd::new(file, move |inner| inner.pages.end_overwrite(&range))
+    at_end(file, move |inner| inner.pages.end_overwrite(&range))
 }
 
 /// One attempt of a READ that fills pages.

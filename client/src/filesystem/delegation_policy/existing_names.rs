@@ -204,7 +204,7 @@ impl DelegationPolicy {
             }
             _ => return false,
         };
-        if !self.shared.settings.delays_names || !self.delegations.is_offered() {
+        if !self.shared.settings.delays_names || !self.delegations.start_log() {
             return false;
         }
         let (named, replaced) = {

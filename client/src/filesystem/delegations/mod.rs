@@ -21,7 +21,7 @@ pub(super) use log_sender::{cancel_signal, gathering, signal_when_logged};
 pub use operation_log::LogPosition;
 
 use self::new_files::NewFiles;
-use self::operation_log::{OperationLog, Settling};
+use self::operation_log::OperationLog;
 use super::cache::MetadataCache;
 use super::shared::Shared;
 use crate::handover::{BufferedOperation, LogProgress};
@@ -73,16 +73,16 @@ impl Delegations {
         self.log.replay_progress.clone()
     }
 
-    /// Returns whether the cluster is known to support delegations. The first call starts a background check for that
-    /// support.
-    pub(super) fn is_offered(&self) -> bool {
-        self.log.lock().is_offered()
+    /// Has inode numbers reserved in the background, and returns whether the client
+    /// [performs mutations locally](Self::performs_mutations_locally) already.
+    pub(super) fn start_log(&self) -> bool {
+        self.log.lock().start()
     }
 
-    /// Returns whether the client lacks the delegation of a directory and can request it.
+    /// Returns whether the client lacks the delegation of a directory and could use it.
     pub(super) fn may_request(&self, directory: InodeId) -> bool {
         let mut log = self.log.lock();
-        !log.held.holds(directory) && log.is_offered()
+        !log.held.holds(directory) && log.start()
     }
 
     /// Records a change of a directory that needs the leader. If the conflicts over the directory allow a request for
@@ -270,7 +270,8 @@ impl Delegations {
     }
 
     /// See [`OperationLog::settling`].
-    pub(super) fn settling(&self, inode: InodeId) -> Settling<'_> {
+    #[must_use = "older responses could otherwise overwrite the response to the flush"]
+    pub(super) fn settling(&self, inode: InodeId) -> impl Send {
         self.log.settling(inode)
     }
 }

@@ -3,6 +3,7 @@
 //! survive a client crash are therefore a prefix of the changes that the client made.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::mem::DropGuard;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,10 +98,7 @@ pub(super) struct LogState {
     /// The inode numbers that are reserved for this client. Each pair is a range: the next free number and the
     /// exclusive end.
     pub(super) numbers: VecDeque<(u64, u64)>,
-    /// Whether the cluster's feature level supports the operation log and the features that were introduced with it.
-    is_offered: bool,
-    /// Whether any code has called `is_offered`. If so, the client must find out whether the cluster supports the
-    /// operation log.
+    /// Whether the client has had a use for the log. Until then, it reserves no inode numbers.
     is_wanted: bool,
     waiting: VecDeque<(Instant, Waiting)>,
     /// The number of the newest operation.
@@ -126,16 +124,6 @@ pub(super) struct LogState {
     /// The journal's records of the operations, each after the operation's number.
     kept: VecDeque<(u64, Kept)>,
 }
-
-/// A guard that exists while the response to a file's flush is awaited or being applied.
-#[must_use = "what the answer says is overwritten by older answers otherwise"]
-pub(crate) struct Settling<'l> {
-    log: &'l OperationLog,
-    inode: InodeId,
-}
-
-/// Counts a task in [`OperationLog::hurrying`] until it is dropped.
-struct Hurrying<'l>(&'l OperationLog);
 
 /// A batch of operations that is in flight. If this value is dropped before the batch is [stored](Self::stored), the
 /// log stops.
@@ -169,8 +157,8 @@ impl OperationLog {
 
     /// Returns a guard for a flush of this file that is about to enter the operation log. The caller keeps the guard
     /// until the response to the flush has been applied.
-    pub(super) fn settling(&self, inode: InodeId) -> Settling<'_> {
-        Settling { log: self, inode }
+    pub(super) fn settling(&self, inode: InodeId) -> impl Send {
+        DropGuard::new(inode, move |inode| self.lock().settled(&[inode]))
     }
 
     /// Waits briefly so that other operations can join the same batch as the operation `number`. Returns early if
@@ -191,7 +179,7 @@ impl OperationLog {
             return guard;
         }
         self.hurrying.send_modify(|tasks| *tasks += 1);
-        let _hurrying = Hurrying(self);
+        let _hurrying = DropGuard::new((), |()| self.hurrying.send_modify(|tasks| *tasks -= 1));
         lock.lock().await
     }
 
@@ -339,11 +327,10 @@ impl LogState {
         self.touched.get(&inode).copied()
     }
 
-    /// Returns whether the cluster's feature level is known to support the operation log and the features that were
-    /// introduced with it. The first call starts a background check for that support.
-    pub(super) fn is_offered(&mut self) -> bool {
+    /// Records that the client has a use for the log, and returns whether the log [is on](Self::is_on) already.
+    pub(super) fn start(&mut self) -> bool {
         self.is_wanted = true;
-        self.is_offered
+        self.is_on()
     }
 
     /// Returns whether more inode numbers should be reserved.
@@ -353,7 +340,6 @@ impl LogState {
 
     /// Adds a range of newly reserved inode numbers.
     pub(super) fn add_numbers(&mut self, first: InodeId, count: u32) {
-        self.is_offered = true;
         self.numbers.push_back((first.0, first.0 + u64::from(count)));
     }
 
@@ -416,18 +402,6 @@ impl Waiting {
 
     fn buffered(&self, number: u64) -> BufferedOperation {
         BufferedOperation { number, operation: self.operation.clone(), touches: self.touches.clone() }
-    }
-}
-
-impl Drop for Hurrying<'_> {
-    fn drop(&mut self) {
-        self.0.hurrying.send_modify(|tasks| *tasks -= 1);
-    }
-}
-
-impl Drop for Settling<'_> {
-    fn drop(&mut self) {
-        self.log.lock().settled(&[self.inode]);
     }
 }
 

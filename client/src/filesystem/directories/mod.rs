@@ -466,17 +466,14 @@ impl Directories {
     }
 
     /// Fails with `Stale` if an inode lies outside the directory that this client has chosen as its root. The number in
-    /// a file handle can come from any other mount. A leader that speaks only `cairn/3` cannot tell.
+    /// a file handle can come from any other mount.
     #[boxed]
     pub async fn check_in_root(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
         if inode == InodeId::ROOT || self.shared.backend.metadata().key().root == InodeId::ROOT {
             return Ok(());
         }
-        match self.router.ask(request, typed!(Query::LiesWithin { inode, top: InodeId::ROOT })).await {
-            Ok(false) => Err(FsError::Stale.into()),
-            Err(error) if !error.is_unsupported() => Err(error),
-            _ => Ok(()),
-        }
+        let is_within = self.router.ask(request, typed!(Query::LiesWithin { inode, top: InodeId::ROOT })).await?;
+        if is_within { Ok(()) } else { Err(FsError::Stale.into()) }
     }
 
     /// Returns a page with the entries that follow `after`. A page from the cache also includes the earlier entries.

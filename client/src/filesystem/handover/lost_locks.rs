@@ -99,7 +99,7 @@ fn stopping_reason(cause: &str, user: Option<u32>, processes: &BTreeSet<(u32, St
     )
 }
 
-/// Returns the fates that the leader knows. An older leader knows none.
+/// Returns the fates that the leader knows.
 async fn fates(core: &Filesystem, files: &BTreeSet<InodeId>) -> Result<BTreeMap<InodeId, FileFate>, ClientError> {
     let (files, mut all) = (Vec::from_iter(files.iter().copied()), BTreeMap::new());
     for page in files.chunks(MAX_FATES) {

@@ -94,7 +94,7 @@ impl Locks {
         if !has_own_changes && self.pass_on(request, inode, FlushWait::Brief).await {
             return;
         }
-        // An older cluster cannot retain the locks, so the lease has to stay.
+        // The lease has to stay while the cluster refuses to retain the locks.
         while !Box::pin(self.retain_file(request, inode, has_own_changes)).await
             && !self.pass_on(request, inode, FlushWait::UntilStuck).await
         {

@@ -46,6 +46,10 @@ impl Locks {
         lock: &LockRequest,
         attempt: Attempt,
     ) -> Result<Option<bool>, ClientError> {
+        if self.may_keep_locks(lock.inode) {
+            // The commits under local locks share their requests through the operation log.
+            self.delegations.start_log();
+        }
         // The exclusive lease is checked again just before the query. Without the lease, another client could lock the
         // file after the query, so the response would not prove that the file is unlocked.
         if self.may_keep_locks(lock.inode)
@@ -97,7 +101,7 @@ impl Locks {
             let file = self.shared.files.get(inode);
             file.is_some_and(|file| file.lock().exclusive_lease.may_buffer(&self.shared.leases.time()))
         };
-        self.shared.settings.delays_names && holds() && self.delegations.is_offered()
+        self.shared.settings.delays_names && holds()
     }
 
     /// Returns whether an owner's first lock on a file should bring the exclusive lease. A reader's lock does not,
@@ -110,7 +114,7 @@ impl Locks {
                     || inner.registration(OpenMode::Write).is_used())
                 && inner.exclusive_lease.may_ask(now)
         };
-        is_wanted && self.shared.settings.delays_names && self.delegations.is_offered()
+        is_wanted && self.shared.settings.delays_names
     }
 
     /// Reports all locally granted locks on a file to the cluster, which manages the file's locks from then on.

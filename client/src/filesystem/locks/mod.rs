@@ -4,7 +4,6 @@
 
 mod carried_changes;
 mod kept_locks;
-pub mod owners;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -21,7 +20,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::kept_locks::Attempt;
-use self::owners::{LockCall, LockOrigin};
 use super::carried_flush::{CarriedFlush, FlushWait};
 use super::delegations::Delegations;
 use super::registrations::Registrations;
@@ -484,32 +482,25 @@ impl Locks {
 
     /// Records that an owner gives up a range in which it may have lost locks. The unlock itself fails with ESTALE, so the
     /// owner learns of the loss even if it has unlocked only a part.
-    pub fn unlock_lost(&self, LockOrigin { call, inode, handle, kernel_owner, .. }: LockOrigin, range: LockRange) {
-        self.shared.files.losses.barriers.end_locks(|lost| {
-            let is_owner = match lost.owner.kind {
-                LockKind::Flock => call == LockCall::Flock && lost.handle == handle,
-                LockKind::Posix => call != LockCall::Flock && lost.owner.id == kernel_owner,
-                LockKind::Ofd | LockKind::Unseen => lost.handle == handle,
-            };
-            is_owner && lost.inode == inode && range.overlaps(lost.range)
-        });
+    pub fn unlock_lost(&self, inode: InodeId, owner: LockOwner, range: LockRange) {
+        let barriers = &self.shared.files.losses.barriers;
+        barriers.end_locks(|lost| (lost.inode, lost.owner) == (inode, owner) && range.overlaps(lost.range));
     }
 
     /// Returns whether a process holds or is requesting locks that closing the file would release.
     pub fn closes_locks(&self, inode: InodeId, process: u64) -> bool {
-        let owners = owners_of(process);
-        owners.into_iter().any(|owner| self.shared.locks.has(inode, owner))
-            || self.shared.files.losses.barriers.any_lock(|lost, _| lost.inode == inode && owners.contains(&lost.owner))
+        let owner = LockOwner { kind: LockKind::Posix, id: process };
+        self.shared.locks.has(inode, owner)
+            || self.shared.files.losses.barriers.any_lock(|lost, _| (lost.inode, lost.owner) == (inode, owner))
     }
 
     /// Releases the POSIX locks of a process that has closed a descriptor of the file. This includes locks that the
     /// process acquired through other descriptors.
     pub async fn close_locks(self: &Arc<Self>, request: RequestId, inode: InodeId, process: u64) {
-        for owner in owners_of(process) {
-            self.shared.files.losses.barriers.end_locks(|lost| (lost.inode, lost.owner) == (inode, owner));
-            if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
-                tracing::warn!(%request, %inode, %error, "cannot release the locks of a process that closed the file");
-            }
+        let owner = LockOwner { kind: LockKind::Posix, id: process };
+        self.shared.files.losses.barriers.end_locks(|lost| (lost.inode, lost.owner) == (inode, owner));
+        if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
+            tracing::warn!(%request, %inode, %error, "cannot release the locks of a process that closed the file");
         }
     }
 
@@ -577,11 +568,6 @@ impl Locks {
             tracing::debug!(%request, %inode, %error, "the response to a release check was not delivered");
         }
     }
-}
-
-/// Returns the owners that a process can be.
-fn owners_of(process: u64) -> [LockOwner; 2] {
-    [LockKind::Posix, LockKind::Unseen].map(|kind| LockOwner { kind, id: process })
 }
 
 /// Rejects an invalid range. Linux sends only valid ranges, and the lock table relies on that.

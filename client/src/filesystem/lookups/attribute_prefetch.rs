@@ -83,7 +83,7 @@ impl AttributePrefetch {
         misses.is_sustained().then(|| misses.state.fetching.clone())
     }
 
-    /// Records the response for `asked` names of a run. Without a response, the leader probably predates the query.
+    /// Records the response for `asked` names of a run. After a failed query, no further run is tried.
     fn fetched_run(&self, directory: InodeId, run: &Run, asked: usize, entries: Option<&[DirectoryEntry]>) {
         let mut directories = self.0.lock();
         let Some(Pages { runs, short_runs, .. }) = directories.get(directory).map(|misses| &mut misses.state) else {

@@ -172,13 +172,12 @@ impl Lookups {
         Ok(self.limits(caller, inode).await?.bytes.is_some_and(|bytes| bytes.free() <= free))
     }
 
-    /// Returns the limits that apply to an inode. There are none if the leader predates quotas, or if the inode has
-    /// been removed or has left the granted directory.
+    /// Returns the limits that apply to an inode. There are none if the inode has been removed or has left the granted
+    /// directory.
     async fn limits(&self, caller: Caller, inode: InodeId) -> Result<TightestLimits, ClientError> {
         match self.router.usage(caller.request, inode).await {
             Ok(usage) => Ok(usage.tightest),
             Err(ClientError::Fs(FsError::Stale) | ClientError::Refused { .. }) => Ok(TightestLimits::default()),
-            Err(error) if error.is_unsupported() => Ok(TightestLimits::default()),
             Err(error) => Err(error),
         }
     }

@@ -47,8 +47,7 @@ impl NextFiles {
         }
     }
 
-    /// Errors are ignored, because each read can still query its own extents. A leader that speaks only `cairn/3` does
-    /// not support the query.
+    /// Errors are ignored, because each read can still query its own extents.
     async fn query(&self, page: &FilePage) {
         let query = async || {
             let inodes = Vec::from_iter(page.files.iter().copied().filter(|file| self.cached(*file).is_none()));

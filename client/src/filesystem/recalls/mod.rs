@@ -23,12 +23,13 @@ mod orphaned_registrations;
 pub(super) mod session_events;
 
 use std::collections::BTreeSet;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{LeaseRecall, OpenMode, RecallOptions, RecallScope};
+use cairn_proto::protocol::metadata::{LeaseRecall, OpenMode, RecallScope};
 use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -49,38 +50,21 @@ use crate::lease::{KernelCached, LeaseEvent, ReleasePhase};
 use crate::lease_manager::LeaseRelease;
 use crate::open_files::FileState;
 
-/// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-
 /// Why exclusive leases are released.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reason {
-    /// A mutation is waiting, so the leader is told of the progress.
+    /// A mutation is waiting.
     Recall,
     /// The session is being suspended, so the delegations are released in the same round trip.
     Handover,
 }
 
-/// Marks a recall as being handled. If the handler stops halfway, it runs again when the leader resends the recall.
-struct HandlingRecall<'a> {
-    recalls: &'a Mutex<BTreeSet<u64>>,
-    ticket: u64,
-}
-
-impl<'a> HandlingRecall<'a> {
-    /// Starts to handle a recall. Returns `None` if it is already being handled.
-    fn begin(recalls: &'a Mutex<BTreeSet<u64>>, ticket: u64) -> Option<Self> {
-        let is_new = recalls.lock().insert(ticket);
-        // `then_some` must not be used here. For a duplicate recall, it would create and drop a guard, and dropping the
-        // guard would remove the record of the handler that is already running.
-        is_new.then(|| Self { recalls, ticket })
-    }
-}
-
-impl Drop for HandlingRecall<'_> {
-    fn drop(&mut self) {
-        self.recalls.lock().remove(&self.ticket);
-    }
+/// Marks a recall as being handled until the result is dropped, or returns `None` if it is marked already. If the
+/// handler stops halfway, it runs again when the leader resends the recall.
+fn begin_handling(recalls: &Mutex<BTreeSet<u64>>, ticket: u64) -> Option<impl Send> {
+    let is_new = recalls.lock().insert(ticket);
+    // With `then_some`, a duplicate recall would drop a guard, and so remove the mark of the running handler.
+    is_new.then(|| DropGuard::new(ticket, move |ticket| _ = recalls.lock().remove(&ticket)))
 }
 
 component! {
@@ -107,10 +91,10 @@ component! {
 impl Recalls {
     /// Handles a recall and ignores duplicates. The leader resends a recall until it is acknowledged.
     async fn handle_recall(self: Arc<Self>, recall: LeaseRecall) {
-        let LeaseRecall { inode, ticket, exclusive, last_name, scope } = recall;
-        let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
+        let LeaseRecall { inode, ticket, exclusive, last_name, scope, options } = recall;
+        let Some(_handling) = begin_handling(&self.tickets, ticket) else { return };
         self.shared.kernel().recalled(inode);
-        let turn_over = if exclusive { turns::finish(&self.shared, inode, ticket).await } else { None };
+        let turn_over = if exclusive { turns::finish(&self.shared, inode, options).await } else { None };
         let begun = Instant::now();
         let request = RequestId::random();
         // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
@@ -124,7 +108,7 @@ impl Recalls {
             return self.acknowledge(request, (inode, ticket), exclusive, true, begun).await;
         }
         let lease = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
-        let same_data = RecallOptions::of(ticket).same_data;
+        let same_data = options.same_data;
         let (invalidation, keeps_part) = {
             let mut cache = self.shared.leases.lock();
             let kept = match scope {
@@ -257,11 +241,7 @@ impl Recalls {
         let references = Vec::from_iter(leases.inodes().iter().map(reference));
         let files = Vec::from_iter(references.iter().map(|reference| reference.file()));
         files.iter().for_each(|file| file.lock().exclusive_lease.apply(LeaseEvent::StopBuffering));
-        let stores = Vec::from_iter(files.iter().map(|file| self.store_for_release(request, file)));
-        tokio::select! {
-            _ = join_all(stores) => {}
-            never = self.report_progress(), if reason == Reason::Recall => never,
-        }
+        join_all(Vec::from_iter(files.iter().map(|file| self.store_for_release(request, file)))).await;
         let sending = files.iter().map(|file| file.begin_phase(ReleasePhase::Sending)).collect();
         let sent = self.registrations.send_release(request, leases, sending);
         match reason {
@@ -290,22 +270,6 @@ impl Recalls {
         self.locks.pass_on_or_retain(request, file).await;
     }
 
-    /// Reports progress to the leader while file data is being transferred. Without these reports, a leader that is
-    /// older than `cairn/4` evicts a slow client.
-    async fn report_progress(&self) -> ! {
-        let Some(transport) = self.shared.backend.transport() else { std::future::pending().await };
-        let mut moved = transport.moving(None);
-        loop {
-            tokio::time::sleep(PROGRESS_INTERVAL).await;
-            let now = transport.moving(None);
-            if std::mem::replace(&mut moved, now) < now
-                && let Err(error) = self.shared.backend.still_sending().await
-            {
-                tracing::debug!(%error, "cannot notify the leader that data is still being sent");
-            }
-        }
-    }
-
     /// Returns whether applications have the file open. `last_name` means that another client is removing the file's
     /// last name. If this function then returns true and the removal succeeds, the leader registers this client as a
     /// reader. The client does not learn whether the removal has succeeded, so it always sends a release when the file
@@ -332,11 +296,11 @@ mod tests {
     #[test]
     fn a_reminder_of_a_recall_that_is_being_handled_changes_nothing() {
         let recalls = Mutex::default();
-        let first = HandlingRecall::begin(&recalls, 7);
+        let first = begin_handling(&recalls, 7);
         assert!(first.is_some());
-        assert!(HandlingRecall::begin(&recalls, 7).is_none());
-        assert!(HandlingRecall::begin(&recalls, 7).is_none(), "the first goes on");
+        assert!(begin_handling(&recalls, 7).is_none());
+        assert!(begin_handling(&recalls, 7).is_none(), "the first goes on");
         drop(first);
-        assert!(HandlingRecall::begin(&recalls, 7).is_some(), "it ended, perhaps halfway");
+        assert!(begin_handling(&recalls, 7).is_some(), "it ended, perhaps halfway");
     }
 }

@@ -125,7 +125,7 @@ impl Router {
 
     /// Fetches the entries around a name if the directory is delegated and those entries are not cached. The client
     /// then knows which nearby names are unused, and can create them locally. Errors are ignored, because the cluster
-    /// can still look up and create each name. A leader that speaks only `cairn/2` does not support the query.
+    /// can still look up and create each name.
     pub(super) async fn fetch_neighbors(&self, request: RequestId, parent: InodeId, name: &Name) {
         let leases = &self.shared.leases;
         let are_missing = leases.read_cached(|cache, time| Some(cache.lacks_neighbors(parent, name, time)));

@@ -28,7 +28,7 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::open_files::extent_map::ExtentChange;
-use crate::open_files::{AtEnd, FileState, Ordered, PendingChanges};
+use crate::open_files::{FileState, Ordered, PendingChanges, at_end};
 use crate::xattrs::xattr_names::check_name;
 
 /// Returns how a mutation has changed a file's extents. `done` is the completed length of its range, and `old_size` is
@@ -118,7 +118,7 @@ impl Updates {
         };
         let _truncation = resizes.then(|| {
             file.lock().pages.truncates(true);
-            AtEnd::new(&*file, |inner| inner.pages.truncates(false))
+            at_end(&*file, |inner| inner.pages.truncates(false))
         });
         Ok(file.observe(self.change_after_writes(request, &file, mutation).await?))
     }

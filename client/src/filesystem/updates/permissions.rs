@@ -84,8 +84,7 @@ impl Updates {
         set: u32,
         clear: u32,
     ) -> Result<Attributes, ClientError> {
-        let result = self.change_attributes(caller.request, inode, typed!(Mutation::ChangeMode { inode, set, clear }));
-        result.await.map_err(|error| error.requiring_level("changing single bits of a mode", 10))
+        self.change_attributes(caller.request, inode, typed!(Mutation::ChangeMode { inode, set, clear })).await
     }
 
     /// Sets or removes an ACL. With `clear_sgid`, setting an access ACL also clears the setgid bit.
@@ -175,8 +174,6 @@ impl Updates {
         match self.change_mode(caller, inode, 0, SETUID | SETGID).await {
             // `Stale` means that the inode has been deleted, so there is no bit to clear.
             Ok(_) | Err(ClientError::Fs(FsError::Stale)) => Ok(()),
-            // The data may be written already, and the bit gives no rights on a file that its group cannot execute.
-            Err(error) if error.is_unsupported() => Ok(()),
             Err(error) => Err(error),
         }
     }

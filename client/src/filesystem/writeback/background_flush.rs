@@ -13,7 +13,7 @@ use super::flush_queue::FlushPermits;
 use crate::blocks::upload::Upload;
 use crate::cluster::ClientError;
 use crate::filesystem::delegations::gathering;
-use crate::open_files::{AtEnd, FileState};
+use crate::open_files::{FileState, at_end};
 
 /// The interval at which the age of dirty data is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -90,7 +90,7 @@ impl Writeback {
             return;
         }
         let writeback = self.clone();
-        let flushing = AtEnd::new(file.clone(), |inner| _ = inner.buffer.flushes_in_background(false));
+        let flushing = at_end(file.clone(), |inner| _ = inner.buffer.flushes_in_background(false));
         cairn_runtime::task::spawn_on(&self.shared.runtime, async move {
             let (_flushing, request) = (flushing, RequestId::random());
             let result = {

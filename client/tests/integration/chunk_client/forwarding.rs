@@ -36,7 +36,11 @@ async fn write(servers: &Arc<Servers>, client: &ChunkClient) -> Cost {
 
 /// Returns a client that waits for a server for longer than for a first owner.
 fn client(servers: &Arc<Servers>) -> ChunkClient {
-    ChunkClient::new(servers.transport.clone(), servers.clone(), ChunkClientSettings::default())
+    ChunkClient::new(servers.transport.clone(), servers.clone(), uncompressed())
+}
+
+fn uncompressed() -> ChunkClientSettings {
+    ChunkClientSettings { compresses: false, ..ChunkClientSettings::default() }
 }
 
 async fn write_with(moods: &[(u16, Mood)]) -> Cost {
@@ -127,18 +131,6 @@ async fn without_a_usable_first_owner_blocks_are_sent_directly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_servers_get_their_blocks_directly() {
-    for (old, copies) in [(1, 2), (2, 3), (3, 3)] {
-        let servers = Servers::new();
-        for port in 1..=old {
-            servers.transport.set_fault(([127, 0, 0, 1], port).into(), fake::Fault::Speaks(WireVersion::V3));
-        }
-        let cost = write(&servers, &client(&servers)).await;
-        assert_eq!((cost.copies, cost.delays, cost.missed), (24 * copies, 0, vec![]), "{old} old servers");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_full_disk_still_forwards_and_two_full_disks_need_the_reserve() {
     let cost = write_with(&[(1, Mood::Full)]).await;
     assert_eq!((cost.copies, cost.delays, cost.missed), (24, 0, vec![DiskId(1); 24]));
@@ -165,7 +157,7 @@ async fn the_old_and_the_new_owners_of_a_moving_partition_share_one_copy() {
 #[tokio::test(start_paused = true)]
 async fn owners_on_this_machine_get_their_blocks_directly() {
     let (servers, (id, bytes)) = (Servers::new(), block(MIB, 1));
-    let settings = ChunkClientSettings { reads_local_files: true, ..ChunkClientSettings::default() };
+    let settings = ChunkClientSettings { reads_local_files: true, ..uncompressed() };
     let client = ChunkClient::new(servers.transport.clone(), servers.clone(), settings);
     assert_eq!(missed(&client, id, bytes).await, Ok(vec![]));
     assert_eq!((*servers.received.lock(), first_owners(&servers)), (3 * MIB, vec![]));
@@ -206,7 +198,7 @@ async fn four_full_blocks_are_on_their_way_to_first_owners_and_the_fifth_waits()
 #[tokio::test(start_paused = true)]
 async fn half_of_the_uploads_in_progress_are_on_their_way_to_first_owners() {
     for (most_uploads, count, sent) in [(32, 8_u8, 4), (32, 32, 16), (8, 12, 4)] {
-        let (servers, settings) = (Servers::new(), ChunkClientSettings { most_uploads, ..Default::default() });
+        let (servers, settings) = (Servers::new(), ChunkClientSettings { most_uploads, ..uncompressed() });
         let client = ChunkClient::new(servers.transport.clone(), servers.clone(), settings);
         let busy_link = servers.link.lock().await;
         let observe = async {

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::memory_cluster::{MemoryCluster, impatient, make_directory, mount_under, mount_with};
@@ -12,7 +11,7 @@ use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use cairn_proto::protocol::holds::{Hold, HoldError, HoldMode, HoldReply, HoldRequest, NewHolds};
+use cairn_proto::protocol::holds::{Hold, HoldMode, HoldReply, HoldRequest, NewHolds};
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::snapshots::{Schedule, SnapshotReply, SnapshotRequest, SnapshotsOf};
 use cairn_proto::tunables::Tunables;
@@ -156,16 +155,4 @@ async fn a_schedule_skips_a_held_snapshot_and_deletes_it_after_the_release() {
     }
     assert_eq!(home.hold_exactly("base", "", &[]).await.expect("a release"), None);
     assert_eq!(after_a_run().await, expected[1..]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_older_leader_is_reported_without_an_error() {
-    let cluster = start().await;
-    let (snapshot, client) = (cluster.create_snapshot("/home", "s").await, connect(&cluster, "vault").await);
-    let home = open(&client, "/home").await;
-    cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    assert_eq!(home.hold_exactly("base", "", &[snapshot]).await.expect("no error"), Some(HoldError::Unsupported));
-    let hold = SessionHold::take(&[&home.at(snapshot)], "a test").await.expect("no error");
-    assert_eq!(hold.refusal(), Some(HoldError::Unsupported));
-    assert!(home.hold_tags().await.expect("no error").is_empty());
 }

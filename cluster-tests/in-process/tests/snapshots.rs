@@ -154,14 +154,12 @@ async fn a_scheduled_snapshot_neither_waits_for_an_unreachable_writer_nor_evicts
 }
 
 #[tokio::test(start_paused = true)]
-async fn there_is_no_snapshots_directory_without_snapshots_or_with_an_old_leader() {
+async fn there_is_no_snapshots_directory_without_snapshots() {
     let cluster = MemoryCluster::start().await;
     let viewer = Viewer::new(&cluster).await;
     assert_eq!(viewer.find("").await.err(), Some(FsError::NotFound.into()));
     cluster.create_snapshot("/", "s").await;
     assert_eq!(viewer.find("").await.expect("lookup").attributes.size, 1);
-    cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    assert_eq!(viewer.find("").await.err(), Some(FsError::NotFound.into()));
 }
 
 #[tokio::test(start_paused = true)]

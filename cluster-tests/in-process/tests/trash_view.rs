@@ -171,8 +171,6 @@ async fn a_listing_continues_across_pages_and_handles_or_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn there_is_no_such_name_without_the_switch_or_below_its_feature_level() {
-    for cluster in [MemoryCluster::start().await, MemoryCluster::at_level(8).await, MemoryCluster::at_level(7).await] {
-        assert_eq!(Viewer::new(&cluster).await.trash(ROOT).await, None);
-    }
+async fn there_is_no_such_name_without_the_switch() {
+    assert_eq!(Viewer::new(&MemoryCluster::start().await).await.trash(ROOT).await, None);
 }

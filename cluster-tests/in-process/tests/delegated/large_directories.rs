@@ -97,13 +97,12 @@ fn scattered(number: usize) -> String {
 }
 
 /// Returns the number of requests for 1,500 creates in a directory that another client has listed.
-async fn creates_after_a_listing(entries: usize, text: fn(usize) -> String, speaks_only_v2: bool) -> u64 {
+async fn creates_after_a_listing(entries: usize, text: fn(usize) -> String) -> u64 {
     let setup = Setup::new(impatient(true)).await;
     setup.create(0..entries, text).await;
     let other = setup.mount().await;
     assert_eq!(setup.list(&other).await.len(), entries);
     tokio::time::sleep(QUIET).await;
-    setup.cluster.speaks_only_v2.store(speaks_only_v2, Ordering::SeqCst);
     let requests = setup.create(entries..entries + 1500, text).await;
     assert!(matches!(setup.make(&setup.creator, &text(7)).await, Err(ClientError::Fs(FsError::Exists))));
     assert_eq!(setup.list(&other).await.len(), entries + 1500);
@@ -114,20 +113,13 @@ async fn creates_after_a_listing(entries: usize, text: fn(usize) -> String, spea
 #[tokio::test(start_paused = true)]
 async fn creates_in_a_large_directory_take_few_requests() {
     let entries = size(8400, 84_000, 84_000);
-    assert!(creates_after_a_listing(entries, counted, false).await <= 30);
+    assert!(creates_after_a_listing(entries, counted).await <= 30);
 }
 
 #[tokio::test(start_paused = true)]
 async fn scattered_names_take_one_query_and_one_batch_for_each_range() {
     Tunables { held_directory_entries: 100, neighbor_names: 100, ..Tunables::PRODUCTION }.install();
-    assert!(creates_after_a_listing(2000, scattered, false).await <= 30 + 2 * 2000 / 100);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_older_leader_is_fast_for_small_directories_and_correct_for_large_ones() {
-    Tunables { held_directory_entries: 100, prefetch_page_entries: 10, ..Tunables::PRODUCTION }.install();
-    assert!(creates_after_a_listing(90, counted, true).await <= 30);
-    assert!((1000..3100).contains(&creates_after_a_listing(110, counted, true).await));
+    assert!(creates_after_a_listing(2000, scattered).await <= 30 + 2 * 2000 / 100);
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,16 +148,6 @@ async fn removing_a_large_directory_takes_few_requests() {
         eprintln!("{requests} requests for {entries} files; by the creator: {is_creator}; {inodes} cached inodes");
         assert!(requests <= 50 + entries as u64 / if is_creator { 100 } else { 16 });
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_older_leader_receives_each_acknowledgment_by_itself() {
-    let setup = Setup::new(impatient(true)).await;
-    setup.create(0..300, counted).await;
-    let (remover, begun) = (setup.mount().await, tokio::time::Instant::now());
-    setup.cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    assert!(setup.remove_all(&remover).await >= 300);
-    assert!(begun.elapsed() < Duration::from_millis(250), "the leader had to repeat a recall");
 }
 
 /// The listing waits for the operation log, and a create enters the log during that wait.

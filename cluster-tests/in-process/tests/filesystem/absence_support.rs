@@ -12,7 +12,6 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_proto::ids::InodeId;
-use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::metadata::{NewNode, RenameMode};
 use rustix::fs::{SeekFrom, seek};
 use tempfile::TempDir;
@@ -20,6 +19,9 @@ use tokio::time::sleep;
 
 use super::handover_support::{SECOND, journal, list, memory_file, open};
 use crate::memory_cluster::{MemoryCluster, Mount, caller, impatient, mount_as, name, read, read_write, until, write};
+
+/// The session timeout of a [`Scene`]. A wait in paused time costs as much as the servers do in that time.
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// The ways in which a client can be away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,10 +127,7 @@ pub(super) struct Scene {
 
 impl Scene {
     pub(super) async fn start(flush_interval: Duration) -> Self {
-        Self::on(MemoryCluster::start().await, flush_interval).await
-    }
-
-    pub(super) async fn on(cluster: Arc<MemoryCluster>, flush_interval: Duration) -> Self {
+        let cluster = MemoryCluster::with_session_timeout(SESSION_TIMEOUT).await;
         let client = Client::start(&cluster, flush_interval).await;
         let other = Client::start(&cluster, SECOND).await.core();
         let core = client.core();

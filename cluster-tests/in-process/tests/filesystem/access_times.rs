@@ -1,13 +1,17 @@
-//! A client with `strictatime` records every read, and sends the access times in batches.
+//! A client with `strictatime` records every read, and sends the access times in batches. Under `relatime`, a mere open
+//! does not replace an access time that an application has just chosen.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::memory_cluster::{MemoryCluster, create_synced, impatient, mount_as, read, until};
+use crate::memory_cluster::{
+    MemoryCluster, caller, create_synced, impatient, mount_as, one_mount, read, read_only, store_file, until,
+};
+use cairn_client::open_files::KernelPages;
 use cairn_client::settings::MountSettings;
-use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::metadata::AccessRule;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::metadata::{AccessRule, AttributeChanges, TimeChange};
 
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -38,18 +42,28 @@ async fn a_busy_reader_sends_one_batch_per_delay() {
     until("the last read is stored", || cluster.attributes(inode).atime == shown.atime).await;
 }
 
+/// If the kernel keeps its pages, the client sees no reads, and counts the open as one.
 #[tokio::test(start_paused = true)]
-async fn an_older_cluster_applies_the_relative_rule_until_it_is_upgraded() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount_as(&cluster, strict()).await.filesystem;
-    let (inode, handle) = create_synced(&filesystem, "file", b"bytes").await;
-    tokio::time::sleep(strict().access_time_delay).await;
-    for (is_old, is_stored) in [(true, true), (true, false), (false, true)] {
-        cluster.speaks_only_v2.store(is_old, Ordering::SeqCst);
-        let before = cluster.attributes(inode);
-        read(&filesystem, handle).await;
-        tokio::time::sleep(2 * strict().access_time_delay).await;
-        let after = cluster.attributes(inode);
-        assert_eq!((after.atime > before.atime, after.ctime), (is_stored, before.ctime));
+async fn an_open_spares_the_chosen_access_times_of_the_last_64_inodes() {
+    for (later, expected) in [(63, KernelPages::Renew), (64, KernelPages::Keep)] {
+        let ((cluster, core), mut inodes) = (one_mount().await, Vec::new());
+        for number in 0..=later {
+            inodes.push(store_file(&core, InodeId::ROOT, &number.to_string(), 0o644, b"bytes").await);
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let pages_at_open = async || {
+            let handle = core.handles.open(caller(), inodes[0], read_only()).await.expect("open");
+            let pages = core.handles.handle(handle).expect("an open file").pages;
+            core.handles.release(handle);
+            pages
+        };
+        pages_at_open().await;
+        for inode in &inodes {
+            // A time before the birth would be spared in any case.
+            let atime = Some(TimeChange::At(cluster.attributes(*inode).btime));
+            let changes = AttributeChanges { atime, ..AttributeChanges::default() };
+            core.updates.set_attributes(caller(), *inode, changes).await.expect("utimes");
+        }
+        assert_eq!(pages_at_open().await, expected, "{later} later inodes");
     }
 }

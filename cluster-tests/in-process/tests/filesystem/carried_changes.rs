@@ -4,14 +4,13 @@ use std::cell::Cell;
 use std::sync::atomic::Ordering;
 
 use cairn_client::filesystem::locks::Locked;
-use cairn_meta::namespace::feature_level::OFFERED_FEATURE_LEVEL;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use tokio::time::{sleep, timeout};
 
 use super::absence_support::{Absence, Scene};
 use super::handover_support::{REQUEST, SECOND, lock, open};
-use crate::memory_cluster::{MemoryCluster, caller, read, read_write, sync, write};
+use crate::memory_cluster::{caller, read, read_write, sync, write};
 
 /// A counter, and a separate file whose lock protects it.
 struct Counter {
@@ -24,11 +23,7 @@ impl Counter {
     /// With `is_local`, the client grants the lock under its lease. Otherwise the cluster grants it, because
     /// the other client has locked another range.
     async fn start(is_local: bool) -> Self {
-        Self::at_level(OFFERED_FEATURE_LEVEL, is_local).await
-    }
-
-    async fn at_level(level: u32, is_local: bool) -> Self {
-        let scene = Scene::on(MemoryCluster::at_level(level).await, 3600 * SECOND).await;
+        let scene = Scene::lazy().await;
         let core = scene.client.core();
         let (locked, data) = (scene.put(&core, "lock", b"-").await, scene.put(&core, "counter", b"old").await);
         core.writeback.sync_directory(caller()).await.expect("fsync");
@@ -125,21 +120,6 @@ async fn the_client_that_retains_a_lock_overtakes_a_waiter_only_if_its_changes_c
             drop(silence);
         };
         tokio::join!(Box::pin(waits), Box::pin(locks_again), repairs);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_lease_keeps_the_lock_if_the_cluster_cannot_retain_a_file() {
-    for level in [7, 8] {
-        let counter = Counter::at_level(level, true).await;
-        let (Scene { client, other, .. }, inode) = (&counter.scene, counter.locked.0);
-        client.cluster.reserve_is_gone.store(true, Ordering::SeqCst);
-        counter.update(&UPDATE).await;
-        let mut opening = Box::pin(other.handles.open(caller(), inode, read_write()));
-        assert!(timeout(20 * SECOND, &mut opening).await.is_err(), "nothing keeps the lock at level {level}");
-        client.cluster.reserve_is_gone.store(false, Ordering::SeqCst);
-        other.lock(REQUEST, opening.await.expect("open"), lock(inode, 8, 0)).await.expect("a free lock");
-        assert!(counter.stored() == UPDATE);
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::Running;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::metadata::NewNode;
 
 use super::handover_support::{REQUEST, SECOND, lock, stored};
@@ -86,7 +85,6 @@ fn requests([file, directory, link]: [InodeId; 3], [open, listing]: [u32; 2]) ->
 /// Returns mounts whose sessions are uncertain, each with the requests for it.
 async fn cut_off(call_timeout: Duration) -> ([(Kernel, Vec<Request>); 2], impl Sized) {
     let cluster = MemoryCluster::start().await;
-    cluster.administer(&AdminRequest::FeatureLevel { raise: true }).await.expect("the newest level");
     let settings = MountSettings { call_timeout, ..impatient(false) };
     let client = mount_as(&cluster, settings.clone()).await;
     let core = client.filesystem.clone();

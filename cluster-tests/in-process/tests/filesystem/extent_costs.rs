@@ -146,11 +146,3 @@ async fn seeks_for_a_distant_hole_walk_the_file_once_and_see_a_new_hole() {
     other.updates.allocate(caller(), &handle, (last, 1), AllocateMode::Punch, true).await.expect("fallocate");
     assert_eq!(file.seek(last - 100, false).await, last);
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_leader_of_an_earlier_release_returns_whole_pages() {
-    let file = Fragmented::new(1000, true).await;
-    file.cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    assert_eq!(file.cost_of(file.read([600], 1)).await.extents, 400);
-    assert_eq!(file.cost_of(file.walk(0..1000)).await, Cost { queries: 1, extents: 1000 });
-}

@@ -96,7 +96,8 @@ async fn every_attempt_of_a_mutation_gets_the_result_of_the_first() {
     let Ok(MetadataReply::Session { session, epoch, .. }) = opened else { panic!("{opened:?}") };
     let error_of = async |sequence: u64, mutation: Mutation| {
         let stamp = Stamp { session, epoch, slot: SlotId(0), sequence };
-        let message = MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
+        let message =
+            MetadataRequest::Mutate { user: None, stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
         match cluster.ask("raw", &message).await {
             Ok(MetadataReply::Mutated { result, .. }) => result.err(),
             other => panic!("{other:?}"),

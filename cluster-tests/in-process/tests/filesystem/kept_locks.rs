@@ -9,7 +9,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
 use rand::RngExt;
 
-const KINDS: [LockKind; 3] = [LockKind::Posix, LockKind::Ofd, LockKind::Flock];
+const KINDS: [LockKind; 2] = [LockKind::Posix, LockKind::Flock];
 /// Locks are on these bytes.
 const BYTES: u64 = 12;
 /// The model ignores the bytes beyond this offset.

@@ -1,12 +1,12 @@
 //! A silent client loses only the locks that another client has taken, and nothing else.
 
 use cairn_client::filesystem::locks::Locked;
-use cairn_proto::limits::SESSION_TIMEOUT;
+use cairn_proto::limits::LOCK_TIMEOUT;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use tokio::time::sleep;
 
-use super::absence_support::{ABSENCES, Absence, Scene};
+use super::absence_support::{ABSENCES, Absence, SESSION_TIMEOUT, Scene};
 use super::handover_support::{REQUEST, SECOND, is_stale, lock, open};
 use crate::memory_cluster::{caller, mount, name, read, read_write, sync, write};
 
@@ -33,7 +33,7 @@ async fn deleted_open_files_outlast_the_locks_until_the_session_timeout() {
         }
         other.names.unlink(caller(), directory, name("shown")).await.expect("unlink");
         other.writeback.sync_directory(caller()).await.expect("fsync");
-        sleep(if times_out { SESSION_TIMEOUT } else { 60 * SECOND }).await;
+        sleep(if times_out { SESSION_TIMEOUT } else { LOCK_TIMEOUT }).await;
         assert_eq!(scene.client.cluster.find(shown).is_none(), times_out);
         scene.client.come_back(Absence::Expiry).await;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until, write};
+use crate::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, write};
 use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_proto::ids::{InodeId, RequestId};
@@ -62,13 +62,6 @@ async fn run(seed: Seed) -> usize {
         clients.push(client);
     }
     let mut model = Files::new();
-    // A client grants locks locally only once it knows that the servers support that, and its first lock finds out.
-    for (client, inode) in clients.iter().zip(files.iter().step_by(FILES)) {
-        let owner = LockOwner { kind: LockKind::Posix, id: 1 };
-        let lock = LockRequest { inode: *inode, owner, range: LockRange { start: 0, end: 0 }, write: true, pid: 1 };
-        change(&mut model, client, lock, false).await;
-        until("the client may grant locks", || client.filesystem.delegations.performs_mutations_locally()).await;
-    }
     let mut at_limit = 0;
     for _ in 0..STEPS {
         let client = dice.random_range(0..CLIENTS);
@@ -98,8 +91,8 @@ fn a_granted_lock_survives_every_limit() {
     for seed in (0..size(10, 10, 500) as u64).map(|number| first.wrapping_add(number)) {
         eprintln!("lock limits: seed {seed}");
         Tunables::small(seed).install();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        at_limit += runtime.block_on(run(Seed(seed)));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        at_limit += runtime.expect("a runtime").block_on(run(Seed(seed)));
     }
     assert!(at_limit > 0, "no seed reached a limit");
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until};
+use crate::memory_cluster::{MemoryCluster, Mount, caller, create, mount_with, read_only, until};
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::locks::Locked;
@@ -26,9 +26,10 @@ fn request() -> RequestId {
     RequestId::random()
 }
 
+/// The mounts grant no locks themselves.
 async fn two_mounts() -> (Arc<MemoryCluster>, Mount, Mount, InodeId, u64) {
     let cluster = MemoryCluster::start().await;
-    let (one, two) = (mount(&cluster).await, mount(&cluster).await);
+    let (one, two) = (mount_with(&cluster, false).await, mount_with(&cluster, false).await);
     let (inode, handle) = create(&one.filesystem, "f").await;
     (cluster, one, two, inode, handle)
 }
@@ -58,7 +59,7 @@ async fn what_is_not_held_costs_nothing() {
 async fn an_open_file_takes_its_own_locks_along() {
     let (cluster, one, _, inode, handle) = two_mounts().await;
     let (_, other) = create(&one.filesystem, "f").await;
-    for (kind, id, at) in [(LockKind::Flock, handle, 0), (LockKind::Ofd, handle, 10), (LockKind::Ofd, other, 20)] {
+    for (kind, id, at) in [(LockKind::Flock, handle, 0), (LockKind::Posix, handle, 10), (LockKind::Posix, other, 20)] {
         let through = id;
         take(&one.filesystem, through, lock(inode, LockOwner { kind, id }, at, at + 9)).await;
     }
@@ -81,7 +82,7 @@ async fn a_release_that_is_under_way_causes_no_refusal() {
         handles.push((filesystem, filesystem.handles.open(caller(), inode, read_only()).await.unwrap()));
     }
     for (round, (filesystem, handle)) in handles.into_iter().enumerate() {
-        let wanted = lock(inode, LockOwner { kind: LockKind::Ofd, id: handle }, 0, 9);
+        let wanted = lock(inode, LockOwner { kind: LockKind::Posix, id: handle }, 0, 9);
         if round % 2 == 0 {
             assert_eq!(filesystem.locks.lock_in_the_way(request(), wanted).await, Ok(None), "round {round}");
         }
@@ -93,7 +94,7 @@ async fn a_release_that_is_under_way_causes_no_refusal() {
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_does_not_respond_keeps_its_lock() {
     let (cluster, one, two, inode, handle) = two_mounts().await;
-    let wanted = lock(inode, LockOwner { kind: LockKind::Ofd, id: handle }, 0, 9);
+    let wanted = lock(inode, LockOwner { kind: LockKind::Posix, id: handle }, 0, 9);
     take(&one.filesystem, handle, wanted).await;
     for is_cut_off in [false, true, true] {
         cluster.cut_off(one.session, is_cut_off);

@@ -215,8 +215,8 @@ async fn names_that_a_file_gets_while_it_is_flushed_count() {
     let written = cairn_runtime::task::spawn({
         let filesystem = filesystem.clone();
         async move {
-            for number in 0..1000 {
-                write(&filesystem, handle, number % 4000, b"x").await;
+            for number in 0..size(200, 1000, 4000) as u64 {
+                write(&filesystem, handle, number, b"x").await;
                 sync(&filesystem, handle).await.expect("fsync");
             }
         }

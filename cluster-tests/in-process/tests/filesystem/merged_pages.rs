@@ -60,18 +60,16 @@ impl Rank {
 }
 
 #[tokio::test(start_paused = true)]
-async fn interleaved_stores_survive_with_and_without_conditional_commits() {
-    for level in [8, 9] {
-        let cluster = MemoryCluster::at_level(level).await;
-        let ranks = Rank::all(&cluster, 4, 3).await;
-        let (_kept, queried) = (join_all(ranks.iter().map(Rank::keep_pages)).await, cluster.queried_extents());
-        let store = |(number, rank)| Rank::store(rank, b'A' + number as u8, 0..3, move |at| at / 16 % 4 == number);
-        join_all(ranks.iter().enumerate().map(store)).await;
-        let expected = Vec::from_iter((0..3 * PAGE).map(|at| b'A' + (at / 16 % 4) as u8));
-        assert!(cluster.contents(ranks[0].inode) == expected, "level {level}");
-        let extents = cluster.queried_extents() - queried;
-        assert!(level == 8 || extents < 3 * PAGE as u64 / 16, "a store has become an extent: {extents}");
-    }
+async fn interleaved_stores_survive_and_share_their_extents() {
+    let cluster = MemoryCluster::start().await;
+    let ranks = Rank::all(&cluster, 4, 3).await;
+    let (_kept, queried) = (join_all(ranks.iter().map(Rank::keep_pages)).await, cluster.queried_extents());
+    let store = |(number, rank)| Rank::store(rank, b'A' + number as u8, 0..3, move |at| at / 16 % 4 == number);
+    join_all(ranks.iter().enumerate().map(store)).await;
+    let expected = Vec::from_iter((0..3 * PAGE).map(|at| b'A' + (at / 16 % 4) as u8));
+    assert!(cluster.contents(ranks[0].inode) == expected);
+    let extents = cluster.queried_extents() - queried;
+    assert!(extents < 3 * PAGE as u64 / 16, "a store has become an extent: {extents}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -154,17 +154,6 @@ async fn files_of_a_prefetched_page_are_read_ahead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_leader_sends_pages_for_numbered_names() {
-    let files = Files::of_two_ranks(50).await;
-    let client = mount(&files.cluster).await.filesystem;
-    files.cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    for number in 0..50 {
-        assert_eq!(look_up(&client, files.directory, &ranked(0, number)).await, Some(files.inodes[2 * number]));
-    }
-    assert!(client.hits_and_misses().1 <= 10, "{:?}", client.hits_and_misses());
-}
-
-#[tokio::test(start_paused = true)]
 async fn prefetched_names_follow_the_changes_of_another_client() {
     let files = Files::of_two_ranks(10).await;
     let client = mount(&files.cluster).await.filesystem;

@@ -13,7 +13,6 @@ use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_proto::ids::InodeId;
-use cairn_proto::permissions::Permissions;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NewNode};
 use cairn_proto::protocol::publication::{Condition, Content, Publication};
@@ -65,11 +64,11 @@ async fn a_buffered_write_ends_the_label_and_violates_the_condition() {
     }
 }
 
-async fn put(core: &Filesystem, text: &str, source: Option<Permissions>) -> Result<Attributes, ClientError> {
+async fn put(core: &Filesystem, text: &str) -> Result<Attributes, ClientError> {
     let (parent, name, content, condition) = (ROOT, name(text), inline("new"), Condition::Any);
     let (umask, uid, gid, xattrs, label) = Default::default();
     let new = Publication { parent, name, content, condition, mode: 0o644, umask, uid, gid, xattrs, label };
-    core.objects.publish_file(caller(), new, Vec::new(), source).await
+    core.objects.publish_file(caller(), new, Vec::new(), None).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,21 +78,8 @@ async fn a_replacement_keeps_a_mode_that_another_client_has_only_buffered() {
     sync(&mount, handle).await.unwrap();
     chmod(&mount, inode, 0o640).await;
     assert_eq!(cluster.attributes(inode).mode, 0o600);
-    assert_eq!(put(&gateway, "a", None).await.unwrap().mode, 0o640);
+    assert_eq!(put(&gateway, "a").await.unwrap().mode, 0o640);
     assert_eq!(mount.lookups.lookup(caller(), ROOT, name("a")).await.unwrap().mode, 0o640);
-}
-
-#[tokio::test(start_paused = true)]
-async fn below_feature_level_10_an_object_can_be_created_but_not_replaced_or_copied() {
-    let cluster = MemoryCluster::at_level(9).await;
-    let gateway = mount_as(&cluster, impatient(false)).await.filesystem;
-    let first = put(&gateway, "a", None).await.unwrap();
-    for (text, source) in [("a", None), ("b", Some(Permissions::of(&first, None)))] {
-        let error = put(&gateway, text, source).await.unwrap_err();
-        assert!(error.is_unsupported() && error.to_string().contains("`cairnctl feature-level --raise`"), "{error}");
-    }
-    assert_eq!(gateway.lookups.lookup(caller(), ROOT, name("a")).await, Ok(first));
-    assert_eq!(gateway.lookups.lookup(caller(), ROOT, name("b")).await, Err(FsError::NotFound.into()));
 }
 
 #[tokio::test(start_paused = true)]

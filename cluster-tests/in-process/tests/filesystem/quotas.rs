@@ -37,7 +37,7 @@ pub(super) async fn set_quota(cluster: &MemoryCluster, path: &str, bytes: Option
 
 pub(super) async fn usage(cluster: &MemoryCluster, path: &str) -> DirectoryUsage {
     match cluster.administer(&AdminRequest::Quota(QuotaRequest::Usage(path.into()))).await {
-        Ok(AdminReply::Quota(QuotaReply::Usage { usage, is_counting: false })) => usage,
+        Ok(AdminReply::Quota(QuotaReply::Usage(usage))) => usage,
         other => panic!("{other:?}"),
     }
 }
@@ -382,10 +382,6 @@ async fn statfs_shows_the_tightest_limits_and_attributes_show_the_usage() {
     client.names.remove_directory(caller(), held, name("logged")).await.expect("rmdir");
     store_all(&client).await;
     assert_eq!(shown(logged).await[0], unlimited, "a removed directory");
-
-    cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    assert_eq!(shown(inner).await[0], unlimited);
-    assert!(matches!(attribute(outer, b"cairn.rbytes").await, Err(ClientError::TooOld { .. })));
 }
 
 /// Sends a manager's request in a new session of a certificate.

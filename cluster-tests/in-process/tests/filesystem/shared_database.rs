@@ -147,13 +147,6 @@ async fn the_locks_travel_under_a_grant_for_a_directory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_locks_travel_without_newer_messages() {
-    let cluster = MemoryCluster::start().await;
-    cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    Database::open(cluster, "test").await.assert_cost(40, FAST).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_transaction_keeps_its_locks_through_a_failover_or_a_handover() {
     for is_handover in [false, true] {
         let mut database = Database::open(MemoryCluster::start().await, "test").await;

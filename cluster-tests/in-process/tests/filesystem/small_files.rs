@@ -128,13 +128,6 @@ async fn a_prefetched_file_that_changes_is_read_new_and_a_writer_is_not_disturbe
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_leader_costs_a_query_for_each_file() {
-    let listed = Listed::new(20, INLINE).await;
-    listed.cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    assert_eq!(listed.read_all(&listed.files).await.0, 20);
-}
-
-#[tokio::test(start_paused = true)]
 async fn the_query_omits_what_exceeds_its_limits() {
     let limits = Tunables { files_per_query: 5, extents_per_small_file: 2, block_bytes: 8192, ..Tunables::PRODUCTION };
     Tunables { extent_page_inline_bytes: INLINE + 1, pack_below_bytes: 16, ..limits }.install();

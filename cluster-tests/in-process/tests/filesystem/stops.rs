@@ -13,7 +13,7 @@ use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, RenameMode
 use cairn_proto::protocol::stops::{STOP_REPORT_INTERVAL, StopKind};
 use tokio::time::sleep;
 
-use super::absence_support::{Absence, Client, Scene};
+use super::absence_support::{Absence, Client, SESSION_TIMEOUT, Scene};
 use super::handover_support::{REQUEST, RecordingKernel, SECOND, is_stale, lock, mapped_write, slow_write};
 use crate::memory_cluster::{MemoryCluster, caller, create_in, make_directory, name, read_write, sync, try_write};
 
@@ -146,20 +146,18 @@ async fn a_lock_on_a_deleted_file_stops_its_user_only_if_another_client_has_used
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_on_an_own_removed_file_stops_nobody_unless_the_cluster_cannot_tell() {
-    for (level, stops) in [(9, false), (8, true)] {
-        let cluster = MemoryCluster::at_level(level).await;
-        let (client, other) = (Client::start(&cluster, SECOND).await, Client::start(&cluster, SECOND).await.core());
-        let mut scene = Scene { client, other, directory: InodeId::ROOT };
-        let held = take_lock(&scene, AFFECTED, true).await;
-        let core = scene.client.core();
-        core.names.unlink(user(AFFECTED), held.directory, name(&held.name)).await.expect("unlink");
-        core.writeback.sync_directory(caller()).await.expect("fsync");
-        scene.client.leave(Absence::Expiry).await;
-        perform(&scene, &held, &["create", "lock"]).await;
-        scene.client.come_back(Absence::Expiry).await;
-        assert_eq!(is_stopped(&scene, AFFECTED).await, stops, "level {level}");
-    }
+async fn a_lock_on_an_own_removed_file_stops_nobody() {
+    let cluster = MemoryCluster::with_session_timeout(SESSION_TIMEOUT).await;
+    let (client, other) = (Client::start(&cluster, SECOND).await, Client::start(&cluster, SECOND).await.core());
+    let mut scene = Scene { client, other, directory: InodeId::ROOT };
+    let held = take_lock(&scene, AFFECTED, true).await;
+    let core = scene.client.core();
+    core.names.unlink(user(AFFECTED), held.directory, name(&held.name)).await.expect("unlink");
+    core.writeback.sync_directory(caller()).await.expect("fsync");
+    scene.client.leave(Absence::Expiry).await;
+    perform(&scene, &held, &["create", "lock"]).await;
+    scene.client.come_back(Absence::Expiry).await;
+    assert!(!is_stopped(&scene, AFFECTED).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -211,8 +209,9 @@ async fn a_stop_is_listed_for_its_user_and_in_the_status_until_it_ends() {
     assert_eq!([listed(AFFECTED).await, listed(0).await], [expected.clone(), expected]);
     assert_eq!(listed(1001).await, []);
     let reported = async || {
-        let reply = cluster.administer(&AdminRequest::Stops).await;
-        let Ok(AdminReply::Stops(mounts)) = reply else { panic!("{reply:?}") };
+        let reply = cluster.administer(&AdminRequest::Report { part_timeout_ms: 5000 }).await;
+        let Ok(AdminReply::Report(_, details)) = reply else { panic!("{reply:?}") };
+        let mounts = details.stopped.expect("the stops");
         Vec::from_iter(mounts.iter().flat_map(|mount| &mount.stops).map(|stop| stop.kind))
     };
     // Only a client with a kernel has users.

@@ -51,12 +51,10 @@ impl SharedFile {
             let handle = client.filesystem.handles.open(caller(), inode, options).await.expect("open");
             file.clients.push((client, handle));
         }
-        // A client grants locks only once it knows that the servers support that, and its first lock finds out.
+        // The first lock of a client starts its operation log.
         for client in 0..clients {
             file.lock(client, file.request(0, LockRange::WHOLE)).await;
             file.unlock(client, file.request(0, LockRange::WHOLE)).await;
-            until("the client may grant locks", || file.client(client).0.delegations.performs_mutations_locally())
-                .await;
         }
         sleep(Duration::from_secs(2)).await;
         file.cluster.jitter_ms.store(1, Ordering::SeqCst);

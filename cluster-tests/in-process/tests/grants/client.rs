@@ -74,7 +74,10 @@ impl Client {
     ) -> Result<MutationResult, Failure> {
         loop {
             let (stamp, mutation, taken_for) = (self.stamp, mutation.clone(), Vec::new());
-            match self.ask(&MetadataRequest::Mutate { stamp, mutation, covered: covered.clone(), taken_for }).await {
+            match self
+                .ask(&MetadataRequest::Mutate { user: None, stamp, mutation, covered: covered.clone(), taken_for })
+                .await
+            {
                 Ok(MetadataReply::Mutated { result, effects }) => {
                     self.stamp.sequence += 1;
                     self.return_leases(effects.generation, effects.changed).await;

@@ -147,11 +147,9 @@ impl Model {
     pub(super) fn request(&self, request: &MetadataRequest) -> Verdict {
         let own = only_if(request.session().is_none_or(|session| session == self.session));
         own.max(match request {
-            MetadataRequest::Mutate { mutation, taken_for, .. }
-            | MetadataRequest::MutateFor { mutation, taken_for, .. } => {
+            MetadataRequest::Mutate { mutation, taken_for, .. } => {
                 taken_for.iter().map(|taken| self.search(taken.parent)).fold(self.mutation(mutation), Verdict::max)
             }
-            MetadataRequest::MutateInTurn { mutation, .. } => self.mutation(mutation),
             MetadataRequest::Query { query, .. } => self.query(query),
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => only_if(!self.terms.read_only),
@@ -190,17 +188,11 @@ impl Model {
             | MetadataRequest::Reclaim { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }
-            | MetadataRequest::RecallDone { .. }
             | MetadataRequest::RecallsDone { .. }
-            | MetadataRequest::PartitionTable { .. }
+            | MetadataRequest::Table { .. }
             | MetadataRequest::ReportDamage { .. }
             | MetadataRequest::LeaveLockQueue { .. }
-            | MetadataRequest::StillSending { .. }
-            | MetadataRequest::Distances { .. }
-            | MetadataRequest::Rights { .. }
             | MetadataRequest::Describe { .. }
-            | MetadataRequest::WholeTable { .. }
-            | MetadataRequest::TableChanges { .. }
             | MetadataRequest::Idle { .. }
             | MetadataRequest::Wake { .. }
             | MetadataRequest::PoolOf { .. }

@@ -98,7 +98,6 @@ pub(super) fn writes(source: InodeId, inode: InodeId) -> Vec<Mutation> {
     let (offset, length, clear_suid_sgid) = (0, 1, false);
     vec![
         commit(inode),
-        Mutation::Commit { inode, extents: one_byte(), append: false, minimum_size: 0, mtime: None, clear_suid_sgid },
         Mutation::Allocate { inode, offset, length, mode: AllocateMode::Zero, keep_size: false, clear_suid_sgid },
         Mutation::CopyRange { source, source_offset: 0, inode, offset, length, clear_suid_sgid },
         Mutation::SetAttributes { inode, changes: AttributeChanges { size: Some(3), ..AttributeChanges::default() } },
@@ -193,7 +192,7 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
     for name in XATTRS {
         all.extend([set_xattr(inode, name), Mutation::RemoveXattr { inode, name: name.into() }]);
     }
-    for (kind, write) in [(LockKind::Posix, false), (LockKind::Ofd, true), (LockKind::Flock, true)] {
+    for (kind, write) in [(LockKind::Posix, false), (LockKind::Posix, true), (LockKind::Flock, true)] {
         all.push(Mutation::SetLock { lock: lock(inode, kind, write), ticket: 0, behind: false });
     }
     all.extend(writes(other.file, inode));
@@ -240,25 +239,19 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
     vec![
         MetadataRequest::OpenSession { client: "another".into() },
         MetadataRequest::KeepAlive { session, epoch, leases: generation, reserve: ReserveReport::default() },
-        MetadataRequest::Mutate { stamp, mutation: nothing, covered: Vec::new(), taken_for },
-        MetadataRequest::MutateFor { user: 0, stamp, mutation: chmod(file, 0), covered: vec![], taken_for: vec![] },
+        MetadataRequest::Mutate { user: None, stamp, mutation: nothing, covered: Vec::new(), taken_for },
+        MetadataRequest::Mutate { user: Some(0), stamp, mutation: chmod(file, 0), covered: vec![], taken_for: vec![] },
         MetadataRequest::Query { session, query: Query::Attributes { inode: file }, lease: true },
         MetadataRequest::Reclaim { session, inodes: vec![file, directory] },
         MetadataRequest::ReturnLeases { session, generation, number: 1, inodes: vec![file] },
         MetadataRequest::PollEvents { session, wait_ms: 0 },
-        MetadataRequest::RecallDone { session, ticket: 1, open: true },
         MetadataRequest::RecallsDone { session, recalls: vec![(1, true)] },
-        MetadataRequest::PartitionTable { known },
+        MetadataRequest::Table { known },
         MetadataRequest::ReportDamage { damaged: Vec::new() },
         MetadataRequest::AwaitLock { session, ticket: 1, lock: lock(file, LockKind::Posix, true), wait_ms: 0 },
         MetadataRequest::LeaveLockQueue { session, ticket: 1 },
         MetadataRequest::Discard { session, blocks: Vec::new() },
-        MetadataRequest::StillSending { session },
-        MetadataRequest::Distances { session, asked: 0, leader_us: 1, others_us: Vec::new() },
-        MetadataRequest::Rights { session },
         MetadataRequest::Describe { session, program: Program::own(None) },
-        MetadataRequest::WholeTable { known },
-        MetadataRequest::TableChanges { known },
         MetadataRequest::Idle { session, epoch, leases: generation, number: 0, program: Program::own(None) },
         MetadataRequest::Wake { session, epoch, leases: generation, reserve: ReserveReport::default() },
         MetadataRequest::PoolOf { session, inodes: vec![file, directory] },
@@ -273,8 +266,7 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::Locate { session, snapshot: SnapshotId(1), top: directory, inodes: vec![file] },
         MetadataRequest::Usage { session, inode: directory },
         MetadataRequest::Manage { session, request: ManageRequest::SetQuota { directory, quota: Quota::default() } },
-        MetadataRequest::Gateway { session, request: GatewayRequest::Fetch { keys: None, buckets: None } },
-        MetadataRequest::MutateInTurn { stamp, mutation: Mutation::AcquireExclusive { inode: file }, covered: vec![] },
+        MetadataRequest::Gateway { session, request: GatewayRequest::FetchAll { keys: None, buckets: None } },
         MetadataRequest::Holdings { session, after: None },
         MetadataRequest::SnapshotHolds { session, request: HoldRequest::List { directory: None, after: None } },
         MetadataRequest::ReportLosses { session, report },

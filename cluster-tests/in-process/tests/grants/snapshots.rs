@@ -93,7 +93,8 @@ async fn no_copy_takes_data_from_a_snapshot_beyond_the_grant() {
     for snapshot in [of_all, of_other, SnapshotId(of_other.0 + 1)] {
         assert_eq!(guest.mutate(copy(snapshot, foreign)).await, Err(Failure::Fs(FsError::Stale)));
         let mutation = batch(vec![(None, copy(snapshot, foreign))]);
-        let message = MetadataRequest::Mutate { stamp: guest.stamp, mutation, covered: vec![], taken_for: vec![] };
+        let message =
+            MetadataRequest::Mutate { user: None, stamp: guest.stamp, mutation, covered: vec![], taken_for: vec![] };
         assert!(guest.ask(&message).await.is_err(), "a batch cannot contain a copy");
     }
     assert_eq!(cluster.contents(inode), b"");

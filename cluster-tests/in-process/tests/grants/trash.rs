@@ -81,7 +81,8 @@ async fn the_trash_belongs_to_the_grant_that_covered_it_at_the_removal() {
         assert!(matches!(&found, Ok(TrashReply::Directories(page, _)) if page.is_empty()), "{found:?}");
         assert_eq!(guest.mutate(copy.clone()).await, Err(Failure::Fs(FsError::Stale)));
         let mutation = batch(vec![(None, copy.clone())]);
-        let message = MetadataRequest::Mutate { stamp: guest.stamp, mutation, covered: vec![], taken_for: vec![] };
+        let message =
+            MetadataRequest::Mutate { user: None, stamp: guest.stamp, mutation, covered: vec![], taken_for: vec![] };
         assert!(guest.ask(&message).await.is_err(), "a batch cannot contain a copy");
         assert_eq!(cluster.contents(inode), b"");
     }

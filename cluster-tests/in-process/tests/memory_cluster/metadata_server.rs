@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_meta::namespace;
-use cairn_meta::namespace::command::{Action, Command};
+use cairn_meta::namespace::command::Action;
 use cairn_meta::raft::{GroupOptions, GroupTimings};
 use cairn_meta::service::in_memory::{Disks, Server, incoming, member};
 use cairn_meta::service::{DataDirectory, ServiceOptions, ServiceTimings};
-use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine, Transaction};
+use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine};
 use cairn_net::transport::fake::FakeTransport;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::clock::Clock;
@@ -42,8 +42,7 @@ pub(super) struct MetadataServer {
     disks: Disks,
     state: Arc<MemoryEngine>,
     clock: Arc<dyn Clock>,
-    /// The feature level does not rise above this.
-    highest_level: u32,
+    session_timeout: Duration,
     room: Arc<Mutex<Option<DataRoom>>>,
     running: Mutex<Option<Running>>,
 }
@@ -61,14 +60,14 @@ struct Running {
 impl MetadataServer {
     /// Starts a server with an empty state, and waits until it is the leader.
     #[boxed]
-    pub(super) async fn start(highest_level: u32) -> Self {
+    pub(super) async fn start(session_timeout: Duration) -> Self {
         let state = Arc::new(MemoryEngine::new());
         let server = Self {
             data: tempfile::tempdir().expect("temporary folder"),
             disks: Disks::with_state(state.clone()),
             state,
             clock: time::clock(),
-            highest_level,
+            session_timeout,
             room: Arc::default(),
             running: Mutex::new(None),
         };
@@ -111,7 +110,7 @@ impl MetadataServer {
             partitions: 16,
             replicas: 1,
             trash_keep_s: Some(0),
-            timings: ServiceTimings::default(),
+            timings: ServiceTimings { session_timeout: self.session_timeout, ..ServiceTimings::default() },
         };
         let starting = handle.spawn(self.disks.clone().start(self.group_options(), service));
         let server = starting.await.expect("the task ends").expect("the server starts");
@@ -128,13 +127,6 @@ impl MetadataServer {
         // The timeouts are short because the group has no other members. The log is never compacted into a snapshot.
         let [heartbeat, election_min, election_max] = [20, 60, 100].map(Duration::from_millis);
         let (snapshot_entries, snapshot_bytes, usual) = (u64::MAX, u64::MAX, GroupTimings::default());
-        let highest = self.highest_level;
-        let logic = move |tx: &mut Transaction<'_>, command: &Command| match command.action {
-            Action::RaiseFeatureLevel { level } if level > highest => {
-                namespace::apply(tx, &Command { action: Action::RaiseFeatureLevel { level: highest }, ..*command })
-            }
-            _ => namespace::apply(tx, command),
-        };
         GroupOptions {
             data: self.data.path().to_owned(),
             cluster: CLUSTER,
@@ -143,7 +135,7 @@ impl MetadataServer {
             servers: vec![ADDRESS],
             transport: FakeTransport::unreachable(),
             clock: self.clock(),
-            logic: Arc::new(logic),
+            logic: Arc::new(namespace::apply),
             timings: GroupTimings { heartbeat, election_min, election_max, snapshot_entries, snapshot_bytes, ..usual },
         }
     }
@@ -217,8 +209,14 @@ impl MetadataServer {
 
 impl Drop for MetadataServer {
     fn drop(&mut self) {
-        if let Some(runtime) = self.running.get_mut().take().and_then(|running| running.runtime) {
-            runtime.shutdown_background();
+        let Some(Running { runtime, handle, server, .. }) = self.running.get_mut().take() else { return };
+        match runtime {
+            Some(runtime) => runtime.shutdown_background(),
+            // The timers of the server would otherwise slow down the test's next cluster.
+            None => drop(handle.spawn(async move {
+                server.service.shutdown().await;
+                server.group.shutdown().await;
+            })),
         }
     }
 }

@@ -19,12 +19,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_meta::namespace::feature_level::OFFERED_FEATURE_LEVEL;
 use cairn_meta::namespace::{self, access, cluster, locks};
 use cairn_meta::storage::ReadView;
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{InodeId, SessionId, SnapshotId, SnapshotUuid};
+use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Query, QueryResult};
 use cairn_proto::protocol::programs::DataRoom;
@@ -97,12 +97,6 @@ pub struct MemoryCluster {
     pub get_ms: AtomicU32,
     /// Mounts ask for no leases and get none.
     pub no_leases: AtomicBool,
-    /// Requests that `cairn/2` does not have fail, as they do with a leader of release 0.2.0.
-    pub speaks_only_v2: AtomicBool,
-    /// Requests about restores fail, as they do with a leader of release 0.3.0.
-    pub lacks_restores: AtomicBool,
-    /// Whether the leader cannot search the trash, like one of 0.5.0.
-    pub lacks_trash_search: AtomicBool,
     /// The disk space that programs are shown as used.
     pub used_disk_bytes: AtomicU64,
     /// Blocks that were put.
@@ -122,14 +116,14 @@ pub struct MemoryCluster {
 impl MemoryCluster {
     /// An empty cluster whose leader serves.
     pub async fn start() -> Arc<Self> {
-        Self::at_level(OFFERED_FEATURE_LEVEL).await
+        Self::with_session_timeout(SESSION_TIMEOUT).await
     }
 
-    /// An empty cluster that stays at this feature level.
+    /// The same with another session timeout.
     #[boxed]
-    pub async fn at_level(level: u32) -> Arc<Self> {
+    pub async fn with_session_timeout(timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
-            server: MetadataServer::start(level).await,
+            server: MetadataServer::start(timeout).await,
             traffic: Traffic::default(),
             blocks: Mutex::default(),
             failing_puts: AtomicU32::new(0),
@@ -157,9 +151,6 @@ impl MemoryCluster {
             put_ms: AtomicU32::new(0),
             get_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
-            speaks_only_v2: AtomicBool::new(false),
-            lacks_restores: AtomicBool::new(false),
-            lacks_trash_search: AtomicBool::new(false),
             used_disk_bytes: AtomicU64::new(0),
             puts: AtomicU32::new(0),
             gets: AtomicU64::new(0),

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_net::transport::{Transport, TransportError, ask};
+use cairn_net::transport::{Transport, ask};
 use cairn_proto::clock::{Clock, HybridClock};
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::typed;
@@ -16,34 +16,32 @@ use tokio::sync::watch;
 
 use super::handle::RaftHandle;
 use super::metrics;
-use super::state_store::StateStore;
-use cairn_meta_namespace::feature_level::{Feature, Features};
 
 /// The interval between two comparisons.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The interval between comparisons until a majority has responded for the first time.
+/// The interval between comparisons until a quorum has sent its time for the first time.
 const FIRST_PERIOD: Duration = Duration::from_millis(100);
 /// The interval between comparisons while no two clocks agree.
 const UNSURE_PERIOD: Duration = Duration::from_millis(500);
 /// The timeout for reading the clock of one member.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a leader waits for the first comparison before it continues with its own clock.
-const FIRST_COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which a leader logs that it waits for the first comparison.
+const WARNING_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Whether this server has compared its clock with a majority, or has stopped waiting for that comparison.
+/// Whether this server has compared its clock with those of a quorum.
 #[derive(Clone)]
-pub(super) struct Compared(watch::Sender<bool>);
+pub(super) struct Compared(watch::Receiver<bool>);
 
 impl Compared {
-    /// Waits for the first comparison. This blocks only on a server that has just started.
+    /// Waits for the first comparison, or for the end of the Raft instance. This blocks only on a server that has just
+    /// started. There is no timeout, because the members that keep a leader in office can also tell it their time.
     pub(super) async fn wait(&self) {
         if *self.0.borrow() {
             return;
         }
-        let mut compared = self.0.subscribe();
-        if tokio::time::timeout(FIRST_COMPARISON_TIMEOUT, compared.wait_for(|compared| *compared)).await.is_err() {
-            tracing::warn!("no majority has sent its time; using this server's own clock");
-            self.0.send_replace(true);
+        let mut compared = self.0.clone();
+        while tokio::time::timeout(WARNING_INTERVAL, compared.wait_for(|compared| *compared)).await.is_err() {
+            tracing::warn!("waiting for a majority of the metadata servers to send their time; check the network");
         }
     }
 }
@@ -51,13 +49,12 @@ impl Compared {
 /// Starts the task; it ends with the Raft instance.
 pub(super) fn start(
     raft: RaftHandle,
-    store: Arc<StateStore>,
     transport: Arc<dyn Transport>,
     machine: Arc<dyn Clock>,
     group: Arc<HybridClock>,
 ) -> Compared {
     let compared = watch::Sender::new(false);
-    let result = Compared(compared.clone());
+    let result = Compared(compared.subscribe());
     cairn_runtime::task::spawn(async move {
         let (mut logged, mut shown) = (false, BTreeSet::new());
         while !raft.has_ended() {
@@ -66,8 +63,9 @@ pub(super) fn start(
             let others: Vec<_> = members.iter().filter(|member| member.node != own).collect();
             let answers = join_all(others.iter().map(|member| ahead(&*transport, &*machine, member.address))).await;
             record_skew(&mut shown, others.iter().map(|member| member.name.as_str()).zip(&answers));
-            let reached = 1 + answers.iter().filter(|answer| answer.is_ok()).count();
-            let clocks: Vec<i128> = answers.into_iter().filter_map(|answer| answer.ok().flatten()).collect();
+            let answered = others.iter().zip(&answers).filter(|(_, answer)| answer.is_some());
+            let known: BTreeSet<u64> = answered.map(|(member, _)| member.node.0).chain([own.0]).collect();
+            let clocks: Vec<i128> = answers.into_iter().flatten().collect();
             let is_cut_off = clocks.is_empty() && members.len() > 1;
             let error = if is_cut_off { group.keep() } else { group.agree(&clocks) };
             if error != 0 && !std::mem::replace(&mut logged, true) {
@@ -81,8 +79,8 @@ pub(super) fn start(
             // Cluster time may move backwards only to a time that a second clock or NTP has confirmed. Without
             // confirmation, the earlier time could come from a clock that is simply slow.
             let is_right = group.is_confirmed() || (members.len() == 1 && is_synchronized());
-            group.let_return(is_right && keeps_order(&store));
-            if !members.is_empty() && reached > members.len() / 2 {
+            group.let_return(is_right);
+            if is_quorum(raft.metrics().membership_config.membership().get_joint_config(), &known) {
                 compared.send_replace(true);
             }
             let pause = match *compared.borrow() {
@@ -96,22 +94,21 @@ pub(super) fn start(
     result
 }
 
+/// Returns whether the members include a majority of each set of voters. There are two sets while the voters change, and
+/// none before a server has joined.
+fn is_quorum(voters: &[BTreeSet<u64>], members: &BTreeSet<u64>) -> bool {
+    !voters.is_empty() && voters.iter().all(|voters| voters.intersection(members).count() > voters.len() / 2)
+}
+
 /// Sets the clock skew gauge of every member. The gauge has no value for unresponsive and former members.
-fn record_skew<'a>(shown: &mut BTreeSet<String>, answers: impl Iterator<Item = (&'a str, &'a Ahead)>) {
+fn record_skew<'a>(shown: &mut BTreeSet<String>, answers: impl Iterator<Item = (&'a str, &'a Option<i128>)>) {
     let mut gone = std::mem::take(shown);
     for (peer, answer) in answers {
-        let ahead = answer.as_ref().ok().copied().flatten();
-        metrics::clock_skew(peer, ahead.map(|nanos| nanos as f64 / 1e9));
+        metrics::clock_skew(peer, answer.map(|nanos| nanos as f64 / 1e9));
         gone.remove(peer);
         shown.insert(peer.to_owned());
     }
     gone.iter().for_each(|peer| metrics::clock_skew(peer, None));
-}
-
-/// Returns whether the cluster's feature level is high enough that the ctimes of files stay in order even if cluster
-/// time moves backwards.
-fn keeps_order(store: &StateStore) -> bool {
-    Features::read(&*store.engine().view()).is_ok_and(|features| features.has(Feature::ReturningTime))
 }
 
 /// Returns whether the kernel reports that its clock is synchronized, for example by NTP.
@@ -124,19 +121,27 @@ fn is_synchronized() -> bool {
     (0..libc::TIME_ERROR).contains(&state)
 }
 
-/// The number of nanoseconds by which a member's wall clock is ahead of the local clock. The measurement error is at
-/// most half the duration of the request. `None` means that the member responded without its time, and an error means
-/// that the member is unreachable.
-type Ahead = Result<Option<i128>, ()>;
-
-async fn ahead(transport: &dyn Transport, machine: &dyn Clock, address: SocketAddr) -> Ahead {
+/// Returns the number of nanoseconds by which a member's wall clock is ahead of the local clock, if the member tells its
+/// time. The measurement error is at most half the duration of the request.
+async fn ahead(transport: &dyn Transport, machine: &dyn Clock, address: SocketAddr) -> Option<i128> {
     let asked = machine.monotonic();
-    match ask(transport, address, ANSWER_TIMEOUT, &typed!(AdminRequest::Local)).await {
-        Ok(status) => {
-            let took = machine.monotonic().saturating_sub(asked).as_nanos() as i128;
-            Ok(Some(i128::from(status.wall_nanos) + took / 2 - machine.wall().as_nanos()))
-        }
-        Err(TransportError::Refused { .. } | TransportError::Invalid { .. }) => Ok(None),
-        Err(_) => Err(()),
+    let status = ask(transport, address, ANSWER_TIMEOUT, &typed!(AdminRequest::Local)).await.ok()?;
+    let took = machine.monotonic().saturating_sub(asked).as_nanos() as i128;
+    Some(i128::from(status.wall_nanos) + took / 2 - machine.wall().as_nanos())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clocks_of_every_quorum_suffice_and_those_of_learners_do_not_count() {
+        let set = |nodes: &[u64]| BTreeSet::from_iter(nodes.iter().copied());
+        let suffice =
+            |voters: &[&[u64]], members| is_quorum(&Vec::from_iter(voters.iter().map(|v| set(v))), &set(members));
+        assert!(suffice(&[&[1]], &[1]) && suffice(&[&[1, 2, 3]], &[1, 2]));
+        assert!(!suffice(&[], &[1]) && !suffice(&[&[1, 2, 3]], &[1, 4]) && !suffice(&[&[1, 2, 3, 4, 5]], &[1, 2]));
+        let changing: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 4]];
+        assert!(suffice(changing, &[1, 2]) && !suffice(changing, &[1, 3]));
     }
 }

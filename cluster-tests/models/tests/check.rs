@@ -12,6 +12,11 @@ pub(crate) fn at_full_size() -> bool {
     cairn_testing::scale() == cairn_testing::LONG
 }
 
+/// Returns whether to use the small bounds of CI.
+pub(crate) fn is_small() -> bool {
+    cairn_testing::scale() == 1
+}
+
 /// Explores all states. Every `always` property must hold, and every `sometimes` property must be reached.
 pub(crate) fn holds<M>(name: &str, model: M)
 where

@@ -70,7 +70,7 @@ struct State {
     /// For each change that has begun, its record until it is applied.
     changes: Vec<Option<MutationId>>,
     /// The ticket and the scope of each recall that is on its way.
-    recalls: Vec<(u64, RecallScope)>,
+    recalls: Vec<(u64, RecallScope, RecallOptions)>,
     /// The ticket of each acknowledgment that is on its way, and whether it reports the file as open.
     acknowledgments: Vec<(u64, bool)>,
     /// Whether a change has needed no recall, although the reader had a prefix.
@@ -132,7 +132,7 @@ impl State {
         self.was_spared |= self.prefix().is_some() && matches!(self.table.poll(id, NOW), Readiness::Ready { .. });
         self.changes.push(Some(id));
         let sent = self.table.take_recalls(READER, NOW);
-        self.recalls.extend(sent.into_iter().map(|recall| (recall.ticket, recall.scope)));
+        self.recalls.extend(sent.into_iter().map(|recall| (recall.ticket, recall.scope, recall.options)));
     }
 
     fn apply(&mut self, change: Change) {
@@ -150,10 +150,10 @@ impl State {
     }
 
     /// Follows `handle_recall()` in `filesystem/recalls/mod.rs`.
-    fn handle(&mut self, (ticket, scope): (u64, RecallScope), open: bool, without: Without) {
+    fn handle(&mut self, (ticket, scope, options): (u64, RecallScope, RecallOptions), open: bool, without: Without) {
         let kept = match scope {
             RecallScope::DataFrom(offset) => self.cache.recall_data(FILE, offset, NOW),
-            _ if RecallOptions::of(ticket).same_data => self.cache.recall_metadata(FILE, NOW),
+            _ if options.same_data => self.cache.recall_metadata(FILE, NOW),
             _ => None,
         };
         if kept.is_none() {

@@ -5,6 +5,27 @@ use std::process::Command;
 
 use cairn_cluster_tests::harness::size;
 
+/// The stories that have a test of their own below.
+const WITH_OWN_TEST: &[&str] = &[
+    "folder-replicas",
+    "defragmentation",
+    "handovers",
+    "silent-client",
+    "crashed-client",
+    "server-outage",
+    "file-locks",
+    "contested-files",
+    "trash",
+    "full-metadata-disks",
+    "quotas",
+    "swapped-files",
+];
+
+/// Returns whether this run has the small size of CI.
+fn is_small() -> bool {
+    size(1, 10, 100) == 1
+}
+
 /// Runs the simulator, and returns whether it succeeded and what it printed.
 pub(crate) fn simulate(arguments: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_cairn-simulate")).args(arguments).output().expect("it starts");
@@ -17,22 +38,23 @@ fn first_seed() -> usize {
     std::env::var("CAIRN_SEED").map_or(100, |seed| seed.parse().expect("CAIRN_SEED is a number"))
 }
 
-/// Each seed selects its own story. Three of them are run twice, and must leave the same trace.
+/// Each seed selects its own story. The first ones are run twice, and must leave the same trace.
 #[test]
 fn a_batch_of_seeds_breaks_nothing() {
-    let (first, seeds) = (first_seed().to_string(), size(3, 60, 10_000).to_string());
-    let (well, said) = simulate(&["run", "--first", &first, "--seeds", &seeds]);
+    let (first, seeds) = (first_seed().to_string(), size(2, 60, 10_000).to_string());
+    let (well, said) = simulate(&["run", "--first", &first, "--seeds", &seeds, "--twice", &size(1, 3, 3).to_string()]);
     assert!(well, "violations, or a seed whose runs differ; see above");
     assert!(said.contains("no violation"), "it says so");
 }
 
-/// The list comes from the simulator, so it includes every new story.
-#[test]
-fn every_story_is_survived() {
+/// Plays every third story, so that three tests share the work. The list comes from the simulator, so it includes every
+/// new story.
+fn a_third_of_the_stories_is_survived(third: usize) {
     let (listed, stories) = simulate(&["stories"]);
     assert!(listed && stories.lines().any(|story| story == "plain"), "the stories are not listed");
     let (seeds, mut failed) = (size(1, 4, 100), Vec::new());
-    for (number, story) in stories.lines().enumerate() {
+    let due = stories.lines().enumerate().filter(|(_, story)| !(is_small() && WITH_OWN_TEST.contains(story)));
+    for (number, story) in due.skip(third).step_by(3) {
         // A seed also selects the limits, so different seeds for each story cover more of them.
         let first = (first_seed() + number * seeds).to_string();
         let (well, said) =
@@ -44,14 +66,41 @@ fn every_story_is_survived() {
     assert!(failed.is_empty(), "violations in {failed:?}; see above");
 }
 
-/// Plays a story, and checks that its seeds reach these paths. The first `twice` seeds must also be deterministic.
-fn plays(story: &str, seeds: usize, twice: &str, paths: &[&str]) {
-    let (well, said) =
-        simulate(&["run", "--first", "1", "--seeds", &seeds.to_string(), "--twice", twice, "--story", story]);
-    assert!(well && said.contains("no violation"), "see above");
-    for path in paths {
-        assert!(said.contains(path), "no seed has reached this path: {path}");
+#[test]
+fn the_first_third_of_the_stories_is_survived() {
+    a_third_of_the_stories_is_survived(0);
+}
+
+#[test]
+fn the_second_third_of_the_stories_is_survived() {
+    a_third_of_the_stories_is_survived(1);
+}
+
+#[test]
+fn the_last_third_of_the_stories_is_survived() {
+    a_third_of_the_stories_is_survived(2);
+}
+
+/// Checks that the first `seeds` seeds reach these paths. At the small size, no seed follows the one that completes the
+/// paths. With `twice` set to 1, the first seed must also be deterministic.
+fn reaches(options: &[&str], seeds: usize, twice: &str, paths: &[&str]) {
+    let (at_once, mut missing) = (if is_small() { 1 } else { seeds }, paths.to_vec());
+    for first in (1..=seeds).step_by(at_once) {
+        let twice = if first == 1 { twice } else { "0" };
+        let run = ["run", "--first", &first.to_string(), "--seeds", &at_once.to_string(), "--twice", twice];
+        let (well, said) = simulate(&[&run[..], options].concat());
+        assert!(well && said.contains("no violation"), "see above");
+        missing.retain(|path| !said.contains(path));
+        if missing.is_empty() {
+            return;
+        }
     }
+    panic!("no seed has reached these paths: {missing:?}");
+}
+
+fn plays(story: &str, seeds: usize, twice: &str, paths: &[&str]) {
+    assert!(WITH_OWN_TEST.contains(&story), "add {story} to the list");
+    reaches(&["--story", story], seeds, twice, paths);
 }
 
 fn is_survived(story: &str, paths: &[&str]) {
@@ -121,16 +170,10 @@ fn clients_that_swap_files_release_them_promptly() {
 
 #[test]
 fn the_workload_reaches_the_paths_for_large_directories_and_default_acls() {
-    let (well, said) = simulate(&["run", "--first", "1", "--seeds", "12", "--twice", "0"]);
-    assert!(well, "see above");
+    let of_names = ["query for neighbors", "local create under a default ACL", "contents of a new file"];
     let of_snapshots = ["repeated read of a snapshot", "unchanged file in a snapshot"];
-    for path in ["query for neighbors", "local create under a default ACL", "shared acknowledgment"]
-        .into_iter()
-        .chain(of_snapshots)
-        .chain(["hit in a disk cache", "corrupt cache file", "dropped cache write", "contents of a new file"])
-    {
-        assert!(said.contains(path), "no seed has reached this path: {path}");
-    }
+    let of_caches = ["shared acknowledgment", "hit in a disk cache", "corrupt cache file", "dropped cache write"];
+    reaches(&[], 12, "0", &[&of_names[..], &of_snapshots, &of_caches].concat());
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! A model of the garbage collection of one block. Collection runs concurrently with writers, deduplication, repair,
-//! moves of the block's partition, and old program versions that do not support it. The block has three owners and a
+//! moves of the block's partition, and the upgrade of a disk from before the generations. The block has three owners and a
 //! write quorum of two. There is one metadata state, because Raft makes commands atomic and a new leader only forgets
 //! what the previous one has sent.
 //!
 //! A writer puts the block on all owners, or counts the replicas that they already have. It commits a file when two
-//! replicas are durable. Puts and commits may be delayed arbitrarily. For an old client, the leader queries the owners.
+//! replicas are durable. Puts and commits may be delayed arbitrarily.
 //! Files can be removed. The leader condemns the block when nothing references it, and sends deletes, which may be
 //! repeated or delayed. The leader may close the record of the condemned block at any time, because waiting for the
 //! owners' confirmation matters only for space, not for safety. Replicas become corrupt and are repaired. The partition

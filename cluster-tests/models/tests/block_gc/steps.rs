@@ -15,13 +15,10 @@ pub(super) enum Step {
     Refresh { writer: usize },
     /// A put arrives while its writer waits for it. The server knows the generation `known`.
     PutArrives { writer: usize, disk: usize, known: Generation },
-    /// A writer asks an owner whether it already has the block. For an old client, the leader asks instead, and has the
-    /// generation of old replicas raised.
+    /// A writer asks an owner whether it already has the block, and may have the generation of an old replica raised.
     Ask { writer: usize, disk: usize, raise: bool },
     /// A writer's commit is applied.
     Commit { writer: usize },
-    /// An old client's commit is applied, although the leader could not query the replicas.
-    CommitBlindly { writer: usize },
     /// A file is removed.
     Remove { writer: usize },
     /// A file enters the trash, is restored, expires, or loses its extent, or its restored copy is destroyed.
@@ -125,7 +122,7 @@ fn putting(model: &Collection, block: &Block, writer: usize, put: Put, steps: &m
     }
     let quorum = model.quorum() - usize::from(model.without == Without::AllShards);
     if block.is_quorum(quorum, |disk| disk.counted[writer].is_some()) {
-        steps.extend([Step::Commit { writer }, Step::CommitBlindly { writer }]);
+        steps.push(Step::Commit { writer });
     }
 }
 
@@ -177,8 +174,7 @@ pub(super) fn take(model: &Collection, block: &mut Block, step: Step) {
         Step::Refresh { writer } => refresh(model, block, writer),
         Step::PutArrives { writer, disk, known } => put_arrives(model, block, writer, disk, known),
         Step::Ask { writer, disk, raise } => ask(model, block, writer, disk, raise),
-        Step::Commit { writer } => commit(model, block, writer, false),
-        Step::CommitBlindly { writer } => commit(model, block, writer, true),
+        Step::Commit { writer } => commit(model, block, writer),
         Step::Remove { writer } => block.writers[writer] = Writer::Removed,
         Step::Trash { writer, file } => block.writers[writer] = Writer::Trashed(file),
         Step::Nominate => block.is_nominated = true,
@@ -281,7 +277,7 @@ fn ask(model: &Collection, block: &mut Block, writer: usize, disk: usize, raise:
     }
 }
 
-fn commit(model: &Collection, block: &mut Block, writer: usize, is_blind: bool) {
+fn commit(model: &Collection, block: &mut Block, writer: usize) {
     let Writer::Putting(sent) = block.writers[writer] else { return };
     if sent.table < block.since {
         // The owners have changed since the writer sent its puts.
@@ -290,14 +286,13 @@ fn commit(model: &Collection, block: &mut Block, writer: usize, is_blind: bool) 
     let owners = block.disks.iter().filter(|disk| disk.role.owns());
     let counted = owners.filter_map(|disk| disk.counted[writer]);
     let oldest = if model.without == Without::OldestShard { counted.max() } else { counted.min() }.unwrap_or_default();
-    let put = if is_blind { Generation(0) } else { oldest };
     let (mut watermark, mut condemned) = (block.watermark, block.condemned);
     match model.without {
         Without::Record => condemned = None,
         Without::Floor => watermark.floor = Generation(0),
         _ => {}
     }
-    match may_refer(&watermark, condemned, block.is_referenced(), put) {
+    match may_refer(&watermark, condemned, block.is_referenced(), oldest) {
         Verdict::Accept => {
             block.writers[writer] = Writer::Referring;
             let wanted = wanted(model, block);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_meta::lease::{LeaseExpiry, LeaseTable, MutationId, Need, Output, Readiness, Renewal};
 use cairn_proto::ids::{CommitSequence, InodeId};
-use cairn_proto::protocol::metadata::{LeaseRecall, RecallScope};
+use cairn_proto::protocol::metadata::RecallScope;
 
 use super::state::{Cluster, Command, Eviction, KeepAlive, Lane, QueryStage, Stage, Work, inode, rules, session};
 use super::{Leases, Without, entries};
@@ -103,10 +103,11 @@ pub(super) fn take_declaration(model: &Leases, cluster: &mut Cluster, mount: usi
 /// been sent yet.
 pub(super) fn hand_out(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let now = cluster.now();
-    for LeaseRecall { inode, ticket, exclusive, scope, .. } in cluster.table.take_recalls(session(mount), now) {
-        if let RecallScope::Entries(names) = scope {
-            super::mount::recall_entries(model, cluster, mount, ticket, &names);
-        } else if super::mount::is_recalled(cluster, mount, inode, ticket, exclusive) {
+    for recall in cluster.table.take_recalls(session(mount), now) {
+        let ticket = recall.ticket;
+        if let RecallScope::Entries(names) = &recall.scope {
+            super::mount::recall_entries(model, cluster, mount, ticket, names);
+        } else if super::mount::is_recalled(cluster, mount, &recall) {
             let open = model.pages && model.without != Without::OpenInAnswer;
             cluster.table.recall_done(session(mount), ticket, open, now);
         }

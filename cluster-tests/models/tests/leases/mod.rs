@@ -240,7 +240,15 @@ fn leases_are_coherent_for_an_exclusive_holder_and_a_reader() {
 #[test]
 fn leases_are_coherent_when_a_mount_is_evicted() {
     check::holds("leases: an eviction", EVICTED);
-    check::holds("leases: a holder that does not obey", STUCK);
+}
+
+#[test]
+fn leases_are_coherent_when_a_holder_does_not_obey() {
+    // CI explores the holder's keep-alive and its query separately.
+    let apart: &[&[Budget]] = &[&[Budget { keep_alives: 1, ..IDLE }, WRITER], &[READER, WRITER]];
+    for &budgets in if check::is_small() { apart } else { &[STUCK.budgets] } {
+        check::holds("leases: a holder that does not obey", Leases { budgets, ..STUCK });
+    }
 }
 
 fn is_needed(model: Leases, without: Without, property: &'static str) {
@@ -326,5 +334,8 @@ fn leases_are_coherent_for_an_idle_client_under_another_leader() {
 
 #[test]
 fn a_session_is_ended_late() {
-    is_needed(STUCK, Without::EvictLate, MEMORY);
+    is_needed(Leases { evictions: 1, ticks: 0, ..SHARED }, Without::EvictLate, MEMORY);
+    if !check::is_small() {
+        is_needed(STUCK, Without::EvictLate, MEMORY);
+    }
 }

@@ -7,7 +7,7 @@ use cairn_meta::lease::Renewal;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, RecallOptions, XattrPresence};
+use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, LeaseRecall, NodeKind, XattrPresence};
 
 use super::state::{Cluster, Command, KeepAlive, Lane, Mount, Query, QueryStage, Stage, Work, inode, rules};
 use super::{Leases, Without, entries, leader};
@@ -208,10 +208,11 @@ pub(super) fn take_done(model: &Leases, cluster: &mut Cluster, number: usize, la
 // --- Recalls.
 
 /// Delivers a recall, and returns whether the client can acknowledge it immediately.
-pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, inode: InodeId, ticket: u64, exclusive: bool) -> bool {
+pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, recall: &LeaseRecall) -> bool {
+    let LeaseRecall { inode, ticket, exclusive, options, .. } = *recall;
     let now = cluster.now();
     let mount = &mut cluster.mounts[mount];
-    if !RecallOptions::of(ticket).same_data || mount.cache.recall_metadata(inode, now).is_none() {
+    if !options.same_data || mount.cache.recall_metadata(inode, now).is_none() {
         let _ = mount.cache.recall(inode, exclusive, now);
     }
     if exclusive {

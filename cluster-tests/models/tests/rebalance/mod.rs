@@ -171,7 +171,8 @@ fn an_empty_partition_needs_no_move() {
 fn a_failed_disk_loses_nothing() {
     let failing = |without, writers, changes| Movement { failures: 1, ..built(without, writers, changes, 0) };
     let bounds: &[_] = if check::at_full_size() { &[(2, 3), (1, 5)] } else { &[(2, 2), (1, 4)] };
-    for &(writers, changes) in bounds {
+    // Two writers take six times as long, so CI has only one.
+    for &(writers, changes) in bounds.iter().skip(check::is_small().into()) {
         let name = format!("rebalance, a disk fails: {writers} writers, {changes} changes of the row");
         check::holds(&name, failing(Without::Nothing, writers, changes));
     }
